@@ -28,7 +28,6 @@ from simulator.workloads.notices import Receiver
 from simulator.workloads.outcomes import Outcomes
 from simulator.workloads.releases import ReleaseUser
 from simulator.workloads.reports import check_reports
-from simulator.workloads.restores import ClusterBackups
 from simulator.workloads.stack_backups import StackOwner
 from simulator.workloads.standalone import ContainerUser
 from simulator.workloads.transfers import TransferUser
@@ -120,9 +119,6 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         receiver = Receiver(cluster)
         cluster.checks_at_rest.append(receiver.find_fault)
         spawn(loop, receiver.run())
-    backups = ClusterBackups(cluster)
-    if "databases" in scenario.workloads:
-        spawn(loop, backups.run(scenario.fault_period_s))
     transfer_user = TransferUser(cluster)
     user_by_workload = {
         "containers": container_user,
@@ -155,7 +151,6 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     if scenario.rebalance_after_ns:
         _await_last_move(cluster)
     _stay_quiet(cluster)
-    backups.check_restores()
     if scenario.has_networks:
         _restart_idle_agent(cluster)
     _remove_poisoned(cluster)

@@ -46,7 +46,7 @@ class CaFaults:
     def _steal_manager(self) -> control.Steps:
         """Remove a manager as stolen. It runs no more tasks, but keeps listening to Raft."""
         cluster = self._cluster
-        hosts = [host for host in cluster.managers() if not host.machine.containers.volumes]
+        hosts = [host for host in cluster.managers() if not host.machine.containers.store.folders]
         if self._disks.members_change or len(cluster.managers()) < 3 or not hosts:
             return False
         self._disks.members_change = True

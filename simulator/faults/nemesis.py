@@ -355,7 +355,7 @@ class Nemesis:
         if not workers or self._disks.members_change:
             return False
         self._disks.members_change = True
-        old = max(workers, key=lambda machine: len(machine.containers.volumes))
+        old = max(workers, key=lambda machine: len(machine.containers.store.folders))
         old.agent.submit(agent_events.Deregister())
         yield 0.1
         cluster.former_machines[old.name] = cluster.machines.pop(old.name)
@@ -365,8 +365,7 @@ class Nemesis:
         if removes_first:
             yield from self._operator.remove_node(old.name)
         new = cluster.new_machine(api.NODE_ROLE_WORKER)
-        new.containers.volumes = old.containers.volumes
-        new.description.volume_key.former = old.name.encode()
+        new.containers.store = old.containers.store
         yield from new.join_cluster(self._rng)
         yield self._rng.uniform(0.0, 2.0)
         if not removes_first:

@@ -11,7 +11,7 @@ from simulator.invariants.canaries import CanaryInvariants
 from simulator.invariants.causes import CauseInvariants
 from simulator.invariants.conditions import check_conditions
 from simulator.invariants.containers import ContainerInvariants
-from simulator.invariants.data import DataInvariants, check_request
+from simulator.invariants.data import BackupInvariants, check_request
 from simulator.invariants.delays import DelayInvariants
 from simulator.invariants.drains import DrainInvariants
 from simulator.invariants.features import check_feature_level
@@ -43,9 +43,10 @@ from simulator.invariants.volumes import VolumeInvariants
 from simulator.scenario import Scenario
 from simulator.trace import Trace
 from simulator.world.cluster import Cluster
-from simulator.world.containers import Containers, Volume
+from simulator.world.containers import Containers
 from simulator.world.manager_host import ManagerHost
 from simulator.world.routers import Router
+from simulator.world.volumes import Folder
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
@@ -72,13 +73,13 @@ class Invariants:
         def disk_of(name: str) -> Containers:
             return cluster.machine_of(name).containers
 
-        self.volumes = VolumeInvariants(mirror, disk_of)
+        self.volumes = VolumeInvariants(mirror)
         self.containers = ContainerInvariants(mirror, disk_of)
-        self.data = DataInvariants(mirror, cluster)
+        self.backups = BackupInvariants(cluster)
         self.causes = CauseInvariants(mirror)
         self.rollbacks = RollbackInvariants(mirror)
         self.members = MemberInvariants()
-        self.transfers = TransferInvariants(self.volumes, cluster)
+        self.transfers = TransferInvariants(mirror, cluster)
         self.ca = CaInvariants(cluster.machine_of)
         self.networks = NetworkInvariants()
         self.ports = PortInvariants(mirror)
@@ -128,7 +129,7 @@ class Invariants:
         """Reset the invariant checkers after a recovery with `init --force-new-cluster`."""
         self.log.on_new_cluster(beginning)
         check_incarnation(beginning.changes)
-        self.transfers.on_new_cluster()
+        self.transfers.check_transaction(beginning.changes, is_requested=True)
         for change in beginning.changes:
             self.mirror.apply_change(change)
         for check in (self.tasks, self.placement, self.volumes):
@@ -166,7 +167,8 @@ class Invariants:
                 self.mirror.apply_change(change)
             is_requested = made[0].store_version in requested
             self.causes.check_transaction(made, is_requested=is_requested)
-            self.data.check_transaction(made, is_requested=is_requested)
+            self.volumes.check_transaction(made, is_requested=is_requested)
+            self.transfers.check_transaction(made, is_requested=is_requested)
             self.rollbacks.check_transaction(made)
         check_quarantine(self._scenario, changes)
         for check in (self.tasks, self.placement, self.carried, self.volumes):
@@ -179,7 +181,7 @@ class Invariants:
         for check in (self.files, self.updates, self.jobs, self.overlap, self.history, self.delays):
             check.check_entry(changes)
         self.access.check_entry(changes)
-        self.transfers.check_entry(changes)
+        self.backups.check_entry(changes)
         self.ca.check_entry(changes)
         self.outages.check_entry(changes)
         self.moves.check_entry(changes)
@@ -222,8 +224,8 @@ class Invariants:
         self.volumes.on_start(disk, task_id)
         self.containers.on_start(disk, task_id)
 
-    def on_discard(self, disk: Containers, volume: Volume) -> None:
-        self.data.on_discard(disk, volume)
+    def on_deletion(self, generation_id: str, folder: Folder) -> None:
+        self.volumes.on_deletion(generation_id, folder)
 
     def on_request(self, view: View, transaction: api.Transaction) -> None:
         check_request(view, transaction)

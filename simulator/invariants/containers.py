@@ -31,7 +31,8 @@ class ContainerInvariants:
             and run.resources == spec.task.resources
             and len(run.files) == len(list_files(wanted))
             and {port.target for port in run.ports} == {p.target_port for p in spec.endpoint.ports}
-            and set(run.required_volumes) == {one.name for one in task.volumes if one.must_exist}
+            and {(one.name, one.generation_id) for one in run.volumes}
+            == {(one.name, one.generation_id) for one in task.volumes}
         ):
             raise Violation("a container gets what its spec says", detail)
 

@@ -24,7 +24,7 @@ from swarm.model.services.modes import is_job, replicas_of
 from swarm.model.services.schedules import is_of_current_run, is_run_active, is_scheduled
 from swarm.model.services.tasks import has_failed, is_desired_running, is_terminal, slot_key
 from swarm.model.services.updates import in_progress, is_paused
-from swarm.model.transfers import describe_transfer
+from swarm.model.transfers import describe_transfer, has_ended
 
 # The Raft log may grow to this multiple of the snapshot threshold, because some entries from before
 # the last snapshot are kept for slow followers.
@@ -75,7 +75,9 @@ def _managers_problem(cluster: CheckedCluster, leader: ManagerHost) -> str | Non
             return f"node {node.id} trusts an old root"
         if node.role != node.spec.role:
             return f"node {node.id} does not have the role it should have"
-        if without_clock(node.description) != cluster.machine_of(node.id).full_description():
+        described = without_clock(node.description)
+        described.ClearField("data")  # See _transfers_problem.
+        if described != cluster.machine_of(node.id).full_description():
             return f"node {node.id} is not described as it is"
         member, machine = members.get(node.id), cluster.machine_of(node.id)
         if (member is not None) != (node.role == api.NODE_ROLE_MANAGER):
@@ -216,10 +218,6 @@ def _machines_problem(cluster: CheckedCluster, store: Store) -> str | None:
         surplus += [t for t in machine.containers.by_task if t not in assigned]
         if surplus:
             return f"{name} holds {short_id(surplus[0])}, which is not assigned"
-        if any(
-            row.node_id == name and _awaits_discard(row) for row in store.rows(api.VolumeRecord)
-        ):
-            return f"{name} still has to delete the volumes of a removed service"
         problem = (
             files.holdings_problem(name, machine.agent.core, store)
             # A compromised worker forges task statuses, so the store may disagree with its agent.
@@ -230,10 +228,6 @@ def _machines_problem(cluster: CheckedCluster, store: Store) -> str | None:
         if problem:
             return problem
     return None
-
-
-def _awaits_discard(record: api.VolumeRecord) -> bool:
-    return record.HasField("expiry") and record.expiry.phase != api.EXPIRY_PHASE_KEEPING
 
 
 def _job_problem(service: api.Service, spec: api.ServiceSpec, view: View) -> str | None:
@@ -311,11 +305,29 @@ def _health_problem(containers: Containers, store: Store) -> str | None:
 
 
 def _transfers_problem(cluster: CheckedCluster, view: View) -> str | None:
-    """Describe a transfer that hasn't ended, or files that one has left. Otherwise return None."""
+    """Describe a transfer that hasn't ended, or a disk that the managers don't know as it is."""
     for row in view.rows(api.Transfer):
-        if row.phase < api.TRANSFER_PHASE_KEEPING:
+        if not has_ended(row):
             return f"the {describe_transfer(row)} is in {api.TransferPhase.Name(row.phase)}"
     for name, machine in cluster.machines.items():
-        if machine.agent.steps.running or machine.agent.steps.staged:
-            return f"{name} still has steps or staging folders"
+        folders = machine.containers.store.folders
+        if machine.agent.steps.running or not all(one.is_complete for one in folders.values()):
+            return f"{name} still has steps or unfinished generations"
+        in_force = {row.generation.id: row for row in view.rows(api.Dataset) if row.node_id == name}
+        reported = (view.node(name) or api.Node()).description.data.generations
+        if known := {*in_force, *(row.generation.id for row in reported)} ^ folders.keys():
+            return f"the managers and the disk of {name} disagree about generation {min(known)}"
+        for key, row in in_force.items():
+            if row.generation.incarnation != view.incarnation or row.forks:
+                return f"the data of {row.owner.name} is still in doubt"
+            if (folders[key].manifest or api.Dataset()).generation != row.generation:
+                return f"{name} has an old manifest of {row.owner.name}"
+            if row.generation.has_run and (old := _find_copied(cluster, row)):
+                return f"{old} still has a generation that {row.owner.name} was moved from"
     return None
+
+
+def _find_copied(cluster: CheckedCluster, dataset: api.Dataset) -> str:
+    copied = set(dataset.generation.copied_ids)
+    machines = cluster.machines.values()
+    return next((one.name for one in machines if copied & one.containers.store.folders.keys()), "")

@@ -66,7 +66,7 @@ class ReleaseInvariants:
 
     def _check_migration(self, task: api.Task) -> None:
         spec = self._mirror.spec_of(task)
-        if spec.depends_on and release_of(spec) not in self._migrated:
+        if spec.depends_on and release_of(spec) not in {"", *self._migrated}:
             raise Violation(
                 "no task of a release starts before its job has succeeded",
                 f"task {short_id(task.id)} of {task.service_name}, release {release_of(spec)}",

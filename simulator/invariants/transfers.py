@@ -1,113 +1,125 @@
-"""Invariants for backups, restores, moves and copies. See volume_steps.py for single steps."""
+"""Checks the transactions that replace a dataset's generation, against what the disks have."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from simulator.invariants.volumes import VolumeInvariants
+from simulator.invariants.mirror import Mirror
+from simulator.invariants.terms import is_down
 from simulator.violation import Violation
 from simulator.world.cluster import Cluster
-from simulator.world.containers import Containers
+from simulator.world.volumes import Volume
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.transfers import describe_transfer, is_copy, is_in_place, is_running, used_node_ids
+from swarm.model.transfers import describe_transfer, has_ended, is_running
 
 
 class TransferInvariants:
-    """Checks that transfers take turns, and that a move or a copy takes every write along."""
+    """Checks that transfers take turns, and that each builds what it should or changes nothing."""
 
-    def __init__(self, volumes: VolumeInvariants, cluster: Cluster) -> None:
-        self._volumes = volumes
+    def __init__(self, mirror: Mirror, cluster: Cluster) -> None:
+        self._mirror = mirror
         self._cluster = cluster
         self._running: dict[str, api.Transfer] = {}
-        # Maps each service that a copy has stopped to that copy, until the service changes again.
-        self._copy_by_service_id: dict[str, api.Transfer] = {}
+        # Maps each service that an import has stopped to it, until the service changes again.
+        self._import_by_service_id: dict[str, api.Transfer] = {}
 
-    def _disk_of(self, node_id: str) -> Containers:
-        return self._cluster.machine_of(node_id).containers
-
-    def on_new_cluster(self) -> None:
-        self._running.clear()
-        self._copy_by_service_id.clear()
-
-    def check_entry(self, changes: Sequence[StoreChange]) -> None:
+    def check_transaction(self, changes: Sequence[StoreChange], *, is_requested: bool) -> None:
+        succeeded: list[api.Transfer] = []
         for change in changes:
-            old, new = change.old, change.new
-            if isinstance(new, api.ServiceRevision):
-                self._copy_by_service_id.pop(new.service_id, None)
-            elif isinstance(new, api.Task) and not (isinstance(old, api.Task) and old.node_id):
-                self._check_stopped(new)
-            elif isinstance(new, api.VolumeRecord) and (set_id := new.backup.whole_set_id):
-                self._check_whole(set_id)
-            if not (isinstance(old, api.Transfer) and isinstance(new, api.Transfer)):
-                continue
-            self._running.pop(new.id, None)
-            if is_running(new):
-                self._check_alone(new)
-                self._running[new.id] = new
-            elif old.phase != new.phase == api.TRANSFER_PHASE_RETIRING:
-                self._check_moved(new)
-            elif new.set_id and new.kind == api.TRANSFER_KIND_RESTORE and is_running(old):
-                self._check_restored(new)
-            elif is_copy(new) and is_running(old) and not new.error:
-                self._check_copied(new)
-                self._copy_by_service_id |= dict.fromkeys(new.writer_ids, new)
-
-    def _check_whole(self, set_id: str) -> None:
-        if not self._cluster.repositories.is_whole(set_id):
-            raise Violation("a whole backup shows one instant", f"set {set_id} lacks a part")
-
-    def _check_restored(self, part: api.Transfer) -> None:
-        """Check a part that has ended. Its warning may say that it couldn't be reverted."""
-        is_installed = (
-            part.id in self._cluster.machine_of(part.to_node_id).agent.steps.installed_ids
-        )
-        may_remain = part.error and (part.warning == part.error or not is_in_place(part))
-        if is_installed == bool(part.error) and not may_remain:
-            raise Violation(
-                "a stack's restore replaces all volumes or none",
-                f"the {describe_transfer(part)} ends with {part.error or 'success'}",
-            )
+            match change.old, change.new:
+                case _, api.ServiceRevision() as new:
+                    self._import_by_service_id.pop(new.service_id, None)
+                case api.Task(node_id="") | None, api.Task() as new:
+                    self._check_stopped(new)
+                case api.Transfer() as old, None:
+                    self._running.pop(old.id, None)
+                case old, api.Transfer() as new:
+                    self._running.pop(new.id, None)
+                    if is_running(new):
+                        self._check_alone(new)
+                        self._running[new.id] = new
+                    elif has_ended(new) and not (new.error or _is_ended(old)):
+                        succeeded.append(new)
+                case _:
+                    pass
+        for transfer in succeeded:
+            self._check_result(transfer)
+        for change in () if is_requested else changes:
+            if isinstance(change.old, api.Dataset) and change.old.node_id:
+                _check_replacement(change.old, change.new, succeeded)
 
     def _check_stopped(self, task: api.Task) -> None:
-        copy = self._copy_by_service_id.get(task.service_id)
-        if copy is not None and task.node_id == copy.node_id:
+        transfer = self._import_by_service_id.get(task.service_id)
+        if transfer is not None and task.node_id == transfer.to_node_id:
             raise Violation(
-                "a copy loses no write",
-                f"{task.service_name} starts again after the {describe_transfer(copy)}",
+                "an import loses no write",
+                f"{task.service_name} starts again after the {describe_transfer(transfer)}",
             )
-
-    def _check_copied(self, copy: api.Transfer) -> None:
-        disk = self._disk_of(copy.node_id)
-        old, new = map(disk.volumes.get, copy.volumes)
-        if old and (new is None or new.is_torn or old.rows != new.rows):
-            raise Violation("a copy loses no write", f"the {describe_transfer(copy)} is incomplete")
 
     def _check_alone(self, transfer: api.Transfer) -> None:
         for other in self._running.values():
-            is_sibling = transfer.set_id and transfer.set_id == other.set_id
-            if is_sibling and {transfer.barrier.stage, other.barrier.stage} != {
-                api.BACKUP_STAGE_UPLOAD
-            }:
-                continue
             if not _uses_of(transfer).isdisjoint(_uses_of(other)):
                 raise Violation(
-                    "a volume or repository has one transfer at a time",
+                    "a dataset or repository has one transfer at a time",
                     f"the {describe_transfer(transfer)} runs during the {describe_transfer(other)}",
                 )
 
-    def _check_moved(self, transfer: api.Transfer) -> None:
-        source, destination = self._disk_of(transfer.node_id), self._disk_of(transfer.to_node_id)
-        for name in filter(source.volumes.__contains__, transfer.volumes):
-            old, new = source.volumes[name], destination.volumes.get(name)
-            if new is None or not old.rows <= new.rows or old in source.written_now():
-                raise Violation(
-                    "a move loses no write",
-                    f"volume {name} on {destination.name} lacks what {source.name} has",
+    def _read_volumes(self, node_id: str, generation_id: str) -> dict[str, Volume]:
+        return self._cluster.machine_of(node_id).containers.store.volumes_of(generation_id)
+
+    def _check_result(self, transfer: api.Transfer) -> None:
+        what = f"the {describe_transfer(transfer)}"
+        if transfer.replaces_silent and not is_down(
+            self._mirror.nodes.get(transfer.node_id, [None])[0]
+        ):
+            raise Violation("a node that returns in time keeps its data", f"{what} succeeds")
+        names = [volume.name for volume in transfer.volumes]
+        match transfer.kind:
+            case api.TRANSFER_KIND_MOVE:
+                rule = "a move loses no write"
+                expected = self._read_volumes(transfer.node_id, transfer.generation_id)
+            case api.TRANSFER_KIND_IMPORT:
+                rule = "an import loses no write"
+                source = self._read_volumes(transfer.to_node_id, transfer.generation_id)
+                expected = {names[0]: source[transfer.sources[0]]}
+                self._import_by_service_id |= dict.fromkeys(transfer.writer_ids, transfer)
+            case api.TRANSFER_KIND_RESTORE:
+                rule, history = (
+                    "a restore gives the backup's data",
+                    self._cluster.repositories.history,
                 )
-            self._volumes.follow_move(old, new, destination)
+                saved = next(one for one in history if one.backup.id == transfer.backup.id)
+                pairs = zip(names, transfer.sources, strict=True)
+                expected = {name: saved.volume_by_name[old] for name, old in pairs}
+            case _:
+                return
+        disks = (machine.containers for machine in self._cluster.machines.values())
+        written = [volume for disk in disks for volume in disk.written_now()]
+        built = self._read_volumes(transfer.to_node_id, transfer.next_id)
+        for name, old in expected.items():
+            new = built.get(name, Volume(name))
+            if new.is_torn or new.rows != old.rows or old in written:
+                raise Violation(rule, f"{what} ends with other rows in {name}")
+
+
+def _is_ended(row: object) -> bool:
+    return isinstance(row, api.Transfer) and has_ended(row)
+
+
+def _check_replacement(old: api.Dataset, new: object, succeeded: Sequence[api.Transfer]) -> None:
+    """Check a change that no user has requested. A failed transfer must not cause one."""
+    after = new if isinstance(new, api.Dataset) else api.Dataset()
+    if any(transfer.dataset_id == old.id and transfer.next_id for transfer in succeeded):
+        return
+    created = {volume.name for volume in old.volumes if volume.created}
+    is_replaced = isinstance(new, api.Dataset) and after.generation.id != old.generation.id
+    if is_replaced or not created <= {volume.name for volume in after.volumes}:
+        raise Violation(
+            "only a user or a transfer that succeeds replaces data",
+            f"{old.owner.name} loses generation {old.generation.id}, or one of its volumes",
+        )
 
 
 def _uses_of(transfer: api.Transfer) -> set[tuple[str, str]]:
-    volumes = {(node_id, name) for node_id in used_node_ids(transfer) for name in transfer.volumes}
-    return volumes | ({(transfer.target_id, transfer.repository)} if transfer.target_id else set())
+    return {(transfer.dataset_id, ""), (transfer.target_id, transfer.repository)} - {("", "")}

@@ -12,14 +12,14 @@ from simulator.invariants.history import WRITER, IntendedWrite, writer_of
 from simulator.invariants.releases import release_of
 from simulator.invariants.volumes import ORDERS
 from simulator.scenario import FLAPPING_HEALTH, HOST_ACCESS
-from simulator.workloads import canaries, overlays, specs, volume_removal
+from simulator.workloads import canaries, overlays, specs, volumes
 from simulator.workloads.doomed import draw_doomed
 from simulator.workloads.files import ClientFiles
 from simulator.workloads.inspections import inspect_cluster
 from simulator.world import control
 from simulator.world.containers import BROKEN_IMAGE, LONG_GRACE_S
 from swarm import api
-from swarm.manager.core.controlapi import node, objects, service, volume_choices
+from swarm.manager.core.controlapi import node, objects, service
 from swarm.manager.core.store import Ids, View
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job, is_per_node, with_replicas
@@ -116,8 +116,8 @@ class Client:
             "schedules": [update("schedules"), lambda chosen: self._run_job(chosen[0])],
             "volumes": [
                 update("volumes"),
-                lambda _: self.choose_some_volume(),
-                lambda _: volume_removal.remove_volumes(self._caller, self._rng_of("volumes")),
+                lambda _: self.abandon_some_volume(),
+                lambda _: self.remove_volumes(),
             ],
             "secrets": [update("secrets"), lambda _: self._change_files()],
             "ports": [update("ports")],
@@ -360,23 +360,20 @@ class Client:
             yield from self.change_node(name, change)
             yield drained_s if availability == api.NODE_AVAILABILITY_DRAIN else 0.0
 
-    def choose_some_volume(self) -> control.Steps:
-        """Abandon a random volume, take that back, or choose it over the others of its name."""
-        rng = self._rng_of("volumes")
-        found = yield from self._caller.read(volume_removal.list_places)
-        if isinstance(found, control.Done) and found.answer:
-            place = rng.choice(found.answer)
-            nodes = rng.choice(((), (place.node_id,)))
-            yield from self.choose_volume(place.name, nodes, rng.choice(api.VolumeAction.values()))
+    def remove_volumes(self) -> control.Steps:
+        return volumes.remove_volumes(self._cluster, self._caller, self._rng_of("volumes"))
 
-    def choose_volume(
-        self, name: str, nodes: Sequence[str], action: api.VolumeAction.ValueType
-    ) -> control.Steps:
-        request = api.ChooseVolumesRequest(names=[name], nodes=nodes, action=action, force=True)
-        yield from self.write(
-            f"{api.VolumeAction.Name(action).rpartition('_')[2].lower()}s {name}",
-            lambda view, _ids, _ns: volume_choices.choose(view, request, self.name),
+    def abandon_some_volume(self) -> control.Steps:
+        found = yield from self._caller.read(volumes.list_places)
+        if isinstance(found, control.Done) and found.answer:
+            place = self._rng_of("volumes").choice(found.answer)
+            yield from self.abandon_volumes([place.name], place.node_id)
+
+    def abandon_volumes(self, names: Sequence[str], node_id: str) -> control.Steps:
+        request = api.CreateTransferRequest(
+            kind=api.TRANSFER_KIND_RESET, volumes=names, node=node_id, replace_silent=True
         )
+        return self.write(f"abandons {names[0]}", volumes.build_transfers(self._cluster, request))
 
     def remove_node(self, name: str) -> control.Steps:
         """Remove a node, and give up its data. Try until the outcome is known."""

@@ -2,29 +2,29 @@
 
 from __future__ import annotations
 
+from swarm.manager.core.datasets.generations import may_return
+from swarm.manager.core.datasets.rows import of_task
+
 from simulator.invariants import CheckedCluster
 from simulator.invariants.volumes import ORDERS
 from simulator.workloads import specs
 from simulator.workloads.client import Client
 from simulator.workloads.goal_steps import next_steps, running_tasks, wait_for
+from simulator.workloads.volumes import build_transfers
 from simulator.world import control
-from simulator.world.containers import Volume
 from simulator.world.loop import Signal, Wait
+from simulator.world.volumes import Volume
 from swarm import api
 from swarm.manager.core.scheduler.nodes import count_nodes, is_available
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import View
-from swarm.manager.core.volumes.locks import may_return
-from swarm.manager.core.volumes.records import get_record, records_of_task
-from swarm.model.services.tasks import data_of, is_desired_running
+from swarm.model.services.tasks import is_desired_running
+from swarm.model.transfers import has_ended
 
 # These numbers name the two users' clients. No other client has them.
 _OWNER, _ADVISED = 90, 91
 _BACKUP = "backup"
 _OUTSIDE_WRITER_S = 1.5  # This is longer than a task takes to start.
-
-# A volume's name, a node's id, and what to do with that volume.
-_Advice = tuple[str, str, api.VolumeAction.ValueType]
 
 
 class DatabaseUser:
@@ -44,7 +44,7 @@ class DatabaseUser:
             self._scale_to_zero,
             self._start_backups,
             self._create_stray_volume,
-            client.choose_some_volume,
+            client.abandon_some_volume,
         )
         yield from client.create_service(_new_spec(self._name))
         for step in next_steps(self._cluster, "databases", rng, until):
@@ -56,12 +56,8 @@ class DatabaseUser:
     def _take_step(self, step: str) -> control.Steps:
         tasks = yield from wait_for(self._cluster, lambda view: running_tasks(view, self._name), 3)
         if tasks and step == "abandoned":
-            yield from self._client.scale_named(self._name, 0)
-            yield self._rng.uniform(0.5, 1.5)
-            yield from self._client.choose_volume(
-                ORDERS, [tasks[0].node_id], api.VOLUME_ACTION_ABANDON
-            )
-        if step == "abandoned" or step in self._cluster.goals.missing("databases"):
+            yield from self._client.abandon_volumes([ORDERS], tasks[0].node_id)
+        elif step in self._cluster.goals.missing("databases"):
             yield from self._deploy_again()
 
     def _deploy_again(self) -> control.Steps:
@@ -82,10 +78,11 @@ class DatabaseUser:
         """Use the stopped database's volume with `docker run` for a moment."""
         for machine in self._cluster.machines.values():
             disk = machine.containers
-            volume = disk.volumes.get(ORDERS)
             # Nothing can protect a task that has just passed the check.
-            if volume and not any(volume in disk.written_by(key) for key in disk.unstarted_ids()):
-                volume.outside_writer_until = self._cluster.loop.now + _OUTSIDE_WRITER_S
+            prepared = [volume for key in disk.unstarted_ids() for volume in disk.written_by(key)]
+            for volume in disk.store.list_volumes():
+                if volume.name == ORDERS and volume not in prepared:
+                    volume.outside_writer_until = self._cluster.loop.now + _OUTSIDE_WRITER_S
 
     def _start_backups(self) -> control.Steps:
         """Mount the database's volume on every node, which creates empty ones."""
@@ -96,9 +93,10 @@ class DatabaseUser:
 
     def _create_stray_volume(self) -> control.Steps:
         """Create a volume with the database's name behind the managers' back."""
-        disk = self._cluster.pick_machine(self._rng).containers
-        disk.volumes.setdefault(ORDERS, Volume(api.NodeVolume(name=ORDERS)))
-        yield 0.0
+        outside = self._cluster.pick_machine(self._rng).containers.store.outside
+        outside[ORDERS] = Volume(ORDERS)
+        yield self._rng.uniform(0.0, 3.0)
+        del outside[ORDERS]
 
 
 def _new_spec(name: str) -> api.ServiceSpec:
@@ -115,41 +113,44 @@ def follow_advice(cluster: CheckedCluster, repaired: Signal) -> control.Steps:
     while True:
         yield 1.0
         leader = cluster.leader()
-        if leader is not None and (advice := _find_advice(cluster, leader.store)):
-            name, node_id, action = advice
-            yield from client.choose_volume(name, [node_id], action)
+        if leader is not None and (dataset := _find_stuck(cluster, leader.store)):
+            name = dataset.volumes[0].name
+            move = api.CreateTransferRequest(
+                kind=api.TRANSFER_KIND_MOVE, name=name, node=dataset.node_id
+            )
+            is_moved = not _is_open(leader.store, dataset.node_id) and isinstance(
+                (yield from client.write(f"moves {name}", build_transfers(cluster, move))),
+                control.Done,
+            )
+            if not is_moved:
+                names = [volume.name for volume in dataset.volumes]
+                yield from client.abandon_volumes(names, dataset.node_id)
 
 
-def _find_advice(cluster: CheckedCluster, view: View) -> _Advice | None:
+def _find_stuck(cluster: CheckedCluster, view: View) -> api.Dataset | None:
+    """Return a dataset that keeps a task from running where it should."""
     nodes = count_nodes(view)
-    if any(node.status.state != api.NODE_STATE_READY for node in view.nodes()):
+    is_busy = not all(map(has_ended, view.rows(api.Transfer)))
+    if is_busy or any(node.status.state != api.NODE_STATE_READY for node in view.nodes()):
         return None
     for task in view.tasks_unassigned():
         affinity = affinity_of(view, nodes, task)
-        anywhere = nodes.walk(nodes.demand(view, task.service_id, task.revision))
-        if affinity is None or any(_is_open(view, i) for i in affinity.select_nodes(anywhere)):
+        if affinity is None or not affinity.required:
             continue
-        for name, node_ids in affinity.undecided.items():
-            return name, node_ids[0], api.VOLUME_ACTION_CHOOSE
-        for name, node_ids in affinity.node_ids_by_volume.items():
-            record = get_record(view, name, node_ids[0])
-            if record is not None and (record.writers or record.adopted):
-                return name, node_ids[0], api.VOLUME_ACTION_ABANDON
-        for node_id, name in affinity.abandoned_by_node.items():
-            if _is_open(view, node_id):
-                return name, node_id, api.VOLUME_ACTION_CHOOSE
+        if not any(_is_open(view, key) for key in affinity.select_nodes()):
+            return affinity.required[0][0]
     for task in filter(is_desired_running, view.tasks()):
-        # After a transfer, a task may stay on a draining node without a replacement that waits.
         node = view.node(task.node_id)
-        if node is not None and not is_available(node) and may_return(view, data_of(task), node):
-            for record in records_of_task(view, task):
-                return record.name, node.id, api.VOLUME_ACTION_ABANDON
-        for volume in task.volumes:
-            if (
-                volume.must_exist
-                and volume.name not in cluster.machine_of(task.node_id).containers.volumes
-            ):
-                return volume.name, task.node_id, api.VOLUME_ACTION_CHOOSE
+        for dataset in of_task(view, task) if node is not None else ():
+            # After a transfer, a task may stay on a draining node without a replacement that waits.
+            if node and not is_available(node) and may_return(view, [dataset], node):
+                return dataset
+            found = cluster.machine_of(task.node_id).containers.store.volumes_of(
+                dataset.generation.id
+            )
+            is_missing = any(one.created and one.name not in found for one in dataset.volumes)
+            if is_missing and task.status.state < api.TASK_STATE_READY:
+                return dataset
     return None
 
 

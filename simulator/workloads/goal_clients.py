@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from simulator.invariants import CheckedCluster
-from simulator.violation import Violation
-from simulator.workloads import specs, volume_removal
+from simulator.workloads import specs
 from simulator.workloads.client import RESERVED_PREFIX, Client
-from simulator.workloads.goal_steps import HAS_EFFECT, OVERTIME_S, running_tasks, wait_for
+from simulator.workloads.goal_steps import OVERTIME_S, running_tasks, wait_for
 from simulator.workloads.inspections import inspect_cluster
 from simulator.world import control
 from simulator.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
 from swarm import api
 from swarm.manager.core.controlapi import networks, resolve
-from swarm.manager.core.store import Ids, StoreChange, View
+from swarm.manager.core.store import Ids, View
 from swarm.model.messages import copy_with
 from swarm.model.services import settings
 from swarm.model.units import NS_PER_SECOND
@@ -41,10 +38,6 @@ class GoalClient(Client):
         self._missing = cluster.goals.missing(workload)
         self._service_name = ""
         self.changes_nodes = workload in _CHANGING_NODES
-        # The names of the volumes that were ever abandoned.
-        self._abandoned: set[str] = set()
-        if workload == "volumes":
-            cluster.invariants.watchers.append(self._note_abandoned)
 
     def run(self, until: float) -> control.Steps:
         yield until * self._rng.uniform(0.7, 1.0)
@@ -161,30 +154,13 @@ class GoalClient(Client):
         yield self._rng.uniform(0.0, 2.0)
         yield from self.create_service(spec)
         for task in (yield from self._await_tasks()) or ():
-            if task.service_id != first.service_id:
-                self._check_inherited(first, task)
+            disk = self._cluster.machine_of(task.node_id).containers
+            written = disk.written_by(task.id) if task.id in disk.by_task else ()
+            if task.service_id != first.service_id and any(first.id in v.rows for v in written):
+                self._cluster.goals.reach("volumes", "inherited")
         yield from self._remove_own()
         yield 1.5
-        yield from volume_removal.remove_volumes(self._caller, self._rng)
-
-    def _check_inherited(self, first: api.Task, task: api.Task) -> None:
-        cluster = self._cluster
-        disk = cluster.machine_of(task.node_id).containers
-        if task.id not in disk.by_task:
-            return
-        if any(first.id in volume.rows for volume in disk.written_by(task.id)):
-            cluster.goals.reach("volumes", "inherited")
-            return
-        # Other users may have removed, restored or abandoned the volume.
-        for name, volume in cluster.machine_of(first.node_id).containers.volumes.items():
-            if first.id in volume.rows and name not in self._abandoned:
-                raise Violation(
-                    HAS_EFFECT, f"{task.service_name} lacks its anonymous volume {name}"
-                )
-
-    def _note_abandoned(self, changes: Sequence[StoreChange]) -> None:
-        rows = (change.new for change in changes if isinstance(change.new, api.VolumeRecord))
-        self._abandoned.update(row.name for row in rows if row.abandoned)
+        yield from self.remove_volumes()
 
     def _set_image(self, image: str) -> control.Steps:
         def change(spec: api.ServiceSpec) -> api.ServiceSpec:

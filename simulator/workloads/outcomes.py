@@ -19,6 +19,7 @@ _Signs = Iterator[tuple[str, str, object]]
 
 class Outcomes:
     def __init__(self, cluster: CheckedCluster) -> None:
+        self._cluster = cluster
         self._goals = cluster.goals
         self._mirror = cluster.invariants.mirror
         # Maps a service's id to the first of its tasks that ran.
@@ -48,22 +49,15 @@ class Outcomes:
                 yield "releases", "rolled back" if new.rollback_to else "deployed", has_succeeded
                 yield "releases", "failed", new.result.state == api.RELEASE_STATE_FAILED
             case _, api.Transfer(error="") as new if new.ended_at_ns:
-                workload = "stack_backups" if new.stack else "transfers"
-                yield (
-                    workload,
-                    "undone" if new.kept_id else "restored",
-                    new.kind == api.TRANSFER_KIND_RESTORE,
-                )
-                yield workload, "moved", new.kind == api.TRANSFER_KIND_MOVE
-                yield workload, "copied", new.kind == api.TRANSFER_KIND_COPY
-            case _, api.VolumeRecord() as new:
-                yield "transfers", "backed up", new.backup.last.id and new.name == "ledger-data"
-                yield (
-                    "stack_backups",
-                    "backed up",
-                    new.backup.whole_set_id and new.name == "blog_data",
-                )
-                yield "databases", "abandoned", new.abandoned and new.name == ORDERS
+                is_stack = new.owner.is_stack
+                workload = "stack_backups" if is_stack else "transfers"
+                yield workload, "backed up", new.kind == api.TRANSFER_KIND_BACKUP
+                yield workload, "restored", new.kind == api.TRANSFER_KIND_RESTORE
+                yield "stack_backups", "returned", is_stack and new.kind == api.TRANSFER_KIND_RETURN
+                yield "transfers", "moved", new.kind == api.TRANSFER_KIND_MOVE
+                yield "transfers", "imported", new.kind == api.TRANSFER_KIND_IMPORT
+                is_reset = new.kind == api.TRANSFER_KIND_RESET
+                yield "databases", "abandoned", is_reset and new.volumes[0].name == ORDERS
             case _:
                 yield "secrets", "removed", change.new is None and change.table == api.TABLE_SECRET
                 yield (
@@ -75,7 +69,9 @@ class Outcomes:
     def _read_start(self, task: api.Task) -> _Signs:
         spec = self._mirror.spec_of(task)
         first = self._first_task_by_service_id.setdefault(task.service_id, task)
-        has_old_data = any(volume.must_exist for volume in task.volumes)
+        disk = self._cluster.machine_of(task.node_id).containers
+        written = disk.written_by(task.id) if task.id in disk.by_task else ()
+        has_old_data = any(task.id not in row for volume in written for row in volume.rows)
         yield "rebalancing", "moved", task.rebalances
         if is_container(spec):
             yield "containers", "ran" if task is first else "ran again", True

@@ -230,12 +230,13 @@ class Probes:
                 api.RemoveVolumesRequest(volumes=[api.VolumePlace(name=f"{stack}_v")]),
                 is_own,
             )
-            yield "ChooseVolumes", api.ChooseVolumesRequest(names=[f"{stack}_v"]), is_own
-            yield "ChooseVolumes", api.ChooseVolumesRequest(service=f"{stack}_db"), is_own
+            yield "LeaveVolumes", api.LeaveVolumesRequest(service=f"{stack}_db"), is_own
+            reset = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESET, volumes=[f"{stack}_v"])
+            yield "CreateTransfer", reset, is_own
             backup = api.CreateTransferRequest(kind=api.TRANSFER_KIND_BACKUP)
-            yield "CreateTransfer", copy_with(backup, stack=stack), is_own
-            yield "CreateTransfer", copy_with(backup, volume=f"{stack}_v"), is_own
-            yield "ListBackups", api.ListBackupsRequest(stack=stack, origin="elsewhere"), False
+            yield "CreateTransfer", copy_with(backup, name=stack), is_own
+            yield "CreateTransfer", copy_with(backup, name=f"{stack}_v"), is_own
+            yield "ListBackups", api.ListBackupsRequest(name="_cluster"), False
 
     def _list_service_calls(self) -> Iterator[_Call]:
         store, grants = self._store, self._grants

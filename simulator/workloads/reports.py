@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from swarm.manager.core.datasets.coverage import judge_coverage
+
 from simulator.invariants.data import SHOWN, check_request
 from simulator.violation import Violation
 from simulator.workloads.probes import ADMIN
@@ -14,7 +16,6 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.requests import requests
 from swarm.manager.core.store import Store
-from swarm.manager.core.volumes.coverage import judge_coverage
 from swarm.model.messages import copy_with
 from swarm.model.services.modes import is_per_node, with_replicas
 
@@ -35,8 +36,8 @@ def check_reports(cluster: Cluster) -> None:
                     f"{service.name} has {count} containers, not {answer.running}/{answer.wanted}",
                 )
         _plan_harmful_updates(store, service)
-    for record in store.rows(api.VolumeRecord):
-        _check_coverage(cluster, record, judge_coverage(store, record, now_ns))
+    for dataset in store.rows(api.Dataset):
+        _check_coverage(cluster, dataset, judge_coverage(store, dataset, now_ns))
 
 
 def _plan_harmful_updates(store: Store, service: api.Service) -> None:
@@ -54,9 +55,9 @@ def _plan_harmful_updates(store: Store, service: api.Service) -> None:
             check_request(store, transaction)
 
 
-def _check_coverage(cluster: Cluster, record: api.VolumeRecord, shown: api.Coverage) -> None:
-    status = record.backup
-    listed = cluster.repositories.list_snapshots(status.target_name, status.repository)
-    there = [one.backup.id for one in listed if one.backup.id == status.last.id]
+def _check_coverage(cluster: Cluster, dataset: api.Dataset, shown: api.Coverage) -> None:
+    listed = (one.backup.id for one in cluster.repositories.list_all())
+    there = [key for key in listed if key == dataset.backup.last.id]
     if there != list(filter(None, [shown.last.id])):
-        raise Violation(SHOWN, f"{record.id} shows {shown.last.id!r}, and its target has {there}")
+        detail = f"{dataset.owner.name} shows {shown.last.id!r}, and its target has {there}"
+        raise Violation(SHOWN, detail)

@@ -23,7 +23,7 @@ _COMPLETIONS_MAX = 6
 # Use few port numbers, so that services compete for them.
 _PORTS = (8080, 8080, 8081)
 # Use only a few volume names, so that services often share one.
-_VOLUME_NAMES = ("data", "shared", "own-{{.Task.Slot}}", "local-{{.Node.ID}}")
+_VOLUME_NAMES = ("data", "shared", "own-{{.Task.Slot}}")
 
 
 def new_spec(name: str, image: str = "image:0") -> api.ServiceSpec:

@@ -1,8 +1,8 @@
-"""A simulated user who backs up, restores, moves and copies volumes, and who drains their nodes."""
+"""A simulated user who backs up, restores, moves and imports volumes, and drains their nodes."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Sequence
 
 from simulator.invariants import CheckedCluster
 from simulator.invariants.volumes import ORDERS
@@ -10,6 +10,7 @@ from simulator.violation import Violation
 from simulator.workloads import specs
 from simulator.workloads.client import Client
 from simulator.workloads.goal_steps import HAS_EFFECT, must_succeed, next_steps, wait_for
+from simulator.workloads.volumes import build_transfers
 from simulator.world import control
 from simulator.world.loop import Wait, spawn
 from swarm import api
@@ -37,12 +38,12 @@ class TransferUser:
     def run(self, until: float) -> control.Steps:
         rng, client = self._rng, self._client
         actions = [self._move, self._restore] * 2
-        actions += [self._back_up, self._cancel, self._drain, self._copy]
+        actions += [self._back_up, self._cancel, self._drain, self._import]
         action_by_step = {
             "backed up": self._back_up,
             "restored": self._restore,
             "moved": self._move,
-            "copied": self._copy,
+            "imported": self._import,
         }
         yield from client.insist(lambda: client.write("adds a target", _add_target))
         yield from client.insist(lambda: client.create_service(_new_ledger("*/6 * * * * *")))
@@ -52,99 +53,76 @@ class TransferUser:
         )
         for step in next_steps(self._cluster, "transfers", rng, until):
             if step:
-                if record := (yield from wait_for(self._cluster, _find_ledger, timeout_s=2.0)):
-                    yield from action_by_step[step](record)
+                if dataset := (yield from wait_for(self._cluster, _find_ledger, timeout_s=2.0)):
+                    yield from action_by_step[step](dataset)
                     yield from wait_for(self._cluster, _is_ledger_free)
                 continue
             leader = self._cluster.leader()
-            if rows := list(leader.store.rows(api.VolumeRecord)) if leader is not None else []:
+            found = leader.store.rows(api.Dataset) if leader is not None else ()
+            if rows := [row for row in found if row.node_id]:
                 yield from rng.choice(actions)(rng.choice(rows))
             yield rng.uniform(0.2, 1.5)
         yield Wait(ended.done)
         while client.busy:
             yield 0.2
 
-    def _move(self, record: api.VolumeRecord) -> control.Steps:
-        to_node = self._rng.choice(["", "", self._rng.choice(list(self._cluster.machines))])
-        yield from self._start(transfers.new_move, api.TRANSFER_KIND_MOVE, record, to_node)
+    def _draw_node(self) -> str:
+        return self._rng.choice(["", "", self._rng.choice(list(self._cluster.machines))])
 
-    def _back_up(self, record: api.VolumeRecord) -> control.Steps:
-        yield from self._start(transfers.new_backup, api.TRANSFER_KIND_BACKUP, record, "")
+    def _move(self, dataset: api.Dataset) -> control.Steps:
+        request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_MOVE, to_node=self._draw_node())
+        return self._start(dataset, request)
 
-    def _restore(self, record: api.VolumeRecord) -> control.Steps:
-        def build(view: View, request: api.CreateTransferRequest, key: str) -> api.Transfer:
-            target, name = transfers.Subject(view, request.volume, request.node).find_origin("")
-            found = self._cluster.repositories.list_snapshots(target.name, name)
-            request.backup_id = found[0].backup.id if found and takes_oldest else ""
-            row = transfers.new_restore(view, request, key, [one.backup for one in found])
-            present = view.get(api.VolumeRecord, record.id) or api.VolumeRecord()
-            latest_id = (
-                present.backup.last.id if found[-1].backup.id == present.backup.last.id else ""
-            )
-            wanted_id = request.backup_id or ("" if present.abandoned else latest_id)
-            if wanted_id not in ("", row.backup.id):
-                raise Violation(HAS_EFFECT, f"{record.id} gets {row.backup.id}, not {wanted_id}")
-            return row
+    def _back_up(self, dataset: api.Dataset) -> control.Steps:
+        return self._start(dataset, api.CreateTransferRequest(kind=api.TRANSFER_KIND_BACKUP))
 
-        takes_oldest = self._rng.random() < 0.3
-        if not record.backup.HasField("last"):
-            yield from self._back_up(record)
+    def _restore(self, dataset: api.Dataset) -> control.Steps:
+        if not dataset.backup.HasField("last"):
+            yield from self._back_up(dataset)
             yield 2.0
-        to_node = self._rng.choice(["", "", self._rng.choice(list(self._cluster.machines))])
-        yield from self._start(build, api.TRANSFER_KIND_RESTORE, record, to_node)
+        request = api.CreateTransferRequest(
+            kind=api.TRANSFER_KIND_RESTORE, to_node=self._draw_node(), replace_silent=True
+        )
+        found = self._cluster.repositories.list_snapshots(_TARGET, dataset.owner.name)
+        request.backup_id = found[0].backup.id if found and self._rng.random() < 0.3 else ""
+        if self._rng.random() < 0.3:
+            request.volumes.append(dataset.volumes[0].name)
+        yield from self._start(dataset, request)
 
-    def _copy(self, _record: api.VolumeRecord) -> control.Steps:
+    def _import(self, _dataset: api.Dataset) -> control.Steps:
         """Copy the database's log, and start the database again a while later."""
         name = f"copy-{self._cluster.new_number()}"
         request = api.CreateTransferRequest(
-            kind=api.TRANSFER_KIND_COPY, volume="ledger-log", as_name=name
+            kind=api.TRANSFER_KIND_IMPORT, name="ledger-log", as_name=name
         )
-
-        def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
-            return objects.create(transfers.new_copy(view, request, ids.new()), _LEDGER)
-
-        yield from self._client.write(f"copies ledger-log to {name}", build)
+        yield from self._client.write(f"imports {name}", build_transfers(self._cluster, request))
         yield self._rng.uniform(2.0, 5.0)
         yield from self._client.write("starts the ledger", _start_ledger)
 
-    def _start(
-        self,
-        new_row: Callable[[View, api.CreateTransferRequest, str], api.Transfer],
-        kind: api.TransferKind.ValueType,
-        record: api.VolumeRecord,
-        to_node: str,
-    ) -> control.Steps:
-        request = api.CreateTransferRequest(
-            kind=kind, volume=record.name, node=record.node_id, to_node=to_node
-        )
+    def _start(self, dataset: api.Dataset, request: api.CreateTransferRequest) -> control.Steps:
+        request.name, request.node = dataset.volumes[0].name, dataset.node_id
+        is_restore = request.kind == api.TRANSFER_KIND_RESTORE
 
-        def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
-            row = new_row(view, request, ids.new())
-            if to_node not in ("", row.to_node_id):
-                raise Violation(HAS_EFFECT, f"{record.id} goes to {row.to_node_id}, not {to_node}")
-            return objects.create(row, _LEDGER)
+        def check(view: View, rows: Sequence[api.Transfer]) -> None:
+            for row in rows:
+                if request.to_node not in ("", row.to_node_id):
+                    raise Violation(HAS_EFFECT, f"{request.name} goes to {row.to_node_id}")
+                if is_restore:
+                    check_chosen_backup(self._cluster, view, row, request.backup_id)
 
         def is_valid(view: View) -> bool:
-            is_idle = record == _find_ledger(view) and _is_ledger_free(view)
-            is_in_place = kind == api.TRANSFER_KIND_RESTORE and not to_node
-            can_restore = (
-                is_in_place
-                and record.backup.HasField("last")
-                and has_one_series(self._cluster, record.name)
-            )
-            return (
-                (can_restore or kind == api.TRANSFER_KIND_BACKUP)
-                and is_idle
-                and is_undisturbed(view, _LEDGER)
-            )
+            is_idle = dataset == _find_ledger(view) and _is_ledger_free(view)
+            is_plain = not (request.to_node or request.volumes or request.backup_id)
+            can_restore = is_restore and is_plain and has_one_series(self._cluster, dataset)
+            is_possible = can_restore or request.kind == api.TRANSFER_KIND_BACKUP
+            return is_possible and is_idle and is_undisturbed(view, dataset)
 
-        yield from self._client.write(
-            f"{api.TransferKind.Name(kind).rpartition('_')[2].lower()}s {record.name}",
-            must_succeed(build, is_valid),
-        )
+        what = f"{api.TransferKind.Name(request.kind).rpartition('_')[2].lower()}s {request.name}"
+        build = build_transfers(self._cluster, request, check)
+        return self._client.write(what, must_succeed(build, is_valid))
 
-    def _cancel(self, record: api.VolumeRecord) -> control.Steps:
-        yield from self._move(record)
+    def _cancel(self, dataset: api.Dataset) -> control.Steps:
+        yield from self._rng.choice([self._move, self._restore])(dataset)
         yield self._rng.uniform(0.0, 2.0)
         leader = self._cluster.leader()
         for row in list(leader.store.rows(api.Transfer)) if leader is not None else ():
@@ -154,8 +132,8 @@ class TransferUser:
                     lambda view, _i, _ns, key=row.id: transfers.cancel(view, key, _LEDGER),
                 )
 
-    def _drain(self, record: api.VolumeRecord) -> control.Steps:
-        """Drain the volume's node for a while. Its moves may not have ended by then."""
+    def _drain(self, dataset: api.Dataset) -> control.Steps:
+        """Drain the dataset's node for a while. Its moves may not have ended by then."""
 
         def drain(spec: api.NodeSpec) -> None:
             spec.availability = api.NODE_AVAILABILITY_DRAIN
@@ -165,9 +143,9 @@ class TransferUser:
             spec.availability = api.NODE_AVAILABILITY_ACTIVE
 
         self.changes_nodes = True
-        yield from self._client.change_node(record.node_id, drain)
+        yield from self._client.change_node(dataset.node_id, drain)
         yield self._rng.uniform(1.0, 4.0)
-        yield from self._client.change_node(record.node_id, activate)
+        yield from self._client.change_node(dataset.node_id, activate)
         while self._client.busy:
             yield 0.2
         self.changes_nodes = False
@@ -179,34 +157,48 @@ def end_schedule(client: Client, delay_s: float, build: control.Build) -> contro
     yield from client.insist(lambda: client.write("ends backups", build))
 
 
-def has_one_series(cluster: CheckedCluster, name: str) -> bool:
-    """Return False if a restore may ask which of a volume's backups the user means."""
+def check_chosen_backup(
+    cluster: CheckedCluster, view: View, restore: api.Transfer, asked_id: str
+) -> None:
+    """Check that a restore takes the backup that its user has named, or else the latest."""
+    last_id = (view.get(api.Dataset, restore.dataset_id) or api.Dataset()).backup.last.id
+    target = objects.require(view, api.BackupTarget, restore.target_id)
+    listed = cluster.repositories.list_snapshots(target.name, restore.repository)
+    wanted_id = asked_id or (last_id if last_id == listed[-1].backup.id else "")
+    if wanted_id not in ("", restore.backup.id):
+        raise Violation(
+            HAS_EFFECT, f"{restore.owner.name} gets {restore.backup.id}, not {wanted_id}"
+        )
+
+
+def has_one_series(cluster: CheckedCluster, dataset: api.Dataset) -> bool:
+    """Return False if there is no backup, or a restore may ask which one the user means."""
     backups = (one.backup for one in cluster.repositories.history)
-    return len({one.series for one in backups if name in one.volumes}) == 1
+    series = {one.series for one in backups if one.owner.name == dataset.owner.name}
+    listed = (one.backup.id for one in cluster.repositories.list_all())
+    return len(series) == 1 and dataset.backup.last.id in listed
 
 
-def is_undisturbed(view: View, prefix: str) -> bool:
-    """Return True if there is no reason to refuse a transfer of the volumes with this prefix."""
-    rows = [
-        row
-        for row in view.rows(api.VolumeRecord)
-        if (row.service_name or row.name).startswith(prefix)
-    ]
+def is_undisturbed(view: View, dataset: api.Dataset) -> bool:
+    """Return True if there is no reason to refuse a transfer of the dataset."""
     return (
         view.incarnation == 1
-        and all(row.created and not row.abandoned and view.node(row.node_id) for row in rows)
+        and view.node(dataset.node_id) is not None
+        and all(volume.created for volume in dataset.volumes)
         and all(node.status.state == api.NODE_STATE_READY for node in view.nodes())
+        and all(node.reported_incarnation == 1 for node in view.nodes())
         and not any(row.HasField("quarantine") for row in view.services())
     )
 
 
-def _find_ledger(view: View) -> api.VolumeRecord | None:
-    rows = (row for row in view.rows(api.VolumeRecord) if row.name == "ledger-data")
-    return next((row for row in rows if row.created and not row.abandoned), None)
+def _find_ledger(view: View) -> api.Dataset | None:
+    rows = (row for row in view.rows(api.Dataset) if row.owner.name in (_LEDGER, _READER))
+    return next((row for row in rows if any(one.created for one in row.volumes)), None)
 
 
 def _is_ledger_free(view: View) -> bool:
-    return all(row.ended_at_ns for row in view.rows(api.Transfer) if "ledger-log" in row.volumes)
+    rows = view.rows(api.Transfer)
+    return all(has_ended(row) for row in rows if row.owner.name in (_LEDGER, _READER))
 
 
 def _add_target(view: View, ids: Ids, _now_ns: int) -> api.Transaction:

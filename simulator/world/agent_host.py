@@ -179,6 +179,7 @@ class AgentHost(Restartable):
                 description=description,
                 address=self.name,
                 boot=str(self._boots),
+                generations=self.containers.store.list_generations(),
             )
         )
         if self.is_shutting_down:
@@ -370,7 +371,7 @@ class AgentHost(Restartable):
                 containers.remove(task_id)
                 self._submit_after(self._rng.uniform(0.001, 0.1), events.Removed(task_id))
             case effects.ListVolumes():
-                found = containers.volumes_on_disk()
+                found = list(containers.store.outside)
                 self._submit_after(self._rng.uniform(0.001, 0.1), events.VolumesListed(found))
             case effects.OpenPorts(task_id, ports):
                 endpoints = [
@@ -399,7 +400,7 @@ class AgentHost(Restartable):
                 self.call_later(0.01, self.machine.router.report_ports)
             case effects.ResumeBuild():
                 self.machine.router.resume_build(effect)
-            case _ if isinstance(effect, effects.StepEffect):
+            case _ if isinstance(effect, effects.DataEffect):
                 self.steps.perform_effect(effect)
             case _ if isinstance(effect, effects.RouterEffect):
                 self.machine.router.perform_effect(effect)
@@ -414,6 +415,8 @@ class AgentHost(Restartable):
                 return events.RuntimeListFailed(error)
             case effects.ListVolumes():
                 return events.VolumesListFailed(error)
+            case effects.ListGenerations():
+                return events.GenerationsListFailed(error)
             case effects.FindOutsideWriters(task_id):
                 return events.OutsideWritersFound(task_id, {}, error)
             case effects.Start(task_id):

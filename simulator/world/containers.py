@@ -8,14 +8,15 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from simulator.violation import Violation
 from simulator.world.agent_checks import check_task_files
 from simulator.world.loop import Loop, Signal
-from swarm import api
-from swarm.model.volumes import is_named_volume, writable_sources
+from simulator.world.volumes import Volume, VolumeStore
+from swarm.model.volumes import is_named_volume
 from swarm.worker.core import events
+from swarm.worker.core.volumes import check_missing
 from swarm.worker.runtime.driver import (
     ContainerState,
     Endpoint,
@@ -23,18 +24,12 @@ from swarm.worker.runtime.driver import (
     Found,
     Health,
     HealthStatus,
+    PathsDeclared,
     RuntimeRefused,
     Started,
     TaskRun,
 )
-from swarm.worker.runtime.mounts import (
-    check_required,
-    container_mounts,
-    volume_names,
-    volume_targets,
-    writable_volumes,
-)
-from swarm.worker.runtime.volumes import node_volume
+from swarm.worker.runtime.mounts import container_mounts
 
 # Docker Swarm waits only a minute for a task to stop. This grace period is deliberately longer.
 LONG_GRACE_S = 64
@@ -69,9 +64,17 @@ class Behaviour:
     ignore_signals: bool = False
 
 
+class Mounted(NamedTuple):
+    generation_id: str
+    volume: Volume
+    is_written: bool
+
+
 @dataclass(slots=True)
 class Container:
     run: TaskRun
+    # Maps a path in the container to its volume. Scratch volumes aren't simulated.
+    mounts: dict[str, Mounted]
     state: ContainerState = ContainerState.CREATED
     exit: Exit | None = None
     started: Started | None = None
@@ -81,18 +84,6 @@ class Container:
     @property
     def health(self) -> Health:
         return Health(HealthStatus.HEALTHY if self.is_healthy else HealthStatus.UNHEALTHY)
-
-
-@dataclass(slots=True, eq=False)
-class Volume:
-    """A volume on a machine's disk. A task with write access adds a row at its start and end."""
-
-    description: api.NodeVolume
-    rows: set[str] = field(default_factory=set[str])
-    # True for a copy that is unfinished, or that was made while a task wrote to the original.
-    is_torn: bool = False
-    # A container outside the cluster writes to the volume until this time.
-    outside_writer_until: float = 0.0
 
 
 @dataclass(slots=True)
@@ -112,10 +103,7 @@ class Containers:
     # Is called with a task's id before its container starts.
     on_start: Callable[[Containers, str], None]
     by_task: dict[str, Container] = field(default_factory=dict[str, Container])
-    # The machine's volumes, keyed by name. They outlive their containers.
-    volumes: dict[str, Volume] = field(default_factory=dict[str, Volume])
-    # The volumes that restores and moves have replaced.
-    kept: list[Volume] = field(default_factory=list[Volume])
+    store: VolumeStore = field(default_factory=VolumeStore)
     # Callbacks that notify the agent when a container exits, keyed by task ID.
     _waiting: dict[str, Notify] = field(default_factory=dict[str, Notify])
     # Callbacks that notify the agent when a container's health changes, keyed by task ID.
@@ -155,9 +143,18 @@ class Containers:
             for task_id, container in self.by_task.items()
         ]
 
-    def mounts_of(self, run: TaskRun) -> Sequence[api.Mount]:
+    def _mount_volumes(self, run: TaskRun) -> dict[str, Mounted]:
+        """Return the task's volumes by path, and create those that may start empty."""
         declared = [DATA_PATH] if run.container.image.startswith(DATABASE_IMAGE) else []
-        return container_mounts(run, {"Volumes": declared}, self.name)
+        assigned, mounts = {one.name: one for one in run.volumes}, dict[str, Mounted]()
+        for mount in filter(is_named_volume, container_mounts(run, {"Volumes": declared})):
+            wanted = assigned[mount.source]
+            volumes = self.store.volumes_of(wanted.generation_id)
+            if wanted.name not in volumes:
+                check_missing(wanted, self.store.outside, self.name)
+            volume = volumes.setdefault(wanted.name, Volume(wanted.name))
+            mounts[mount.target] = Mounted(wanted.generation_id, volume, not mount.read_only)
+        return mounts
 
     # Each runtime operation below returns its duration in seconds and a result event.
 
@@ -168,30 +165,23 @@ class Containers:
             refused = self.rng.random() < 0.3
             return delay, events.PrepareFailed(run.task_id, "no such image", refused)
         try:
-            check_required(run, self.volumes_on_disk())
+            mounts = self._mount_volumes(run)
+        except PathsDeclared as declared:
+            return delay, events.PathsDeclared(run.task_id, declared.paths)
         except RuntimeRefused as error:
             return delay, events.PrepareFailed(run.task_id, str(error), True)
-        self.by_task.setdefault(run.task_id, Container(run))
-        mounts = list(filter(is_named_volume, self.mounts_of(run)))
-        for mount in mounts:
-            self.volumes.setdefault(
-                mount.source, Volume(node_volume(mount.source, mount.volume_labels))
-            )
-        mounted = [self.volumes[mount.source].description for mount in mounts]
-        data = writable_volumes(run, mounted)
-        return delay, events.Prepared(run.task_id, mounted, data, volume_targets(mounts))
+        self.by_task.setdefault(run.task_id, Container(run, mounts))
+        data = [volume.name for volume in self.written_by(run.task_id)]
+        targets = {one.name: one.target for one in run.volumes if one.target and one.name in data}
+        return delay, events.Prepared(run.task_id, data, targets)
 
     def written_by(self, task_id: str) -> list[Volume]:
         """Return the volumes that a task's container can write to."""
-        mounts = self.mounts_of(self.by_task[task_id].run)
-        names = writable_sources(mounts, api.MOUNT_TYPE_VOLUME)
-        return [self.volumes[name] for name in names if name in self.volumes]
+        return [one.volume for one in self.by_task[task_id].mounts.values() if one.is_written]
 
     def find_outside_writers(self, names: Sequence[str]) -> dict[str, str]:
-        known = filter(self.volumes.__contains__, names)
-        return {
-            n: "outsider" for n in known if self.volumes[n].outside_writer_until > self.loop.now
-        }
+        named = (one for one in self.store.list_volumes() if one.name in names)
+        return {one.name: "outsider" for one in named if one.outside_writer_until > self.loop.now}
 
     def written_now(self) -> list[Volume]:
         """Return the volumes that a running container can write to."""
@@ -283,21 +273,9 @@ class Containers:
         self.end_container(task_id, 137)
         self.by_task.pop(task_id, None)
 
-    def volumes_on_disk(self) -> list[api.NodeVolume]:
-        """Return the machine's volumes, sorted by name."""
-        return [self.volumes[name].description for name in sorted(self.volumes)]
-
-    def remove_volumes(self, names: Sequence[str]) -> list[api.NodeVolume]:
-        """Remove the named volumes unless they are in use, and return the remaining ones."""
-        in_use = {
-            name
-            for container in self.by_task.values()
-            for name in volume_names(self.mounts_of(container.run))
-        }
-        for name in names:
-            if name not in in_use:
-                self.volumes.pop(name, None)
-        return self.volumes_on_disk()
+    def is_mounted(self, volume: Volume) -> bool:
+        """Return True if a running or stopped container mounts the volume."""
+        return any(m.volume is volume for one in self.by_task.values() for m in one.mounts.values())
 
     def remove_by_hand(self, rng: random.Random) -> None:
         """Remove a container (usually the newest) without telling the agent."""

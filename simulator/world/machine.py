@@ -6,7 +6,6 @@ manager.
 
 from __future__ import annotations
 
-import hashlib
 import random
 from collections.abc import Sequence
 from copy import deepcopy
@@ -82,7 +81,6 @@ class Machine:
             resources=self.whole,
             engine=api.EngineDescription(feature_level=cluster.scenario.feature_level),
             routes=[MACHINE_ROUTE],
-            volume_key=api.VolumeKey(digest=hashlib.sha256(name.encode()).digest()),
             root_ids=map(root_id_of, self.roots),
         )
         if "users" in cluster.scenario.workloads and len(cluster.machines) == 1:
@@ -144,9 +142,9 @@ class Machine:
         self.agent.submit(agent_events.Described(self.description))
 
     def full_description(self) -> api.NodeDescription:
-        """Return the machine's node description, including its volumes."""
+        """Return the machine's node description, including the runtime's own volumes."""
         description = deepcopy(self.description)
-        description.volumes.extend(self.containers.volumes_on_disk())
+        description.outside_volumes[:] = sorted(self.containers.store.outside)
         return description
 
     def start_manager(self) -> None:

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import dataclass, field
 
-from simulator.violation import Violation
-from simulator.world.containers import Volume
+from simulator.world.volumes import Volume
 from swarm import api
 
 
@@ -14,9 +13,6 @@ from swarm import api
 class Snapshot:
     backup: api.VolumeBackup
     volume_by_name: dict[str, Volume]
-    # The true times between which the tasks were paused.
-    paused_at: float = 0.0
-    resumed_at: float = 0.0
 
 
 @dataclass(slots=True)
@@ -45,33 +41,6 @@ class Repositories:
         backup.id = f"b{len(self.history)}."
         listed = self.list_snapshots(step.repository.target_name, step.repository.name)
         listed.append(snapshot)
-        same = [
-            one
-            for one in listed
-            if one.backup.series == backup.series
-            and one.backup.HasField("part") == bool(step.part.set_id)
-        ]
+        same = [one for one in listed if one.backup.series == backup.series]
         for old in same[: -step.keep["last"]] if step.keep.get("last") else ():
-            if not step.whole_set_id or old.backup.part.set_id != step.whole_set_id:
-                listed.remove(old)
-        if self.is_whole(backup.part.set_id):
-            self._check_instant(backup.part.set_id)
-
-    def is_whole(self, set_id: str) -> bool:
-        """Return True if all parts of the set were uploaded, and claim the common instant."""
-        parts = [one.backup.part for one in self._list_together(set_id)]
-        return bool(parts) and len({part.number for part in parts}) == parts[0].count
-
-    def _list_together(self, set_id: str) -> list[Snapshot]:
-        parts = (one for one in self.history if one.backup.part.is_together)
-        return [one for one in parts if one.backup.part.set_id == set_id]
-
-    def _check_instant(self, set_id: str) -> None:
-        parts = self._list_together(set_id)
-        first = min(parts, key=lambda one: one.resumed_at)
-        last = max(parts, key=lambda one: one.paused_at)
-        if first.backup.part.count > 1 and first.resumed_at < last.paused_at:
-            raise Violation(
-                "a whole backup shows one instant",
-                f"{first.backup.hostname} resumed before {last.backup.hostname} paused",
-            )
+            listed.remove(old)

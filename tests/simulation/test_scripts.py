@@ -30,7 +30,6 @@ from simulator.world.loop import Wait, spawn
 from simulator.world.machine import ADDRESSES, Machine
 from swarm import api
 from swarm.manager.core.controlapi import networks, service
-from swarm.manager.core.controlapi.transfers import new_move
 from swarm.manager.core.store import snapshot
 from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.cluster.scale import Scale
@@ -187,11 +186,11 @@ def move_while_copies_fail(cluster: CheckedCluster, user: Client) -> Steps:
     yield 2.0
     leader = cluster.leader()
     assert leader is not None
-    [record] = leader.store.rows(api.VolumeRecord)
+    [dataset] = leader.store.rows(api.Dataset)
     failure = volume_steps._StepFailed("connection reset")
     with patch.object(volume_steps.StepRunner, "_send", side_effect=failure):
         yield from transfers.TransferUser(cluster)._start(
-            new_move, api.TRANSFER_KIND_MOVE, record, ""
+            dataset, api.CreateTransferRequest(kind=api.TRANSFER_KIND_MOVE)
         )
         yield 5.0
 

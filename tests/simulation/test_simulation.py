@@ -30,10 +30,10 @@ def test_clusters_without_faults_reach_their_goals() -> None:
 
 
 def test_report_names_the_step_that_is_missed_most() -> None:
-    missed = ([], ["moved", "copied"], ["copied"])
+    missed = ([], ["moved", "imported"], ["imported"])
     results = [Result(0, missed_steps={"transfers": steps}) for steps in missed]
     assert list(runner.describe_goals(results)) == [
-        'transfers: the goal was reached in 1 of 3 seeds, and 2 missed "copied"'
+        'transfers: the goal was reached in 1 of 3 seeds, and 2 missed "imported"'
     ]
 
 

@@ -10,8 +10,9 @@ from simulator.scenario import Scenario
 from simulator.trace import Trace
 from simulator.world.ca import FIRST_ROOT
 from simulator.world.cluster import Cluster
-from simulator.world.containers import DATA_PATH, Containers, Volume
+from simulator.world.containers import DATA_PATH, Containers
 from simulator.world.loop import spawn
+from simulator.world.volumes import Volume
 from swarm import api
 from swarm.client import Client
 from swarm.client.channel import CallError
@@ -25,9 +26,7 @@ from swarm.manager.core.controlapi import backup_targets, objects
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Store
 from swarm.model.messages import copy_with
-from swarm.model.stacks.stacks import anonymous_volume_labels
 from swarm.worker.core.events import Deregister, VolumesRemoved, Wake
-from swarm.worker.runtime.mounts import volume_names
 from tests.support.users import ROOT
 
 MANAGER = "n1"
@@ -82,6 +81,21 @@ class StoryCluster(Cluster):
             version = self.store.store_version
             self.wait(min(timeout_s, 1.2))
 
+    def check_at_rest(self) -> None:
+        """Wait until the transfers have ended, and have left no unfinished generation."""
+        end = self.now + 30
+        while leftovers := self._list_leftovers():
+            assert self.now < end, f"The cluster doesn't come to rest: {leftovers}"
+            self.wait(1)
+
+    def _list_leftovers(self) -> list:
+        found = [row for row in self.store.rows(api.Transfer) if not row.ended_at_ns]
+        # A transfer waits for a job, and a story's jobs end only if a rule says so.
+        if any("the job" in view.waits_for for view in self.client.transfers.list()):
+            return []
+        disks = map(self.disk_of, filter(self.is_reachable, self.machines))
+        return found + [f for one in disks for f in one.store.folders.values() if not f.is_complete]
+
     def skip_time(self, seconds: float) -> None:
         """Set all clocks forward, as if the machines had been suspended."""
         for machine in self.machines.values():
@@ -113,8 +127,8 @@ class StoryCluster(Cluster):
         disk = self.disk_of(task.node_id)
         if not (self.is_reachable(task.node_id) and disk.is_running(task.id)):
             return None
-        mounts = disk.mounts_of(disk.by_task[task.id].run)
-        return disk.volumes.get({one.target: one.source for one in mounts}.get(DATA_PATH))
+        mounted = disk.by_task[task.id].mounts.get(DATA_PATH)
+        return mounted and mounted.volume
 
     def repair_nodes(self) -> None:
         self.network.heal_links()
@@ -131,8 +145,7 @@ class StoryCluster(Cluster):
         self.wait(10)
         new = self.new_machine(api.NODE_ROLE_WORKER)
         new.clock = old.clock
-        new.containers.volumes, new.containers.kept = old.containers.volumes, old.containers.kept
-        new.description.volume_key.former = node_id.encode()
+        new.containers.store = old.containers.store
         spawn(self.loop, new.join_cluster(random.Random(0)))
 
     def back_up(self) -> list:
@@ -188,6 +201,8 @@ class _Channel:
         self._world = world
         # The warnings and notes of all responses.
         self.warnings: list[str] = []
+        # The volumes that the nodes have deleted on request.
+        self.removed: list[Volume] = []
         self._api = ControlApi(**{one.name: self for one in fields(ControlApi) if one.init})
         self._api._read_repository = self._read_repository
 
@@ -233,33 +248,35 @@ class _Channel:
 
     async def list(self) -> dict[str, api.NodeVolumesResponse]:
         node_ids = filter(self._world.is_reachable, self._world.machines)
-        return {
-            key: api.NodeVolumesResponse(volumes=self._list_disk(key), kept=self._list_kept(key))
-            for key in node_ids
-        }
-
-    def _list_kept(self, node_id: str):
-        for key, volumes in self._world.machines[node_id].agent.steps.replaced.items():
-            if volumes:
-                yield api.KeptFolder(id=key, volumes=volumes, node_id=node_id)
+        return {key: api.NodeVolumesResponse(volumes=self._list_disk(key)) for key in node_ids}
 
     def _list_disk(self, node_id: str):
-        disk = self._world.disk_of(node_id)
-        used = volume_names([m for one in disk.by_task.values() for m in disk.mounts_of(one.run)])
-        for one in disk.volumes_on_disk():
-            labels = anonymous_volume_labels(one.service_id, one.slot) if one.service_id else {}
-            yield api.Volume(name=one.name, node_id=node_id, labels=labels, in_use=one.name in used)
+        disk, core = self._world.disk_of(node_id), self._world.machines[node_id].agent.core
+        for key in ("", *core.datasets):
+            for name, volume in disk.store.volumes_of(key).items():
+                in_use = disk.is_mounted(volume)
+                yield api.Volume(name=name, node_id=node_id, generation_id=key, in_use=in_use)
+
+    async def measure(self, _ids_by_node):
+        return {}
 
     async def remove(self, requests):
-        removals = []
-        for node_id in filter(self._world.is_reachable, requests):
-            machine = self._world.machines[node_id]
-            machine.containers.remove_volumes(requests[node_id].names)
-            machine.agent.submit(VolumesRemoved())
-            for name in requests[node_id].names:
-                refusal = "volume is in use" if name in machine.containers.volumes else ""
-                removals.append(api.VolumeRemoval(name=name, node_id=node_id, refusal=refusal))
-        return removals
+        reachable = filter(self._world.is_reachable, requests)
+        return [self._remove(key, place) for key in reachable for place in requests[key].volumes]
+
+    def _remove(self, node_id: str, place: api.VolumePlace) -> api.VolumeRemoval:
+        machine, key = self._world.machines[node_id], place.generation_id
+        disk, removal = machine.containers, api.VolumeRemoval(name=place.name, node_id=node_id)
+        removal.generation_id, volumes = key, disk.store.volumes_of(key)
+        going = [volume for name, volume in volumes.items() if place.name in ("", name)]
+        is_in_force = not place.name and key in machine.agent.core.datasets
+        if is_in_force or any(map(disk.is_mounted, going)):
+            return copy_with(removal, refusal="volume is in use")
+        self.removed += [volumes.pop(volume.name) for volume in going]
+        if not place.name:
+            disk.store.folders.pop(key, None)
+        machine.agent.submit(VolumesRemoved())
+        return removal
 
     async def _read_repository(self, target, name: str, *, create=False, forget_ids=()):
         listed = self._world.repositories.list_snapshots(target.name, name)

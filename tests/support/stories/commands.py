@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial, wraps
-from itertools import filterfalse
 
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
 from simulator.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
+from simulator.world.volumes import Volume
 from swarm import api
 from swarm.client import SwarmError
 from swarm.client.operations import volumes
@@ -22,11 +22,13 @@ from swarm.model.services.containers import REMOVE_AFTER_NS, is_container, new_c
 from swarm.model.services.settings import CANARY, SCHEDULE
 from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_SECOND
+from swarm.worker.core.events import VolumesRemoved
 from tests.support.stories.backups import Backups
 from tests.support.stories.cluster import DAY_S, MANAGER, StoryCluster
 from tests.support.stories.memory import Memory
 
 STACK = "app"
+_STACK_OWNER = api.DatasetOwner(name=STACK, is_stack=True)
 # An update of two replicas ends in this time, and a silent node is down.
 _SETTLE_S = 7.0
 _SWITCH_WARNING = re.compile(r"Service (?P<service>\S+) no longer has the volume (?P<volume>\S+)")
@@ -95,7 +97,8 @@ SERVICE = _service(lambda _: True)
 VOLUME = _volume(lambda _: True)
 JOB = _service(lambda spec: spec.HasField("replicated_job"))
 WITH_CANARY = _service(lambda spec: CANARY.label in spec.annotations.labels)
-BACKED_UP = _volume(lambda one: one.HasField("backup"))
+BACKED_UP = _volume(lambda one: one.coverage.HasField("last"))
+GENERATION = Listed(lambda story: [*story.generations])
 NODE = Listed(lambda story: [*story.world.machines])
 WORKER = Listed(lambda story: story.world.machines.keys() - {MANAGER})
 
@@ -135,6 +138,8 @@ class Story(RuleBasedStateMachine):
         self.copy = None
         self.pause_s = _SETTLE_S
         self.cluster_backups = []
+        # True until a command gives the stack a reason to have its data in several places.
+        self.is_plain = True
         # The text of the latest refusal, and a function that repeats its command.
         self.refusal = "", None
         self.stack_deploy(file=file, prune=False)
@@ -146,6 +151,10 @@ class Story(RuleBasedStateMachine):
         self.services = {view.service.name: view for view in self.client.services.list()}
         listed = self.client.volumes.list().volumes
         self.volumes = {f"{one.name[:12]}@{one.node_id}": one for one in listed}
+        shown = self.client.volumes.list_generations()
+        self.generations = {f"{one.id[:6]}@{one.node_id}": one for one in shown}
+        common = {one.dataset_id for one in listed if one.owner == _STACK_OWNER}
+        assert len(common) <= 1 or not self.is_plain, "the stack's data is in several places"
         self.cluster_backups.append((self.world.back_up(), self.memory.list_mounted()))
 
     def read_warnings(self) -> None:
@@ -164,7 +173,7 @@ class Story(RuleBasedStateMachine):
         """Type what the latest refusal has suggested, and repeat the refused command."""
         (text, repeat), self.refusal = self.refusal, ("", None)
         for words in (_COPY_ADVICE if takes_data else _ABANDON_ADVICE).findall(text):
-            (self._copy if takes_data else self._leave)(*words)
+            (self._import if takes_data else self._leave)(*words)
             self.look_around(_SETTLE_S)
         repeat()
         if self.refusal[0] not in ("", text):  # Each refusal has the commands for one volume.
@@ -194,10 +203,12 @@ class Story(RuleBasedStateMachine):
 
     @command("CreateService", name=NAMES, kind=KINDS, mount=MOUNTS)
     def service_create(self, name, kind, mount):
+        self.is_plain = False
         self.client.services.create(new_spec(name, kind, mount))
 
     @command("CreateService", rm=FLAG, mount=MOUNTS)
     def container_run(self, rm, mount):
+        self.is_plain &= not mount
         self.client.services.create(new_spec("box", "run --rm" if rm else "run", mount))
 
     @command("UpdateService", service=SERVICE, mount=st.none() | MOUNTS, image=IMAGES)
@@ -215,6 +226,7 @@ class Story(RuleBasedStateMachine):
 
     @command("UpdateService", service=SERVICE, node=NODE)
     def service_constrain(self, service, node):
+        self.is_plain = False
         placement = api.Placement(constraints=[f"node.id=={node}"])
         self.client.services.edit(service, lambda spec: spec.task.placement.CopyFrom(placement))
 
@@ -261,73 +273,82 @@ class Story(RuleBasedStateMachine):
     def volume_create(self, name):
         volumes.create_volume(self.client, api.Volume(name=name))
 
+    @command(node=NODE, name=VOLUME_NAMES)
+    def docker_creates_volume(self, node, name):
+        """Leave a volume with files in the node's runtime, as Docker Compose would."""
+        outside = self.world.disk_of(node).store.outside
+        outside.setdefault(name, Volume(name, {f"row of Docker {self.world.new_number()}"}))
+        self.world.machines[node].agent.submit(VolumesRemoved())
+
     @command("CreateTransfer", volume=VOLUME, name=VOLUME_NAMES)
     def volume_create_from(self, volume, name):
-        self._transfer(volume, api.TRANSFER_KIND_COPY, as_name=name)
+        found = self.volumes[volume]
+        self._import(f"{found.node_id}:{found.name}" if found.node_id else found.name, name)
 
-    def _copy(self, source: str, name: str) -> None:
-        request = api.CreateTransferRequest(
-            kind=api.TRANSFER_KIND_COPY, volume=source, as_name=name
-        )
-        self.client.transfers.create(request)
+    def _import(self, source: str, name: str) -> None:
+        self.is_plain = False
+        self._transfer(api.TRANSFER_KIND_IMPORT, name=source, as_name=name)
 
-    @command("ChooseVolumes", service=NAMES, volume=VOLUME)
+    @command("LeaveVolumes", service=NAMES, volume=VOLUME)
     def volume_abandon_for_service(self, service, volume):
         self._leave(service, self.volumes[volume].name)
 
     def _leave(self, service: str, shown: str) -> None:
-        action = api.VOLUME_ACTION_ABANDON
-        request = api.ChooseVolumesRequest(
-            names=[shown], action=action, service=service, force=True
-        )
-        self.client.volumes.choose(request)
+        self.client.volumes.leave(service, [shown])
         for name in self._resolve(shown):
             self.memory.allow_leaving(service, name)
 
     @command("RemoveVolumes RemoveVolumeDefinition", volume=VOLUME)
     def volume_rm(self, volume):
         found = self.volumes[volume]
-        rows = self.memory.read_rows(found.name, found.node_id)
-        volumes.remove_volumes(self.client, [found])
-        self.memory.allow_deletion(found.name, rows)
+        with self._deleting([found]):
+            volumes.remove_volumes(self.client, [found])
 
     @command("RemoveVolumes", every=FLAG)
     def volume_prune(self, every):
-        def confirm(listed):
-            for one in listed:
-                self.memory.allow_deletion(one.name, self.memory.read_rows(one.name, one.node_id))
-            return True
+        confirmed = []
+        with self._deleting(confirmed):
+            volumes.prune_volumes(
+                self.client, every=every, confirm=lambda listed: not confirmed.extend(listed)
+            )
 
-        volumes.prune_volumes(self.client, every=every, confirm=confirm)
+    @contextmanager
+    def _deleting(self, named: list[api.Volume]):
+        """Give up the data of the volumes that the user has named or confirmed."""
+        yield
+        for one in named:
+            self.memory.allow_deletion(v for v in self.world.channel.removed if v.name == one.name)
+            self.memory.allow_hiding(
+                lambda _, sight, one=one: (
+                    (sight.dataset_id, sight.volume) == (one.dataset_id, one.name)
+                )
+            )
 
-    @command("ChooseVolumes", volume=VOLUME)
-    def volume_abandon(self, volume):
-        found = self._choose(volume, api.VOLUME_ACTION_ABANDON)
-        self.memory.abandon(found.name, found.node_id)
-
-    @command("ChooseVolumes", volume=_volume(lambda one: one.is_abandoned))
-    def volume_abandon_undo(self, volume):
-        found = self._choose(volume, api.VOLUME_ACTION_UNDO)
-        self.memory.reclaim(found.name, found.node_id)
-
-    @command("ChooseVolumes", volume=VOLUME)
-    def volume_choose(self, volume):
-        found = self._choose(volume, api.VOLUME_ACTION_CHOOSE)
-        for node_id in self.world.machines.keys() - {found.node_id}:
-            self.memory.abandon(found.name, node_id)
-        self.memory.reclaim(found.name, found.node_id)
-
-    def _choose(self, volume: str, action) -> api.Volume:
+    @command("CreateTransfer", volume=VOLUME, force=FLAG)
+    def volume_abandon(self, volume, force):
         found = self.volumes[volume]
-        request = api.ChooseVolumesRequest(
-            names=[found.name], nodes=[found.node_id], action=action, force=True
+        self._transfer(
+            api.TRANSFER_KIND_RESET, volumes=[found.name], node=found.node_id, replace_silent=force
         )
-        self.client.volumes.choose(request)
-        return found
+
+    @command("CreateTransfer", generation=GENERATION, force=FLAG)
+    def generation_use(self, generation, force):
+        found = self.generations[generation]
+        self._transfer(
+            api.TRANSFER_KIND_RETURN, name=found.id, node=found.node_id, replace_silent=force
+        )
+
+    @command("RemoveVolumes", generation=GENERATION)
+    def generation_rm(self, generation):
+        found = self.generations[generation]
+        going = [*self.world.disk_of(found.node_id).store.volumes_of(found.id).values()]
+        volumes.remove_generation(self.client, found)
+        self.memory.allow_deletion(going)
 
     @command("CreateTransfer", volume=VOLUME, to=NODE)
     def volume_move(self, volume, to):
-        self._transfer(volume, api.TRANSFER_KIND_MOVE, to_node=to)
+        found = self.volumes[volume]
+        self._transfer(api.TRANSFER_KIND_MOVE, name=found.name, node=found.node_id, to_node=to)
 
     @precondition(lambda story: story.world.store.rows(api.Transfer))
     @command("CancelTransfer")
@@ -336,12 +357,9 @@ class Story(RuleBasedStateMachine):
             if not has_ended(view.transfer):
                 self.client.transfers.cancel(view.transfer.id)
 
-    def _transfer(self, volume: str, kind, **more) -> api.Transfer:
-        found = self.volumes[volume]
-        request = api.CreateTransferRequest(
-            kind=kind, volume=found.name, node=found.node_id, **more
-        )
-        return self.client.transfers.create(request).transfer
+    def _transfer(self, kind, **fields) -> list[api.Transfer]:
+        answer = self.client.transfers.create(api.CreateTransferRequest(kind=kind, **fields))
+        return [view.transfer for view in answer.transfers]
 
     # Backups
 
@@ -358,36 +376,45 @@ class Story(RuleBasedStateMachine):
     def target_rm(self, name):
         self.client.backup_targets.remove(name)
 
-    @command("PruneBackups", name=TARGETS, service=NAMES)
-    def target_prune(self, name, service):
-        request = api.PruneBackupsRequest(origin=f"{name}/{service}")
-        self.backups.allow_pruning(one.id for one in self.client.backup_targets.prune(request))
+    @command("PruneBackups", name=st.just(STACK) | NAMES, target=TARGETS)
+    def backup_prune(self, name, target):
+        request = api.PruneBackupsRequest(name=name, target=target)
+        self.backups.allow_pruning(one.id for one in self.client.backups.prune(request))
 
     @command("CreateTransfer", volume=VOLUME)
-    def volume_backup(self, volume):
-        self._transfer(volume, api.TRANSFER_KIND_BACKUP)
+    def backup_create(self, volume):
+        self._transfer(api.TRANSFER_KIND_BACKUP, name=self.volumes[volume].owner.name)
 
-    @command("CreateTransfer")
-    def stack_backup(self):
-        self.client.transfers.create_set(api.CreateTransferRequest(stack=STACK))
-
-    @command("CreateTransfer", volume=BACKED_UP, as_name=st.just("") | VOLUME_NAMES)
-    def volume_restore(self, volume, as_name):
-        row = self._transfer(volume, api.TRANSFER_KIND_RESTORE, as_name=as_name)
-        self.backups.check_own(row.backup.id, has_own=bool(self.volumes[volume].backup.last.id))
-        self._await_restore([row])
+    @command(
+        "CreateTransfer", volume=BACKED_UP, is_whole=FLAG, to=st.none() | NODE.strategy, force=FLAG
+    )
+    def backup_restore(self, volume, is_whole, to, force):
+        found = self.volumes[volume]
+        for row in self._transfer(
+            api.TRANSFER_KIND_RESTORE,
+            name=found.owner.name,
+            volumes=[] if is_whole else [found.name],
+            to_node=to,
+            replace_silent=force,
+        ):
+            self.backups.check_own(row.backup.id, has_own=row.dataset_id == found.dataset_id)
 
     @precondition(lambda story: story.world.repositories.history)
-    @command("CreateTransfer", how=st.sampled_from([{}, {"undo": True}, {"as_name": "other"}]))
-    def stack_restore(self, how):
-        request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, stack=STACK, **how)
-        self._await_restore([view.transfer for view in self.client.transfers.create_set(request)])
+    @command("CreateTransfer", name=st.just(STACK) | NAMES, only_lost=FLAG)
+    def backup_restore_by_name(self, name, only_lost):
+        """Restore data that the cluster may no longer know, or whose node is lost."""
+        self.is_plain = False
+        self._transfer(
+            api.TRANSFER_KIND_RESTORE, name=name, only_lost=only_lost, replace_silent=True
+        )
 
-    def _await_restore(self, rows: list[api.Transfer]) -> None:
-        self.memory.allow_hiding(lambda _, sight: any(sight.volume in row.volumes for row in rows))
-        # A row that was written during the restore would be replaced too.
-        self.world.wait(_SETTLE_S)
-        self.cancel_transfers()
+    @precondition(lambda story: story.world.repositories.history)
+    @command("CopyStack")
+    def backup_restore_as(self):
+        rows = self._transfer(api.TRANSFER_KIND_RESTORE, name=STACK, as_name="other")
+        self.look_around(_SETTLE_S)
+        release = rows[0].backup.release
+        self.client.stacks.copy(api.CopyStackRequest(stack=STACK, release=release, as_name="other"))
 
     @precondition(lambda story: story.world.repositories.history)
     @command(commands_ago=st.integers(0, 5), is_test_restore=FLAG)
@@ -409,7 +436,7 @@ class Story(RuleBasedStateMachine):
         copy.wait(_SETTLE_S)
         for one in copy.client.volumes.list().volumes:
             with suppress(SwarmError):
-                asked = api.CreateTransferRequest(kind=kind, volume=one.name, node=one.node_id)
+                asked = api.CreateTransferRequest(kind=kind, name=one.name, replace_silent=True)
                 copy.client.transfers.create(asked)
         copy.wait(_SETTLE_S)
         assert not (self.is_test_restore and history[before:]), (
@@ -421,6 +448,7 @@ class Story(RuleBasedStateMachine):
 
     @command("UpdateNode", node=NODE, to=st.sampled_from(["ACTIVE", "DRAIN", "PAUSE"]), move=FLAG)
     def node_update(self, node, to, move):
+        self.is_plain = False
         row = self.client.nodes.get(node).node
         row.spec.availability = api.NodeAvailability.Value(f"NODE_AVAILABILITY_{to}")
         if move and to == "DRAIN":
@@ -432,15 +460,13 @@ class Story(RuleBasedStateMachine):
     @command("RemoveNode", node=WORKER, abandon=FLAG)
     def node_rm(self, node, abandon):
         self.client.nodes.remove(node, force=True, abandon_volumes=abandon)
-        for name in self.world.disk_of(node).volumes if abandon else ():
-            self.memory.abandon(name, node)
+        given_up = {one.dataset_id for one in self.volumes.values() if one.node_id == node}
+        self.memory.allow_hiding(lambda _, sight: abandon and sight.dataset_id in given_up)
 
     @command(node=WORKER)
     def leave_and_join(self, node):
+        self.memory.note_absences(leaving=node)
         self.world.rejoin(node)
-        # docs/design/data.md promises nothing for a node that has joined after the backup.
-        self.world.wait(1)
-        self.cluster_backups.clear()
 
     @command(node=NODE)
     def reboot(self, node):
@@ -473,18 +499,25 @@ class Story(RuleBasedStateMachine):
         row.spec.task_history_limit, row.spec.rebalance_after_ns = history, 60 * NS_PER_SECOND
         self.client.cluster.update(row.meta.version, row.spec)
 
-    @command(commands_ago=st.integers(0, 5))
-    def cluster_restore(self, commands_ago):
-        backup, mounted = self.cluster_backups[-1 - commands_ago :][0]
-        # The user was told to switch lost machines off, and to start all workers for a restore.
-        for node in filterfalse(self.world.is_reachable, self.world.machines):
-            self.world.machines[node].power_off()
+    @command()
+    def come_to_rest(self):
+        """Repair all nodes. Then no transfer, and none of its files, may be left."""
         self.world.repair_nodes()
+        self.look_around(_SETTLE_S)
+        self.world.check_at_rest()
+
+    @command(commands_ago=st.integers(0, 5) | st.integers(0, 40), late=st.sets(NODE.strategy))
+    def cluster_restore(self, commands_ago, late):
+        """Restore the state. The workers in `late` are switched off, and may never return."""
+        backup, mounted = self.cluster_backups[-1 - commands_ago :][0]
+        self.is_plain = False
+        for node in sorted(late - {MANAGER}):
+            self.world.machines[node].power_off()
         self.world.restore(backup)
         # The user has asked for the services of that time, which mount the volumes of that time.
         self.memory.allow_hiding(lambda name, sight: (name, sight.volume) not in mounted)
 
-    @command(days=st.sampled_from([1, 6, 8]))
+    @command(days=st.sampled_from([1, 400]))
     def wait_days(self, days):
         self.look_around(_SETTLE_S)
         self.world.skip_time(days * DAY_S)

@@ -23,12 +23,14 @@ def check_bounded(
 
 
 def count_leftovers(world: StoryCluster) -> Counter[str]:
-    tables = (api.VolumeRecord, api.Service, api.ServiceRevision, api.Task)
+    tables = (api.Dataset, api.Service, api.ServiceRevision, api.Task)
     left = Counter({table.__name__: len(world.store.rows(table)) for table in tables})
-    left["writers"] = sum(len(row.writers) for row in world.store.rows(api.VolumeRecord))
+    volumes = (volume for row in world.store.rows(api.Dataset) for volume in row.volumes)
+    left["users"] = sum(len(volume.users) for volume in volumes)
     for machine in world.machines.values():
         disk = machine.containers
-        left.update(volumes=len(disk.volumes), containers=len(disk.by_task))
+        left.update(generations=len(disk.store.folders), containers=len(disk.by_task))
+        left.update(volumes=len([*disk.store.list_volumes()]))
     return left
 
 

@@ -1,21 +1,23 @@
 """The model: the rows that a user's services have written, and the data that the user gave up.
 
-It reads no volume record, and asks no function of the product whether a loss is allowed.
+It reads no dataset, and asks no function of the product whether a loss is allowed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import count
+from math import inf
 from typing import NamedTuple
 
-from simulator.world.containers import Volume
+from simulator.invariants.volumes import REPLACING_KINDS
+from simulator.world.volumes import Volume, VolumeStore
 from swarm import api
-from tests.support.stories.cluster import DAY_S, StoryCluster
+from tests.support.stories.cluster import StoryCluster
 
-# docs/how-to/volumes.md promises to keep an anonymous volume this long after its service.
-KEPT_S = 7 * DAY_S
+# The leader stops the tasks of a fork within this time after it has heard of it.
+_NOTICE_S = 0.5
 
 
 class DataDeletedError(AssertionError):
@@ -35,9 +37,10 @@ class Owner(NamedTuple):
 
 @dataclass
 class Sight:
-    """The rows that a replica has last seen, and the name of their volume."""
+    """The rows that a replica must see again, and the volume in which it has seen them."""
 
     volume: str
+    dataset_id: str
     rows: set[str]
     # True if the user has agreed, or was told, that the service gets another volume.
     may_leave: bool = False
@@ -47,76 +50,92 @@ class Memory:
     def __init__(self, world: StoryCluster) -> None:
         self._world = world
         self._numbers = count(1)
-        # Each pair of a volume's name and a row must stay on some disk.
+        # Each pair of a volume's name and a row must stay on some disk, unless a user deletes it.
         self._stored: set[tuple[str, str]] = set()
-        # A replica is an owner with a slot, or with a node if the service is global.
-        self._sight_by_replica: dict[tuple[Owner, int | str], Sight] = {}
-        self._owner_by_anonymous_volume: dict[str, Owner] = {}
-        self._listed_at_by_owner: dict[Owner, float] = {}
-        self._abandoned: set[Volume | None] = set()
+        self._deleted: set[tuple[str, str]] = set()
+        # A replica is an owner with a slot, or with a disk if the service is global.
+        self._sight_by_replica: dict[tuple[Owner, int | VolumeStore], Sight] = {}
+        self._ended_transfer_ids: set[str] = set()
+        # Maps each disk whose node has missed a recovery to the time until which that excuses.
+        self._absent_until_by_disk: dict[VolumeStore, float] = {}
 
     def check_and_write(self) -> None:
         """Check both promises, and let each running replica write another row."""
         world = self._world
-        views = {view.service.id: view for view in world.client.services.list()}
-        self._listed_at_by_owner |= {_owner_of(view): world.now for view in views.values()}
-        self._allow_expiry()
-        if lost := self._stored - {*self._read_disks()}:
+        self.note_absences()
+        self._note_replacements()
+        if lost := self._stored - self._deleted - _read_disks(self._list_disks()):
             raise DataDeletedError(f"These rows are on no disk: {sorted(lost)}")
+        views = {view.service.id: view for view in world.client.services.list()}
         for task in (view.task for view in world.client.tasks.list()):
             is_up = task.status.state == task.desired_state == api.TASK_STATE_RUNNING
             if is_up and task.service_id in views and (volume := world.open_data(task)):
                 self._visit_replica(views[task.service_id], task, volume)
-        self._stored = {*self._read_disks()}
+        self._stored = _read_disks(self._list_disks())
 
     def _visit_replica(self, view: api.ServiceView, task: api.Task, volume: Volume) -> None:
-        owner, name = _owner_of(view), volume.description.name
-        if volume.description.service_id:
-            if view.spec.HasField("remove_after_ns"):
-                return  # With `run --rm`, the user has given this volume up.
-            self._owner_by_anonymous_volume.setdefault(name, owner)
-        replica = (owner, task.slot or task.node_id)
-        before = self._sight_by_replica.get(replica, Sight(name, set()))
+        owner, name = _owner_of(view), volume.name
+        replica = (owner, task.slot or self._world.disk_of(task.node_id).store)
+        before = self._sight_by_replica.get(replica, Sight(name, "", set()))
         has_left = before.volume != name
-        if (missing := before.rows - rows_in(volume)) and not (has_left and before.may_leave):
+        missing = set() if has_left and before.may_leave else before.rows - rows_in(volume)
+        if hidden := missing - self._read_unknowable():
             raise DataHiddenError(
-                f"{owner.name}.{replica[1]} runs with {name[:12]} on {task.node_id}, and misses "
-                f"{sorted(missing)} of {before.volume[:12]}"
+                f"{owner.name}.{task.slot} runs with {name[:12]} on {task.node_id}, and misses "
+                f"{sorted(hidden)} of {before.volume[:12]}"
             )
         assert not volume.is_torn, f"{owner.name} runs on an unfinished copy"
-        if volume in self._abandoned:  # A global service keeps using it.
-            self._sight_by_replica.pop(replica, None)
-            return
         volume.rows.add(f"row {next(self._numbers)}")
+        dataset_id = next(one.dataset_id for one in task.volumes if one.name == name)
+        # Rows that are still missing count again as soon as their node returns.
         self._sight_by_replica[replica] = Sight(
-            name, rows_in(volume), before.may_leave and not has_left
+            name, dataset_id, rows_in(volume) | missing, before.may_leave and not has_left
         )
 
-    def _read_disks(self) -> Iterator[tuple[str, str]]:
-        for disk in map(self._world.disk_of, self._world.machines):
-            for volume in (*disk.volumes.values(), *disk.kept):
-                yield from ((volume.description.name, row) for row in rows_in(volume))
+    def _list_disks(self) -> list[VolumeStore]:
+        return [machine.containers.store for machine in self._world.machines.values()]
 
-    def _allow_expiry(self) -> None:
-        for name, owner in self._owner_by_anonymous_volume.items():
-            if self._world.now >= self._listed_at_by_owner[owner] + KEPT_S:
-                self.allow_deletion(name, {row for at, row in self._stored if at == name})
+    def note_absences(self, leaving: str = "") -> None:
+        """Track the nodes that a recovered cluster can't ask. `leaving` is about to be one."""
+        world, until_by_disk = self._world, self._absent_until_by_disk
+        for node_id, machine in world.machines.items() if world.store.incarnation > 1 else ():
+            disk, node = machine.containers.store, world.store.node(node_id) or api.Node()
+            if node.reported_incarnation == world.store.incarnation:
+                until_by_disk[disk] = min(until_by_disk.get(disk, 0), world.now + _NOTICE_S)
+            elif node_id == leaving or not world.is_reachable(node_id):
+                until_by_disk[disk] = inf
+
+    def _read_unknowable(self) -> set[str]:
+        """Return the rows that only the nodes have that have missed the recovery."""
+        disks, now = self._list_disks(), self._world.now
+        absent = [disk for disk in disks if now < self._absent_until_by_disk.get(disk, 0)]
+        present = [disk for disk in disks if disk not in absent]
+        return {row for _, row in _read_disks(absent) - _read_disks(present)}
+
+    def _note_replacements(self) -> None:
+        """Stop expecting the rows that a user's transfer has replaced. A failed one has none."""
+        for row in (view.transfer for view in self._world.client.transfers.list()):
+            if row.ended_at_ns and row.id not in self._ended_transfer_ids:
+                self._ended_transfer_ids.add(row.id)
+                if row.kind in REPLACING_KINDS and not row.error:
+                    self.allow_hiding(lambda _, sight, row=row: self._is_replaced(sight, row))
+
+    def _is_replaced(self, sight: Sight, transfer: api.Transfer) -> bool:
+        is_named = any(volume.name == sight.volume for volume in transfer.volumes)
+        if sight.dataset_id == transfer.dataset_id:
+            # On another node, the volumes that the transfer lacks start empty.
+            return is_named or transfer.to_node_id != transfer.node_id
+        listed = self._world.client.volumes.list().volumes
+        return is_named and all(one.dataset_id != sight.dataset_id for one in listed)
 
     def list_mounted(self) -> set[tuple[str, str]]:
         """Return the name of each service with the volumes in which it has rows."""
         sights = self._sight_by_replica.items()
         return {(owner.name, sight.volume) for (owner, _), sight in sights if sight.rows}
 
-    def _find_volume(self, name: str, node_id: str) -> Volume | None:
-        return self._world.disk_of(node_id).volumes.get(name) if node_id else None
-
-    def read_rows(self, name: str, node_id: str) -> set[str]:
-        volume = self._find_volume(name, node_id)
-        return rows_in(volume) if volume else set()
-
-    def allow_deletion(self, name: str, rows: set[str]) -> None:
-        self._stored -= {(name, row) for row in rows}
-        self.allow_hiding(lambda _, sight: sight.volume == name and sight.rows <= rows)
+    def allow_deletion(self, volumes: Iterable[Volume]) -> None:
+        for volume in volumes:
+            self._deleted |= {(volume.name, row) for row in volume.rows}
 
     def allow_hiding(self, is_meant: Callable[[str, Sight], bool]) -> None:
         """Stop expecting rows. `is_meant` gets a service's name and what its replica has seen."""
@@ -128,13 +147,10 @@ class Memory:
         for (owner, _), sight in self._sight_by_replica.items():
             sight.may_leave |= (owner.name, sight.volume) == (service, volume)
 
-    def reclaim(self, name: str, node_id: str) -> None:
-        self._abandoned.discard(self._find_volume(name, node_id))
 
-    def abandon(self, name: str, node_id: str) -> None:
-        self._abandoned.add(self._find_volume(name, node_id))
-        rows = self.read_rows(name, node_id)
-        self.allow_hiding(lambda _, sight: sight.volume == name and sight.rows <= rows)
+def _read_disks(disks: Iterable[VolumeStore]) -> set[tuple[str, str]]:
+    volumes = (volume for disk in disks for volume in disk.list_volumes())
+    return {(volume.name, row) for volume in volumes for row in rows_in(volume)}
 
 
 def _owner_of(view: api.ServiceView) -> Owner:

@@ -4,8 +4,10 @@ from collections import Counter, deque
 from hashlib import sha256
 
 from simulator.world.agent_checks import CONFIG_MARK
-from simulator.world.containers import JOB_IMAGE, Volume
+from simulator.world.containers import JOB_IMAGE
+from simulator.world.volumes import Volume
 from swarm import api
+from swarm.client.operations.volumes import remove_volumes
 from swarm.manager.core.alerts import problems
 from swarm.manager.core.controlapi import images
 from swarm.manager.core.store.kinds import KINDS
@@ -40,7 +42,10 @@ class Shop:
         world.client.stacks.deploy(request)
         self._wait_until(lambda: self._is_deployed() and self._list_running(f"{preview}_db"))
         world.client.stacks.remove(preview)
-        world.wait(1)
+        world.wait(2)
+        # Nothing expires, so the shop's CI deletes the volume.
+        listed = world.client.volumes.list().volumes
+        remove_volumes(world.client, [one for one in listed if one.owner.name == preview])
         uploads = world.repositories.history
         uploads.clear()
         # The report runs at midnight, and the backups are due before the morning.
@@ -96,8 +101,9 @@ class Shop:
         for machine in self.world.machines.values():
             sizes["agent rows"] += len(machine.agent.rows)
             sizes["agent bytes"] += sum(map(len, machine.agent.rows.values()))
+            sizes["generations"] += len(machine.containers.store.folders)
             sizes["containers"] += len(machine.containers.by_task)
-            sizes["volumes"] += len(machine.containers.volumes)
+            sizes["volumes"] += len([*machine.containers.store.list_volumes()])
             _count_entries(machine.agent.core, "", sizes, set())
         return sizes
 

@@ -1,0 +1,80 @@
+"""The volumes on a simulated machine's disk. They outlive its containers and its node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from simulator.violation import Violation
+from swarm import api
+from swarm.worker.core.events import StoredGeneration
+
+RETIRED = "a retired generation is never used again"
+
+
+@dataclass(slots=True, eq=False)
+class Volume:
+    """A task with write access adds a row at its start and at its end."""
+
+    name: str
+    rows: set[str] = field(default_factory=set[str])
+    # True for a copy that is unfinished, or that was made while a task wrote to the original.
+    is_torn: bool = False
+    # A container outside the cluster writes to the volume until this time.
+    outside_writer_until: float = 0.0
+
+    def copy_as(self, name: str, *, is_torn: bool = False) -> Volume:
+        return Volume(name, {*self.rows}, self.is_torn or is_torn)
+
+
+@dataclass(slots=True)
+class Folder:
+    """A generation. Without a manifest, it is a transfer's unfinished work."""
+
+    volumes: dict[str, Volume] = field(default_factory=dict[str, Volume])
+    manifest: api.Dataset | None = None
+    is_complete: bool = False
+
+    @property
+    def is_retired(self) -> bool:
+        return self.manifest is not None and self.manifest.generation.is_retired
+
+
+@dataclass(slots=True, eq=False)
+class VolumeStore:
+    # Maps a generation's id to its folder.
+    folders: dict[str, Folder] = field(default_factory=dict[str, Folder])
+    # The runtime's own volumes by name, such as those that Docker Compose has left.
+    outside: dict[str, Volume] = field(default_factory=dict[str, Volume])
+
+    def volumes_of(self, generation_id: str) -> dict[str, Volume]:
+        """Return a generation's volumes by name, or the runtime's own for the id ""."""
+        return self.folders.get(generation_id, Folder()).volumes if generation_id else self.outside
+
+    def list_volumes(self) -> Iterator[Volume]:
+        """Yield all volumes except those of unfinished work."""
+        yield from self.outside.values()
+        for folder in self.folders.values():
+            yield from folder.volumes.values() if folder.manifest is not None else ()
+
+    def list_generations(self) -> dict[str, StoredGeneration]:
+        return {
+            key: StoredGeneration(folder.manifest, frozenset(folder.volumes), folder.is_complete)
+            for key, folder in self.folders.items()
+        }
+
+    def write_manifest(self, manifest: api.Dataset) -> None:
+        folder = self.folders.setdefault(manifest.generation.id, Folder())
+        if folder.is_retired and not manifest.generation.is_retired:
+            raise Violation(RETIRED, f"{manifest.hostname} activates {manifest.generation.id}")
+        folder.manifest = manifest
+
+    def complete_generation(self, generation: api.Generation) -> list[Volume]:
+        """Take over the volumes of older generations once, and return them."""
+        folder, taken = self.folders[generation.id], list[Volume]()
+        for name, older_id in () if folder.is_complete else sorted(generation.takes.items()):
+            if volume := self.volumes_of(older_id).pop(name, None):
+                folder.volumes[name] = volume
+                taken.append(volume)
+        folder.is_complete = True
+        return taken
