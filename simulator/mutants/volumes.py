@@ -3,32 +3,32 @@
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from simulator.patching import Real, mutant, stub
 from swarm import api
-from swarm.manager.core.dispatcher.sessions import Sessions
-from swarm.manager.core.orchestrator import volume_recorder
-from swarm.manager.core.scheduler import volume_affinity
-from swarm.manager.core.volumes import records, writers
+from swarm.manager.core.datasets import mounts, reports, writers
+from swarm.manager.core.store import View
 from swarm.worker.core import outside_writers
 from swarm.worker.core.task import TaskStateMachine
 
 
-@mutant(records.holds_data)
-def global_volume_counts(real: Real, record: api.VolumeRecord) -> bool:
-    """Plant a bug that takes the empty volumes of a global service for the database's."""
-    return True
+@mutant(mounts._find_holders)
+def renamed_service_starts_empty(
+    real: Real, view: View, location: mounts.Location, need: mounts.Need
+) -> list[api.Dataset]:
+    """Plant a bug that loses a volume when its service comes back under another name."""
+    return [row for row in real(view, location, need) if mounts._is_own(location.user, need, row)]
 
 
-@mutant(volume_affinity._Search._are_used, part_of="global-volume-counts")
-def _any_volume_will_do(real: Real, *_: object) -> bool:
-    return True
+@mutant(reports.list_obsolete)
+def deleted_before_copy_has_run(real: Real, view: View, node_id: str) -> Iterator[str]:
+    """Plant a bug that deletes a generation as soon as it has moved."""
+    return (key for row in view.rows(api.Dataset) for key in row.generation.copied_ids)
 
 
-# This planted bug doesn't record the volumes that only a task's agent knows.
-stub("anonymous-volume-unrecorded", volume_recorder._record_unnamed, returns=None)
-
-# This planted bug loses a volume when its service comes back under another name.
-stub("renamed-service-starts-empty", volume_affinity._Search._locate_foreign, returns=None)
+# This planted bug gives each service of a stack its own dataset.
+stub("stack-is-scattered", mounts.find_homes, returns=[])
 
 # With this planted bug, neither the managers nor the agent wait for a stopping writer.
 stub("stopping-writer-ignored", writers._must_end_first, returns=False)
@@ -36,6 +36,3 @@ stub("stopping-writer-ignored", TaskStateMachine.is_stopping, returns=False)
 
 # This planted bug starts a task although a container outside the cluster writes to its volume.
 stub("outside-writer-ignored", outside_writers.why_waiting, returns="")
-
-# With this planted bug, a node isn't told that its volume was abandoned.
-stub("abandoned-volume-unmarked", Sessions._resend_marks, returns=None)

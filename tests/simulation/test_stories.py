@@ -1,20 +1,18 @@
 """Only a command about data deletes data, and a service sees its data or the command refuses."""
 
-from itertools import count
-
 import pytest
 from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from swarm.api.v1.control_pb2 import DESCRIPTOR
 from swarm.manager.core.controlapi import visible_data
-from swarm.manager.core.transfers import backups, outcomes
-from swarm.manager.core.volumes import anonymous
+from swarm.manager.core.datasets import reports
+from swarm.manager.core.transfers import backups, outcomes, preconditions
+from swarm.worker.core.generations import Generations
 from tests.support.stories.backups import BackupLostError
-from tests.support.stories.cluster import DAY_S, StoryCluster
+from tests.support.stories.cluster import StoryCluster
 from tests.support.stories.commands import RULED_METHODS, Story, new_spec
 from tests.support.stories.growth import (
-    check_bounded,
     check_job_is_bounded,
     count_leftovers,
     finish_task,
@@ -24,11 +22,13 @@ from tests.support.stories.memory import DataDeletedError, DataHiddenError
 METHODS_BY_REASON = {
     "It only reads.": """
         Audit CheckRegistryAccess DiagnoseNetworks DiskUsage Drill Events Explain Plan ReadFiles
-        ReadRoot ResolveImages SaveImage ServiceHistory ServiceLogs StackHistory Stats
+        ReadBackup ReadRoot ResolveImages SaveImage ServiceHistory ServiceLogs StackHistory
+        Stats
     """,
     "It only reads. A story takes the same snapshot after each command.": "Backup",
     "It only carries other requests.": "Calls",
     "It acts inside a container, as the model does when it writes a row.": "Attach WriteFiles",
+    "It only feeds an import, as the rule docker_creates_volume does.": "SendArchive",
     "It changes images. The rule service_update adds and removes a VOLUME.": """
         BuildImage CommitContainer LoadImage PruneImages PullImage PushImage RegisterImages
         RemoveImage TagImage UpdateRegistry CreateRegistryCertificate
@@ -57,26 +57,122 @@ def test_story_notices_a_missing_refusal(monkeypatch) -> None:
         story.stack_deploy(file={"app_db": ("single", "a")}, prune=False)
 
 
-def test_story_notices_an_early_expiry(monkeypatch) -> None:
-    monkeypatch.setattr(anonymous, "KEEP_NS", anonymous.KEEP_NS // 2)
+def begin_on_worker() -> Story:
+    """Return a story whose database has written to volume a on n2. n3 is another worker."""
     story = Story()
-    story.begin(workers=0, file={"app_db": ("single", "")})
-    story.stack_rm()
+    story.begin(workers=2, file={"app_db": ("single", "a")})
+    story.volume_move(volume=next(iter(story.volumes)), to="n2")
+    story.come_to_rest()
+    assert list_places(story) == ["n2"]
+    return story
+
+
+def list_places(story: Story) -> list[str]:
+    """Return the nodes on which a container runs."""
+    return [key for key in story.world.machines if story.world.disk_of(key).running_ids()]
+
+
+def restore_while_n2_is_off() -> Story:
+    """Restore the database on n3. The last state that is backed up has it on n2."""
+    story = begin_on_worker()
+    story.backup_create(volume="a@n2")
+    story.switch_off(node="n2")
+    before = story.cluster_backups[:-1]
+    story.backup_restore(volume="a@n2", is_whole=True, to="n3", force=True)
+    assert list_places(story) == ["n3"]
+    story.cluster_backups = before
+    return story
+
+
+def test_recovery_takes_the_newer_generation(monkeypatch) -> None:
+    def tell() -> list[str]:
+        story = restore_while_n2_is_off()
+        story.world.repair_nodes()
+        story.cluster_restore(commands_ago=0, late=set())
+        story.come_to_rest()
+        return list_places(story)
+
+    assert tell() == ["n3"]
+    monkeypatch.setattr(reports, "descends_from", lambda *_: False)
+    monkeypatch.setattr(reports, "_has_forked", lambda *_: False)
+    with pytest.raises(DataHiddenError):
+        tell()
+
+
+def test_late_node_with_newer_data_stops_the_service(monkeypatch) -> None:
+    def tell() -> Story:
+        story = restore_while_n2_is_off()
+        story.world.repair_nodes()
+        story.cluster_restore(commands_ago=0, late={"n3"})
+        story.look_around(10)
+        assert list_places(story) == ["n2"], "no node that is up knows better"
+        story.come_to_rest()
+        return story
+
+    story = tell()
+    assert not list_places(story)
+    (fork,) = (key for key in story.generations if key.endswith("n3"))
+    story.generation_use(generation=fork, force=False)
+    assert list_places(story) == ["n3"]
+    monkeypatch.setattr(reports, "_has_forked", lambda *_: False)
+    with pytest.raises(DataHiddenError):
+        tell()
+
+
+def test_retired_generation_waits_for_its_successor(monkeypatch) -> None:
+    def tell() -> None:
+        story = restore_while_n2_is_off()
+        story.repair_nodes()
+        story.cluster_restore(commands_ago=1, late={"n3"})
+        story.look_around(10)
+        assert not list_places(story)
+        story.come_to_rest()
+        assert list_places(story) == ["n3"]
+
+    tell()
+    monkeypatch.setattr(Generations, "_is_withdrawn", lambda *_: False)
+    with pytest.raises(AssertionError, match="n2"):
+        tell()
+
+
+def test_silent_node_that_returns_in_time_keeps_its_data(monkeypatch) -> None:
+    def tell() -> list[str]:
+        story = begin_on_worker()
+        story.backup_create(volume="a@n2")
+        story.cut_off(node="n2")
+        story.set_pace(pause_s=0.1)
+        story.backup_restore(volume="a@n2", is_whole=True, to="n3", force=True)
+        story.world.machines["n3"].agent.pause()
+        story.world.machines["n2"].agent.crash()
+        story.world.repair_nodes()
+        story.world.wait(1)
+        story.world.machines["n3"].agent.resume()
+        story.come_to_rest()
+        return list_places(story)
+
+    assert tell() == ["n2"]
+    monkeypatch.setattr(preconditions, "_check_replaced", lambda *_: ())
+    assert tell() == ["n3"], "the story must reach the check"
+
+
+def test_story_notices_a_deleted_generation(monkeypatch) -> None:
+    monkeypatch.setattr(Generations, "_is_unneeded", lambda _self, _key, stored, _: stored.manifest)
+    story = begin_on_worker()
     with pytest.raises(DataDeletedError):
-        story.wait_days(days=6)
+        story.volume_abandon(volume="a@n2", force=False)
 
 
 def test_story_notices_a_copy_that_continues_the_series(monkeypatch) -> None:
     def tell() -> None:
         story = Story()
         story.begin(workers=0, file={"app_db": ("single", "a")})
-        story.volume_backup(volume="a@n1")
+        story.backup_create(volume="a@n1")
         story.restore_a_copy(commands_ago=0, is_test_restore=False)
-        story.volume_backup(volume="a@n1")
+        story.backup_create(volume="a@n1")
         story.copy_backs_up()
 
     tell()
-    monkeypatch.setattr(outcomes, "_record_restore", lambda *_: None)
+    monkeypatch.setattr(outcomes, "_record_replacement", lambda *_: None)
     monkeypatch.setattr(backups, "is_current", lambda *_: True)
     with pytest.raises(BackupLostError):
         tell()
@@ -103,19 +199,6 @@ def test_run_with_rm_leaves_nothing() -> None:
         finish_task(world)
     world.wait(40)
     assert count_leftovers(world) == before
-
-
-def test_daily_run_and_rm_stop_growing_after_a_week() -> None:
-    world, names = StoryCluster(workers=0), (f"box{number}" for number in count())
-
-    def run_and_remove() -> None:
-        world.skip_time(DAY_S)
-        created = world.client.services.create(new_spec(next(names), "run"))
-        finish_task(world)
-        world.client.services.remove(created.service.service.id)
-        world.wait_for_rest()
-
-    check_bounded(world, run_and_remove, warm_up=9, rounds=20)
 
 
 def test_agent_forgets_the_specs_of_removed_services() -> None:

@@ -20,7 +20,6 @@ OVERLAP = "no two tasks of a slot run at once when the order is stop-first"
 UNROUTED = "connections go only to tasks with a route"
 WITH_DATA = "a task sees all acknowledged writes"
 MOVED = "a move loses no write"
-COMPLETE = "a task starts only on a complete copy"
 SAME_ANSWER = "a repeated request gets the same answer"
 STARTED_ONCE = "a task's container is started once"
 # Committing an entry without a quorum can violate any of these invariants.
@@ -65,7 +64,6 @@ UPDATED = ("an update respects its parallelism", CONVERGES)
 # The bugs that seeds rarely find are in tests/simulation/test_scripts.py.
 BUGS = {
     "retry-recorded-again": Bug("each change has one audit record", recipe="users"),
-    "anonymous-volume-unrecorded": Bug(WITH_DATA, recipe="volumes"),
     "ack-before-fsync": Bug(*LOST, recipe="all_managers_crash slow_disk"),
     "acknowledged-on-change": Bug(*ACKNOWLEDGED, recipe="delay drop updates"),
     "acknowledged-when-relayed": Bug(*ACKNOWLEDGED),
@@ -142,7 +140,6 @@ BUGS = {
         recipe="short_outage volumes",
     ),
     "update-delay-by-worker": Bug(*UPDATED, recipe="clock_skew updates"),
-    "global-volume-counts": Bug(WITH_DATA, recipe="databases"),
     "renamed-service-starts-empty": Bug(WITH_DATA, recipe="databases"),
     "stopping-writer-ignored": Bug(
         "no task starts on a volume that a stopping task writes to", recipe="databases"
@@ -150,16 +147,17 @@ BUGS = {
     "outside-writer-ignored": Bug(
         "no task starts on a volume that an outside container writes to", recipe="databases"
     ),
-    "abandoned-volume-unmarked": Bug(
-        "a restored cluster starts no task on abandoned data", recipe="databases"
+    "deleted-before-copy-has-run": Bug(
+        "only a command deletes data, unless a complete copy has run", recipe="transfers"
     ),
-    "last-pass-too-early": Bug(MOVED, COMPLETE, recipe="transfers"),
-    "restore-under-running-task": Bug(
-        "no volume is replaced under a running task", recipe="transfers"
+    "stack-is-scattered": Bug("a stack without constraints has one dataset", recipe="stack_backups"),
+    "commit-before-last-pass": Bug(MOVED, "an import loses no write", recipe="transfers"),
+    "transfer-under-running-task": Bug(
+        MOVED, "no volume is replaced under a running task", recipe="transfers"
     ),
-    "parts-pause-alone": Bug("a whole backup shows one instant", recipe="stack_backups"),
-    "restore-not-reverted": Bug(
-        "a stack's restore replaces all volumes or none", recipe="stack_backups"
+    "restore-continues-series": Bug(
+        "a backup expires only older backups of the same data", recipe="transfers"
     ),
+    "migration-not-repeated": Bug(CONVERGES, recipe="stack_backups"),
     "vote-without-fsync": Bug(*LOST, recipe="election_crash manager_crash slow_disk"),
 }

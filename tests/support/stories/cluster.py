@@ -199,8 +199,6 @@ class _Channel:
 
     def __init__(self, world: StoryCluster) -> None:
         self._world = world
-        # The warnings and notes of all responses.
-        self.warnings: list[str] = []
         # The volumes that the nodes have deleted on request.
         self.removed: list[Volume] = []
         self._api = ControlApi(**{one.name: self for one in fields(ControlApi) if one.init})
@@ -216,11 +214,9 @@ class _Channel:
                 patch.multiple("asyncio", to_thread=_call_here, gather=_gather),
                 patch.object(backup_targets, "derive_key_seed", return_value=b""),
             ):
-                answer = _run_coroutine(getattr(self._api, method.name)(request, CallContext(ROOT)))
+                return _run_coroutine(getattr(self._api, method.name)(request, CallContext(ROOT)))
         except InvalidRequest as error:
             raise CallError(_STATUS[error.code], error.message) from None
-        self.warnings += [*getattr(answer, "warnings", ()), *getattr(answer, "notes", ())]
-        return answer
 
     # Manager and Forwarding
 
@@ -257,8 +253,8 @@ class _Channel:
                 in_use = disk.is_mounted(volume)
                 yield api.Volume(name=name, node_id=node_id, generation_id=key, in_use=in_use)
 
-    async def measure(self, _ids_by_node):
-        return {}
+    async def measure(self, _generations) -> None:
+        pass
 
     async def remove(self, requests):
         reachable = filter(self._world.is_reachable, requests)

@@ -31,7 +31,6 @@ STACK = "app"
 _STACK_OWNER = api.DatasetOwner(name=STACK, is_stack=True)
 # An update of two replicas ends in this time, and a silent node is down.
 _SETTLE_S = 7.0
-_SWITCH_WARNING = re.compile(r"Service (?P<service>\S+) no longer has the volume (?P<volume>\S+)")
 _COPY_ADVICE = re.compile(r"`swarmctl volume create --from (\S+) (\S+)`")
 _ABANDON_ADVICE = re.compile(r"`swarmctl volume abandon --service (\S+) (\S+)`")
 # The Control methods that some rule sends.
@@ -120,7 +119,6 @@ def command(methods: str = "", **arguments):
                 story.refusal = str(error), partial(run, story, **values)
                 story.look_around(0)
             else:
-                story.read_warnings()
                 story.look_around(story.pause_s)
 
         return run
@@ -156,12 +154,6 @@ class Story(RuleBasedStateMachine):
         common = {one.dataset_id for one in listed if one.owner == _STACK_OWNER}
         assert len(common) <= 1 or not self.is_plain, "the stack's data is in several places"
         self.cluster_backups.append((self.world.back_up(), self.memory.list_mounted()))
-
-    def read_warnings(self) -> None:
-        while self.world.channel.warnings:
-            if told := _SWITCH_WARNING.search(self.world.channel.warnings.pop()):
-                for name in self._resolve(told["volume"]):
-                    self.memory.allow_leaving(told["service"], name)
 
     def _resolve(self, shown: str) -> set[str]:
         listed = [*self.volumes.values(), *self.client.volumes.list().volumes]
@@ -287,7 +279,9 @@ class Story(RuleBasedStateMachine):
 
     def _import(self, source: str, name: str) -> None:
         self.is_plain = False
-        self._transfer(api.TRANSFER_KIND_IMPORT, name=source, as_name=name)
+        (row,) = self._transfer(api.TRANSFER_KIND_IMPORT, name=source, as_name=name)
+        for service, _ in self.memory.list_mounted():
+            self.memory.allow_leaving(service, row.sources[0])
 
     @command("LeaveVolumes", service=NAMES, volume=VOLUME)
     def volume_abandon_for_service(self, service, volume):
