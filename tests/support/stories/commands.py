@@ -370,9 +370,9 @@ class Story(RuleBasedStateMachine):
     def target_rm(self, name):
         self.client.backup_targets.remove(name)
 
-    @command("PruneBackups", name=st.just(STACK) | NAMES, target=TARGETS)
-    def backup_prune(self, name, target):
-        request = api.PruneBackupsRequest(name=name, target=target)
+    @command("PruneBackups", name=st.just(STACK) | NAMES, place=TARGETS)
+    def backup_prune(self, name, place):
+        request = api.PruneBackupsRequest(name=name, target=place)
         self.backups.allow_pruning(one.id for one in self.client.backups.prune(request))
 
     @command("CreateTransfer", volume=VOLUME)
