@@ -489,7 +489,12 @@ def _is_news(old: api.Task | None, new: api.Task | None) -> bool:
         return task is not None and _is_assigned(task)
     if not _is_assigned(new):
         return False
-    return not _is_assigned(old) or (old.desired_state, old.stop) != (new.desired_state, new.stop)
+    is_same = (old.desired_state, old.stop, old.volumes) == (
+        new.desired_state,
+        new.stop,
+        new.volumes,
+    )
+    return not (_is_assigned(old) and is_same)
 
 
 def _roots_of(cluster: object) -> object:
