@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.convergence import QUICK_VERIFY_S, wait_for_services
+from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job
 from swarm.model.services.updates import awaited_to_complete
 from swarm.model.stacks.stacks import stack_of
@@ -101,16 +102,17 @@ def wait_for_restart(
 
 def _list_restarting(view: api.TransferView, services: Sequence[api.ServiceView]) -> set[str]:
     """Return the services that must run or complete after a transfer."""
-    stopped = [one for one in services if one.service.name in view.services]
-    names = {one.service.name for one in stopped if not is_job(one.spec)}
-    if view.transfer.kind == api.TRANSFER_KIND_MOVE:
-        return names
-    # On replaced data, the jobs run again that other services wait for.
-    stacks = {stack_of(one.spec.annotations.labels) for one in stopped} - {""}
-    related = [s for s in services if s in stopped or stack_of(s.spec.annotations.labels) in stacks]
-    for one in related:
-        if jobs := awaited_to_complete([one.spec]):
-            names |= {one.service.name, *jobs}
+    owner, names = view.transfer.owner, set[str]()
+    # On a stack's replaced data, the jobs run again that its services wait for.
+    is_move = view.transfer.kind == api.TRANSFER_KIND_MOVE
+    is_replaced = owner.is_stack and not (owner.service or is_move)
+    for one in services:
+        name, spec = one.service.name, one.spec
+        if name in view.services and not is_job(spec):
+            names.add(name)
+        is_member = stack_of(spec.annotations.labels) == owner.name and not is_container(spec)
+        if is_replaced and is_member and (jobs := awaited_to_complete([spec])):
+            names |= {name, *jobs}
     return names & {one.service.name for one in services}
 
 

@@ -5,7 +5,7 @@ import time
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core.controlapi import canaries, releases, stack, stack_rollback
+from swarm.manager.core.controlapi import canaries, releases, stack, stack_copies, stack_rollback
 from swarm.manager.core.controlapi.ambiguous_names import warn_of_unselected_services
 from swarm.manager.core.controlapi.node_support import warn_of_missing_names
 from swarm.manager.core.controlapi.release_result import specs_of
@@ -64,6 +64,26 @@ class StackMethods(ControlRequests):
             services=specs_of(self.store, newest).values(),
             notes=[stack_rollback.DATA_NOTE],
         )
+
+    @on_leader
+    async def CopyStack(
+        self, request: api.CopyStackRequest, caller: api.Caller
+    ) -> api.CopyStackResponse:
+        warnings: list[str] = []
+
+        def build() -> api.Transaction:
+            ids = RequestIds(request.request_id)
+            transaction, warnings[:] = stack_copies.copy(
+                self.store, request, ids, time.time_ns(), caller.who
+            )
+            return transaction
+
+        if request.dry_run:
+            self.check_dry_run(caller, build())
+        else:
+            async with self.subnet_lock:
+                await self.commit(caller, request.request_id, build)
+        return api.CopyStackResponse(warnings=warnings)
 
     @on_leader
     async def EndCanaries(

@@ -13,6 +13,7 @@ _ACTION_BY_METHOD = {
     "Attach": "attach",
     "Backup": "cluster backup",
     "CheckRegistryAccess": "registry",
+    "CopyStack": "backup restore --as",
     "DiskUsage": "system df",
     "EndCanaries": "promote or abort",
     "GetCaller": "whoami",

@@ -78,8 +78,8 @@ def _find_target(view: View, request: api.RollbackStackRequest) -> api.Release:
     return target
 
 
-def _restorable_specs(view: View, release: api.Release) -> dict[str, api.ServiceSpec]:
-    """Return copies of the release's specs by name. Raise InvalidRequest if anything is gone."""
+def read_release(view: View, release: api.Release) -> tuple[dict[str, api.ServiceSpec], list[str]]:
+    """Return copies of the release's specs by name, and the removed objects that they need."""
     specs: dict[str, api.ServiceSpec] = {}
     gone: list[str] = []
     for entry in release.services:
@@ -92,10 +92,15 @@ def _restorable_specs(view: View, release: api.Release) -> dict[str, api.Service
         for network in overlay_networks_of(spec.task):
             # A network that was created again under its name serves as well.
             network.ClearField("network_id")
+    return specs, list(dict.fromkeys(gone))
+
+
+def _restorable_specs(view: View, release: api.Release) -> dict[str, api.ServiceSpec]:
+    specs, gone = read_release(view, release)
     if gone:
         raise FailedPrecondition(
             f"Stack {release.stack} can't return to release {release.number}, because it needs "
-            f"what was removed: {', '.join(dict.fromkeys(gone))}. Nothing was changed. Choose "
+            f"what was removed: {', '.join(gone)}. Nothing was changed. Choose "
             "another release with --to, or deploy the old Compose file."
         )
     return specs
@@ -151,11 +156,11 @@ def _restore_service(
         row.run_skipped = is_one_shot
         # The bad release's tasks must not stay while the service waits for its dependencies.
         row.held = row.held and not is_one_shot and not _has_running_task(draft, row)
-    service.attach_login(part, _find_login(work.view, work.stack, spec))
+    service.attach_login(part, find_login(work.view, work.stack, spec))
     work.add_part(part)
 
 
-def _find_login(view: View, stack_name: str, spec: api.ServiceSpec) -> str:
+def find_login(view: View, stack_name: str, spec: api.ServiceSpec) -> str:
     """Return the newest login that the service has had for its image's registry, or ""."""
     name = spec.annotations.name
     headers = [release.registry_auths.get(name, "") for release in view.releases_of(stack_name)]

@@ -152,7 +152,8 @@ def test_only_replaced_data_waits_for_the_stacks_jobs(
     job, annotations = {"total_completions": 1}, {"name": "migrate", "labels": labels}
     cluster.create(api.ServiceSpec(annotations=annotations, replicated_job=job))
     kind = getattr(api, "TRANSFER_KIND_" + ("MOVE" if "move" in command else "BACKUP"))
-    view = view_of(REPLACEMENTS["backup restore"] if code else kind, services=["db"], ended_at_ns=1)
+    fields = {"owner": {"name": "app", "is_stack": True}, "services": ["db"], "ended_at_ns": 1}
+    view = view_of(REPLACEMENTS["backup restore"] if code else kind, **fields)
     script.listings = [[view]]
     shown = swarmctl(*command.split(), "app")
     assert (shown.code, "Service migrate is not ready" in shown.err) == (code, bool(code))

@@ -49,7 +49,7 @@ _METHODS_BY_ROLE = {
     """,
     api.USER_ROLE_DEPLOYER: """
         CreateService UpdateService RunService RemoveService Plan
-        DeployStack RollbackStack EndCanaries RemoveStack
+        DeployStack RollbackStack CopyStack EndCanaries RemoveStack
         CreateSecret UpdateSecret RemoveSecret CreateConfig UpdateConfig RemoveConfig
         CreateNetwork RemoveNetwork
         TagImage RemoveImage PruneImages RegisterImages LoadImage SaveImage PullImage PushImage
@@ -168,6 +168,9 @@ def _find_named(view: View, request: Message) -> Iterator[_Named]:
                     yield from _find_named(view, planned)
         case api.DeployStackRequest() | api.RollbackStackRequest() | api.RemoveStackRequest():
             yield _Named(request.name, f"change stack {request.name}")
+        case api.CopyStackRequest():
+            yield _Named(request.stack, f"copy stack {request.stack}")
+            yield _Named(request.as_name, f"change stack {request.as_name}")
         case api.EndCanariesRequest() if not request.HasField("service"):
             yield _Named(request.stack, f"change stack {request.stack}")
         case api.StackHistoryRequest():
