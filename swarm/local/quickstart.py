@@ -21,7 +21,9 @@ from swarm.local.record import LocalCluster
 from swarm.local.stage import Stage
 from swarm.model.images.reference import DEMO_NAME
 from swarm.model.nodes.runtimes import DEMO_RUNTIME, RUNTIME_HELP
+from swarm.node.state import StateFolder
 from swarm.worker.runtime.builtin_images.demo import has_static_busybox
+from swarm.worker.volumes.store import DATA
 
 SERVICE = "web"
 _WITHOUT_CONTAINERS = f"""\
@@ -55,7 +57,8 @@ def main() -> int:
 
 def _run_quickstart(folder: Path, runtime: str) -> None:
     if record.exists(folder):
-        _say(f"Removing the earlier cluster in {folder}, with its services and volumes")
+        _check_no_volumes(record.load(folder))
+        _say(f"Removing the earlier cluster in {folder}, with its services")
     clusters.clear(folder)
     try:
         cluster = clusters.up(folder, MANAGERS, WORKERS, _choose_runtime(runtime), _say)
@@ -66,6 +69,16 @@ def _run_quickstart(folder: Path, runtime: str) -> None:
         clusters.clear(folder)
         raise
     _print_next_steps(cluster, url, dashboard_link)
+
+
+def _check_no_volumes(cluster: LocalCluster) -> None:
+    """Raise LocalError if a node has a volume. This reads the disks, because nodes may be off."""
+    stores = (StateFolder(node.state_dir).generations for node in cluster.nodes)
+    if any(path for store in stores for path in store.glob(f"*/*/{DATA}")):
+        raise LocalError(
+            f"The earlier cluster in {cluster.folder} has volumes. To delete it with their data, "
+            f"run `swarmctl local down --dir {_display_path(cluster.folder)}`. Then start again."
+        )
 
 
 def _choose_runtime(wanted: str) -> str:

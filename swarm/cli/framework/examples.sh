@@ -182,14 +182,14 @@ swarmctl volume create --from db_data db_copy
 swarmctl volume ls
 # Show in which folder a volume keeps its data
 swarmctl volume inspect db_data
-# Let a volume start empty, without asking. Its data is kept as an older generation
+# Let a volume start empty, without asking. Its old data is kept
 swarmctl volume abandon --force db_data
 # Delete a volume and its data, without asking
 swarmctl volume rm --force db_data
 # Delete anonymous volumes that nothing uses, without asking
 swarmctl volume prune --force
 
-swarmctl service create --name db --constraint node.hostname!=n3 --mount src=orders,dst=/data swarm/demo
+swarmctl service create --name books --constraint node.hostname!=n3 --mount src=orders,dst=/data swarm/demo
 echo "correct horse battery staple" >backup-password
 # Back up everything to n3 every night. Keep the password outside the cluster
 swarmctl backup target add --password-file backup-password spare node:n3
@@ -198,30 +198,32 @@ swarmctl backup target update --schedule "0 3 * * *" spare
 # List the places that volumes can be backed up to
 swarmctl backup target ls
 # Back up the volumes of a stack or service while it runs
-swarmctl backup create db
+swarmctl backup create books
 # List the backups of a stack or service
-swarmctl backup ls db
+swarmctl backup ls books
 # Copy the volume orders out of the latest backup, into a new folder
-swarmctl backup cp db:orders old-orders
+swarmctl backup cp books:orders old-orders
 # Return to the latest backup, without asking. The present data is kept
-swarmctl backup restore --force db
+swarmctl backup restore --force books
 # List the present data, and the data that restores have replaced
-swarmctl volume generation ls db
+swarmctl volume generation ls books
+OLDEST=$(swarmctl volume generation ls --quiet books | head -1)
 # Undo a restore, without asking
-swarmctl volume generation use --force "$(swarmctl volume generation ls -q db | head -1)"
-# Delete the oldest generation, without asking
-swarmctl volume generation rm --force "$(swarmctl volume generation ls -q db | head -1)"
-swarmctl volume move --detach db
-# Cancel a backup, a restore or a move that runs
-swarmctl volume cancel db
+swarmctl volume generation use --force "$OLDEST"
+OLDEST=$(swarmctl volume generation ls --quiet books | head -1)
+# Delete an older generation, without asking
+swarmctl volume generation rm --force "$OLDEST"
 # Move the volumes of a stack or service to another node, with their tasks
-swarmctl volume move db
-swarmctl backup create db
+swarmctl volume move books
+swarmctl volume move --detach books
+# Cancel a backup, a restore or a move that runs
+swarmctl volume cancel books
+swarmctl backup create books
 # Delete the backups from before the restore, without asking
-swarmctl backup prune --force db
+swarmctl backup prune --force books
 # Forget a target. The backups in it stay
 swarmctl backup target rm spare
-swarmctl service rm db
+swarmctl service rm books
 until swarmctl volume rm --force orders; do sleep 1; done
 
 mkdir shop && cd shop

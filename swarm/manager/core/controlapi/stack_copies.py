@@ -44,7 +44,7 @@ def copy(
     """
     stack.check_name(request.stack)
     stack.check_name(name := request.as_name)
-    if view.services_of_stack(name) or view.releases_of(name):
+    if view.services_of_stack(name):
         raise InvalidRequest(
             f"Stack {name} already exists. Choose another name for the copy, or remove it with "
             f"`swarmctl stack rm {name}`.",

@@ -290,10 +290,10 @@ def test_down_removes_volumes_after_tasks_are_gone(
 @pytest.mark.parametrize(
     ("words", "removed"),
     [
-        ("-f c.yml down", "x_b x_c1 x_db:/d"),
-        ("-f c.yml down db", "x_b x_db:/d"),
+        ("-f c.yml down", "x_b x_c1 x_db.d"),
+        ("-f c.yml down db", "x_b x_db.d"),
         ("-f missing.yml down", ""),
-        ("down", "x_a x_b x_c1 x_old x_db:/d x_gone:/d"),
+        ("down", "x_a x_b x_c1 x_old x_db.d x_gone.d"),
     ],
 )
 def test_down_deletes_only_the_volumes_of_the_file(
@@ -304,8 +304,10 @@ def test_down_deletes_only_the_volumes_of_the_file(
         "log: {image: x, volumes: ['c:/c']}}, "
         "volumes: {a: {external: true, name: x_a}, b: {}, c: {name: 'x_c{{.Task.Slot}}'}}}"
     )
-    volumes = [api.Volume(name=f"x_{key}", stack="x") for key in ("a", "b", "c1", "old")]
-    volumes += [api.Volume(alias=f"{s}:/d", service_name=s, stack="x") for s in ("x_db", "x_gone")]
+    own, labels = {"owner": {"name": "x", "is_stack": True}}, {"com.docker.stack.namespace": "x"}
+    volumes = [api.Volume(name=f"x_{key}", labels=labels, **own) for key in ("a", "b", "c1", "old")]
+    volumes += [api.Volume(name=f"{s}.d", service_name=s, **own) for s in ("x_db", "x_gone")]
+    volumes.append(api.Volume(name="x_external", **own))
     monkeypatch.setattr(compose_down, "list_volumes", lambda _: (volumes, []))
     for removal in ("remove_stack", "remove_once_free"):
         monkeypatch.setattr(compose_down, removal, lambda *_, **__: None)

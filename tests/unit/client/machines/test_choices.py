@@ -192,12 +192,12 @@ def test_only_a_node_that_an_upgrade_broke_is_repaired(
 def test_lost_manager_and_running_move_hold_up_an_upgrade() -> None:
     nodes = [node("a", up=False), node("b", "follower", up=False)]
     transfers = [
-        api.Transfer(kind=kind, phase=api.TRANSFER_PHASE_INSTALLING, volumes=["db"])
+        api.Transfer(kind=kind, phase=api.TRANSFER_PHASE_STOPPING, owner={"name": "db"})
         for kind in (api.TRANSFER_KIND_BACKUP, api.TRANSFER_KIND_MOVE)
     ]
     manager, move = upgrades.find_unmet_preconditions(nodes, transfers)
     assert manager.startswith("b: This manager is down")
-    assert move.startswith("The move of db hasn't ended")
+    assert move.startswith("The move of service db hasn't ended")
 
 
 def tasks(*states: str) -> list[api.Task]:
