@@ -22,10 +22,8 @@ from pathlib import Path
 from benchmarks.report import Report, Row, run_benchmark
 from swarm import api
 from swarm.security.certificates import Role
-from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
-from swarm.worker.runtime.driver import TaskRun
 from swarm.worker.volumes.programs import find_program
-from tests.support.volumes.nodes import StepNode, StepNodes
+from tests.support.volumes.nodes import TRANSFER, StepNode, StepNodes, mount_volume
 
 _PAUSED, _LIVE, _RESTIC = "swarm", "swarm, max-pause=0", "restic"
 _TIME, _PAUSE, _SPACE = "next backup", "pause", "extra disk space"
@@ -43,11 +41,13 @@ async def _back_up(node: StepNode, store: StepNode, max_pause_ns: int) -> float:
     prepare = {"repository": repository, "key": "key", "use": api.REPOSITORY_USE_BACKUP}
     error = await node.run(prepare_repository=prepare)
     repository.password = "key"
-    back_up = api.BackUpStep(repository=repository, series="one", max_pause_ns=max_pause_ns)
+    back_up = api.BackUpStep(
+        repository=repository, backup=api.VolumeBackup(series="one"), max_pause_ns=max_pause_ns
+    )
     result = await node.wait(node.start(["data"], back_up=back_up))
     if error or result.error:
         raise SystemExit(error or result.error)
-    await node.folders.delete_transfers(lambda _: True)
+    await node.store.remove(TRANSFER)
     return result.paused_ns / 1e9
 
 
@@ -82,10 +82,8 @@ async def _compare(
     folder: Path, nodes: StepNodes, arguments: argparse.Namespace, report: Report
 ) -> None:
     node, store = await nodes.add("node", Role.MANAGER), await nodes.add("store")
-    volume = await node.create_volume("data")
-    mount = api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", target="/data")
-    spec = api.ContainerSpec(image=DEMO_REFERENCE, args=["sleep", "86400"], mounts=[mount])
-    await node.runtime.prepare(TaskRun("writer", "writer", spec))
+    volume = node.create_volume("data")
+    await node.prepare_task("writer", "sleep 86400", mount_volume())
     await node.runtime.start("writer")
     paths = [volume / f"{n // _FILES_PER_FOLDER}/{n}" for n in range(arguments.files)]
     size_bytes = arguments.mb * 10**6 // arguments.files

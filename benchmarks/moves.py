@@ -1,17 +1,15 @@
 """Measure how long a busy database is down while it moves to another node.
 
 PostgreSQL has 100 MB of tables under pgbench, and other files in its volume. The sender's link is
-limited. A drain with --move-volumes is compared with stopping the service, copying the volumes with
-tar, and starting it again. The downtime is the longest time between two acknowledged commits.
+limited. A drain with --move-volumes is compared with stopping the service, copying the volumes, and
+starting it again. The downtime is the longest time between two acknowledged commits.
 """
 
 from __future__ import annotations
 
 import argparse
-import shlex
 import time
 from collections.abc import Callable
-from pathlib import PurePosixPath
 
 from benchmarks.report import OURS, Report, Row, run_benchmark
 from tests.support.networks.lab import Lab, Node, start_lab
@@ -19,7 +17,6 @@ from tests.support.volumes.database import VOLUMES, Database
 from tests.support.volumes.transfers import find_volume, limit_upload
 
 _BY_HAND = "stop, copy, start"
-_PORT = 7000
 
 
 def drain(lab: Lab, home: Node, _other: Node) -> None:
@@ -27,18 +24,11 @@ def drain(lab: Lab, home: Node, _other: Node) -> None:
     lab.swarmctl(f"node update --availability active {home.name}")
 
 
-def copy_by_hand(lab: Lab, home: Node, other: Node) -> None:
-    parent = PurePosixPath(find_volume(lab, VOLUMES[0]).mountpoint).parent
-    names = " ".join(VOLUMES)
-    receive = f"mkdir -p {parent} && busybox nc -l -p {_PORT} -e tar -C {parent} -xp"
-    other.spawn("tar", f"sh -c {shlex.quote(receive)}")
+def move_stopped(lab: Lab, _home: Node, other: Node) -> None:
     lab.swarmctl("service scale -d db=0")
     lab.wait_for_tasks("db", 0)
-    home.shell(f"tar -C {parent} -c {names} | busybox nc {other.address} {_PORT}")
-    lab.swarmctl("volume ls")
-    lab.swarmctl(f"volume choose --force --node {other.name} {names}")
+    lab.swarmctl(f"volume move --to {other.name} db")
     lab.swarmctl("service scale db=1")
-    lab.swarmctl(f"volume rm --force --node {home.name} {names}")
 
 
 def measure_downtime_s(
@@ -62,7 +52,7 @@ def measure(arguments: argparse.Namespace, report: Report) -> None:
         database.fill()
         other_files = f"{find_volume(lab, VOLUMES[0]).mountpoint}/other"
         database.find_node().shell(f"head -c {arguments.megabytes}MB /dev/urandom >{other_files}")
-        for system, move in ((OURS, drain), (_BY_HAND, copy_by_hand)):
+        for system, move in ((OURS, drain), (_BY_HAND, move_stopped)):
             times = [
                 measure_downtime_s(database, arguments.rate, move) for _ in range(arguments.rounds)
             ]

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Generator
+from contextlib import contextmanager
 
 import pytest
 
@@ -13,15 +15,23 @@ from tests.support.waiting import until
 pytestmark = SHOP_MARKS
 
 
-def create_stray_volume(lab: Lab, node: Node) -> None:
-    """Give the node an empty volume with the database's name, and wait until it reports that."""
+@contextmanager
+def stray_volume(lab: Lab, node: Node) -> Generator[None]:
+    """Give the node's runtime a volume with the database's name and a file, during the block."""
+
+    def is_reported() -> bool:
+        lab.swarmctl("volume ls")  # The node then looks at its volumes.
+        return "shop_data" in lab.client.nodes.get(node.name).node.description.outside_volumes
+
+    folder = f"{STATE}/node/worker/runtime/oci/volumes/shop_data"
     if lab.runtime == "docker":
-        # After a move, Docker can still know the volume, and `create` doesn't renew its folder.
         node.shell("docker volume create shop_data")
-        node.shell(f"mkdir -p {STATE}/docker/volumes/shop_data/_data")
-    else:
-        node.shell(f"mkdir -p {STATE}/node/worker/runtime/oci/volumes/shop_data")
-    until(lambda: lab.client.nodes.get(node.name).node.description.volumes)
+        folder = f"{STATE}/docker/volumes/shop_data/_data"
+    node.shell(f"mkdir -p {folder} && touch {folder}/stray")
+    until(is_reported)
+    yield
+    node.shell(f"rm {folder}/stray")
+    until(lambda: not is_reported())
 
 
 def check_orders_survive(lab: Lab) -> None:
@@ -33,14 +43,14 @@ def check_orders_survive(lab: Lab) -> None:
     idle = f"--detach {IMAGE_MOUNT} --env TASK_ID=idle --stop-grace-period 0s"
     on_home = f"--constraint node.hostname=={home.name}"
     lab.swarmctl(f"service create --name busy --replicas 2 {on_home} {idle} {IMAGE}")
-    create_stray_volume(lab, other)
 
     with shop.ordering():
         shop.check_orders()
-        lab.swarmctl("service scale -d shop_db=0")
-        lab.wait_for_tasks("shop_db", 0)
-        lab.swarmctl("service scale -d shop_db=1")
-        shop.check_orders()
+        with stray_volume(lab, other):
+            lab.swarmctl("service scale -d shop_db=0")
+            lab.wait_for_tasks("shop_db", 0)
+            lab.swarmctl("service scale -d shop_db=1")
+            shop.check_orders()
 
         refusal = shop.refusal_of("service scale shop_db=2")
         assert re.search(r"swarm.volumes.multi-writer=true.*exit 1", refusal, re.DOTALL)
@@ -52,11 +62,10 @@ def check_orders_survive(lab: Lab) -> None:
         shop.deploy()
         shop.check_orders()
 
-        data = f"volume shop_data on {home.name}, written by"
         refusal = shop.refusal_of(f"node rm --force {home.name}")
-        assert re.search(f"{data}.*--abandon-volumes.*exit 1", refusal, re.DOTALL)
+        assert re.search("shop_data.*--abandon-volumes.*exit 1", refusal, re.DOTALL)
         plan = shop.refusal_of(f"node rm --force --plan {home.name}")
-        assert re.search(f"abandon {data}.*starts on {other.name}.*exit 2", plan, re.DOTALL)
+        assert re.search(f"starts on {other.name}.*without.*shop_data.*exit 2", plan, re.DOTALL)
 
         database = shop.find_database()
         home.signal_processes(SWARMD)

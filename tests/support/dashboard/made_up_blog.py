@@ -19,12 +19,14 @@ services:
     ports: ["8080:8000"]
     volumes: ["uploads:/uploads"]
     deploy:
+      placement: {constraints: [node.id!=n2]}
       labels:
         traefik.enable: "true"
         traefik.http.routers.blog.rule: Host(`blog.example.com`)
   database:
     image: swarm/demo
     volumes: ["rows:/rows"]
+    deploy: {placement: {constraints: [node.id==n2]}}
   newsletter:
     image: swarm/demo
     command: ["true"]
@@ -34,7 +36,7 @@ volumes: {uploads: , rows: }
 
 
 class MadeUpBlog(SmallCluster):
-    """The blog has five releases, and its two volumes are on different nodes."""
+    """The blog has five releases, and constraints keep its two volumes on different nodes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -60,14 +62,13 @@ class MadeUpBlog(SmallCluster):
 
     def back_up(self) -> None:
         target = api.BackupTarget(id="t", name="offsite", is_default=True, schedule="manual")
-        status = api.BackupStatus(
-            last={"taken_at_ns": self.now_ns}, target_id=target.id, target_name=target.name
-        )
+        status = api.BackupStatus(last={"id": "b", "taken_at_ns": self.now_ns}, target_id=target.id)
         target.state_backup.CopyFrom(status)
         self.propose(lambda draft: draft.create(target))
-        for record in [*map(copy_with, self.store.rows(api.VolumeRecord))]:
-            record.backup.CopyFrom(status)
-            self.propose(lambda draft, record=record: draft.replace(record))
+        for dataset in [*map(copy_with, self.store.rows(api.Dataset))]:
+            dataset.backup.CopyFrom(status)
+            dataset.backup.last.volumes.extend(volume.name for volume in dataset.volumes)
+            self.propose(lambda draft, dataset=dataset: draft.replace(dataset))
 
     def kill(self, node: str) -> None:
         self.silent.add(node)

@@ -54,7 +54,7 @@ def keeps_its_volume_until_it_is_pruned(cluster: Cluster) -> None:
     (kept,) = volumes(cluster)
     cluster.do("service", "update", "--mount-add", "target=/empty", "db")
     assert len(volumes(cluster)) == 2
-    assert "kept for 7 days: db:/" in cluster.run("service", "rm", "db").stderr
-    until(lambda: volumes(cluster) == {kept}, saying="only the empty volume is gone")
-    assert "kept until" in cluster.do("volume", "ls")
-    until(lambda: kept[0] in cluster.do("volume", "prune", "-f"), saying="its containers are gone")
+    both = volumes(cluster)
+    cluster.do("service", "rm", "db")
+    until(lambda: volumes(cluster, "--filter", "dangling=true") == both, saying="both are unused")
+    assert kept[0] in cluster.do("volume", "prune", "-f")
