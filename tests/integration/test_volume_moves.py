@@ -107,18 +107,20 @@ async def test_only_a_created_volume_must_exist(nodes: StepNodes):
 
 
 async def test_task_never_starts_empty_next_to_data(node: StepNode):
-    writer = make_run("w", "w", DEMO_REFERENCE, args=("touch", "/data/f"), mounts=[mount_volume()])
+    writer = make_run(
+        "writer", "writer", DEMO_REFERENCE, args=("touch", "/data/f"), mounts=[mount_volume()]
+    )
     await node.runtime.prepare(writer)
-    await node.runtime.start("w")
-    await node.runtime.wait("w")
-    await node.runtime.remove("w")
+    await node.runtime.start("writer")
+    await node.runtime.wait("writer")
+    await node.runtime.remove("writer")
     node.runtime.volumes._cluster_id = "another"
     try:
         with pytest.raises(RuntimeRefused, match="volume create --from"):
-            await node.prepare_task("t", "true", mount_volume())
+            await node.prepare_task("task", "true", mount_volume())
         assert await node.run(DATA, import_files={"source": "data", "is_last": True}) == ""
         await node.activate_next(DATA)
-        assert await node.run_task("t", "ls /data", mount_volume()) == b"f\n"
+        assert await node.run_task("task", "ls /data", mount_volume()) == b"f\n"
     finally:
         node.runtime.volumes._cluster_id = "cluster"
     missing = make_run("t", "t", "", volumes=(RunVolume("wal", "", "g2", must_exist=True),))
@@ -180,7 +182,7 @@ async def test_activation_is_finished_after_a_crash(
         found = node.store.list_generations()
         assert (found["g1"].volumes, found["g2"].volumes) == ({*replaced}, {*BOTH})
 
-        assert await node.run(replaced, check={"source_id": "g1"}) == ""
+        assert await node.run(DATA, check={"source_id": "g1"}) == ""
         await node.activate_next(replaced, "g1")
         assert read_files() == ["old"] * 3
         assert "no longer has volume data" in await node.run(DATA, check={"source_id": "g1"})

@@ -170,6 +170,8 @@ def _unpack(entries: Iterable[_Entry]) -> None:
 def _write_file(member: tarfile.TarInfo, contents: IO[bytes]) -> None:
     # The holes that an archive lists aren't read, because they may have terabytes.
     parts = cast("list[tuple[int, int]] | None", member.sparse)
+    if parts is not None:
+        contents = cast("Any", contents).raw  # Its buffer can't seek in a stream.
     with open(member.name, "xb") as file:
         for start, size in [(0, member.size)] if parts is None else parts:
             if parts is not None and size:

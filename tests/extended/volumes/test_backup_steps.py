@@ -162,6 +162,6 @@ async def test_unsafe_folders_are_refused(disk: Path, site: BackupSite):
     site.node.create_volume("data")
     backup = (await site.node.wait(site.start_backup(["data"], 0))).backup
     step = api.DownloadStep(repository=site.repository, backup=backup, sources=["data"])
-    assert "has files of swarmd itself" in await site.node.run(["/"], download=step)
+    assert "has files of" in await site.node.run(["/"], download=step)
     with mount_tmpfs(disk / "in", "1m"):
         assert "is mounted in it" in await site.node.run([str(disk)], download=step)

@@ -181,7 +181,7 @@ async def test_full_target_refuses_backups_but_restores(nodes: StepNodes, tmp_pa
         download = {"repository": target.repository(), "backup": first.backup, "sources": DATA}
         assert await user.run(["copy"], download=download) == ""
         await user.activate_next(["copy"])
-        assert filecmp.cmp(user.folder_of("copy") / "large", data / "large", shallow=False)
+        assert filecmp.cmp(*(user.folder_of(name) / "large" for name in ("copy", "data")), False)
         plain = [
             "restic",
             "--no-cache",
