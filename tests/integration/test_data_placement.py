@@ -38,13 +38,12 @@ def test_folder_ties_a_task_and_missing_volume_stops_it(cluster: Cluster, tmp_pa
     cluster.do("node", "update", "--availability", "active", home)
     assert (cluster.rows_of("files"), *cluster.running("files").values()) == (2, home)
 
-    (home,) = cluster.running("db").values()
     cluster.do("service", "scale", "db=0")
     until(lambda: not cluster.rows("service", "ps", "db"))
     shutil.rmtree(cluster.do("volume", "inspect", "-f", "{{.Mountpoint}}", "rows").strip())
     until(lambda: [row["Status"] for row in cluster.rows("volume", "ls")] == ["missing"])
     cluster.do("service", "scale", "--detach", "db=1")
-    refusal = "Volume rows had data on this node, but is missing."
+    refusal = "The volume rows had data on this node, but is missing."
     until(lambda: refusal in cluster.do("service", "ps", "--no-trunc", "db"), saying=refusal)
-    cluster.do("volume", "choose", "--node", home, "rows")
+    cluster.do("volume", "abandon", "--force", "rows")
     assert cluster.rows_of("db") == 1

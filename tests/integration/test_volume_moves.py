@@ -203,6 +203,13 @@ async def test_folder_on_a_new_node_is_kept_too(nodes: StepNodes, tmp_path: Path
     assert not (folder / "theirs").exists()
 
 
+async def test_docker_deletes_files_that_swarmd_may_not(nodes: StepNodes, dockerd: Path):
+    node = await nodes.add("node", dockerd=dockerd)
+    node.create_volume("data")
+    await node.runtime.volumes.delete_folder(node.store.folder_of("g1"))
+    assert not [*node.store.root.iterdir()]
+
+
 async def test_damaged_manifest_is_not_unfinished_work(nodes: StepNodes):
     node = await nodes.add("node")
     await store_manifest(node.store, node.dataset)

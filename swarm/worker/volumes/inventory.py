@@ -65,12 +65,12 @@ class Inventory:
 
     async def list_volumes(self) -> list[api.Volume]:
         """Return the runtime's volumes, and those of the generations that are in force."""
-        found = {volume.name: volume for volume in await self._volumes.list()}
+        found = await self._volumes.list()
         for key, dataset in list(self.agent.datasets.items()):
-            for row in (row for row in dataset.volumes if not is_folder(row.name)):
+            for row in (row for row in dataset.volumes if not places.path_of(row)):
                 data = self.store.data_of(key, row.name)
-                if not row.device and data.is_dir():
-                    found[row.name] = api.Volume(
+                if data.is_dir():
+                    volume = api.Volume(
                         name=row.name,
                         driver="local",
                         mountpoint=str(data),
@@ -79,9 +79,8 @@ class Inventory:
                         in_use=bool(self._list_users(key, row.name)),
                         generation_id=key,
                     )
-                elif row.device and row.name in found:
-                    found[row.name].generation_id = key
-        return list(found.values())
+                    found.append(volume)
+        return found
 
     def _list_users(self, generation_id: str, name: str) -> list[str]:
         return [

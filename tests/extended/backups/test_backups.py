@@ -20,6 +20,7 @@ from tests.support.volumes.transfers import (
     check_logs,
     kill_daemon,
     limit_upload,
+    list_older,
     needs_copy_programs,
     refusal_of,
 )
@@ -42,7 +43,7 @@ def start_database(lab: Lab, s3: S3) -> Database:
 
 def back_up(lab: Lab, flags: str = "") -> str:
     """Make a backup, and return its id."""
-    output = lab.swarmctl(f"volume backup {flags} db_data")
+    output = lab.swarmctl(f"backup create {flags} db_data")
     print(output)
     return re.findall(r" as ([0-9a-f]{12})\.", output)[0]
 
@@ -77,7 +78,7 @@ def test_backup_without_a_pause_is_found_unsound(tmp_path: Path) -> None:
             for _ in range(BACKUPS):
                 commits = load.await_commit()
                 # restic may notice that a file has vanished, and the backup then fails.
-                output = lab.swarmctl("volume backup -q db_data || true")
+                output = lab.swarmctl("backup create -q db_data || true")
                 for backup_id in re.findall(r" as ([0-9a-f]{12})\.", output):
                     with s3.restored("db", backup_id) as folder:
                         check_copy_sound(folder, commits)
@@ -103,24 +104,24 @@ def test_new_cluster_restores_from_target_and_password(runtime: str, tmp_path: P
         wrong = refusal_of(lab, target_command(lab, "offsite", s3.location, "another password"))
         assert "password" in wrong
         lab.swarmctl(target_command(lab, "offsite", s3.location))
-        assert "db_data, db_wal" in lab.swarmctl("volume backups --from offsite/db")
-        print(lab.swarmctl("volume restore --from offsite/db --to n2 db_data"))
+        assert "db_data and db_wal" in lab.swarmctl("backup ls db")
+        print(lab.swarmctl("backup restore --force --to n2 db"))
         database = Database(lab)
         database.create_service()
         database.check_sound(commits)
 
         with database.loaded() as load:
             newer = load.await_commit()
-        assert "--force" in refusal_of(lab, "volume restore db_data")
-        print(lab.swarmctl("volume restore --force db_data"))
+        assert "--force" in refusal_of(lab, "backup restore db_data")
+        print(lab.swarmctl("backup restore --force db_data"))
         assert not database.check_sound(commits) & set(newer)
 
         # The restore has kept the newer data, and it can come back.
-        (kept,) = lab.client.volumes.list().kept
-        lab.swarmctl(f"volume restore --force --kept {kept.id}")
+        (older,) = list_older(lab)
+        lab.swarmctl(f"volume generation use --force {older}")
         database.check_sound([*commits, *newer])
-        lab.swarmctl(f"volume rm --kept --force {lab.swarmctl('volume ls --kept -q | xargs')}")
-        assert not lab.client.volumes.list().kept
+        lab.swarmctl(f"volume generation rm --force {' '.join(list_older(lab))}")
+        assert not list_older(lab)
         check_logs(lab)
 
 
@@ -144,7 +145,7 @@ def kill_agent_during_pause(database: Database) -> None:
     def is_paused() -> bool:
         return any(file.read_text() in ("1\n", "FROZEN\n") for file in files)
 
-    lab.client.transfers.create(api.CreateTransferRequest(volume="db_data"))
+    lab.client.transfers.create(api.CreateTransferRequest(name="db_data"))
     deadline = time.monotonic() + WAIT_S
     while not is_paused():
         assert time.monotonic() < deadline, "The task was never paused."
@@ -167,18 +168,18 @@ def test_backups_survive_faults(database: tuple[Database, S3], tmp_path: Path) -
         kill_agent_during_pause(db)
         assert not await_end(lab, lab.client.transfers.list()[-1].transfer.id).error
 
-        before = lab.swarmctl("volume backups -q db_data")
+        before = lab.swarmctl("backup ls -q db_data")
         with limit_upload(task.node, "4mbit"):
             transfer = start_upload(lab)
             s3.kill()
         assert "Can't reach backup target offsite" in await_end(lab, transfer.id).error
-        assert "db_data failed. On n4: Can't reach" in lab.swarmctl("volume ls 2>&1")
+        assert "failed. On n4: Can't reach" in lab.swarmctl("volume ls 2>&1")
         s3.start()
-        assert lab.swarmctl("volume backups -q db_data") == before
+        assert lab.swarmctl("backup ls -q db_data") == before
 
         commits, newest = load.await_commit(), back_up(lab)
         assert "warning" not in lab.swarmctl("volume ls 2>&1")
-        assert lab.swarmctl("volume backups -q db_data").split() == [newest, before.split()[0]]
+        assert lab.swarmctl("backup ls -q db_data").split() == [newest, before.split()[0]]
         load.await_commit()
     assert (load.breaks, lab.wait_for_tasks("db", 1)[0].id) == (0, task.id)
     with s3.restored("db", newest) as folder:
@@ -186,7 +187,7 @@ def test_backups_survive_faults(database: tuple[Database, S3], tmp_path: Path) -
     s3.run_restic("db", "check --read-data")
 
     lab.swarmctl(target_command(lab, "spare", "node:n2"))
-    back_up(lab, "--to spare")
+    back_up(lab, "--target spare")
     check_nothing_leaks(lab, s3, tmp_path / "report.tar.gz")
 
 
@@ -197,7 +198,7 @@ def start_upload(lab: Lab) -> api.Transfer:
         progress = lab.client.transfers.list(with_progress=True)[-1].progress
         return progress.activity == "uploading" and progress.done_bytes > 0
 
-    lab.swarmctl("volume backup --detach db_data")
+    lab.swarmctl("backup create --detach db_data")
     until(is_uploading, saying="the upload has begun")
     return lab.client.transfers.list()[-1].transfer
 

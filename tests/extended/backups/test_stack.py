@@ -1,4 +1,4 @@
-"""An application stores a file on one node, and then its row in MariaDB on another."""
+"""An application stores a file, and then its row in MariaDB."""
 
 from __future__ import annotations
 
@@ -58,9 +58,8 @@ def deploy_blog(lab: Lab) -> None:
             "image": "blog",
             "command": f"/{name}",
             "volumes": [f"{volume}:/data", "/usr:/usr:ro"],
-            "deploy": {"placement": {"constraints": [f"node.hostname=={node}"]}},
         }
-        for name, volume, node in (("db", "data", "n2"), ("web", "uploads", "n3"))
+        for name, volume in (("db", "data"), ("web", "uploads"))
     }
     file = lab.outside.path("/run/blog.yml")
     file.write_text(json.dumps({"services": services, "volumes": {"data": {}, "uploads": {}}}))
@@ -88,24 +87,24 @@ def read_rows(data: Path, work: Path) -> set[str]:
 
 def test_every_row_has_its_file_in_each_backup(tmp_path: Path) -> None:
     (tmp_path / "s3").mkdir()
-    with start_lab(managers=1, workers=2) as lab, serve_s3(lab, tmp_path / "s3") as s3:
+    with start_lab(managers=1, workers=1) as lab, serve_s3(lab, tmp_path / "s3") as s3:
         lab.swarmctl(target_command(lab, "offsite", s3.location))
-        lab.swarmctl("backup-target update --schedule manual --keep all offsite")
+        lab.swarmctl("backup target update --schedule manual --keep all offsite")
         deploy_blog(lab)
         uploads = find_folder(lab, "blog_uploads")
         until(lambda: len(list(uploads.iterdir())) > 10, saying="the application writes")
         tasks = [row.id for name in ("blog_db", "blog_web") for row in lab.list_rows(name)]
 
-        outputs = [lab.swarmctl("stack backup -q blog") for _ in range(BACKUPS)]
+        outputs = [lab.swarmctl("backup create -q blog") for _ in range(BACKUPS)]
         print("Pauses:", *(re.findall(r"pause took (\S+)\.", output)[0] for output in outputs))
         assert tasks == [row.id for name in ("blog_db", "blog_web") for row in lab.list_rows(name)]
-        lab.swarmctl("service scale -d blog_web=0")
+        lab.swarmctl("service scale -d blog_web=0 blog_db=0")
 
         counts: list[int] = []
-        for number, key in enumerate(reversed(lab.swarmctl("stack backups -q blog").split())):
-            lab.swarmctl(f"stack restore -q --as copy{number} blog {key}")
-            rows = read_rows(find_folder(lab, f"copy{number}_data"), tmp_path / str(number))
-            files = {path.name for path in find_folder(lab, f"copy{number}_uploads").iterdir()}
+        for number, key in enumerate(reversed(lab.swarmctl("backup ls -q blog").split())):
+            lab.swarmctl(f"backup restore -q --force blog {key}")
+            rows = read_rows(find_folder(lab, "blog_data"), tmp_path / str(number))
+            files = {path.name for path in find_folder(lab, "blog_uploads").iterdir()}
             # Only the newest file may still wait for its row.
             assert (rows - files, files - rows - {max(files)}) == (set(), set())
             counts.append(len(rows))

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.worker.runtime.driver import RuntimeRefused
+from swarm.worker.runtime.driver import RuntimeRefused, RunVolume
 from tests.support.agent.routed_runtime import RoutedRuntime, node, sh
 from tests.support.conformance.links import (  # noqa: F401
     test_host_shares_the_network_and_none_has_loopback,
@@ -72,3 +72,16 @@ async def test_new_volume_gets_its_options_and_labels(node: RoutedRuntime, tmp_p
         await node.run_task(sh(name, f"touch /v/{name}", mounts=[mount]))
         assert (folder / name).exists()
     assert [dict(one.labels) for one in await node.runtime.volumes.list()] == [{"tier": "db"}]
+
+
+async def test_generation_keeps_its_files_but_no_volume(
+    node: RoutedRuntime, tmp_path: Path
+) -> None:
+    mount = api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", target="/etc")
+    volume = RunVolume("data", generation_id="g1", folder=str(tmp_path / "g1/_data"))
+    await node.run_task(sh("first", "touch /etc/first", mounts=[mount], volumes=(volume,)))
+    await node.runtime.remove("first")
+    assert {"first", "passwd"} <= {path.name for path in (tmp_path / "g1/_data").iterdir()}
+    assert not await node.runtime.volumes._list_matching({"label": ["swarm.binding"]})
+    await node.runtime.volumes.delete_folder(tmp_path / "g1")
+    assert not (tmp_path / "g1").exists()

@@ -24,14 +24,14 @@ def test_unrelated_engine_volumes_are_not_touched(clusters: Clusters, dockerd: P
     before = docker("ls", "-q")
     cluster = clusters.up(1, 0, "docker")
     create(cluster, "web", "--mount", "src=data,dst=/v")
-    create(cluster, "other", "--mount", "src=theirs,dst=/v")
-    assert volumes(cluster) == {("data", "manager-1"), ("theirs", "manager-1")}
+    create(cluster, "other", "--mount", "src=theirs,dst=/v", "-l", "swarm.volumes.shared=theirs")
+    assert volumes(cluster) == {("data", "manager-1")}
     assert "volume is in use - [" in cluster.run("volume", "rm", "data").stderr
     cluster.do("service", "rm", "web", "other")
     until(lambda: volumes(cluster, "--filter", "dangling=true"))
     assert "data on manager-1" in cluster.do("volume", "prune", "-af")
-    until(lambda: "docker volume rm theirs" in cluster.run("volume", "rm", "-f", "theirs").stderr)
-    assert docker("ls", "-q") == before
+    assert cluster.run("volume", "rm", "theirs").returncode
+    until(lambda: docker("ls", "-q") == before, saying="only their volume is left")
     docker("rm", "theirs")
 
 
@@ -50,9 +50,10 @@ def test_task_waits_for_a_container_outside_the_cluster(clusters: Clusters, dock
 
     cluster = clusters.up(1, 0, "docker")
     create(cluster, "db", "--mount", "src=orders,dst=/v")
-    image = docker("ps", "--filter", "volume=orders", "--format", "{{.Image}}").strip()
+    image = docker("ps", "--filter", "name=db.1", "--format", "{{.Image}}").strip()
     cluster.do("service", "scale", "db=0")
-    docker("run", "-d", "--name", "old-db", "--network", "none", "-v", "orders:/v", image)
+    folder = cluster.do("volume", "inspect", "-f", "{{.Mountpoint}}", "orders").strip()
+    docker("run", "-d", "--name", "old-db", "--network", "none", "-v", f"{folder}:/v", image)
     try:
         cluster.do("service", "scale", "--detach", "db=1")
         reason = "container old-db writes to volume orders"

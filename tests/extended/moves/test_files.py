@@ -6,6 +6,7 @@ import hashlib
 import mmap
 import os
 import stat
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -107,7 +108,7 @@ def change_quietly(folder: Path) -> None:
 def test_odd_files_arrive_exactly(lab: Lab) -> None:
     folder = create_service(lab, "odd")
     write_odd_files(folder)
-    lab.swarmctl("volume backup --to spare odd")
+    lab.swarmctl("backup create --target spare odd")
     (folder / "z-large").write_bytes(os.urandom(30 << 20))
 
     def count_sent() -> int:
@@ -115,8 +116,8 @@ def test_odd_files_arrive_exactly(lab: Lab) -> None:
 
     # The files change after the first pass of the move has begun.
     with limit_upload(lab.nodes[1], "20mbit"):
-        request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_MOVE, volume="odd", to_node="n3")
-        transfer = lab.client.transfers.create(request).transfer
+        request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_MOVE, name="odd", to_node="n3")
+        transfer = lab.client.transfers.create(request).transfers[0].transfer
         until(count_sent, saying="the first pass has begun")
         change_quietly(folder)
         expected = describe_files(folder)
@@ -126,16 +127,28 @@ def test_odd_files_arrive_exactly(lab: Lab) -> None:
     assert (moved != folder, describe_files(moved)) == (True, expected)
     assert (moved / "sparse").stat().st_blocks < 1000
 
-    lab.swarmctl("volume backup odd")
-    lab.swarmctl("volume restore --as odd-copy odd")
-    assert describe_files(find_folder(lab, "odd-copy")) == expected
+    lab.swarmctl("backup create odd")
+    (moved / "later").touch()
+    lab.swarmctl("backup restore --force odd")
+    assert describe_files(find_folder(lab, "odd")) == expected
+
+
+def test_archive_becomes_a_volume_that_a_task_reads(lab: Lab, tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("rows")
+    archive = tmp_path.with_suffix(".tgz")
+    subprocess.run(["tar", "-czf", archive, "-C", tmp_path, "."], check=True)
+    error = lab.swarmctl(f"volume create --node n2 --from - new <{tmp_path}/file 2>&1 || true")
+    assert "is no tar archive" in error
+    lab.swarmctl(f"volume create --node n2 --from - new <{archive}")
+    create_service(lab, "new")
+    assert lab.swarmctl("exec new.1 busybox cat /data/file") == "rows"
 
 
 def test_links_to_etc_lead_nowhere(lab: Lab) -> None:
     create_service(lab, "hostile", SWAP_FOREVER)
-    for number, node in enumerate(("n3", "n2")):
-        lab.swarmctl("volume backup --to spare hostile")
-        lab.swarmctl(f"volume restore --as hostile-{number} hostile")
+    for node in ("n3", "n2"):
+        lab.swarmctl("backup create --target spare hostile")
+        lab.swarmctl("backup restore --force hostile")
         lab.swarmctl(f"volume move --to {node} hostile")
     lab.swarmctl("service rm hostile")
     for node in lab.nodes:
@@ -148,8 +161,8 @@ def test_transfer_ends_before_it_fills_the_disk(lab: Lab) -> None:
     (create_service(lab, "large") / "file").write_bytes(os.urandom(300 << 20))
     (task,) = lab.wait_for_tasks("large", 1)
     assert "disk" in refusal_of(lab, "volume move --to n4 large")
-    lab.swarmctl("volume backup --to spare large")
-    assert "disk" in refusal_of(lab, "volume restore --as large-copy --to n4 large")
+    lab.swarmctl("backup create --target spare large")
+    assert "disk" in refusal_of(lab, "backup restore --force --to n4 large")
     assert (find_volume(lab, "large").hostname, lab.wait_for_tasks("large", 1)) == ("n2", [task])
 
     def count_free_bytes() -> int:

@@ -18,6 +18,7 @@ from tests.support.volumes.transfers import (
     find_volume,
     kill_daemon,
     limit_upload,
+    list_older,
     needs_copy_programs,
     refusal_of,
 )
@@ -25,7 +26,7 @@ from tests.support.waiting import until
 
 pytestmark = [needs_copy_programs, pytest.mark.timeout(600), pytest.mark.xdist_group("moves")]
 
-PHASES = ("PREPARING", "COPYING", "STOPPING", "LAST_PASS", "INSTALLING", "RETIRING")
+PHASES = ("PREPARING", "COPYING", "STOPPING", "LAST_PASS", "DONE")
 
 
 @pytest.fixture(scope="module")
@@ -48,7 +49,7 @@ def find_workers(database: Database) -> tuple[Node, Node]:
 
 
 def start_move(lab: Lab, phase: str) -> api.Transfer:
-    request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_MOVE, volume="db_data")
+    request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_MOVE, name="db_data")
     lab.client.transfers.create(request)
     return await_phase(lab, api.TransferPhase.Value(f"TRANSFER_PHASE_{phase}"))
 
@@ -94,7 +95,7 @@ def test_cancelled_move_leaves_the_database(database: Database) -> None:
     with database.loaded() as load, limit_upload(home, "1mbit"):
         transfer = start_move(lab, "COPYING")
         assert "mov" in find_volume(lab, "db_wal").status
-        lab.swarmctl("volume move --cancel db_wal")
+        lab.swarmctl("volume cancel db_wal")
         assert await_end(lab, transfer.id).cancelled
         load.await_commit()
     assert load.breaks == 0
@@ -129,6 +130,6 @@ def test_drain_takes_the_database_and_its_reader_along() -> None:
         assert lab.wait_for_tasks("reader", 1)[0].node == other
         assert (find_folder(lab, "db_data") / "other").stat().st_size == 1 << 30
         assert find_volume(lab, "idle").hostname != home.name
-        until(lambda: len(lab.client.volumes.list().kept) == 2, saying="the old folders are kept")
+        until(lambda: len(list_older(lab)) == 1, saying="only the idle service's old data is kept")
         check_no_node_went_down(lab)
         check_logs(lab)

@@ -28,7 +28,7 @@ def test_one_command_restores_state_images_and_volumes(tmp_path: Path) -> None:
         lab.swarmctl(f"cluster backup {files}")
         with database.loaded() as load:
             commits = load.await_commit()
-            lab.swarmctl("volume backup db_data")
+            lab.swarmctl("backup create db_data")
         lab.swarmctl("service scale db=0")
 
     with start_lab(managers=1, workers=1) as lab, serve_s3(lab, tmp_path / "s3"):
@@ -41,5 +41,5 @@ def test_one_command_restores_state_images_and_volumes(tmp_path: Path) -> None:
         database.lab = lab
         database.check_sound(commits)
         lab.swarmctl("volume abandon --force uploads")
-        assert "No volume" in lab.swarmctl("volume restore --lost")
-        lab.swarmctl("volume backup db_data")
+        lab.wait_for_tasks("unsaved", 1)
+        lab.swarmctl("backup create db_data")

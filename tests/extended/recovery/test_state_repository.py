@@ -28,24 +28,24 @@ def test_state_returns_from_a_folder_but_not_from_a_forgery(tmp_path: Path) -> N
         (find_folder(lab, "files") / "file").write_text("data")
         lab.swarmctl(target_command(lab, "spare", "node:n2"))
         target = n2.path(f"{STATE}/node/worker/backups/spare")
-        lab.swarmctl("cluster backup")
+        lab.swarmctl("backup create")
         first_bytes = tree_bytes(target / "_cluster")
-        lab.swarmctl("cluster backup")
+        lab.swarmctl("backup create _cluster")
         assert IMAGE_BYTES < first_bytes < tree_bytes(target / "_cluster") < first_bytes + (1 << 20)
-        assert len(lab.swarmctl("volume backups -q --from spare/_cluster").split()) == 2
+        assert len(lab.swarmctl("backup ls -q _cluster").split()) == 2
         shutil.copytree(target, n1.path("/srv/saved"))
 
         # A worker knows the master key of its service's repository.
         shutil.rmtree(target / "_cluster")
         shutil.copytree(target / "web", target / "_cluster")
         forged_bytes = tree_bytes(target / "_cluster")
-        assert "may have been swapped" in refusal_of(lab, "cluster backup")
+        assert "may have been swapped" in refusal_of(lab, "backup create _cluster")
         assert tree_bytes(target / "_cluster") == forged_bytes
         shutil.copytree(target, n1.path("/srv/forged"))
 
         for node in (n2, n1):
             node.swarmctl("leave --force")
-        n1.shell(f"rm -r {STATE}/node/worker {STATE}/node/volume-key.json; echo {PASSWORD} >/pw")
+        n1.shell(f"rm -r {STATE}/node/worker; echo {PASSWORD} >/pw")
         restore = "cluster restore --password-file /pw"
         assert "doesn't open" in n1.swarmctl(f"{restore} /srv/forged 2>&1 || true")
         print(n1.swarmctl(f"{restore} --volumes /srv/saved"))

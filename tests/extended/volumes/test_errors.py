@@ -55,24 +55,24 @@ def test_failed_backups_say_why_and_send_notices(tmp_path: Path) -> None:
             create_service(lab, name)
         older = ("crowded", "bare", "cutoff")
         for name, target in zip(older, ("small", "offsite", "offsite"), strict=True):
-            lab.swarmctl(f"volume backup --to {target} {name}")
-        backups = [lab.swarmctl(f"volume backups -q {name}") for name in older]
+            lab.swarmctl(f"backup create --target {target} {name}")
+        backups = [lab.swarmctl(f"backup ls -q {name}") for name in older]
         errors: dict[str, str] = {}
 
         s3.run_restic("locked", "init", password="the password of somebody else")
-        errors["locked"] = refusal_of(lab, "volume backup --to offsite locked")
+        errors["locked"] = refusal_of(lab, "backup create --target offsite locked")
 
         large = f"{find_volume(lab, 'crowded').mountpoint}/large"
         home.shell(f"head -c 300M /dev/urandom >{large}")
-        errors["crowded"] = refusal_of(lab, "volume backup --to small crowded")
+        errors["crowded"] = refusal_of(lab, "backup create --target small crowded")
 
         home.shell("mv $(command -v restic) /restic")
-        errors["bare"] = refusal_of(lab, "volume backup bare")
+        errors["bare"] = refusal_of(lab, "backup create bare")
         home.shell("mv /restic /usr/bin/restic")
 
         s3.kill()
-        errors["cutoff"] = refusal_of(lab, "volume backup cutoff")
-        assert WORDS_BY_SERVICE["cutoff"] in refusal_of(lab, "volume restore --force cutoff")
+        errors["cutoff"] = refusal_of(lab, "backup create cutoff")
+        assert WORDS_BY_SERVICE["cutoff"] in refusal_of(lab, "backup restore --force cutoff")
         s3.start()
 
         def has_notice(name: str, words: str) -> bool:
@@ -87,12 +87,11 @@ def test_failed_backups_say_why_and_send_notices(tmp_path: Path) -> None:
             assert (find_folder(lab, name) / "file").read_text() == name
         print(*read_notices(), sep="\n")
 
-        assert [lab.swarmctl(f"volume backups -q {name}") for name in older] == backups
+        assert [lab.swarmctl(f"backup ls -q {name}") for name in older] == backups
         home.shell(f"rm {large}")
         for name in older:
-            lab.swarmctl(f"volume restore --as {name}-copy {name}")
-            assert (find_folder(lab, f"{name}-copy") / "file").read_text() == name
-            lab.swarmctl(f"volume backup {name}")
+            assert lab.swarmctl(f"backup cp {name}:{name}/file - | tar -xO") == name
+            lab.swarmctl(f"backup create {name}")
         until(lambda: has_notice("bare", "Resolved"), 180, "the notice of the next backup")
         check_logs(lab)
 
@@ -107,10 +106,9 @@ def test_schedule_backs_up_and_runs_the_hooks() -> None:
             "swarm.snapshot.after=busybox rm /data/dump",
         )
         create_service(lab, "app", " ".join(f"--label '{label}'" for label in labels))
-        until(lambda: find_volume(lab, "app").backup.last.id, 180, "a scheduled backup")
+        until(lambda: find_volume(lab, "app").coverage.last.id, 180, "a scheduled backup")
         lab.swarmctl("service update -d --label-add 'swarm.snapshot.before=exit 3' app")
-        lab.swarmctl("volume restore --as copy app")
-        assert (find_folder(lab, "copy") / "dump").read_text() == "dumped\n"
+        assert lab.swarmctl("backup cp app:app/dump - | tar -xO") == "dumped\n"
         assert not (find_folder(lab, "app") / "dump").exists()
-        assert "swarm.snapshot.before" in refusal_of(lab, "volume backup app")
+        assert "swarm.snapshot.before" in refusal_of(lab, "backup create app")
         check_logs(lab)

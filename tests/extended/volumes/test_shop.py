@@ -17,8 +17,8 @@ IN_TERMINAL = "import os, pty, sys; sys.exit(bool(pty.spawn(['sh', '-ec', sys.ar
 
 def test_shop_returns_with_its_orders() -> None:
     blocks = [block.text for block in blocks_of(EXAMPLES / "shop" / "README.md")]
-    (back_up,) = (text for text in blocks if "stack backup" in text)
-    (restore,) = (text for text in blocks if "stack restore" in text)
+    (back_up,) = (text for text in blocks if "backup create" in text)
+    (restore,) = (text for text in blocks if "backup restore" in text)
     assert len(restore.splitlines()) <= 3
 
     with start_lab(managers=1, workers=2) as lab:

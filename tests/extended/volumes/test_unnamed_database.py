@@ -52,7 +52,7 @@ def test_rows_survive_rollbacks_down_and_a_new_name(runtime: str) -> None:
             file.write_text(text)
             run(UP)
         rows.check_and_add(ENTER)
-        assert f"/{runtime}/volumes/" in run("swarmctl volume ls --format '{{.Mountpoint}}'")
+        assert f"Runtime: {runtime}" in run("swarmctl info")
 
         run(ROLL_BACK)
         assert "shop_db" not in run("swarmctl service ls")

@@ -147,4 +147,4 @@ def target_command(lab: Lab, name: str, location: str, password: str = PASSWORD)
     (folder / "password").write_text(f"{password}\n")
     (folder / "keys").write_text(S3.format_keys("swarm"))
     keys = f"--env-file {folder}/keys" if location.startswith("s3:") else ""
-    return f"backup-target add --password-file {folder}/password {keys} {name} {location}"
+    return f"backup target add --password-file {folder}/password {keys} {name} {location}"

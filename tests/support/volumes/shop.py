@@ -13,6 +13,7 @@ from tests.support.loopback.shop import PORT, copy_shop
 from tests.support.needs import TRANSFERS, needs
 from tests.support.networks.lab import STATE, Lab, Node
 from tests.support.volumes.s3 import target_command
+from tests.support.volumes.transfers import list_older
 from tests.support.waiting import until
 
 SHOP_MARKS = [
@@ -96,10 +97,10 @@ def check_restore_and_move(shop: ShopInLab) -> None:
     with shop.ordering():
         shop.check_orders()
         before = shop.acknowledged
-        lab.swarmctl("volume backup shop_data")
+        lab.swarmctl("backup create shop")
         after = shop.count_sold()
         until(lambda: shop.acknowledged > after, saying="an order that the backup lacks")
-    lab.swarmctl("volume restore --force shop_data")
+    lab.swarmctl("backup restore --force shop")
     shop.acknowledged = shop.count_sold()
     assert before <= shop.acknowledged <= after
 
@@ -108,4 +109,4 @@ def check_restore_and_move(shop: ShopInLab) -> None:
         lab.swarmctl("volume move shop_data")
         shop.check_orders()
     assert shop.find_database()[0] != home
-    until(lambda: len(lab.client.volumes.list().kept) == 2, saying="both old folders are kept")
+    until(lambda: len(list_older(lab)) == 1, saying="only the replaced data is kept")

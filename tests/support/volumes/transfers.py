@@ -40,6 +40,12 @@ def find_folder(lab: Lab, name: str) -> Path:
     return next(node for node in lab.nodes if node.name == volume.hostname).path(volume.mountpoint)
 
 
+def list_older(lab: Lab) -> list[str]:
+    """Return the ids of the generations that aren't current."""
+    lines = lab.swarmctl("volume generation ls --format '{{.ID}} {{.State}}'").splitlines()
+    return [line.split()[0] for line in lines if "current" not in line]
+
+
 def await_phase(lab: Lab, phase: int) -> api.Transfer:
     """Return the newest transfer as soon as it has come as far as this phase."""
     deadline = time.monotonic() + WAIT_S
