@@ -51,12 +51,15 @@ class CauseInvariants:
     def _check_setback(self, old: api.Service, new: api.Service) -> None:
         is_rollback, spec = old.revision != new.revision, self._mirror.spec_of(new)
         if is_rollback and (is_container(spec) or is_scaled_to_zero(spec)):
-            return  # The leader finishes a container's start or stop, and stops a copy's writers.
+            return  # The leader starts and stops containers, and stops an import's writers.
+        before = self._mirror.spec_of(old)
+        if is_rollback and is_job(spec) and spec.task.force_update == before.task.force_update + 1:
+            return  # A migration runs again after a restore.
         if is_rollback and new.update.state != api.UPDATE_STATE_ROLLBACK_STARTED:
             raise Violation("the leader invents no spec", f"r{new.revision} of {new.name}")
         if has_canary(old) or not (is_rollback or (is_paused(new) and not is_paused(old))):
             return
-        config = terms.config_of(old, self._mirror.spec_of(old))
+        config = terms.config_of(old, before)
         # An update also pauses if it can't roll back.
         is_wanted = config.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK or (
             config.failure_action == api.UPDATE_FAILURE_ACTION_PAUSE and not is_rollback

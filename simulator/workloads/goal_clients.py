@@ -90,10 +90,12 @@ class GoalClient(Client):
         match self._workload:
             case "scaling" | "updates" | "rollbacks" | "removals" | "drains":
                 spec.replicated.replicas = rng.randint(1, 2)
-            case "volumes" if rng.random() < 0.5:
-                spec.task.container.image = DATABASE_IMAGE
             case "volumes":
-                spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, target=DATA_PATH)
+                spec.update.order = spec.rollback.order = api.UPDATE_ORDER_STOP_FIRST
+                if rng.random() < 0.5:
+                    spec.task.container.image = DATABASE_IMAGE
+                else:
+                    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, target=DATA_PATH)
             case "rebalancing":
                 spec.replicated.replicas = len(self._cluster.machines)
                 labels[settings.REBALANCE.label] = "true"

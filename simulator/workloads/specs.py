@@ -205,6 +205,12 @@ def draw_volume(rng: random.Random, spec: api.ServiceSpec) -> None:
         mounts.add(type=api.MOUNT_TYPE_VOLUME, source=source, target="/data")
     elif mounts[0].source:
         mounts[0].source = rng.choice(_VOLUME_NAMES)
+    # Without one of these, most specs would be refused for their second writer.
+    if rng.random() < 0.3:
+        spec.annotations.labels[settings.MULTI_WRITER.label] = "true"
+    elif rng.random() < 0.9:
+        spec.update.order = spec.rollback.order = api.UPDATE_ORDER_STOP_FIRST
+        spec.task.placement.max_replicas_per_node = rng.randint(0, 1)
 
 
 def fit_on_one_node(spec: api.ServiceSpec) -> None:

@@ -19,6 +19,8 @@ from tests.support.stories.growth import (
 )
 from tests.support.stories.memory import DataDeletedError, DataHiddenError
 
+# After a recovery, a silent node is down within this time.
+NODE_DOWN_S = 15
 METHODS_BY_REASON = {
     "It only reads.": """
         Audit CheckRegistryAccess DiagnoseNetworks DiskUsage Drill Events Explain Plan ReadFiles
@@ -104,6 +106,7 @@ def test_late_node_with_newer_data_stops_the_service(monkeypatch) -> None:
         story = restore_while_n2_is_off()
         story.world.repair_nodes()
         story.cluster_restore(commands_ago=0, late={"n3"})
+        story.world.wait(NODE_DOWN_S)
         story.look_around(10)
         assert list_places(story) == ["n2"], "no node that is up knows better"
         story.come_to_rest()
@@ -124,6 +127,7 @@ def test_retired_generation_waits_for_its_successor(monkeypatch) -> None:
         story = restore_while_n2_is_off()
         story.repair_nodes()
         story.cluster_restore(commands_ago=1, late={"n3"})
+        story.world.wait(NODE_DOWN_S)
         story.look_around(10)
         assert not list_places(story)
         story.come_to_rest()
