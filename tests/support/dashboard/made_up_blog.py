@@ -36,7 +36,7 @@ volumes: {uploads: , rows: }
 
 
 class MadeUpBlog(SmallCluster):
-    """The blog has five releases, and constraints keep its two volumes on different nodes."""
+    """The blog has five releases, and the first has put its two volumes on different nodes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -45,6 +45,8 @@ class MadeUpBlog(SmallCluster):
         for number in range(1, 6):
             text = BLOG.replace("release-1", f"release-{number}").replace("8080", f"808{number}")
             request = deploy_request(read_pasted_stack("blog", text), prune=True)
+            for spec in request.services if number > 1 else ():
+                spec.task.placement.ClearField("constraints")
             self.request(stack.deploy(self.store, request, self.ids, self.now_ns, "ann")[0])
             self.pass_time(40)
 
