@@ -1,17 +1,38 @@
-"""A small cluster whose workers have disks with volumes, for tests of what happens to data."""
+"""A small cluster whose workers have disks and a bucket, for tests of what happens to data."""
 
-from collections.abc import Callable
+from copy import deepcopy
 
 from swarm import api
-from swarm.manager.core.controlapi import stack, stack_rollback, volume_choices
+from swarm.manager.core.alerts.tracker import ProblemTracker
+from swarm.manager.core.cluster import recovery
+from swarm.manager.core.controlapi import (
+    backup_targets,
+    data_references,
+    objects,
+    stack,
+    stack_rollback,
+    transfers,
+    visible_data,
+    volumes,
+)
 from swarm.manager.core.controlapi.data_warnings import warn_of_data
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.mounts import volume_name
+from swarm.manager.core.dispatcher.node_rows import NodeRows
+from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.requests import requests
-from swarm.manager.core.transfers.expiry import discard_steps
+from swarm.manager.core.store import Store
+from swarm.manager.core.store.snapshot import StoreImage
+from swarm.manager.core.transfers import steps
 from swarm.model.messages import copy_with
-from swarm.worker.core.run import NodeFacts, task_run
-from swarm.worker.runtime.mounts import container_mounts, volume_targets
+from swarm.model.volumes import clean_path, has_scratch_volumes, is_folder
 from tests.support.cores.small_cluster import SmallCluster
 from tests.support.users import ROOT
+
+PASSWORD = "the user's password"
+HOUR_S = 3600
+# Maps a volume's name to its rows.
+Files = dict[str, list[str]]
 
 
 def db(*mounts: str, name: str = "g_db", replicas: int | None = 1) -> api.ServiceSpec:
@@ -27,17 +48,47 @@ def db(*mounts: str, name: str = "g_db", replicas: int | None = 1) -> api.Servic
     return spec
 
 
+def on_own_nodes(spec: api.ServiceSpec) -> api.ServiceSpec:
+    spec.task.placement.max_replicas_per_node = 1
+    return spec
+
+
+def as_job(spec: api.ServiceSpec, count: int = 1) -> api.ServiceSpec:
+    spec.replicated_job.max_concurrent = spec.replicated_job.total_completions = count
+    return spec
+
+
+def add_target(cluster, location: str = "s3:host/bucket", name: str = "offsite", **fields) -> None:
+    request = api.CreateBackupTargetRequest(
+        **{"name": name, "location": location, "password": PASSWORD} | fields
+    )
+    target = backup_targets.new_target(cluster.store, request, name)
+    cluster.request(backup_targets.store_target(cluster.store, target, "user"))
+
+
 class DataCluster(SmallCluster):
-    """Two nodes and the stack "g". Each command returns its warnings."""
+    """The workers a and b, the paused manager m, and the stack "g". Commands return warnings."""
 
     def __init__(self) -> None:
         super().__init__()
-        # Maps a node's id and a volume's name to the rows in that volume.
-        self.disks: dict[tuple[str, str], list[str]] = {}
-        # If False, the workers report no paths, which the managers treat like invalid ones.
-        self.reports_targets = True
-        self.add_node("a")
-        self.add_node("b")
+        # These map a node's id and a generation's id to what the node has.
+        self.manifests: dict[tuple[str, str], api.Dataset] = {}
+        self.disks: dict[tuple[str, str], Files] = {}
+        self.repositories: dict[str, list[api.VolumeBackup]] = {}
+        # Steps with these actions don't end. The others succeed, or get these fields.
+        self.held: set[str] = set()
+        self.result_by_action: dict[str, dict] = {}
+        self.done: list[tuple[str, api.VolumeStep]] = []
+        self.warnings: list[str] = []
+        self.files_by_backup: dict[str, Files] = {}
+        self._result_by_step: dict[str, api.StepResult] = {}
+        for name in "abm":
+            self.add_node(name)
+        self.set_availability("m", api.NODE_AVAILABILITY_PAUSE)
+        self.propose(lambda draft: draft.create(api.Member(id="1", raft_id=1, node_id="m")))
+        self.obey()
+
+    # Commands
 
     def submit(self, transaction: api.Transaction) -> str:
         warnings = warn_of_data(self.store, transaction)
@@ -56,69 +107,279 @@ class DataCluster(SmallCluster):
             stack_rollback.rollback(self.store, request, self.ids, self.now_ns, "")[0]
         )
 
-    def down(self) -> str:
-        return self.submit(stack.remove(self.store, "g", "ann")[0])
+    def down(self, name: str = "g") -> str:
+        return self.submit(stack.remove(self.store, name, "ann")[0])
 
-    def choose(self, name: str, **fields) -> None:
-        request = api.ChooseVolumesRequest(names=[name], force=True, **fields)
-        self.submit(volume_choices.choose(self.store, request, "ann"))
+    def allow_leaving(self, *names: str, service: str = "g_db") -> None:
+        request = api.LeaveVolumesRequest(service=service, names=names)
+        self.submit(visible_data.allow_leaving(self.store, request, "ann"))
 
-    def skip_days(self, days: float) -> None:
-        self.clock_set_s += days * 24 * 3600
+    def plan(self, kind: str, name: str = "g", **fields) -> list[api.Transfer]:
+        number = api.TransferKind.Value(f"TRANSFER_KIND_{kind.upper()}")
+        request = api.CreateTransferRequest(kind=number, name=name, **fields)
+        owners = data_references.find_datasets(self.store, name)
+        found = self.repositories.get(owners[0].owner.name if owners else name, [])
+        planned, self.warnings = transfers.plan_transfers(self.store, request, self.ids, found)
+        return planned
+
+    def transfer(self, kind: str, name: str = "g", **fields) -> api.Transfer:
+        """Run a request's transfers as far as they go, and return the first one's row."""
+        planned = self.plan(kind, name, **fields)
+        self.submit(objects.create_all(planned, "ann"))
+        return self.row_of(planned[0])
+
+    def row_of(self, transfer: api.Transfer) -> api.Transfer:
+        return self.store.get(api.Transfer, transfer.id)
+
+    def release_steps(self) -> None:
+        self.held.clear()
+        self.pass_time(12)
+
+    def cancel(self, transfer: api.Transfer) -> None:
+        self.submit(transfers.cancel(self.store, transfer.id, "ann"))
+
+    def remove_volume(self, name: str) -> None:
+        dataset = self.dataset(name)
+        place = {"name": name, "node_id": dataset.node_id, "generation_id": dataset.generation.id}
+        volumes.check_free(self.store, [api.VolumePlace(**place)])
+        del self.disks[dataset.node_id, dataset.generation.id][name]
+        self.submit(volumes.forget(self.store, [api.VolumeRemoval(**place)], "ann"))
+
+    def drain(self, name: str) -> None:
+        def change(row: api.Node) -> None:
+            row.spec.availability = api.NODE_AVAILABILITY_DRAIN
+            row.spec.drain.CopyFrom(api.DrainInTurn(max_unavailable=1, move_volumes=True))
+
+        self.change_node(name, change)
+        self.pass_time(12)
+
+    # Time and faults
+
+    def skip_hours(self, hours: float) -> None:
+        self.clock_set_s += hours * HOUR_S
         self.pass_time(2)
 
-    def change_records(self, change: Callable[[api.VolumeRecord], object]) -> None:
-        for record in [*map(copy_with, self.store.rows(api.VolumeRecord))]:
-            change(record)
-            self.propose(lambda draft, record=record: draft.replace(record))
+    def lose(self, name: str) -> None:
+        self.say_goodbye(name)
+        self.pass_time(10)
+
+    def bring_back(self, name: str) -> None:
+        self.revive(name)
+        self.pass_time(12)
+
+    def rejoin(self, old: str, new: str) -> None:
+        """Let the disk of a node join as another node."""
+        for table in (self.manifests, self.disks):
+            table |= {(new, key): deepcopy(one) for (at, key), one in table.items() if at == old}
+        self.add_node(new)
+        self.pass_time(12)
+
+    def save_state(self) -> StoreImage:
+        return self.store.snapshot(self.index, self.term, api.ConfState())
+
+    def recover(self, image: StoreImage, *, wait_s: float = 60) -> None:
+        """Restore the managers' state. Silent nodes count as down after the wait."""
+        begun = recovery.new_cluster(
+            Store.from_image(image),
+            index=self.index,
+            term=self.term,
+            member=api.Member(id=str(self.term), raft_id=self.term, node_id="m"),
+            node=api.Node(id="m"),
+            now_ns=self.now_ns,
+        )
+        self.store, self.index = Store.from_image(begun.image), begun.index
+        self.fail_over()
+        self.pass_time(wait_s)
+
+    # Questions
 
     def task(self, name: str = "g_db") -> api.Task:
         return min(self.running(self.store.service_by_name(name).id), key=lambda t: t.node_id)
 
+    def is_running(self, name: str = "g_db") -> bool:
+        return bool(self.running(self.store.service_by_name(name).id))
+
+    def why_pending(self, name: str = "g_db") -> str:
+        return self.store.service_by_name(name).pending.message
+
     def rows(self, name: str = "g_db") -> list[str]:
         """Return the rows that the service sees at /d. Append to them to write."""
         task = self.task(name)
-        (volume,) = (one for one, target in self._targets_of(task).items() if target == "/d")
-        return self.disks[task.node_id, volume]
+        spec = self._spec_of(task)
+        mounts = (one for one in spec.task.container.mounts if clean_path(one.target) == "/d")
+        names = [volume_name(task, spec, mount.source) for mount in mounts]
+        (volume,) = (one for one in task.volumes if one.target == "/d" or one.name in names)
+        return self.disks[task.node_id, volume.generation_id][volume.name]
 
-    def _targets_of(self, task: api.Task) -> dict[str, str]:
-        spec = copy_with(self.store.spec(task.service_id, task.revision))
-        spec.task.container.ClearField("secrets")
-        run = task_run(task, spec, NodeFacts(task.node_id))
-        return volume_targets(container_mounts(run, {"Volumes": {"/d": {}}}))
+    def dataset(self, volume: str = "g_data") -> api.Dataset:
+        (dataset,) = rows.with_volume(self.store, volume)
+        return dataset
+
+    def list_places(self) -> list[tuple[str, str]]:
+        """Return the node and the volumes of each dataset."""
+        found = self.store.rows(api.Dataset)
+        return sorted((row.node_id, " ".join(v.name for v in row.volumes)) for row in found)
+
+    def list_generations(self, state: int = api.GENERATION_STATE_OLDER) -> list[api.GenerationView]:
+        found = data_references.list_generations(self.store)
+        return [shown for _, shown in found if shown.state == state]
+
+    def list_problems(self) -> list[str]:
+        tracker = ProblemTracker()
+        list(tracker.refresh(self.store, self.now_ns))
+        return [one.text for one in tracker.list_problems() if one.subject != "node"]
+
+    def last_step(self, action: str) -> api.VolumeStep:
+        return next(step for _, step in reversed(self.done) if step.HasField(action))
+
+    # Workers
+
+    def _spec_of(self, task: api.Task) -> api.ServiceSpec:
+        return self.store.spec(task.service_id, task.revision) or api.ServiceSpec()
+
+    def _lacks_declared(self, task: api.Task) -> bool:
+        spec = self._spec_of(task)
+        paths = [clean_path(one.target) for one in (*spec.task.container.mounts, *task.volumes)]
+        declares = spec.task.container.image.startswith("db") and not has_scratch_volumes(spec)
+        return declares and "/d" not in paths
+
+    def _next_state(self, task: api.Task) -> int | None:
+        state = super()._next_state(task)
+        if state in (None, api.TASK_STATE_SHUTDOWN):
+            return state
+        if self._lacks_declared(task):
+            return None if task.status.declared_paths else api.TASK_STATE_PREPARING
+        keys = ((task.node_id, one.generation_id) for one in task.volumes if one.dataset_id)
+        manifests = [self.manifests.get(key) for key in keys]
+        is_active = all(
+            one
+            and not one.generation.is_retired
+            and one.generation.incarnation == self.store.incarnation
+            for one in manifests
+        )
+        return state if is_active else None
 
     def _add_data(self, task: api.Task, status: api.TaskStatus) -> None:
-        targets = self._targets_of(task)
-        status.data.extend([*targets, *self.unnamed_data.get(task.service_name, ())])
-        status.targets.update(targets if self.reports_targets else {})
-        for name in targets:
-            self.disks.setdefault((task.node_id, name), [])
+        if task.status.state < api.TASK_STATE_READY and not (
+            api.TASK_STATE_READY <= status.state <= api.TASK_STATE_RUNNING
+        ):
+            status.declared_paths.extend(["/d"] if self._lacks_declared(task) else [])
+            status.never_started = status.state > api.TASK_STATE_RUNNING
+            return
+        super()._add_data(task, status)
+        for volume in task.volumes:
+            files = self.disks.get((task.node_id, volume.generation_id))
+            if files is not None and status.state <= api.TASK_STATE_RUNNING:
+                files.setdefault(volume.name, [])
 
     def obey(self, most: int = 10_000) -> int:
-        done = super().obey(most)
-        for node in [node for node in self.store.nodes() if node.id not in self.silent]:
-            changed = copy_with(node)
-            del changed.description.step_results[:]
-            for step in discard_steps(self.store, node.id):
-                result = changed.description.step_results.add(step_id=step.id)
-                if step.discard.only_if_empty and self.disks.get((node.id, step.volumes[0])):
-                    result.error = "The volume has files."
-                else:
-                    self.disks.pop((node.id, step.volumes[0]), None)
-            if changed != node:
-                self.propose(lambda draft, changed=changed: draft.replace(changed))
-        return done
+        done = 0
+        while True:
+            done += super().obey(most)
+            nodes = [node.id for node in self.store.nodes() if node.id not in self.silent]
+            if self.slow or not any(list(map(self._follow_assignments, nodes))):
+                return done
+
+    def _follow_assignments(self, node_id: str) -> bool:
+        """Do what an agent does with its data. Return True if that has changed anything."""
+        assigned, before = steps.assignments_of_node(self.store, node_id), dict(self.manifests)
+        in_force = {row.generation.id: row for row in assigned.datasets}
+        for key, row in in_force.items():
+            self._activate(node_id, key, row)
+        report = api.DataReport(incarnation=self.store.incarnation)
+        for at, key in [one for one in self.manifests if one[0] == node_id]:
+            if key in assigned.obsolete_ids:
+                del self.manifests[at, key], self.disks[at, key]
+            elif key not in in_force:
+                report.generations.extend(self._withdraw(node_id, key))
+        node = self.store.node(node_id)
+        description = copy_with(node.description)
+        description.data.CopyFrom(report)
+        del description.step_results[:]
+        description.step_results.extend(
+            filter(None, (self._run(node_id, s) for s in assigned.steps))
+        )
+        if description != node.description:
+            writer = NodeRows(Quarantine())
+            writer.record_heartbeat(api.NodeHeartbeat(node_id=node_id, description=description))
+            self.propose(lambda draft: writer.write_rows(draft, (), self.now_ns))
+        return description != node.description or before != self.manifests
+
+    def _activate(self, node_id: str, key: str, row: api.Dataset) -> None:
+        files, old = self.disks.setdefault((node_id, key), {}), self.manifests.get((node_id, key))
+        for name, source in row.generation.takes.items() if old is None else ():
+            if name in self.disks.get((node_id, source), ()):
+                files[name] = self.disks[node_id, source].pop(name)
+        if not (old and old.generation.is_retired):
+            self.manifests[node_id, key] = row
+
+    def _withdraw(self, node_id: str, key: str) -> list[api.Dataset]:
+        manifest = self.manifests[node_id, key] = copy_with(self.manifests[node_id, key])
+        if (manifest.node_id, manifest.generation.incarnation) == (node_id, self.store.incarnation):
+            manifest.generation.is_retired = True
+        if manifest.generation.is_retired:
+            files = self.disks[node_id, key]
+            gone = [one.name for one in manifest.volumes if one.device or one.name not in files]
+            rows.drop_volumes(manifest, gone)
+        return [manifest] if manifest.volumes else []
+
+    def _run(self, node_id: str, step: api.VolumeStep) -> api.StepResult | None:
+        action = step.WhichOneof("action")
+        if step.id in self._result_by_step or steps.is_standing(step) or action in self.held:
+            return self._result_by_step.get(step.id)
+        result = api.StepResult(step_id=step.id, **self.result_by_action.get(action, {}))
+        self._result_by_step[step.id] = result
+        self.done.append((node_id, step))
+        present, names = (
+            self.disks.get((node_id, step.generation_id), {}),
+            [v.name for v in step.volumes],
+        )
+        if result.error:
+            return result
+        if action in ("back_up", "back_up_state"):
+            backup = result.backup
+            backup.CopyFrom(step.back_up.backup)
+            backup.id, backup.taken_at_ns = self.ids.new(), self.now_ns
+            backup.volumes.extend(names)
+            self.repositories.setdefault(getattr(step, action).repository.name, []).append(backup)
+            self.files_by_backup[backup.id] = deepcopy(present)
+        elif action == "download":
+            files = self.files_by_backup[step.download.backup.id]
+            pairs = zip(names, step.download.sources, strict=True)
+            self.disks[node_id, step.next_id] = {name: [*files.get(old, ())] for name, old in pairs}
+        elif action == "send":
+            move = self.store.get(api.Transfer, step.transfer_id)
+            sent = {name: [*present[name]] for name in names if name in present}
+            self.disks[move.to_node_id, move.next_id] = sent
+        elif action == "import_files":
+            source = step.import_files.source
+            is_outside = is_folder(source) or not step.import_files.is_in_dataset
+            self.disks[node_id, step.next_id] = {
+                names[0]: [source] if is_outside else [*present[source]]
+            }
+        return result
 
 
 def cluster_with_rows(*mounts: str, replicas: int | None = 1) -> DataCluster:
     cluster = DataCluster()
     cluster.unnamed_data["g_db"] = ["/srv"]
     cluster.deploy(db(*mounts, replicas=replicas))
-    for rows in cluster.disks.values():
-        rows.append("row")
+    for files in cluster.disks.values():
+        for lines in files.values():
+            lines.append("row")
     return cluster
 
 
-def as_job(spec: api.ServiceSpec, count: int = 1) -> api.ServiceSpec:
-    spec.replicated_job.max_concurrent = spec.replicated_job.total_completions = count
-    return spec
+def shop(*, target: bool = True) -> DataCluster:
+    """Return a cluster whose stack has a row in g_data and a photo in g_files, both on node a."""
+    cluster = DataCluster()
+    if target:
+        add_target(cluster, schedule="manual")
+    cluster.deploy(*shop_specs())
+    cluster.rows().append("row")
+    cluster.rows("g_web").append("photo")
+    return cluster
+
+
+def shop_specs() -> list[api.ServiceSpec]:
+    return [db("g_data:/d"), db("g_files:/d", name="g_web")]

@@ -1,11 +1,9 @@
 """Specs and steps for tests of where a small cluster runs the tasks that have data."""
 
 from swarm import api
-from swarm.manager.core.controlapi import volume_choices
+from swarm.manager.core.controlapi import objects, transfers
 
-ANONYMOUS = "3f" * 32
 ACTIVE, DRAIN = api.NODE_AVAILABILITY_ACTIVE, api.NODE_AVAILABILITY_DRAIN
-ABANDON, UNDO, CHOOSE = api.VolumeAction.values()
 
 
 def with_volume(cluster, source: str = "data", replicas: int | None = 1, **task) -> api.ServiceSpec:
@@ -25,14 +23,18 @@ def on(node: str) -> api.Placement:
 
 
 def have(cluster, names: str, volume: str = "data") -> None:
-    """Let nodes report a volume."""
+    """Let nodes report a volume of their runtime, such as one from Docker Compose."""
     for name in names:
-        cluster.change_node(name, lambda row: row.description.volumes.add(name=volume))
+        cluster.change_node(name, lambda row: row.description.outside_volumes.append(volume))
 
 
-def choose(cluster, action, *names: str, volume: str = "data", force: bool = True) -> None:
-    request = api.ChooseVolumesRequest(names=[volume], nodes=names, action=action, force=force)
-    cluster.request(volume_choices.choose(cluster.store, request, "user"))
+def abandon(cluster, volume: str = "data", node: str = "") -> None:
+    request = api.CreateTransferRequest(
+        kind=api.TRANSFER_KIND_RESET, volumes=[volume], node=node, replace_silent=True
+    )
+    planned, _ = transfers.plan_transfers(cluster.store, request, cluster.ids)
+    cluster.request(objects.create_all(planned, "user"))
+    cluster.pass_time(6)
 
 
 def remove(cluster, service: str) -> None:

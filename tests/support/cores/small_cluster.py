@@ -34,7 +34,7 @@ class SmallCluster:
         # The offset of the wall clock, used to simulate clock jumps.
         self.clock_set_s = 0.0
         self.silent: set[str] = set()
-        # Maps a service name to the anonymous volumes and local folders that its tasks report.
+        # Maps a service name to the local folders that its tasks report.
         self.unnamed_data: dict[str, list[str]] = {}
         self.notices: list[str] = []
         # The quarantine would hide exceptions, so they are raised unless a test expects them.
@@ -278,7 +278,7 @@ class SmallCluster:
         """Report a task's state, with the data that `unnamed_data` and its volumes give it."""
         status = api.TaskStatus(state=state, timestamp_ns=at_ns or self.now_ns)
         self._add_data(task, status)
-        status.never_started = state == api.TASK_STATE_REJECTED
+        status.never_started |= state == api.TASK_STATE_REJECTED
         if health:
             status.container.health = health
         change = api.TaskStatusChange(task_id=task.id, status=status)
@@ -286,8 +286,9 @@ class SmallCluster:
         self.commit(self.handle(applied.changes))
 
     def _add_data(self, task: api.Task, status: api.TaskStatus) -> None:
-        status.data.extend(volume.name for volume in task.volumes if volume.writable)
-        status.data.extend(self.unnamed_data.get(task.service_name, ()))
+        if status.state != api.TASK_STATE_REJECTED:
+            written = [volume.name for volume in task.volumes if volume.writable]
+            status.data.extend(sorted({*written, *self.unnamed_data.get(task.service_name, ())}))
 
     def prepare(self) -> None:
         """Let the workers prepare the tasks that must not start yet."""

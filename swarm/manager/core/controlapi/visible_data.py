@@ -158,7 +158,7 @@ class _Change:
             # Outside a stack, a new service without the mount may only reuse a name.
             is_same_service = self.old or mount or stack_of(self.new.spec.annotations.labels)
             if is_same_service and not (self.user.is_copied and self._has_data(mount)):
-                is_free = mount and is_local_volume(mount) and not self._has_data(mount)
+                is_free = mount and is_local_volume(mount) and not rows.with_volume(self.view, name)
                 yield self._refuse(path, name if is_free else "")
 
     def _find_paths(self) -> list[str]:

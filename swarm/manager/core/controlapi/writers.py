@@ -23,7 +23,6 @@ from swarm.model.volumes import (
     describe_volume,
     is_anonymous_mount,
     is_local_volume,
-    is_system_path,
     unnamed_volume,
 )
 
@@ -164,8 +163,7 @@ def _list_written(spec: api.ServiceSpec) -> list[api.Mount]:
 
 
 def _list_known_folders(view: View, spec: api.ServiceSpec) -> list[str]:
-    paths = (path for path in rows.written_folders(spec) if not is_system_path(path))
-    return [path for path in paths if rows.with_volume(view, path)]
+    return [path for path in rows.written_folders(spec) if rows.with_volume(view, path)]
 
 
 def exclusive_mounts(view: View, spec: api.ServiceSpec) -> list[api.Mount]:

@@ -13,9 +13,11 @@ def find_switched_path(view: View, service: api.Service, older: api.ServiceSpec)
     """
     now, before = _source_by_path(view.current_spec(service.id)), _source_by_path(older)
     volumes = (volume for dataset in rows.of_service(view, service) for volume in dataset.volumes)
-    left = (one for volume in volumes for one in volume.users if one.has_left)
-    paths = (one.target for one in left if one.service == service.name and one.writes)
-    return next((path for path in paths if now.get(path, "") not in ("", before.get(path))), "")
+    entries = [one for volume in volumes for one in volume.users if one.service == service.name]
+    left, used = ({one.target for one in entries if one.has_left == was} for was in (True, False))
+    return min(
+        (path for path in left & used if now.get(path, "") != before.get(path, "")), default=""
+    )
 
 
 def _source_by_path(spec: api.ServiceSpec) -> dict[str, str]:

@@ -15,7 +15,7 @@ from swarm.model.gotemplate import UNTRUSTED_LIMITS, Template, TemplateError
 from swarm.model.limits import DATASET_VOLUMES_MAX
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.containers import is_container
-from swarm.model.services.modes import is_job
+from swarm.model.services.modes import is_job, is_per_node
 from swarm.model.services.placeholders import placeholder_values
 from swarm.model.services.settings import MULTI_WRITER, SHARED_VOLUMES
 from swarm.model.services.tasks import slot_key_of
@@ -242,14 +242,13 @@ def find_homes(view: View, location: Location, needs: Sequence[Need]) -> list[ap
         homes = [row for row in rows.of_owner(view, stack) if row.owner.is_stack]
     else:
         homes = [row for _, datasets in location.found for row in datasets]
-        homes += (
-            dataset
-            for need in needs
-            for _, revision in view.find_current(by_mounted_volume, need.mount.source)
-            for name in by_mounted_volume(revision)
-            for dataset in rows.with_volume(view, name)
-            if not dataset.owner.is_stack
-        )
+        for need in needs:
+            for service, revision in view.find_current(by_mounted_volume, need.mount.source):
+                names = () if is_per_node(revision.spec) else by_mounted_volume(revision)
+                theirs = [row for name in names for row in rows.with_volume(view, name)]
+                homes += (
+                    r for r in (*theirs, *rows.of_service(view, service)) if not r.owner.is_stack
+                )
     return [row for row in homes if not row.owner.service and has_room_for(row, needs)]
 
 

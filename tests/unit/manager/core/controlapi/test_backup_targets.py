@@ -1,6 +1,7 @@
 """Requests that add, change and remove backup targets, and that prune their backups."""
 
 import pytest
+from tests.support.cores.volume_records import add_rows, record, with_rows
 
 from swarm import api
 from swarm.manager.core.controlapi import backup_targets, series
@@ -11,7 +12,6 @@ from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS, BACKUP_SCHEDUL
 from swarm.model.transfers import STATE_REPOSITORY
 from tests.support.cores.data_cluster import DataCluster, db
 from tests.support.cores.placement import labelled
-from tests.support.cores.volume_records import add_rows, record, with_rows
 
 
 def add(cluster, name: str = "second", **fields) -> None:

@@ -6,36 +6,32 @@ from swarm import api
 from swarm.manager.core.controlapi import service
 from swarm.model.services.settings import BACKUP, BACKUP_SCHEDULE
 from swarm.model.stacks.project_files import sent_file_name
-from tests.support.cores.data_cluster import DataCluster, as_job, cluster_with_rows, db
-from tests.support.cores.placement import have, labelled
-from tests.support.cores.transfers import add_target
+from tests.support.cores.data_cluster import DataCluster, add_target, cluster_with_rows, db
+from tests.support.cores.placement import have, labelled, on
 
 
-@pytest.mark.parametrize("field", ["abandoned", "adopted"])
-def test_removal_omits_a_volume_that_a_user_decided_on(field) -> None:
+def test_only_a_single_service_is_told_what_it_inherits() -> None:
     cluster = cluster_with_rows()
-    cluster.deploy(db(replicas=0))
-    cluster.change_records(lambda row: setattr(row, field, True))
-    assert cluster.down() == ""
-
-
-@pytest.mark.parametrize(
-    ("replicas", "spec", "lineage", "warnings"),
-    [
-        (1, db(), "", ["gets back the data in g_db:/d. To"]),
-        (1, db(), "db", ["without later writes to a copy"]),
-        (1, db("found:/d"), "", ["no longer has"]),
-        (1, db(replicas=None), "", ["its mode has changed"]),
-        (None, as_job(db()), "", []),
-    ],
-)
-def test_namesake_is_told_what_it_inherits(replicas, spec, lineage, warnings) -> None:
-    cluster = cluster_with_rows(replicas=replicas)
     cluster.down()
-    have(cluster, "a", "found")
-    cluster.change_records(lambda row: setattr(row, "lineage", lineage))
-    for warning, said in zip(warnings, cluster.deploy(spec).splitlines(), strict=True):
-        assert warning in said
+    assert cluster.deploy(db()) == ""
+    for warning in ("", "gets back the data in single.d. To"):
+        said = cluster.submit(service.create(cluster.store, db(name="single"), cluster.ids, "ann"))
+        assert (warning in said, bool(said)) == (True, bool(warning))
+        cluster.remove_service(cluster.task("single").service_id)
+
+
+@pytest.mark.parametrize("cause", ["constraints", "cpus", "memory", ""])
+def test_deployment_says_if_the_data_is_forced_apart(cause: str) -> None:
+    cluster, specs = DataCluster(), [db("g_data:/d"), db("g_files:/d", name="g_web")]
+    for spec, node in zip(specs, "ab", strict=True):
+        reserved = spec.task.resources.reservations
+        reserved.nano_cpus = (3 if cause == "cpus" else 2) * 10**9
+        reserved.memory_bytes = (5 if cause == "memory" else 4) << 30
+        if cause == "constraints":
+            spec.task.placement.CopyFrom(on(node))
+    assert ("on different nodes" in cluster.deploy(*specs)) == bool(cause)
+    assert len(cluster.list_places()) == 1 + bool(cause)
+    assert all(map(cluster.is_running, ("g_db", "g_web")))
 
 
 def test_only_a_stack_is_told_of_a_missing_volume() -> None:

@@ -1,9 +1,9 @@
 """The beginning of an id chooses a backup only if there is no doubt."""
 
 import pytest
+from swarm.manager.core.controlapi.listings import Listing
 
 from swarm import api
-from swarm.manager.core.controlapi.listings import Listing
 from swarm.manager.core.errors import InvalidRequest
 
 

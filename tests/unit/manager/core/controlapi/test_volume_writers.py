@@ -3,19 +3,24 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import canaries
 from swarm.manager.core.controlapi.service import find_warnings
 from swarm.manager.core.errors import InvalidRequest
-from swarm.model.services.autoscaling import most_replicas
+from swarm.model.messages import copy_with
 from swarm.model.services.settings import (
     AUTOSCALE_CPU,
     AUTOSCALE_MAX,
-    CANARY,
+    BACKUP,
     MULTI_WRITER,
     SHARED_VOLUMES,
 )
-from swarm.model.stacks.stacks import RUN_LABEL
-from tests.support.cores.data_cluster import DataCluster, as_job, cluster_with_rows, db
+from swarm.model.stacks.stacks import RUN_LABEL, STACK_LABEL
+from tests.support.cores.data_cluster import (
+    DataCluster,
+    as_job,
+    cluster_with_rows,
+    db,
+    on_own_nodes,
+)
 from tests.support.cores.placement import labelled
 
 
@@ -23,113 +28,43 @@ def warn(cluster, spec: api.ServiceSpec) -> str:
     return " ".join(find_warnings(cluster.store, spec))
 
 
-def test_rollback_cannot_bring_back_a_second_writer() -> None:
-    cluster = DataCluster()
-    cluster.remove_node("b")
-    cluster.deploy(db("data:/d", replicas=2))
-    cluster.deploy(db("data:/d"))
-    with pytest.raises(InvalidRequest, match=r"can't have 2 replicas.*Instead of a rollback"):
-        cluster.roll_back(cluster.task().service_id)
-    with pytest.raises(InvalidRequest, match=r"can't have 2 replicas.*Instead of a rollback"):
-        cluster.roll_back_to(1)
-    cluster.deploy(labelled(db("data:/d", replicas=2), MULTI_WRITER.label))
-    cluster.deploy(db("data:/d"))
-    cluster.roll_back(cluster.task().service_id)
-
-
-def with_new_image(replicas: int) -> api.ServiceSpec:
-    spec = db("data:/d", replicas=replicas)
-    spec.task.container.image = "db:2"
-    return spec
-
-
-def image_and_replicas(cluster: DataCluster) -> tuple[str, int]:
-    spec = cluster.store.current_spec(cluster.store.service_by_name("g_db").id)
-    return spec.task.container.image, most_replicas(spec)
+@pytest.mark.parametrize("source", ["data", "{{.Service.Name}}", "/srv"])
+@pytest.mark.parametrize("labels", [{}, {AUTOSCALE_CPU.label: "0.5", AUTOSCALE_MAX.label: "2"}])
+def test_second_writing_replica_needs_the_label(source: str, labels) -> None:
+    cluster = cluster_with_rows(f"{source}:/d")
+    spec = db(f"{source}:/d", replicas=1 if labels else 2)
+    spec.annotations.labels.update(labels)
+    with pytest.raises(InvalidRequest, match=f"can't have 2 replicas.*{MULTI_WRITER.label}=true"):
+        cluster.deploy(spec)
+    cluster.deploy(labelled(spec, MULTI_WRITER.label))
 
 
 @pytest.mark.parametrize(
-    ("labels", "replicas"),
+    ("spec", "datasets"),
     [
-        ({}, 1),
-        ({AUTOSCALE_CPU.label: "0.5", AUTOSCALE_MAX.label: "2"}, 1),
-        ({MULTI_WRITER.label: "true"}, 2),
+        (on_own_nodes(db("data:/d", replicas=2)), 2),
+        (db("data:/d", replicas=None), 2),
+        (db("data-{{.Task.Slot}}:/d", replicas=2), 2),
+        (db(replicas=2), 2),
+        (db("data:/d:{{.Task.Slot}}", replicas=2), 1),
+        (as_job(db("data:/d"), 2), 1),
+        (labelled(db("data:/d", replicas=2), SHARED_VOLUMES.label, "data"), 0),
+        (db("/srv:/d", replicas=2), 0),
     ],
 )
-def test_automatic_rollback_keeps_a_single_writer(labels, replicas) -> None:
-    cluster, old, new = DataCluster(), db("data:/d", replicas=2), with_new_image(1)
-    old.annotations.labels.update(labels)
-    new.update.failure_action, new.update.monitor_ns = api.UPDATE_FAILURE_ACTION_ROLLBACK, 10**11
-    cluster.deploy(old)
-    cluster.deploy(new)
-    cluster.report(cluster.task(), api.TASK_STATE_FAILED)
-    assert image_and_replicas(cluster) == ("db", replicas)
-    update = cluster.store.service_by_name("g_db").update
-    for text in (update.message, update.reason):
-        assert ("keeps one replica" in text) == (replicas == 1)
-
-
-@pytest.mark.parametrize("target", [{"service": "g_db"}, {"stack": "g"}])
-def test_aborted_canary_keeps_a_single_writer(target) -> None:
-    cluster = cluster_with_rows("data:/d", replicas=2)
-    for replicas in (2, 1):
-        cluster.deploy(labelled(with_new_image(replicas), CANARY.label, "1"))
-    request = api.EndCanariesRequest(**target)
-    cluster.submit(canaries.end(cluster.store, request, cluster.ids, cluster.now_ns, "ann")[0])
-    assert image_and_replicas(cluster) == ("db", 1)
-
-
-def test_service_that_starts_with_several_writers_scales() -> None:
+def test_replicas_that_write_to_separate_files_pass(spec, datasets: int) -> None:
     cluster = DataCluster()
-    for replicas in (0, 2, 3, 0, 2):
-        cluster.deploy(db("data:/d", replicas=replicas))
-    assert cluster.spread(cluster.task().service_id) == {"a": 1, "b": 1}
-
-
-def on_own_nodes(spec: api.ServiceSpec) -> api.ServiceSpec:
-    spec.task.placement.max_replicas_per_node = 1
-    return spec
-
-
-@pytest.mark.parametrize(
-    "spec",
-    [
-        on_own_nodes(db("data:/d", replicas=2)),
-        db("data:/d", replicas=None),
-        db("data-{{.Task.Slot}}:/d", replicas=2),
-    ],
-)
-def test_replicas_with_their_own_volumes_get_no_warning(spec) -> None:
-    cluster = DataCluster()
-    assert "volume" not in warn(cluster, spec)
     cluster.deploy(spec)
-    assert "volume" not in warn(cluster, spec)
+    assert len(cluster.running(cluster.task().service_id)) == 2
+    assert len(cluster.list_places()) == datasets
 
 
-def test_one_writer_scales_once_it_has_a_node_to_itself() -> None:
-    cluster, spec = cluster_with_rows("data:/d"), on_own_nodes(db("data:/d", replicas=5))
-    with pytest.raises(InvalidRequest, match="in an earlier update"):
-        cluster.deploy(spec)
-    cluster.deploy(on_own_nodes(db("data:/d")))
-    assert "isn't copied" in warn(cluster, spec)
-    cluster.deploy(spec)
-    assert cluster.spread(cluster.task().service_id) == {"a": 1, "b": 1, "": 3}
-
-
-def test_limit_of_an_unfinished_update_allows_no_scaling() -> None:
-    cluster, spec = cluster_with_rows("data:/d"), on_own_nodes(with_new_image(1))
-    spec.update.monitor_ns = 10**11
-    cluster.deploy(spec)
-    spec.replicated.replicas = 5
-    with pytest.raises(InvalidRequest, match="can't have 5 replicas"):
-        cluster.deploy(spec)
-
-
-def test_lifted_limit_cannot_add_a_second_writer() -> None:
-    cluster = DataCluster()
-    cluster.remove_node("b")
+def test_first_replica_keeps_its_data_when_others_join() -> None:
+    cluster = cluster_with_rows("data:/d")
     cluster.deploy(on_own_nodes(db("data:/d", replicas=2)))
-    with pytest.raises(InvalidRequest, match="--replicas-max-per-node 1"):
+    assert cluster.list_places() == [("a", "data"), ("b", "data")]
+    assert (cluster.task().slot, cluster.rows()) == (1, ["row"])
+    with pytest.raises(InvalidRequest, match="can't have 2 replicas"):
         cluster.deploy(db("data:/d", replicas=2))
 
 
@@ -139,26 +74,93 @@ def test_folder_on_shared_storage_may_get_more_writers() -> None:
     )
 
 
-def test_parallel_job_is_warned_of_its_writers() -> None:
-    assert "2 replicas write" in warn(DataCluster(), as_job(db("data:/d"), 2))
+@pytest.mark.parametrize("config", ["update", "rollback"])
+@pytest.mark.parametrize("mount", ["data:/d", "/d", "", "/srv/db:/d"])
+def test_start_first_with_data_needs_the_label(config: str, mount: str) -> None:
+    cluster, spec = DataCluster(), db(*mount.split())
+    cluster.unnamed_data["g_db"] = ["/srv/db"]
+    cluster.deploy(spec)
+    getattr(spec, config).order = api.UPDATE_ORDER_START_FIRST
+    with pytest.raises(InvalidRequest, match="can't use the order start-first"):
+        cluster.deploy(spec)
+    cluster.deploy(labelled(spec, MULTI_WRITER.label))
+    with pytest.raises(InvalidRequest, match="start-first"):
+        cluster.deploy(labelled(spec, MULTI_WRITER.label, "false"))
 
 
-@pytest.mark.parametrize(("before", "is_warned"), [("/d", True), ("former:/d", False)])
-def test_start_first_is_warned_of_an_anonymous_volume(before, is_warned) -> None:
-    spec = db()
+def test_images_volume_forbids_only_a_start_first_update() -> None:
+    cluster, spec = DataCluster(), db()
     spec.update.order = api.UPDATE_ORDER_START_FIRST
-    assert ("start-first" in warn(cluster_with_rows(before), spec)) == is_warned
+    cluster.deploy(spec)
+    cluster.deploy(labelled(spec, "team"))
+    spec.task.container.image = "db:2"
+    with pytest.raises(InvalidRequest, match="volume g_db.d at the same time"):
+        cluster.deploy(spec)
+
+
+def test_second_stack_may_only_read_a_volume() -> None:
+    cluster, copy = cluster_with_rows("pgdata:/d"), db("pgdata:/d", name="staging_db")
+    (mount,) = copy.task.container.mounts
+    mount.volume_labels[STACK_LABEL] = "staging"
+    for spec in (copy, labelled(copy_with(copy), MULTI_WRITER.label)):
+        with pytest.raises(InvalidRequest, match="which stack g writes to"):
+            cluster.deploy(spec, name="staging")
+    mount.read_only = True
+    cluster.deploy(copy, name="staging")
+    assert (cluster.rows("staging_db"), cluster.dataset("pgdata").owner.name) == (["row"], "g")
+
+
+def test_stacks_share_an_external_volume_with_the_label() -> None:
+    cluster = cluster_with_rows("media:/d")
+    cluster.deploy(labelled(db("media:/d", name="tv_app"), MULTI_WRITER.label), name="tv")
+    cluster.deploy(labelled(db("media:/d"), "team"))
+
+
+def test_renamed_stack_takes_over_its_dataset() -> None:
+    cluster = cluster_with_rows("pgdata:/d")
+    cluster.down()
+    cluster.deploy(db("pgdata:/d", name="new_db"), name="new")
+    assert (cluster.rows("new_db"), cluster.dataset("pgdata").owner.name) == (["row"], "new")
+
+
+@pytest.mark.parametrize("field", ["ID", "Hostname"])
+def test_volume_cant_be_named_after_its_node(field: str) -> None:
+    with pytest.raises(InvalidRequest, match="is named after its node"):
+        DataCluster().deploy(db(f"data-{{{{.Node.{field}}}}}:/d"))
+
+
+def test_new_options_cant_hide_a_volumes_files() -> None:
+    cluster, spec = cluster_with_rows("data:/d"), db("data:/d")
+    spec.task.container.mounts[0].volume_options.update(type="none", o="bind", device="/disk")
+    with pytest.raises(InvalidRequest, match="new options would hide them"):
+        cluster.deploy(spec)
+    cluster.down()
+    cluster.remove_volume("data")
+    for _ in range(2):
+        cluster.deploy(spec)
+        cluster.down()
+    assert cluster.dataset("data").volumes[0].device == "/disk"
+
+
+def test_stack_has_one_value_of_each_backup_label() -> None:
+    def deploy(first: str, second: str) -> None:
+        specs = db("one:/d"), db("two:/d", name="g_web")
+        cluster.deploy(*map(labelled, specs, [BACKUP.label] * 2, (first, second)))
+
+    cluster = DataCluster()
+    deploy("offsite", "offsite")
+    deploy("spare", "spare")
+    deploy("spare", "none")
+    with pytest.raises(InvalidRequest, match=f"different values of the label {BACKUP.label},"):
+        deploy("spare", "offsite")
 
 
 def test_twin_is_named_only_if_both_write_the_same_files() -> None:
     mounts = "data:/d:one", "log:/x"
-    cluster = cluster_with_rows(*mounts)
-    for mount in ("data:/d", "data:/d:one/part"):
-        assert "same program on volume data" in warn(cluster, db(mount, name="twin"))
-    twin = db("data:/r:one", "data:/d:two", "log:/x", name="twin")
-    twin.task.container.mounts[0].read_only = True
-    assert "volume log" in warn(cluster, twin)
+    cluster, twin = cluster_with_rows(*mounts), db("data:/d:two", "log:/x", name="twin")
+    assert "same program on volume log" in warn(cluster, twin)
     assert "volume data" not in warn(cluster, twin)
+    assert "same program" not in warn(cluster, db(*mounts))
     cluster.deploy(db(*mounts, replicas=0))
     assert "same program" not in warn(cluster, twin)
 

@@ -9,10 +9,9 @@ from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store
 from swarm.model.services.containers import new_container_spec
 from swarm.model.services.settings import BACKUP, NO_BACKUP
-from tests.support.cores.data_cluster import db
+from tests.support.cores.data_cluster import HOUR_S, add_target, begin, db, work
 from tests.support.cores.routed_cluster import create_network, create_service, report_path
 from tests.support.cores.small_cluster import CPU, GIB, SmallCluster
-from tests.support.cores.transfers import HOUR_S, add_target, begin, work
 
 STAYS_DOWN, GAP = api.DRILL_RESULT_STAYS_DOWN, api.DRILL_RESULT_GAP
 IMAGE_ID = "sha256:" + "a" * 64

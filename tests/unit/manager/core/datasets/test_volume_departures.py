@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.volumes.departures import find_switched_path
+from swarm.manager.core.datasets.departures import find_switched_path
 from tests.support.cores.data_cluster import DataCluster, db
 
 
@@ -61,13 +61,13 @@ def test_global_task_leaves_only_the_volume_on_its_node(cluster: DataCluster) ->
     cluster.say_goodbye("b")
     cluster.update_service("g_db", db("new:/d", replicas=None))
     cluster.obey()
-    rows = cluster.store.rows(api.VolumeRecord)
-    assert [row.id for row in rows if row.writers[0].has_left] == ["old@a"]
+    found = ((row.node_id, one) for row in cluster.store.rows(api.Dataset) for one in row.volumes)
+    assert [(node, one.name) for node, one in found if one.users[0].has_left] == [("a", "old")]
 
 
 def test_consent_to_leave_a_volume_outlasts_a_restart(cluster: DataCluster) -> None:
     cluster.deploy(db("old:/d"))
-    cluster.choose("old", service="g_db")
+    cluster.allow_leaving("old")
     cluster.report(cluster.task(), api.TASK_STATE_FAILED)
     cluster.pass_time(6)
     cluster.deploy(db("new:/d"))
@@ -92,12 +92,3 @@ def test_start_first_doesnt_leave_the_new_volume(cluster: DataCluster) -> None:
     assert not find_path(cluster, db("old:/d"))
     cluster.obey()
     assert find_path(cluster, db("old:/d")) == "/d"
-
-
-def test_job_can_return_to_an_earlier_volume(cluster: DataCluster) -> None:
-    specs = db("old:/d"), db("new:/d")
-    for spec in specs:
-        spec.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=1))
-    run(cluster, *specs)
-    assert cluster.task().status.data == ["new"]
-    assert not find_path(cluster, specs[0])

@@ -1,0 +1,165 @@
+"""`volume create --from` copies files into a new volume, and no write is left behind."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.controlapi import service
+from swarm.manager.core.errors import InvalidRequest
+from swarm.model.stacks.stacks import RUN_LABEL
+from tests.support.cores.data_cluster import (
+    DataCluster,
+    cluster_with_rows,
+    db,
+    on_own_nodes,
+    shop,
+    shop_specs,
+)
+from tests.support.cores.placement import have, labelled
+
+
+@pytest.mark.parametrize(
+    ("mount", "source", "rows"),
+    [("old:/d", "old", ["row"]), ("", "g_db:/d", ["row"]), ("/srv:/d", "a:/srv/", ["/srv"])],
+)
+def test_writer_stays_stopped_until_it_gets_the_copy(mount: str, source: str, rows) -> None:
+    cluster = cluster_with_rows(*mount.split())
+    row = cluster.transfer("import", source, as_name="g_new")
+    assert [step.import_files.is_last for _, step in cluster.done] == [False, True]
+    assert (row.error, len(row.writer_ids), cluster.is_running()) == ("", 1, False)
+    with pytest.raises(InvalidRequest, match="no longer find its data"):
+        cluster.deploy(db("g_typo:/d"))
+    cluster.deploy(db("g_new:/d"))
+    assert (cluster.rows(), len(cluster.list_places())) == (rows, 1)
+    with pytest.raises(InvalidRequest, match="has the volume g_new"):
+        cluster.roll_back_to(1)
+
+
+def test_copy_is_outdated_once_its_writer_runs_again() -> None:
+    cluster = cluster_with_rows("old:/d")
+    cluster.transfer("import", "old", as_name="new")
+    cluster.deploy(db("old:/d"))
+    assert cluster.rows() == ["row"]
+    with pytest.raises(InvalidRequest, match="no longer find its data"):
+        cluster.deploy(db("new:/d"))
+
+
+def test_other_services_run_again_after_an_import() -> None:
+    cluster, reader = shop(), db("g_data:/d", name="g_reader")
+    reader.task.container.mounts[0].read_only = True
+    cluster.deploy(*shop_specs(), reader)
+    cluster.transfer("import", "g_data", as_name="g_new")
+    assert (cluster.rows("g_reader"), cluster.rows("g_web")) == (["row"], ["photo"])
+
+
+def test_writer_runs_again_after_a_failed_import() -> None:
+    cluster = cluster_with_rows("old:/d")
+    cluster.result_by_action["import_files"] = {"error": "no room"}
+    assert cluster.transfer("import", "old", as_name="new").error == "On a: no room"
+    assert (cluster.rows(), cluster.list_places(), cluster.list_problems()) == (
+        ["row"],
+        [("a", "old")],
+        [],
+    )
+
+
+def test_import_fails_if_another_writer_arrives() -> None:
+    cluster = cluster_with_rows("old:/d")
+    cluster.held.add("import_files")
+    row = cluster.transfer("import", "old", as_name="new")
+    cluster.deploy(db("old:/d"), db("old:/d", name="g_late"))
+    assert "Service g_late writes to the volume old now" in cluster.row_of(row).error
+
+
+def test_imports_of_one_stack_share_a_dataset() -> None:
+    cluster = DataCluster()
+    have(cluster, "b", "g_data")
+    cluster.deploy(db("g_data:/d"))
+    cluster.transfer("import", "g_data", as_name="g_data")
+    cluster.transfer("import", "-", as_name="g_files")
+    assert [step.import_files.is_last for _, step in cluster.done] == [False, True, False]
+    cluster.deploy(*shop_specs())
+    assert cluster.list_places() == [("b", "g_data g_files")]
+    assert (cluster.rows(), cluster.rows("g_web")) == (["g_data"], ["-"])
+
+
+@pytest.mark.parametrize("name", ["pgdata", "my_data"])
+def test_first_stack_claims_an_imported_volume(name: str) -> None:
+    cluster, spec = DataCluster(), db(f"{name}:/d")
+    spec.task.container.mounts[0].read_only = True
+    cluster.transfer("import", "-", as_name=name, to_node="b")
+    cluster.deploy(spec)
+    assert cluster.dataset(name).owner == api.DatasetOwner(name="g", is_stack=True)
+
+
+def test_each_replica_gets_its_own_copy() -> None:
+    cluster = DataCluster()
+    cluster.deploy(on_own_nodes(db("old:/d", replicas=2)))
+    before = {task.slot: task.node_id for task in cluster.running(cluster.task().service_id)}
+    with pytest.raises(InvalidRequest, match="Choose with --from NODE:old"):
+        cluster.plan("import", "old", as_name="new")
+    cluster.transfer("import", "b:old", as_name="new")
+    with pytest.raises(InvalidRequest, match="no longer find its data"):
+        cluster.deploy(on_own_nodes(db("new:/d", replicas=2)))
+    cluster.transfer("import", "a:old", as_name="new")
+    cluster.deploy(on_own_nodes(db("new:/d", replicas=2)))
+    assert {t.slot: t.node_id for t in cluster.running(cluster.task().service_id)} == before
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_only_replicas_take_one_imported_copy_each(replicas: int) -> None:
+    cluster = DataCluster()
+    have(cluster, "ab", "g_data")
+    for node in "ab":
+        cluster.transfer("import", f"{node}:g_data", as_name="g_data")
+    cluster.deploy(on_own_nodes(db("g_data:/d", replicas=replicas)))
+    if replicas == 1:
+        assert "Delete the wrong one with `swarmctl volume rm --node" in cluster.why_pending()
+    else:
+        assert cluster.spread(cluster.task().service_id) == {"a": 1, "b": 1}
+        assert len(cluster.list_places()) == 2
+
+
+@pytest.mark.parametrize(
+    ("source", "name", "error"),
+    [
+        ("typo", "new", "There is no volume typo. See"),
+        ("z:old", "new", "and no node z"),
+        ("/srv", "new", "Name the folder's node too"),
+        ("a://", "new", "A whole machine can't be copied"),
+        ("a:../x", "new", "A volume's name has up to"),
+        ("a:/x\n", "new", "only printable"),
+        ("old", "../x", "A volume's name has up to"),
+        ("old", "ab" * 32, "only for containers"),
+        ("old", "old", "There is a volume old on a already"),
+        ("b:/x", "old", "There is a volume old on a already"),
+        ("old", "bound", "has driver options"),
+        ("a:/srv/part", "new", "g_db writes to the folder /srv. Stop it first"),
+    ],
+)
+def test_unsafe_import_is_refused(source: str, name: str, error: str) -> None:
+    cluster = cluster_with_rows("old:/d", "/srv:/s")
+    bound = api.Volume(id="1", name="bound", options={"device": "/x"})
+    cluster.propose(lambda draft: draft.create(bound))
+    with pytest.raises(InvalidRequest, match=error):
+        cluster.plan("import", source, as_name=name)
+
+
+@pytest.mark.parametrize(
+    ("spec", "error"),
+    [
+        (db("old:/d", name="x", replicas=None), "The global service x writes"),
+        (labelled(db("old:/d", name="x"), RUN_LABEL), "Stop it first with `swarmctl stop x`"),
+    ],
+)
+def test_writer_that_cant_be_scaled_must_stop_first(spec, error: str) -> None:
+    cluster = DataCluster()
+    cluster.submit(service.create(cluster.store, spec, cluster.ids, "ann"))
+    with pytest.raises(InvalidRequest, match=error):
+        cluster.plan("import", "a:old", as_name="new")
+
+
+def test_source_that_fits_a_service_and_a_node_is_refused() -> None:
+    cluster = DataCluster()
+    cluster.submit(service.create(cluster.store, db(name="a"), cluster.ids, "ann"))
+    with pytest.raises(InvalidRequest, match=r"Use --from a\.d for the volume"):
+        cluster.plan("import", "a:/d", as_name="new")

@@ -1,0 +1,389 @@
+"""A restore, a return and a reset build the next generation, and keep the one that they replace."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.controlapi import node as nodes
+from swarm.manager.core.controlapi import restores, volumes
+from swarm.manager.core.errors import InvalidRequest
+from swarm.model.messages import copy_with
+from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
+from tests.support.cores.data_cluster import (
+    DataCluster,
+    add_target,
+    as_job,
+    cluster_with_rows,
+    db,
+    on_own_nodes,
+    shop,
+    shop_specs,
+)
+from tests.support.cores.placement import labelled
+
+
+@pytest.fixture
+def cluster() -> DataCluster:
+    """The stack has a backup, and later writes in both volumes."""
+    cluster = shop()
+    cluster.transfer("backup")
+    for name in ("g_db", "g_web"):
+        cluster.rows(name).append("later")
+    return cluster
+
+
+def saved(*specs: api.ServiceSpec) -> DataCluster:
+    cluster = DataCluster()
+    cluster.unnamed_data["g_db"] = ["/srv"]
+    add_target(cluster, schedule="manual")
+    cluster.deploy(*specs)
+    for task in cluster.store.tasks():
+        for volume in task.volumes if task.status.state == api.TASK_STATE_RUNNING else ():
+            cluster.disks[task.node_id, volume.generation_id][volume.name] = [f"slot {task.slot}"]
+    cluster.transfer("backup")
+    return cluster
+
+
+def as_new_cluster(old: DataCluster) -> DataCluster:
+    cluster = DataCluster()
+    cluster.repositories, cluster.files_by_backup = old.repositories, old.files_by_backup
+    cluster.ids, cluster.now = old.ids, old.now
+    add_target(cluster, schedule="manual")
+    return cluster
+
+
+def test_restore_stops_the_tasks_only_after_the_download(cluster: DataCluster) -> None:
+    cluster.held.add("download")
+    task, _ = cluster.task(), cluster.transfer("restore")
+    assert cluster.task() == task
+    cluster.release_steps()
+    assert (cluster.rows(), cluster.rows("g_web"), cluster.task().node_id) == (
+        ["row"],
+        ["photo"],
+        "a",
+    )
+
+
+def test_failed_download_changes_nothing(cluster: DataCluster) -> None:
+    cluster.result_by_action["download"] = {"error": "no room"}
+    before = cluster.task(), cluster.dataset()
+    assert cluster.transfer("restore").error == "On a: no room"
+    assert (cluster.task(), cluster.dataset()) == before
+
+
+def test_replaced_data_stays_and_can_return(cluster: DataCluster) -> None:
+    cluster.transfer("restore")
+    cluster.skip_hours(10_000)
+    for rows in (["row", "later"], ["row"]):
+        (older,) = cluster.list_generations()
+        cluster.transfer("return", older.id[:6])
+        assert cluster.rows() == rows
+    with pytest.raises(InvalidRequest, match="is the current one already"):
+        cluster.plan("return", cluster.dataset().generation.id)
+    with pytest.raises(InvalidRequest, match="There is no generation"):
+        cluster.plan("return", "")
+
+
+@pytest.mark.parametrize("name", ["g_files", "files"])
+def test_restore_of_one_volume_names_the_others(cluster: DataCluster, name: str) -> None:
+    row = cluster.transfer("restore", volumes=[name])
+    assert row.warning == "These volumes keep their present data: g_data."
+    assert (cluster.rows(), cluster.rows("g_web")) == (["row", "later"], ["photo"])
+    cluster.rows().append("latest")
+    cluster.transfer("return", cluster.list_generations()[0].id)
+    assert (cluster.rows()[-1], cluster.rows("g_web")) == ("latest", ["photo", "later"])
+
+
+@pytest.mark.parametrize(
+    ("fields", "error"),
+    [
+        ({"volumes": ["typo"]}, "The backup has no volume typo"),
+        ({"backup_id": "?"}, r"There is no backup \? of g"),
+        ({"name": "h"}, "There is no backup of h"),
+        ({"name": "../x"}, "name '../x' is invalid"),
+        ({"as_name": "../x"}, "name '../x' is invalid"),
+        ({"target": "typo"}, "There is no backup target typo"),
+        ({"volumes": ["g_data"], "to_node": "b"}, "lacks g_files, so it must be restored on a"),
+    ],
+)
+def test_unclear_restore_is_refused(cluster: DataCluster, fields, error: str) -> None:
+    with pytest.raises(InvalidRequest, match=error):
+        cluster.plan("restore", **fields)
+
+
+def test_whole_backup_can_go_to_another_node(cluster: DataCluster) -> None:
+    cluster.transfer("restore", to_node="b")
+    assert (cluster.task().node_id, cluster.rows(), len(cluster.list_generations())) == (
+        "b",
+        ["row"],
+        1,
+    )
+
+
+@pytest.mark.parametrize("fields", [{"kind": "restore"}, {"kind": "reset", "volumes": ["g_data"]}])
+def test_silent_nodes_data_is_replaced_only_with_consent(cluster: DataCluster, fields) -> None:
+    cluster.lose("a")
+    assert "run `swarmctl backup restore g`." in cluster.why_pending()
+    with pytest.raises(InvalidRequest, match="first run `swarmctl backup restore g`"):
+        nodes.remove(cluster.store, "a", True, "ann")
+    with pytest.raises(InvalidRequest, match="Node a is down, and may have newer data"):
+        cluster.plan(**fields)
+    assert cluster.plan(**fields, dry_run=True)[0].replaces_silent
+    cluster.transfer(**fields, replace_silent=True)
+    cluster.bring_back("a")
+    assert (cluster.task().node_id, cluster.rows("g_web")) == (
+        "b",
+        [] if "volumes" in fields else ["photo"],
+    )
+    assert [one.hostname for one in cluster.list_generations()] == ["a"]
+    assert len(cluster.running(cluster.task().service_id)) == 1
+
+
+def test_restore_is_cancelled_if_the_node_returns(cluster: DataCluster) -> None:
+    task = cluster.task()
+    cluster.lose("a")
+    cluster.held.add("download")
+    row = cluster.transfer("restore", replace_silent=True)
+    cluster.bring_back("a")
+    assert "Node a has returned with its newer data" in cluster.row_of(row).error
+    assert (cluster.task().id, cluster.rows()) == (task.id, ["row", "later"])
+
+
+def test_restore_elsewhere_fails_if_the_node_falls_silent(cluster: DataCluster) -> None:
+    cluster.held.add("download")
+    row = cluster.transfer("restore", to_node="b")
+    cluster.lose("a")
+    assert cluster.row_of(row).error == "Node a, which has the data, is down."
+
+
+def test_lost_volume_without_a_backup_starts_empty(cluster: DataCluster) -> None:
+    cluster.deploy(*shop_specs(), db(name="g_redis"))
+    cluster.silent.add("a")
+    cluster.remove_node("a")
+    row = cluster.transfer("restore")
+    assert row.warning == "These volumes stay on a, and start empty: g_redis.d."
+    assert (cluster.rows(), cluster.rows("g_redis")) == (["row"], [])
+
+
+def test_reset_of_one_volume_keeps_the_others(cluster: DataCluster) -> None:
+    cluster.transfer("reset", volumes=["g_data"])
+    assert (cluster.rows(), cluster.rows("g_web")) == ([], ["photo", "later"])
+    assert [one.volumes for one in cluster.list_generations()] == [["g_data"]]
+    for names, error in (([], "Name the volumes"), (["g"], "g is no volume")):
+        with pytest.raises(InvalidRequest, match=error):
+            cluster.plan("reset", volumes=names)
+
+
+def test_no_task_places_a_dataset_that_is_being_restored(cluster: DataCluster) -> None:
+    cluster.down()
+    cluster.transfer("reset", volumes=["g_data", "g_files"])
+    cluster.held.add("download")
+    cluster.transfer("restore")
+    cluster.deploy(*shop_specs())
+    assert not cluster.is_running()
+    cluster.release_steps()
+    assert cluster.rows() == ["row"]
+
+
+def test_only_an_unused_older_generation_can_be_removed(cluster: DataCluster) -> None:
+    def check(shown: api.GenerationView) -> None:
+        volumes.check_free(cluster.store, [api.VolumePlace(generation_id=shown.id, node_id="a")])
+
+    cluster.transfer("restore")
+    check(older := cluster.list_generations()[0])
+    with pytest.raises(InvalidRequest, match="has the present data"):
+        check(cluster.list_generations(api.GENERATION_STATE_CURRENT)[0])
+    cluster.held.add("check")
+    cluster.transfer("return", older.id)
+    with pytest.raises(InvalidRequest, match="The return of stack g hasn't ended"):
+        check(older)
+
+
+@pytest.mark.parametrize("is_job", [False, True])
+def test_migration_runs_again_before_its_dependents(is_job: bool) -> None:
+    def complete() -> None:
+        cluster.report(cluster.task("g_migrate"), api.TASK_STATE_COMPLETE)
+        cluster.pass_time(12)
+
+    cluster, (database, web), migrate = shop(), shop_specs(), db("/d", name="g_migrate")
+    migrate.task.restart.condition = api.RESTART_CONDITION_NONE
+    migrate.depends_on.add(service_name="g_db", condition=api.DEPENDENCY_CONDITION_HEALTHY)
+    web.depends_on.add(service_name="g_migrate", condition=api.DEPENDENCY_CONDITION_COMPLETED)
+    cluster.deploy(database, web, as_job(migrate) if is_job else migrate, as_job(db(name="g_seed")))
+    complete()
+    cluster.report(cluster.task("g_seed"), api.TASK_STATE_COMPLETE)
+    cluster.transfer("backup")
+    cluster.transfer("move")
+    assert [cluster.is_running(name) for name in ("g_migrate", "g_web")] == [False, True]
+    cluster.transfer("restore")
+    names = ("g_db", "g_migrate", "g_web", "g_seed")
+    assert [cluster.is_running(name) for name in names] == [True, True, False, False]
+    complete()
+    assert (cluster.rows("g_web"), cluster.list_problems()) == (["photo"], [])
+
+
+def test_latest_is_the_backup_that_the_dataset_names(cluster: DataCluster) -> None:
+    (own,) = cluster.repositories["g"]
+    for series in (own.series, "rehearsal"):
+        foreign = copy_with(own, id=series, series=series, taken_at_ns=own.taken_at_ns + 1)
+        cluster.repositories["g"].append(foreign)
+    assert cluster.plan("restore")[0].backup == own
+    assert cluster.warnings == ["Backup rehearsal is newer, but of another series."]
+    cluster.repositories["g"].remove(own)
+    with pytest.raises(InvalidRequest, match="no longer in its target. Add the ID"):
+        cluster.plan("restore")
+    cluster.recover(cluster.save_state())
+    assert cluster.plan("restore")[0].backup.id == own.series
+
+
+def test_restore_asks_until_a_user_accepts_the_emptied_data(cluster: DataCluster) -> None:
+    cluster.transfer("reset", volumes=["g_data", "g_files"])
+    cluster.transfer("backup")
+    lost, empty = cluster.repositories["g"]
+    with pytest.raises(InvalidRequest, match=f"lost data is {lost.id[:12]}, and the latest is"):
+        cluster.plan("restore")
+    cluster.transfer("restore", backup_id=lost.id)
+    with pytest.raises(InvalidRequest, match="has started empty"):
+        cluster.plan("restore")
+    cluster.transfer("restore", backup_id=empty.id)
+    assert cluster.plan("restore")[0].backup == empty
+
+
+@pytest.mark.parametrize("is_deployed", [False, True])
+def test_new_cluster_restores_from_only_the_bucket(is_deployed: bool) -> None:
+    specs = db(), on_own_nodes(db("g_wal:/d", name="g_pg", replicas=2))
+    cluster = as_new_cluster(saved(*specs))
+    if is_deployed:
+        cluster.deploy(*specs)
+    cluster.transfer("restore")
+    cluster.deploy(*specs)
+    tasks = cluster.running(cluster.task("g_pg").service_id)
+    found = {t.slot: cluster.disks[t.node_id, t.volumes[0].generation_id]["g_wal"] for t in tasks}
+    assert (cluster.rows(), found) == (["slot 1"], {1: ["slot 1"], 2: ["slot 2"]})
+    assert all(row.backup.last.id for row in cluster.store.rows(api.Dataset))
+
+
+def test_new_cluster_asks_between_two_series(cluster: DataCluster) -> None:
+    cluster.transfer("restore")
+    cluster.transfer("backup")
+    with pytest.raises(InvalidRequest, match="are of 2 series, which end with"):
+        as_new_cluster(cluster).plan("restore")
+
+
+def test_restore_fails_if_a_task_has_started_empty_meanwhile(cluster: DataCluster) -> None:
+    new = as_new_cluster(cluster)
+    new.held.add("download")
+    row = new.transfer("restore")
+    assert new.last_step("prepare_repository").prepare_repository.use == api.REPOSITORY_USE_RESTORE
+    new.deploy(*shop_specs())
+    new.release_steps()
+    assert "There is another volume g_data" in new.row_of(row).error
+
+
+def test_restore_adds_no_key_to_a_known_repository(cluster: DataCluster) -> None:
+    cluster.transfer("restore")
+    assert cluster.last_step("prepare_repository").prepare_repository.use == api.REPOSITORY_USE_READ
+
+
+def test_copy_gets_its_own_volumes_and_no_folders() -> None:
+    original = labelled(db("pgdata:/p", "/srv:/s"), BACKUP_FOLDERS.label, "/srv")
+    cluster = saved(original)
+    before = cluster.task(), cluster.dataset("pgdata")
+    for _ in range(2):
+        cluster.transfer("restore", as_name="test")
+    assert "The backup's /srv isn't restored" in cluster.warnings[0]
+    cluster.deploy(db("test_pgdata:/p", name="test_db"), name="test")
+    assert (cluster.rows("test_db"), cluster.dataset("test_pgdata").backup.last.id) == (
+        ["slot 1"],
+        "",
+    )
+    assert [names for _, names in cluster.list_places() if "test" in names] == [
+        "test_db.d test_pgdata"
+    ]
+    assert (cluster.task(), cluster.dataset("pgdata")) == before
+
+
+def test_backup_cant_put_files_at_any_path_or_volume(cluster: DataCluster) -> None:
+    cluster.deploy(db("bank_data:/d", name="bank_db"), name="bank")
+    (backup,) = cluster.repositories["g"]
+    backup.volumes.extend(["/etc", "bank_data"])
+    (row,) = cluster.plan("restore")
+    assert [volume.name for volume in row.volumes] == ["g_data", "g_files"]
+    assert "/etc, bank_data isn't restored" in cluster.warnings[0]
+    backup.volumes.append("../x")
+    with pytest.raises(InvalidRequest, match="There is no backup of g"):
+        cluster.plan("restore")
+
+
+def test_folder_and_bound_volume_are_restored_in_place() -> None:
+    spec = labelled(db("disk:/d", "/srv:/s"), BACKUP_FOLDERS.label, "/srv")
+    spec.task.container.mounts[0].volume_options.update(type="none", o="bind", device="/disk")
+    cluster = saved(spec)
+    new = as_new_cluster(cluster)
+    new.deploy(spec)
+    for one in (cluster, new):
+        (row,) = one.plan("restore")
+        assert [(v.name, v.device) for v in row.volumes] == [("/srv", "/srv"), ("disk", "/disk")]
+    cluster.create_service("other", db("/srv/part:/d", name="other"))
+    cluster.set_availability("b", api.NODE_AVAILABILITY_DRAIN)
+    cluster.pass_time(12)
+    with pytest.raises(InvalidRequest, match="other writes to the folder /srv/part. Stop it"):
+        cluster.plan("restore")
+
+
+def test_lost_replica_isnt_restored_beside_living_ones() -> None:
+    cluster = saved(on_own_nodes(db("g_wal:/d", replicas=2)), db("g_files:/d", name="g_web"))
+    assert cluster.plan("restore", only_lost=True) == []
+    cluster.add_node("c")
+    cluster.lose(node := cluster.dataset("g_files").node_id)
+    planned = cluster.plan("restore", only_lost=True, replace_silent=True)
+    assert [row.sources for row in planned] == [["g_files"]]
+    assert f"If they don't, run `swarmctl backup restore --node {node} g`" in cluster.warnings[0]
+    assert "the others have newer data" in cluster.why_pending()
+    assert len(cluster.plan("restore", node=node, replace_silent=True)) == 2
+
+
+def test_global_services_data_needs_its_own_node() -> None:
+    cluster = saved(db(replicas=None))
+    cluster.lose("b")
+    assert [row.to_node_id for row in cluster.plan("restore")] == ["a"]
+    assert "on b isn't restored" in cluster.warnings[0]
+
+
+def test_dataset_without_a_backup_is_named() -> None:
+    cluster = cluster_with_rows(replicas=2)
+    add_target(cluster, schedule="manual")
+    cluster.transfer("backup", node="a")
+    assert len(cluster.plan("restore")) == 1
+    assert cluster.warnings == ["The volume g_db.2.d on b has no backup."]
+    assert [row.node_id for row in cluster.plan("restore", volumes=["g_db:/d"])] == ["a"]
+
+
+def test_backups_are_looked_for_where_they_went(cluster: DataCluster) -> None:
+    add_target(cluster, "s3:host/other", "second")
+    cluster.deploy(*(labelled(spec, BACKUP.label, "second") for spec in shop_specs()))
+    for name in ("offsite", "second"):
+        assert restores.find_origin(cluster.store, "g_db", "")[0].name == name
+        cluster.transfer("backup")
+
+
+@pytest.mark.parametrize(
+    ("path", "found"),
+    [
+        ("g_data/a/b", ("g_data", "a/b")),
+        ("files/", ("g_files", "")),
+        ("/srv/x/../y", ("/srv", "y")),
+        ("typo/a", "No backup of g has typo/a"),
+        ("/srvx", "No backup of g has"),
+        ("g_data/../../etc", "stay inside its volume"),
+    ],
+)
+def test_file_is_found_in_the_latest_backup(cluster: DataCluster, path: str, found) -> None:
+    latest = cluster.transfer("backup").backup
+    cluster.repositories["g"][-1].volumes.append("/srv")
+    request = api.ReadBackupRequest(name="g", path=path)
+    if isinstance(found, str):
+        with pytest.raises(InvalidRequest, match=found):
+            restores.find_file(cluster.store, request, cluster.repositories["g"])
+    else:
+        dump = restores.find_file(cluster.store, request, cluster.repositories["g"])
+        assert (dump.backup_id, dump.volume, dump.path) == (latest.id, *found)
