@@ -97,7 +97,7 @@ VOLUME = _volume(lambda _: True)
 JOB = _service(lambda spec: spec.HasField("replicated_job"))
 WITH_CANARY = _service(lambda spec: CANARY.label in spec.annotations.labels)
 BACKED_UP = _volume(lambda one: one.coverage.HasField("last"))
-GENERATION = Listed(lambda story: [*story.generations])
+GENERATION = Listed(lambda story: [*story.generations] if len(story.generations) > 1 else [])
 NODE = Listed(lambda story: [*story.world.machines])
 WORKER = Listed(lambda story: story.world.machines.keys() - {MANAGER})
 
