@@ -99,8 +99,11 @@ def create(
         owners = {one.owner.name for one in coverage if one.name and one.planned_target}
         unplanned = (one for one in coverage if one.name and one.owner.name not in owners)
         print_warnings(dict.fromkeys(one.problem for one in unplanned if one.problem))
+        # Only admins see the state's coverage, and may back it up.
+        is_state_hidden = owners and all(one.name for one in coverage)
+        state = [] if is_state_hidden else [STATE_REPOSITORY]
         try:
-            try_each([*sorted(owners), STATE_REPOSITORY], back_up)
+            try_each([*sorted(owners), *state], back_up)
         except SwarmError as error:
             raise CliError(f"Some backups weren't made.\n{error.message}") from None
     return transfers.print_transfer_plan(lines) if plan else None

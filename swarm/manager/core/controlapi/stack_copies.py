@@ -14,6 +14,7 @@ from swarm import api
 from swarm.manager.core.controlapi import stack
 from swarm.manager.core.controlapi.releases import is_one_off
 from swarm.manager.core.controlapi.stack_rollback import find_login, read_release
+from swarm.manager.core.datasets import rows
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Ids, View
 from swarm.model.messages import copy_with
@@ -29,7 +30,13 @@ from swarm.model.stacks.stacks import (
     stack_of,
 )
 from swarm.model.traefik.domains import PUBLIC_NETWORK
-from swarm.model.volumes import is_folder, is_named_volume, is_system_path, name_in_copy
+from swarm.model.volumes import (
+    is_folder,
+    is_local_volume,
+    is_named_volume,
+    is_system_path,
+    name_in_copy,
+)
 
 _DROPPED_LABELS = ("traefik.", settings.BACKUP.label, CONTAINER_NAME_LABEL)
 _SERVICE_NAME = re.compile(r"\{\{ *\.Service\.Name *\}\}")
@@ -96,9 +103,6 @@ class _Copy:
         self.warnings: list[str] = []
         mounts = [mount for spec in specs for mount in spec.task.container.mounts]
         self._written = {posixpath.normpath(one.source) for one in mounts if not one.read_only}
-        # Only a dataset tells a folder with data from a file or a socket.
-        members = (one.name for row in view.rows(api.Dataset) for one in row.volumes)
-        self._data_folders = self._written.intersection(filter(is_folder, members))
         self._original_by_volume: dict[str, str] = {}
 
     def add_service(self, original: api.ServiceSpec) -> None:
@@ -185,7 +189,8 @@ class _Copy:
 
     def _detach_folder(self, mount: api.Mount) -> None:
         path = posixpath.normpath(mount.source)
-        if path in self._data_folders:
+        # Only a dataset tells a folder with data from a file or a socket.
+        if path in self._written and rows.with_volume(self._view, path):
             name = f"{self.request.name}_folder-{hash_path('', path)}"
             volume = api.Mount(source=name, target=mount.target, read_only=mount.read_only)
             volume.type, volume.volume_labels[STACK_LABEL] = (
@@ -201,10 +206,15 @@ class _Copy:
 
     def _detach_volume(self, mount: api.Mount, service: str) -> None:
         is_special = mount.volume_options or mount.volume_driver not in ("", "local")
-        if is_special and posixpath.normpath(mount.source) in self._written:
+        # A dataset's volume with a device is restored into a plain volume of the copy.
+        is_restored = is_local_volume(mount) and rows.with_volume(self._view, mount.source)
+        if is_special and (is_restored or posixpath.normpath(mount.source) in self._written):
             mount.ClearField("volume_driver")
             mount.ClearField("volume_options")
-            self.warnings.append(f"The copy of {service} finds an empty volume at {mount.target}.")
+            if not is_restored:
+                self.warnings.append(
+                    f"The copy of {service} has an empty volume at {mount.target}."
+                )
         if not is_named_volume(mount):
             return
         # The backup has the name that the placeholder had in the original.

@@ -390,3 +390,10 @@ def test_backup_of_everything_continues_after_a_failure(answers, manager, swarmc
         (BACKUP, "mail"),
         (api.TRANSFER_KIND_STATE_BACKUP, "_cluster"),
     ]
+
+
+def test_deployers_backup_of_everything_skips_the_state(answers, manager, swarmctl):
+    answers["ListCoverage"] = api.ListCoverageResponse(coverage=[data_of("db", "w1")])
+    answers.set_views(view_of(BACKUP, "db"))
+    assert swarmctl("backup", "create").code == 0
+    assert [one.name for one in answers.started] == ["blog"]

@@ -11,6 +11,7 @@ from tests.support.hostile.specs import container, label
 from tests.support.users import ROOT
 
 NFS = "volume_options {key: 'type' value: 'nfs'}"
+DISK = "volume_options {key: 'type' value: 'none'} volume_options {key: 'device' value: '/srv'}"
 
 
 @pytest.fixture
@@ -65,6 +66,8 @@ def test_copy_runs_next_to_the_original(cluster):
     [
         (mount("blog_data"), "staging_data", False),
         (mount("{{.Service.Name}}-{{.Task.Slot}}"), "staging_db-{{.Task.Slot}}", False),
+        (mount("disk", DISK), "staging_disk", False),
+        (mount("disk", f"{DISK} read_only: true"), "staging_disk", False),
         (mount("share", NFS), "staging_share", False),
         (mount("share", "volume_driver: 'rexray'"), "staging_share", False),
         (mount("", NFS), "", False),
