@@ -97,7 +97,7 @@ class VolumeInvariants:
             self._released_at.setdefault(task.id, self._entries)
         if task.status.state == api.TASK_STATE_RUNNING and is_desired_running(task):
             for name in self._written_by_task_id.pop(task.id, ()):
-                self._acknowledged_by_owner[_owner_of(task, name)].append(task.id)
+                self._acknowledged_by_owner[self._list_owners(task, name)[-1]].append(task.id)
 
     def on_start(self, disk: Containers, task_id: str) -> None:
         """Check the volumes of a container that starts, and write its row to them."""
@@ -118,7 +118,8 @@ class VolumeInvariants:
             self._generation_by_row |= dict.fromkeys(_list_rows(folder), generation_id)
 
     def _check_complete(self, task: api.Task, volume: Volume) -> None:
-        for key in self._acknowledged_by_owner[_owner_of(task, volume.name)]:
+        owners = self._list_owners(task, volume.name)
+        for key in (key for owner in owners for key in self._acknowledged_by_owner[owner]):
             if key not in volume.rows and (volume.name, key) not in self._given_up:
                 raise Violation(
                     "a task sees all acknowledged writes",
@@ -126,6 +127,18 @@ class VolumeInvariants:
                     f"but task {short_id(key)} wrote to volume {volume.name} on "
                     f"{self._mirror.task_by_id[key].node_id}",
                 )
+
+    def _list_owners(self, task: api.Task, name: str) -> list[Hashable]:
+        """Return whose rows a task must see. Its own row belongs to the last one.
+
+        That is the database, or the same replica of any other service. Replicas that share a volume
+        leave it to the first one if each gets its own node.
+        """
+        if name == ORDERS:
+            return [name]
+        spec, replica = self._mirror.spec_of(task), (name, task.service_name, task.slot)
+        shares = MULTI_WRITER.value_in(spec) and spec.task.placement.max_replicas_per_node != 1
+        return [replica, (replica, "shared")] if shares and task.slot > 1 else [replica]
 
     def _check_alone(self, task: api.Task, volume: Volume, disk: Containers) -> None:
         if MULTI_WRITER.value_in(self._mirror.spec_of(task)):
@@ -151,8 +164,3 @@ class VolumeInvariants:
 
 def _list_rows(folder: Folder) -> list[_Row]:
     return [(name, row) for name, volume in folder.volumes.items() for row in sorted(volume.rows)]
-
-
-def _owner_of(task: api.Task, name: str) -> Hashable:
-    """Return who must see a row again: the database, or the same replica of any other service."""
-    return name if name == ORDERS else (name, task.service_name, task.slot)

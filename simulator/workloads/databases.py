@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm.manager.core.datasets.generations import may_return
-from swarm.manager.core.datasets.rows import of_task
+from swarm.manager.core.datasets.rows import find_tasks, of_task, with_volume
 
 from simulator.invariants import CheckedCluster
 from simulator.invariants.volumes import ORDERS
@@ -135,10 +135,14 @@ def _find_stuck(cluster: CheckedCluster, view: View) -> api.Dataset | None:
         return None
     for task in view.tasks_unassigned():
         affinity = affinity_of(view, nodes, task)
-        if affinity is None or not affinity.required:
+        anywhere = nodes.walk(nodes.demand(view, task.service_id, task.revision))
+        if affinity is None or any(_is_open(view, key) for key in affinity.select_nodes(anywhere)):
             continue
-        if not any(_is_open(view, key) for key in affinity.select_nodes()):
-            return affinity.required[0][0]
+        for datasets in affinity.required:
+            return datasets[0]
+        for node_id, name in affinity.taken_by_node.items():
+            if not any(find_tasks(view, row) for row in with_volume(view, name, node_id)):
+                return next(iter(with_volume(view, name, node_id)))
     for task in filter(is_desired_running, view.tasks()):
         node = view.node(task.node_id)
         for dataset in of_task(view, task) if node is not None else ():

@@ -228,10 +228,16 @@ class NeededVolumes:
     def has(self, node_id: str, name: str) -> bool:
         view = self._view
         return name in self._named or any(
-            any(_list_unnamed_users(view, dataset, name))
+            _has_owner(view, dataset, name)
             or not all(map(has_ended, transfers_of(view, dataset.id)))
             for dataset in rows.with_volume(view, name, node_id)
         )
+
+
+def _has_owner(view: View, dataset: api.Dataset, name: str) -> bool:
+    """Return True for an unnamed volume whose service exists, even without that replica."""
+    volume = rows.find_volume(dataset, name) or api.DatasetVolume()
+    return volume.is_unnamed and any(rows.service_of(view, user) for user in volume.users)
 
 
 def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from swarm import api
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.generations import describe_awaited, describe_doubt
-from swarm.manager.core.store import View
+from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_mounted_volume, by_outside_volume, by_user
 from swarm.model.gotemplate import UNTRUSTED_LIMITS, Template, TemplateError
 from swarm.model.limits import DATASET_VOLUMES_MAX
@@ -138,12 +138,15 @@ def list_needs(view: View, user: User, declared: Iterable[str] = ()) -> list[Nee
     """Return what the task mounts on its node's disk. `declared` are paths of its image."""
     task, mounts = user.task, user.spec.task.container.mounts
     shared, needs = SHARED_VOLUMES.value_in(user.current), dict[str, Need]()
+    earlier = user.find_datasets(view)
     for mount in sorted(filter(is_local_volume, mounts), key=lambda one: one.read_only):
         name = volume_name(task, user.spec, mount.source)
         is_own = ".Task" in mount.source or (
             not mount.read_only and keeps_own_copy(user.current, mount)
         )
-        is_private = not task.slot or (user.has_siblings and is_own)
+        # A replica keeps its own copy, even if the replicas may share a volume now.
+        has_copy = any(row.owner.service and rows.find_volume(row, name) for row in earlier)
+        is_private = not task.slot or (user.has_siblings and (is_own or has_copy))
         is_optional = mount.source in shared or (mount.read_only and not task.slot)
         needs.setdefault(name, Need(name, mount, is_private, is_optional))
     for mount in () if has_scratch_volumes(user.spec) else _list_unnamed(view, user, declared):
@@ -194,8 +197,18 @@ def locate_data(view: View, task: api.Task, declared: Iterable[str] = ()) -> Loc
             location.obstacle = location.obstacle or (doubts[0] if all(doubts) else "")
         elif not is_folder(need.name):
             location.new.append(need)
-            location.obstacle = location.obstacle or describe_awaited(view)
+            awaited = describe_awaited(view) or _describe_rejoined(view, task, need)
+            location.obstacle = location.obstacle or awaited
     return location
+
+
+def _describe_rejoined(view: View, task: api.Task, need: Need) -> str:
+    """Say so if a global task's new node may be a former node's machine, which has its data."""
+    node = None if task.slot else view.node(task.node_id)
+    if node is None or node.HasField("reported_incarnation"):
+        return ""
+    is_gone = any(is_down(view.node(row.node_id)) for row in rows.with_volume(view, need.name))
+    return f"{rows.unique_name(view, node)} hasn't reported its data yet" if is_gone else ""
 
 
 def _find_holders(view: View, location: Location, need: Need) -> list[api.Dataset]:

@@ -39,6 +39,8 @@ class VolumeAffinity:
     required: list[list[api.Dataset]] = field(default_factory=list[list[api.Dataset]])
     # Says why the task can't start on any node.
     obstacle: str = ""
+    # Maps a node's id to a volume that the task would create, and that another replica has there.
+    taken_by_node: dict[str, str] = field(default_factory=dict[str, str])
     # The nodes of the stack's data, for a task whose folders aren't known to be local yet.
     preferred_node_ids: set[str] = field(default_factory=set[str])
     # The services that should be able to follow a new dataset, from all to the closest.
@@ -65,7 +67,8 @@ class VolumeAffinity:
         for datasets in self.required:
             if all(row.node_id != node_id for row in datasets):
                 return f"doesn't have the {rows.describe_dataset(datasets[0])}"
-        return ""
+        taken = self.taken_by_node.get(node_id)
+        return f"has another replica's volume {taken}" if taken else ""
 
 
 def affinity_of(
@@ -78,6 +81,10 @@ def affinity_of(
     for _, datasets in location.found:
         if all(row.node_id for row in datasets) and datasets not in affinity.required:
             affinity.required.append(datasets)
+    unplaced = (need for need, datasets in location.found if not all(r.node_id for r in datasets))
+    for need in (*location.new, *unplaced) if task.slot else ():
+        holders = rows.with_volume(view, need.name) if need.is_private else ()
+        affinity.taken_by_node |= {row.node_id: need.name for row in holders if row.node_id}
     affinity.obstacle = affinity.obstacle or _describe_outside(view, affinity)
     if task.slot and not affinity.required:
         _add_folders(view, affinity)
