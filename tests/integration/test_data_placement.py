@@ -29,7 +29,7 @@ def test_folder_ties_a_task_and_missing_volume_stops_it(cluster: Cluster, tmp_pa
             ADD_ROW,
         )
     (home,) = cluster.running("files").values()
-    assert f"Its folder {tmp_path} is there." in cluster.do("explain", "service", "files")
+    assert f"The folder {tmp_path} is there." in cluster.do("explain", "service", "files")
     drain = ("node", "update", "--availability", "drain", home)
     stuck = cluster.run(*drain, "--max-unavailable", "1")
     assert (stuck.returncode, "--stop-stateful" in stuck.stderr) == (1, True)
