@@ -79,6 +79,7 @@ NEEDS = {
     "keepalived": Need("keepalived"),
     # Playwright's copy of Node.js is linked against this library.
     "libatomic": Need("libatomic1", is_met=lambda: bool(ctypes.util.find_library("atomic"))),
+    "losetup": Need("mount"),
     "make": Need("make"),
     "mariadb": Need("mariadb-server", is_met=Path("/usr/sbin/mariadbd").exists),
     "mkfs.ext4": Need("e2fsprogs"),

@@ -19,12 +19,14 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from swarm.local.tasks import identity_of
 from swarm.worker.builds.sandbox import list_sandboxes
 from swarm.worker.core.network.facts import router_mark
+from swarm.worker.runtime.driver import Identity
 from swarm.worker.runtime.oci import cgroup
 from tests.support.needs import OCI, require
 from tests.support.paths import EXAMPLES, ROOT
@@ -139,7 +141,20 @@ class Machine:
 
     def cut_power(self) -> None:
         os.kill(self.init, signal.SIGKILL)
+        # With cgroup v1, a paused process dies only when it resumes.
+        for group in self._list_cgroups():
+            with suppress(OSError):
+                Path(f"{cgroup.CGROUPS}/freezer{group}/freezer.state").write_text("THAWED")
         self._unshare.wait()
+
+    def list_paused(self) -> list[str]:
+        """Return the cgroups of this host's paused containers."""
+        paused: list[str] = []
+        for group in self._list_cgroups():
+            for file in (f"/freezer{group}/freezer.self_freezing", f"{group}/cgroup.freeze"):
+                with suppress(OSError):
+                    paused += [group] * int(Path(f"{cgroup.CGROUPS}{file}").read_text())
+        return paused
 
     def close(self) -> None:
         if self._unshare.poll() is None:
@@ -154,13 +169,21 @@ class Machine:
         for worker in [self.state / "worker", *self.state.glob("*/worker")]:
             for place in list_sandboxes(worker):
                 cgroup.remove_group(cgroup.group_path(place.name))
-        for identity in filter(None, map(identity_of, [self.state, *self.state.glob("*")])):
+        for _ in self._list_identities():
             count_daemons()
+        for group in list(self._list_cgroups()):
+            cgroup.remove_group(group)
+
+    def _list_identities(self) -> list[Identity]:
+        return list(filter(None, map(identity_of, [self.state, *self.state.glob("*")])))
+
+    def _list_cgroups(self) -> Iterator[str]:
+        for identity in self._list_identities():
             pattern = f"swarm-sw{router_mark(identity.cluster_id, identity.node_id)}-*"
             for parent in ("", cgroup.DEPLOYERS_GROUP):
                 for root in (cgroup.CGROUPS, cgroup.CGROUPS / "pids"):
-                    for path in list(Path(f"{root}{parent}").glob(pattern)):
-                        cgroup.remove_group(f"{parent}/{path.name}")
+                    for path in Path(f"{root}{parent}").glob(pattern):
+                        yield f"{parent}/{path.name}"
 
 
 class Machines:
