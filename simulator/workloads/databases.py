@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from swarm.manager.core.datasets.generations import may_return
-from swarm.manager.core.datasets.rows import find_tasks, of_task, with_volume
-
 from simulator.invariants import CheckedCluster
 from simulator.invariants.volumes import ORDERS
 from simulator.workloads import specs
@@ -15,6 +12,8 @@ from simulator.world import control
 from simulator.world.loop import Signal, Wait
 from simulator.world.volumes import Volume
 from swarm import api
+from swarm.manager.core.datasets.generations import may_return
+from swarm.manager.core.datasets.rows import find_tasks, of_task, with_volume
 from swarm.manager.core.scheduler.nodes import count_nodes, is_available
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import View

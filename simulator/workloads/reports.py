@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from swarm.manager.core.datasets.coverage import judge_coverage
-
 from simulator.invariants.data import SHOWN, check_request
 from simulator.violation import Violation
 from simulator.workloads.probes import ADMIN
 from simulator.world.cluster import Cluster
 from swarm import api
 from swarm.manager.core.controlapi.service import update
+from swarm.manager.core.datasets.coverage import judge_coverage
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.requests import requests

@@ -163,11 +163,15 @@ class StolenNode(_message.Message):
     SERVICE_IDS_FIELD_NUMBER: _builtins.int
     SECRET_IDS_FIELD_NUMBER: _builtins.int
     CONFIG_IDS_FIELD_NUMBER: _builtins.int
+    HAD_DATA_FIELD_NUMBER: _builtins.int
+    REPOSITORIES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     hostname: _builtins.str
     was_manager: _builtins.bool
     """True if the node was ever a manager, and so knew everything."""
     removed_at_ns: _builtins.int
+    had_data: _builtins.bool
+    """A worker's datasets are soon restored elsewhere or abandoned. These say what it had."""
     @_builtins.property
     def service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The objects of a worker's tasks, as far as their history was kept."""
@@ -176,6 +180,10 @@ class StolenNode(_message.Message):
     def secret_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def config_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def repositories(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Each is TARGET/REPOSITORY."""
+
     def __init__(
         self,
         *,
@@ -186,10 +194,12 @@ class StolenNode(_message.Message):
         service_ids: _abc.Iterable[_builtins.str] | None = ...,
         secret_ids: _abc.Iterable[_builtins.str] | None = ...,
         config_ids: _abc.Iterable[_builtins.str] | None = ...,
+        had_data: _builtins.bool = ...,
+        repositories: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_ids", b"config_ids", "hostname", b"hostname", "id", b"id", "removed_at_ns", b"removed_at_ns", "secret_ids", b"secret_ids", "service_ids", b"service_ids", "was_manager", b"was_manager"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_ids", b"config_ids", "had_data", b"had_data", "hostname", b"hostname", "id", b"id", "removed_at_ns", b"removed_at_ns", "repositories", b"repositories", "secret_ids", b"secret_ids", "service_ids", b"service_ids", "was_manager", b"was_manager"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

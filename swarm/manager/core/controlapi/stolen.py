@@ -102,6 +102,10 @@ def _describe_node(view: View, stolen: api.Node, now_ns: int) -> api.StolenNode:
         record.service_ids.extend(sorted({service_id for service_id, _ in used}))
         record.secret_ids.extend(sorted({s.secret_id for one in containers for s in one.secrets}))
         record.config_ids.extend(sorted({c.config_id for one in containers for c in one.configs}))
+        data = view.find(api.Dataset, by_node, stolen.id)
+        record.had_data = bool(data or stolen.description.data.generations)
+        places = ((target_of_last(view, row.backup), row.owner.name) for row in data)
+        record.repositories.extend(_sort_names(f"{to.name}/{name}" for to, name in places if to))
     return record
 
 
@@ -134,9 +138,8 @@ def find_exposure(view: View, stolen: api.StolenNode, now_ns: int) -> api.Exposu
         secrets = [row for row in secrets if row.id in stolen.secret_ids]
         configs = [row for row in configs if row.id in stolen.config_ids]
         # A worker gets keys for each backup and restore, and no row records a restore's target.
-        targets = targets if data else []
-        places = ((target_of_last(view, row.backup), row.owner.name) for row in data)
-        exposure.repositories.extend(_sort_names(f"{to.name}/{name}" for to, name in places if to))
+        targets = targets if stolen.had_data else []
+        exposure.repositories.extend(stolen.repositories)
     with_variables = (row.name for row in services if view.current_spec(row.id).task.container.env)
     exposure.secrets.extend(_sort_names(row.spec.annotations.name for row in secrets))
     exposure.configs.extend(_sort_names(row.spec.annotations.name for row in configs))

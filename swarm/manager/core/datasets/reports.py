@@ -78,11 +78,20 @@ def ingest_report(draft: Draft, node: api.Node) -> None:
                 adopted.generation.is_retired = generation.is_retired
                 draft.replace(adopted)
         elif descends_from(generation, ours.generation):
-            draft.replace(_adopt(ours, theirs, node))
+            draft.replace(_without_settled_forks(draft, _adopt(ours, theirs, node)))
         elif _has_forked(draft, ours, theirs) and len(ours.forks) < FORKS_MAX:
-            forked = copy_with(ours)
-            forked.forks.add(id=generation.id, node_id=node.id)
+            forked, place = copy_with(ours), api.GenerationPlace(id=generation.id, node_id=node.id)
+            forked.forks.extend([] if place in ours.forks else [place])
             draft.replace(forked)
+
+
+def _without_settled_forks(view: View, dataset: api.Dataset) -> api.Dataset:
+    """Drop the forks that a user had ended after the restored state was saved."""
+    for fork in list(dataset.forks):
+        other = find_reported(view, fork.node_id, fork.id)
+        if other is not None and descends_from(dataset.generation, other.generation):
+            dataset.forks.remove(fork)
+    return dataset
 
 
 def _age_order(dataset: api.Dataset) -> tuple[int, int]:

@@ -60,7 +60,7 @@ class TransferQueue(Controller):
                 self._track_node(row.node_id, view)
             case api.Node():
                 self._track_node(row.id, view)
-                if row.role == api.NODE_ROLE_MANAGER:
+                if any(member.node_id == row.id for member in view.voters()):
                     self._mark_waiting(view)
             case api.Member():
                 self._mark_waiting(view)

@@ -34,7 +34,7 @@ class Nodes:
     async def remove(
         self, requests: Mapping[str, api.RemoveNodeVolumesRequest]
     ) -> Sequence[api.VolumeRemoval]:
-        names = {key: request.names for key, request in requests.items()}
+        names = {key: [one.name for one in asked.volumes] for key, asked in requests.items()}
         self.asked.append(names)
         return [api.VolumeRemoval(name=name, node_id=key) for key in names for name in names[key]]
 
@@ -52,7 +52,7 @@ def methods(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> VolumeMethods:
         node = api.Node(id=key, description=api.NodeDescription(hostname=f"host-{key}"))
         node.status.state = api.NODE_STATE_READY if key == "n1" else api.NODE_STATE_DOWN
         store.create(node)
-    store.create(api.VolumeRecord(id="away@n2", name="away", node_id="n2", adopted=True))
+    store.create(api.Dataset(id="d", node_id="n2", volumes=[{"name": "away"}]))
     store.create(api.Service(id="s", name="db", revision=1, task_revision=1))
     row = api.ServiceRevision(id="s.1", service_id="s", revision=1)
     row.spec.task.container.mounts.append(api.Mount(type=api.MOUNT_TYPE_VOLUME, source="rows"))

@@ -203,8 +203,9 @@ def test_node_in_quarantine_gets_no_tasks_and_is_watched(cluster, plant):
 
 
 def test_volume_on_node_in_quarantine_keeps_its_tasks_waiting(cluster, plant):
-    record = api.VolumeRecord(id="data@c", name="data", node_id="c", adopted=True)
-    cluster.propose(lambda draft: draft.create(record))
+    dataset = api.Dataset(id="d", node_id="c", volumes=[{"name": "data", "created": True}])
+    dataset.generation.id, dataset.generation.incarnation = "g", cluster.store.incarnation
+    cluster.propose(lambda draft: draft.create(dataset))
     plant(AttributeIndex, "put_node", lambda _, node: node.id == "c")
     cluster.change_node("c", lambda row: row.spec.annotations.labels.update(disk="ssd"))
     assert cluster.store.node("c").HasField("quarantine")

@@ -423,20 +423,13 @@ class TestAgents:
             managers.handle(2, ev.Tick())
         assert managers[1].is_up("w") == stays_up
 
-    @pytest.mark.parametrize("field", ["conditions", "volumes", "step_results"])
-    def test_urgent_part_of_a_description_is_stored_now(self, managers, field):
+    @pytest.mark.parametrize(
+        "part", [{"conditions": [{}]}, {"data": {"generations": [{}]}}, {"step_results": [{}]}]
+    )
+    def test_urgent_part_of_a_description_is_stored_now(self, managers, part):
         connect(managers, 1)
-        say(managers, 1, description={field: [{}]})
-        assert getattr(managers[2].store.node("w").description, field)
-
-    def test_recovered_cluster_awaits_the_marks_of_a_node(self):
-        managers = Managers(api.Node(id="w", recovered_from={}))
-        beat = api.NodeHeartbeat(node_id="w", description={"hostname": "w"})
-        managers.handle(1, ev.Relayed(api.RelayBatch(nodes=[beat])))
-        assert managers[1].is_up("w")
-        assert managers[1].store.node("w").HasField("recovered_from")
-        connect(managers, 2)
-        assert not managers[1].store.node("w").HasField("recovered_from")
+        say(managers, 1, description=part)
+        assert managers[2].store.node("w").description == api.NodeDescription(**part)
 
     def test_late_reports_change_nothing(self, managers):
         late = assign_task(managers, via=1)
@@ -494,7 +487,7 @@ class TestBugsInTheManager:
 
     @pytest.mark.parametrize("via", [1, 2])
     def test_only_the_leader_quarantines_a_failing_node(self, managers, monkeypatch, via):
-        monkeypatch.setattr("swarm.manager.core.dispatcher.sessions.steps_of_node", None)
+        monkeypatch.setattr("swarm.manager.core.dispatcher.sessions.assignments_of_node", None)
         connect(managers, via)
         assert managers.pop_effects(via, fx.Notice)[0].error
         assert managers[1].store.node("w").HasField("quarantine") == (via == 1)

@@ -98,13 +98,12 @@ def test_channel_of_a_stack_hears_only_of_its_services(cluster):
 
 
 def test_question_about_data_is_reported_with_its_answer(cluster, ops):
-    for name in "ab":
-        cluster.change_node(name, lambda node: node.description.volumes.add(name="data"))
+    cluster.change_node("a", lambda node: node.description.outside_volumes.append("data"))
     service = spec(1)
     service.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="data", target="/data")
     cluster.create_service("db", service)
     (message,) = ops.listen(140)
-    assert "`swarmctl volume choose --node NODE data`" in message
+    assert "`swarmctl volume create --from a:data data`" in message
 
 
 def test_condition_is_the_same_in_messages_and_explain(cluster, ops):
@@ -293,7 +292,7 @@ def test_task_of_a_dead_node_names_its_volume_first(cluster, ops):
     cluster.create_service("db", service)
     cluster.obey()
     cluster.say_goodbye(cluster.running("db")[0].node_id)
-    assert ops.texts()[-1].startswith("1 task is without a node: volume data is on ")
+    assert ops.texts()[-1].startswith("1 task is without a node: the volume data is on ")
 
 
 def test_problems_follow_changes_without_a_delay(cluster, ops):
@@ -385,7 +384,7 @@ def test_paused_update_names_the_task_that_failed(cluster, ops):
 
 
 def add_transfer(cluster, key: str, **fields) -> None:
-    row = api.Transfer(id=key, kind=api.TRANSFER_KIND_BACKUP, volumes=["v"], node_id="a", **fields)
+    row = api.Transfer(id=key, kind=api.TRANSFER_KIND_BACKUP, owner={"name": "v"}, **fields)
     cluster.apply([api.Transaction(changes=[api.Change(create=api.Object(transfer=row))])])
 
 
@@ -397,6 +396,6 @@ def test_transfer_is_a_warning_after_six_hours(cluster, ops):
 
 def test_failed_backup_is_a_problem_until_one_succeeds(cluster, ops):
     add_transfer(cluster, "1", error="The disk is full.", phase=api.TRANSFER_PHASE_DONE)
-    assert [(p.id, p.subject) for p in ops.problems()] == [("backup:v@a", "cluster")]
+    assert [(p.id, p.subject) for p in ops.problems()] == [("backup:data of v", "cluster")]
     add_transfer(cluster, "2", phase=api.TRANSFER_PHASE_DONE)
     assert not ops.problems()

@@ -210,15 +210,19 @@ def test_recently_stolen_nodes_are_found_again(world: RotationStore) -> None:
         stolen.find_node_id(world, "host1")
 
 
+def dataset_on_w1(name: str, **status) -> api.Dataset:
+    volumes = [api.DatasetVolume(name=name, created=True, users=[{"service": name, "slot": 1}])]
+    return api.Dataset(id=name, owner={"name": name}, node_id="w1", volumes=volumes, backup=status)
+
+
 def test_only_a_worker_with_data_knew_keys_of_backups(world: RotationStore) -> None:
     world.add(api.BackupTarget(id="b", name="far", secrets={"environment": {"KEY": "x"}}))
-    status = api.BackupStatus(last={}, target_name="far", repository="db")
-    world.add(api.VolumeRecord(id="r", name="d", node_id="w1", adopted=True, backup=status))
+    world.add(dataset_on_w1("db", last={}, target_id="b"))
     for name, known in ("w1", ["far", "far/db"]), ("w2", []):
         world.steal(name, abandon_volumes=True)
         exposure = stolen.find_exposure(world, stolen.find_record(world, name), NOW_NS)
         assert [*exposure.s3_keys, *exposure.repositories] == known
-    assert world.get(api.VolumeRecord, "r").abandoned
+    assert not world.get(api.Dataset, "db").node_id
 
 
 def test_only_manager_cannot_be_removed_as_stolen(world: RotationStore) -> None:
@@ -240,19 +244,19 @@ def test_stolen_worker_knew_only_its_tasks(world: RotationStore) -> None:
         world.add(api.ServiceRevision(id=f"{name}.1", service_id=name, revision=1, spec=spec))
         world.add(api.Task(id=name, service_id=name, revision=1, slot=1, node_id=node_id))
     world.add(api.Task(id="old", service_id="removed", revision=1, node_id="w1"))
-    world.add(api.VolumeRecord(id="r", name="data", node_id="w1", created=True, adopted=True))
+    world.add(dataset_on_w1("data"))
     world.add(api.BackupTarget(id="t", name="spare", node_id="w2"))
-    status = api.BackupStatus(last={}, target_id="t", target_name="spare")
-    world.add(api.VolumeRecord(id="s", name="saved", node_id="w1", backup=status))
+    world.add(dataset_on_w1("saved", last={"volumes": ["saved"]}, target_id="t"))
     world.steal("w1")
     assert not world.cluster().former_roots
     assert world.cluster().secrets.manager_token == "new token"
-    assert not world.get(api.VolumeRecord, "r").abandoned
+    assert world.get(api.Dataset, "data").node_id == "w1"
     assert stolen.find_exposure(world, stolen.find_record(world, "w1"), NOW_NS) == api.Exposure(
         secrets=["db"],
         configs=["db"],
         environments=["db"],
         registry_logins=["db"],
+        repositories=["spare/saved"],
         volumes=["data"],
         restorable_volumes=["saved"],
     )

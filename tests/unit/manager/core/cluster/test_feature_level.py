@@ -39,7 +39,7 @@ def list_texts(cluster: DataCluster) -> list[str]:
 def test_dead_old_node_holds_level_until_it_is_removed() -> None:
     cluster = make_old(DataCluster())
     cluster.say_goodbye("b")
-    upgrade(cluster, "a")
+    upgrade(cluster, "a", "m")
     cluster.fail_over()
     cluster.run()
     (text,) = list_texts(cluster)
@@ -53,7 +53,7 @@ def test_old_node_that_the_leader_has_missed_holds_level() -> None:
     cluster = make_old(DataCluster())
     old = api.Node(id="c", description={"engine": OLD_ENGINE})
     cluster.apply([objects.create(old, "")])
-    upgrade(cluster, "a", "b")
+    upgrade(cluster, *"abm")
     assert cluster.store.cluster().feature_level == OLD_LEVEL
 
 
@@ -62,6 +62,6 @@ def test_old_node_joins_only_until_all_others_are_upgraded() -> None:
     old = api.NodeDescription(engine=OLD_ENGINE)
     request = ("c", api.NODE_ROLE_WORKER, old, api.NODE_AVAILABILITY_ACTIVE, "", 0)
     assert node.join(cluster.store, *request).changes
-    upgrade(cluster, "a", "b")
+    upgrade(cluster, *"abm")
     with pytest.raises(InvalidRequest, match="older than the cluster"):
         node.join(cluster.store, *request)

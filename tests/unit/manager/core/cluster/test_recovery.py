@@ -118,7 +118,7 @@ def test_only_cluster_members_and_own_node_change() -> None:
         if table not in (api.TABLE_CLUSTER, api.TABLE_MEMBER, api.TABLE_NODE):
             assert made.digest(table) == old.digest(table)
     assert {node.id for node in made.nodes()} == {"a", "b", "w"}
-    assert made.node("b") == old.node("b"), "known as the node that it was"
+    assert made.node("b").spec == old.node("b").spec, "known as the node that it was"
     assert made.store_version > old.store_version
 
 

@@ -1,11 +1,11 @@
 """Requests that add, change and remove backup targets, and that prune their backups."""
 
 import pytest
-from tests.support.cores.volume_records import add_rows, record, with_rows
 
 from swarm import api
 from swarm.manager.core.controlapi import backup_targets, series
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.store import Draft
 from swarm.model.limits import BACKUP_TARGETS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS, BACKUP_SCHEDULE
@@ -60,7 +60,7 @@ def test_invalid_target_is_refused(cluster, fields, error) -> None:
 
 def test_number_of_targets_is_limited(cluster) -> None:
     names = map(str, range(BACKUP_TARGETS_MAX - 2))
-    add_rows(cluster, *(api.BackupTarget(id=name, name=name) for name in names))
+    cluster.propose(lambda draft: [draft.create(api.BackupTarget(id=n, name=n)) for n in names])
     add(cluster, "last")
     with pytest.raises(InvalidRequest, match="at most"):
         add(cluster)
@@ -105,8 +105,7 @@ def test_removing_a_target_says_whose_backups_end(cluster) -> None:
         ({BACKUP: "none", BACKUP_SCHEDULE: "@daily"}, 1, ""),
         ({BACKUP: "offsite", BACKUP_FOLDERS: "/srv"}, 1, ""),
         ({BACKUP: "offsite", BACKUP_FOLDERS: "/d"}, 1, "names /d, but"),
-        ({BACKUP: "offsite", BACKUP_FOLDERS: "/srv"}, 2, "with one replica"),
-        ({BACKUP: "offsite", BACKUP_FOLDERS: "/srv"}, None, "with one replica"),
+        ({BACKUP: "offsite", BACKUP_FOLDERS: "/srv"}, 2, ""),
     ],
 )
 def test_label_without_effect_gets_a_warning(cluster, labels, replicas, warning) -> None:
@@ -115,6 +114,13 @@ def test_label_without_effect_gets_a_warning(cluster, labels, replicas, warning)
     spec.annotations.labels.update({setting.label: text for setting, text in labels.items()})
     said = " ".join(backup_targets.warn_of_idle_labels(cluster.store, spec))
     assert warning in said if warning else not said
+
+
+def with_rows(view, *rows) -> Draft:
+    draft = Draft(view)
+    for row in rows:
+        (draft.replace if row.meta.version else draft.create)(row)
+    return draft
 
 
 def prune(view, *prefixes: str, repository="g_db", found=("", "live", "lost", "old")) -> list[str]:
@@ -131,10 +137,9 @@ def test_prune_keeps_the_series_that_data_continues(cluster) -> None:
     view = with_rows(
         cluster.store,
         target,
-        record(backup={"repository": "g_db", "last": {"series": "live"}}),
-        record("lost", abandoned=True, backup={"repository": "g_db", "last": {"series": "lost"}}),
-        record("renamed", backup={"repository": "g_pg", "last": {"series": "old"}}),
-        record("failed", backup={"repository": "g_db"}),
+        api.Dataset(id="1", owner={"name": "g_db"}, backup={"last": {"series": "live"}}),
+        api.Dataset(id="2", owner={"name": "g_pg"}, backup={"last": {"series": "old"}}),
+        api.Dataset(id="3", owner={"name": "g_db"}),
     )
     assert prune(view) == ["", "lost", "old"]
     assert prune(view, "lo") == ["lost"]
@@ -149,7 +154,7 @@ def test_prune_keeps_the_series_that_data_continues(cluster) -> None:
 def test_nothing_is_pruned_in_a_test_restore_or_a_restore(cluster) -> None:
     with pytest.raises(InvalidRequest, match="test restore"):
         prune(with_rows(cluster.store, copy_with(cluster.store.cluster(), is_test_restore=True)))
-    restore = api.Transfer(id="t", kind=api.TRANSFER_KIND_RESTORE, volumes=["data"])
+    restore = api.Transfer(id="t", kind=api.TRANSFER_KIND_RESTORE)
     restore.target_id, restore.repository = find(cluster).id, "g_db"
     with pytest.raises(InvalidRequest, match="restore"):
         prune(with_rows(cluster.store, restore))

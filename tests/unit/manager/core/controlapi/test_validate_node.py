@@ -224,9 +224,9 @@ def test_only_last_node_of_a_global_service_holds_its_data(mounts: list[str]) ->
         node.remove(cluster.store, "b", True, "x")
 
 
-def test_abandoned_copy_does_not_replace_a_nodes_data() -> None:
+def test_lost_copy_does_not_replace_a_nodes_data() -> None:
     cluster = DataCluster()
     cluster.deploy(db("data:/d", replicas=None))
-    cluster.change_records(lambda row: setattr(row, "abandoned", row.node_id == "a"))
+    cluster.remove_node("a")
     with pytest.raises(InvalidRequest, match="b has data"):
         node.remove(cluster.store, "b", True, "x")

@@ -12,6 +12,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Draft, Store
 from swarm.model import volume_names
 from swarm.model.volume_names import VolumeNames
+from tests.support.cores.data_cluster import cluster_with_rows, db
 
 
 class ServiceWithVolumes:
@@ -131,31 +132,26 @@ def test_pending_task_keeps_its_volume_in_use(node_id: str, state: api.TaskState
     assert cluster.users("data", "n1") == "t1"
 
 
-@pytest.mark.parametrize("is_chosen", [False, True])
-def test_anonymous_volume_is_needed_while_service_exists(is_chosen: bool) -> None:
+def test_unnamed_volume_is_needed_while_service_exists() -> None:
     """`volume prune` must keep the data even while the service is scaled to 0."""
-    cluster = ServiceWithVolumes("data")
-    volume = api.NodeVolume(name="cafe", service_id="s", slot=1)
-    cluster.view.create(api.Node(id="n1", description=api.NodeDescription(volumes=[volume])))
-    if is_chosen:
-        cluster.view.create(api.VolumeRecord(id="cafe@n1", name="cafe", node_id="n1", adopted=True))
-    needed = volumes.NeededVolumes(cluster.view)
-    places = [("n1", "cafe"), ("n2", "cafe"), ("n1", "data"), ("n1", "other")]
-    assert [needed.has(*place) for place in places] == [True, False, True, False]
-    assert cluster.users("cafe", "n1") == "service db"
-    cluster.run("t1", "n1")
-    assert cluster.users("cafe", "n1") == "t1"
-    cluster.view.delete(api.TABLE_SERVICE, "s")
-    assert not volumes.NeededVolumes(cluster.view).has("n1", "cafe")
-    assert cluster.users("cafe", "n1") == "t1", "it is still to stop"
+    cluster = cluster_with_rows()
+    with pytest.raises(InvalidRequest, match=cluster.task().id):
+        cluster.remove_volume("g_db.d")
+    cluster.deploy(db(replicas=0))
+    needed = volumes.NeededVolumes(cluster.store)
+    places = [("a", "g_db.d"), ("b", "g_db.d"), ("a", "other")]
+    assert [needed.has(*place) for place in places] == [True, False, False]
+    with pytest.raises(InvalidRequest, match="service g_db"):
+        cluster.remove_volume("g_db.d")
+    cluster.down()
+    assert not volumes.NeededVolumes(cluster.store).has("a", "g_db.d")
 
 
-def test_anonymous_volume_of_moved_slot_can_be_removed() -> None:
-    cluster = ServiceWithVolumes("data")
-    described = [api.NodeVolume(name=f"cafe{slot}", service_id="s", slot=slot) for slot in (1, 2)]
-    cluster.view.create(api.Node(id="n1", description=api.NodeDescription(volumes=described)))
-    cluster.run("t1", "n2")
-    assert [cluster.users(name, "n1") for name in ("cafe1", "cafe2")] == ["", ""]
+def test_unnamed_volume_of_a_removed_replica_can_go() -> None:
+    cluster = cluster_with_rows(replicas=2)
+    cluster.deploy(db())
+    cluster.remove_volume("g_db.2.d")
+    assert cluster.list_places() == [("a", "g_db.d")]
 
 
 @pytest.mark.parametrize(

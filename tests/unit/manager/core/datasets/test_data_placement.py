@@ -364,6 +364,9 @@ def test_replica_that_lost_its_volume_takes_no_siblings(cluster) -> None:
     spread_of(cluster, "db", with_volume(cluster, replicas=3))
     lose(cluster, "b")
     abandon(cluster, node="b")
+    assert cluster.spread("db") == {"a": 1, "c": 1}
+    cluster.add_node("d")
+    cluster.pass_time(12)
     assert len({task.volumes[0].dataset_id for task in cluster.running("db")}) == 3
 
 

@@ -133,7 +133,10 @@ def test_users_choice_ends_a_fork_for_good(forked: DataCluster, state: int, row:
     before = forked.save_state()
     (chosen,) = forked.list_generations(state)
     forked.transfer("return", chosen.id)
-    assert (forked.rows(), len(forked.list_generations())) == (["row", row], 1)
+    assert forked.rows() == ["row", row]
+    assert {"on a", "on b"} <= {
+        line for one in forked.disks.values() for line in one.get("g_data", ())
+    }
     forked.recover(forked.save_state())
     assert forked.rows() == ["row", row]
     forked.recover(before)

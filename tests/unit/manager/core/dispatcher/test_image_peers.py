@@ -145,12 +145,14 @@ def test_new_node_of_a_move_may_copy_the_pulled_image() -> None:
     revision.spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="data", target="/d")
     draft.create(api.Service(id="s", name="s", revision=1))
     draft.create(revision)
+    volume = api.DatasetVolume(name="data", users=[{"service": "s", "slot": 1}])
+    draft.create(api.Dataset(id="d", node_id="old", volumes=[volume]))
     for node_id, phase in (
         ("new", api.TRANSFER_PHASE_PREPARING),
         ("waiting", api.TRANSFER_PHASE_WAITING),
-        ("done", api.TRANSFER_PHASE_KEEPING),
+        ("done", api.TRANSFER_PHASE_DONE),
     ):
-        move = api.Transfer(id=node_id, kind=api.TRANSFER_KIND_MOVE, phase=phase, volumes=["data"])
+        move = api.Transfer(id=node_id, kind=api.TRANSFER_KIND_MOVE, phase=phase, dataset_id="d")
         move.node_id, move.to_node_id = "old", node_id
         draft.create(move)
     store.commit(draft)

@@ -382,16 +382,13 @@ def test_flush_yields_when_many_agents_connect_together(manager, monkeypatch):
     assert [turn.more for turn in turns] == [True, True, False, False]
 
 
-def test_expiry_reaches_the_volumes_node_and_is_withdrawn(opened):
-    record = api.VolumeRecord(id="v@a", name="v", node_id="a")
-    record.expiry.incarnation = opened.store.incarnation
-    opened.write(lambda draft: draft.create(record))
-    (step,) = opened.later()["assignments"].volume_steps.steps
-    assert (step.volumes, step.discard.only_if_empty) == (["v"], True)
-    opened.write(lambda draft: draft.delete(api.TABLE_VOLUME_RECORD, record.id))
+def test_dataset_reaches_its_node_and_is_withdrawn(opened):
+    opened.create(api.Dataset(id="d", node_id="a", generation={"id": "g", "incarnation": 3}))
+    assert [row.id for row in opened.later()["assignments"].data.datasets] == ["d"]
+    opened.write(lambda draft: draft.delete(api.TABLE_DATASET, "d"))
     assignments = opened.later()["assignments"]
-    assert assignments.HasField("volume_steps")
-    assert not assignments.volume_steps.steps
+    assert assignments.HasField("data")
+    assert not assignments.data.datasets
 
 
 def test_status_is_kept_while_the_store_may_lack_its_task(manager):
@@ -485,18 +482,12 @@ def test_closed_session_is_forgotten_while_it_waits(manager):
     assert manager.flush_all() == []
 
 
-def test_marks_are_withheld_until_the_old_ones_were_read(manager):
-    manager.change(manager.store.node("a"), recovered_from={"incarnation": 2})
-    manager.open()
-    assert not manager.flush()["assignments"].HasField("volume_marks")
-    manager.change(manager.store.node("a"), recovered_from=None)
-    assert manager.later()["assignments"].HasField("volume_marks")
-    manager.create(api.VolumeRecord(id="v@a", name="v", node_id="a", adopted=True))
-    assert [mark.name for mark in manager.later()["assignments"].volume_marks.marks] == ["v"]
+def test_dataset_of_an_earlier_incarnation_is_withheld(manager):
+    manager.create(api.Dataset(id="d", node_id="a", generation={"id": "g", "incarnation": 2}))
     manager.open()
     complete = manager.flush()["assignments"]
-    assert complete.volume_marks.marks
-    assert complete.HasField("volume_steps")
+    assert complete.HasField("data")
+    assert not complete.data.datasets
     assert complete.data_path_port
 
 
@@ -505,7 +496,7 @@ def test_both_nodes_of_a_move_get_their_steps(opened):
     opened.flush()
     opened.create(api.Transfer(id="m", kind=api.TRANSFER_KIND_MOVE, node_id="a", to_node_id="b"))
     opened.now += 0.1
-    told = {to for to, sent in opened.flush_all() if sent.assignments.HasField("volume_steps")}
+    told = {to for to, sent in opened.flush_all() if sent.assignments.HasField("data")}
     assert told == {"s", "other"}
 
 

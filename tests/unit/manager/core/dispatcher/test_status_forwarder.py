@@ -115,27 +115,19 @@ def next_heartbeat(outgoing: StatusForwarder, now: float) -> api.NodeHeartbeat:
     return outgoing.next_batch(now).nodes[0]
 
 
-@pytest.mark.parametrize(
-    "row",
-    [api.Node(status={"address": "old"}), api.Node(status={"address": "a"}, recovered_from={})],
-)
-def test_address_and_awaited_marks_outlast_the_hello(row: api.Node) -> None:
-    outgoing = StatusForwarder()
-    outgoing.add_description("n", row.description, "a", row, api.VolumeMarks())
+def test_address_outlasts_the_hello() -> None:
+    outgoing, row = StatusForwarder(), api.Node(status={"address": "old"})
+    outgoing.add_description("n", row.description, "a", row)
     outgoing.add_description("n", row.description, "", row)
-    heartbeat = next_heartbeat(outgoing, 0.0)
-    assert heartbeat.address == "a"
-    assert heartbeat.HasField("volume_marks") == row.HasField("recovered_from")
+    assert next_heartbeat(outgoing, 0.0).address == "a"
 
 
-@pytest.mark.parametrize(("pause_id", "allowed"), [("", 10), ("pause", 20)])
-def test_paused_node_may_send_twice_as_many_descriptions(pause_id: str, allowed: int) -> None:
+def test_node_may_send_only_a_few_descriptions_at_once() -> None:
     outgoing, sent = StatusForwarder(), 0
-    description = api.NodeDescription(step_results=[{"awaited": {"pause_id": pause_id}}])
     for _ in range(30):
-        outgoing.add_description("n", description, "", None)
+        outgoing.add_description("n", api.NodeDescription(step_results=[{}]), "", None)
         sent += next_heartbeat(outgoing, 0.0).HasField("description")
-    assert sent == allowed
+    assert sent == 10
 
 
 def test_obsolete_reports_are_never_sent() -> None:

@@ -9,6 +9,7 @@ from swarm import api
 from swarm.manager.api.views import service_view
 from swarm.manager.core.alerts.problems import problems_of_service
 from swarm.manager.core.controlapi import service as validate
+from swarm.manager.core.controlapi import writers
 from swarm.manager.core.controlapi.events.cluster_events import events_of
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
@@ -269,8 +270,10 @@ def test_database_cannot_get_several_writers() -> None:
     plain, scaled = spec_of(**dict.fromkeys(LABELS, "")), spec_of()
     for spec in (plain, scaled):
         spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="data", target="/data")
+    cluster = Loaded(plain)
+    update = validate.update(cluster.store, cluster.key, 0, scaled, "user")
     with pytest.raises(InvalidRequest, match="can't have 8 replicas"):
-        Loaded(plain).deploy(scaled)
+        writers.check_transaction(cluster.store, update)
 
 
 def test_higher_maximum_ends_a_shortage() -> None:

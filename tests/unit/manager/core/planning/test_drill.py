@@ -4,17 +4,21 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.alerts.problems import problems_of_drill
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.transfers import plan_transfers
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store
+from swarm.manager.core.transfers.steps import steps_of
 from swarm.model.services.containers import new_container_spec
 from swarm.model.services.settings import BACKUP, NO_BACKUP
-from tests.support.cores.data_cluster import HOUR_S, add_target, begin, db, work
+from tests.support.cores.data_cluster import HOUR_S, add_target, db
 from tests.support.cores.routed_cluster import create_network, create_service, report_path
 from tests.support.cores.small_cluster import CPU, GIB, SmallCluster
 
 STAYS_DOWN, GAP = api.DRILL_RESULT_STAYS_DOWN, api.DRILL_RESULT_GAP
 IMAGE_ID = "sha256:" + "a" * 64
+BACK_UP = api.CreateTransferRequest(kind=api.TRANSFER_KIND_BACKUP, name="data")
 spec = SmallCluster.spec
 
 
@@ -104,8 +108,12 @@ def back_up_on_a(cluster, location: str = "s3:host/bucket", **placement) -> None
     service = mounting(api.MOUNT_TYPE_VOLUME, "data")
     service.task.placement.MergeFrom(api.Placement(**placement))
     start_on_a(cluster, service)
-    begin(cluster, "backup")
-    work(cluster)
+    (backup,) = plan_transfers(cluster.store, BACK_UP, cluster.ids)[0]
+    cluster.request(objects.create(backup, "ann"))
+    for _ in range(2):
+        for node_id, step in steps_of(cluster.store, cluster.store.get(api.Transfer, backup.id)):
+            result = api.StepResult(step_id=step.id, backup={"id": "first"})
+            cluster.change_node(node_id, lambda n, r=result: n.description.step_results.append(r))
 
 
 def test_recent_backup_needs_a_restore_and_is_no_problem(cluster):

@@ -345,7 +345,7 @@ def test_task_stays_with_its_volume_and_counts_while_up(cluster) -> None:
     cluster.create_service("db", db("data:/d"))
     cluster.obey()
     task, node = ask(cluster, task="db.1"), ask(cluster, node="a")
-    assert task.placed[0].reason == "Its volume data is there."
+    assert task.placed[0].reason == "The volume data is there."
     assert (task.running, node.running, node.note) == (1, 1, "")
     cluster.say_goodbye("a")
     task, node = ask(cluster, task="db.1"), ask(cluster, node="a")

@@ -78,7 +78,9 @@ def test_record_says_what_became_of_each_row() -> None:
         "image sha256:" + "0" * 12,
     )
     locked = change(store.cluster(), spec={"auto_lock": True}, secrets={"unlock_key": MARKER})
-    copy = api.Transfer(id="t", kind=api.TRANSFER_KIND_COPY, volumes=["bank_a", "shop_b"])
+    move = api.Transfer(
+        id="t", kind=api.TRANSFER_KIND_MOVE, owner={"name": "shop", "is_stack": True}
+    )
     for transaction, stacks, details in (
         (api.Transaction(), "", "nothing changed"),
         (objects.delete_row(api.Image(id="gone"), ""), "", "nothing changed"),
@@ -103,7 +105,7 @@ def test_record_says_what_became_of_each_row() -> None:
         ),
         (change(store.cluster(), registry={"hosts": ["a"]}), "", "cluster: hosts changed"),
         (locked, "", "cluster: auto_lock, unlock_key changed"),
-        (objects.create(copy, ""), "bank shop", "copy of bank_a, shop_b: created"),
+        (objects.create(move, ""), "shop", "move of stack shop: created"),
     ):
         record = audit.describe_transaction(store, ROOT, transaction)
         assert (record.stacks, record.details) == (stacks.split(), details)
@@ -144,8 +146,11 @@ def test_access_to_data_is_recorded() -> None:
         (api.PushImageRequest(reference="a"), "a"),
         (api.BuildImageRequest(settings={"names": ["a"]}), "started: a"),
         (api.BuildImageRequest(), None),
-        (api.RemoveVolumesRequest(volumes=[{"name": "a"}], kept=[{"name": "k"}]), "a, k"),
-        (api.PruneBackupsRequest(origin="far/db"), "far/db: all ended series"),
+        (
+            api.RemoveVolumesRequest(volumes=[{"name": "a"}, {"generation_id": "k"}]),
+            "a, generation k",
+        ),
+        (api.PruneBackupsRequest(name="db"), "db: all ended series"),
         (api.BackupRequest(), "the cluster's state and keys"),
         (api.JoinTokensRequest(), "shown"),
         (api.UnlockKeyRequest(), None),

@@ -110,10 +110,8 @@ def test_writable_folder_is_saved_or_is_a_problem(replicas: int | None) -> None:
     assert cluster.list_problems() == []
     add_target(cluster, schedule="manual")
     (problem,) = cluster.list_problems()
-    assert (
-        f"writes to /srv, which isn't backed up. To include it, add the label {BACKUP_FOLDERS.label}"
-        in problem
-    )
+    assert "writes to /srv, which isn't backed up" in problem
+    assert f"add the label {BACKUP_FOLDERS.label}" in problem
     spec = db("/srv:/d", "/etc/conf:/c", replicas=replicas)
     cluster.deploy(labelled(spec, BACKUP_FOLDERS.label, "/srv"))
     cluster.transfer("backup")
@@ -142,7 +140,7 @@ def test_schedule_backs_up_the_data_and_then_the_state() -> None:
     cluster.skip_hours(1)
     assert not cluster.store.rows(api.Transfer)
     cluster.fail_over()
-    cluster.skip_hours(72)
+    cluster.skip_hours(2)
     assert [row.repository for row in cluster.store.rows(api.Transfer)] == ["g"]
     cluster.release_steps()
     assert [count_backups(cluster, name) for name in ("g", STATE_REPOSITORY)] == [1, 1]
@@ -181,7 +179,8 @@ def test_failed_backup_is_a_problem_and_is_retried() -> None:
     cluster.result_by_action["back_up"] = {"error": "no\x1b room"}
     cluster.skip_hours(2)
     assert cluster.list_problems() == [
-        "The backup of the data of stack g failed. On a: no  room. It has a backup from 2 hours ago."
+        "The backup of the data of stack g failed. On a: no  room. "
+        "It has a backup from 2 hours ago."
     ]
     cluster.result_by_action.clear()
     cluster.skip_hours(0.9)
@@ -224,13 +223,13 @@ def test_hanging_backup_makes_the_data_overdue() -> None:
 def test_few_of_many_due_backups_wait_in_the_store() -> None:
     cluster = DataCluster()
     add_target(cluster)
-    cluster.deploy(db(replicas=20))
+    cluster.deploy(db(replicas=40))
     cluster.held.add("back_up")
     cluster.skip_hours(2)
-    assert len(cluster.store.rows(api.Transfer)) <= 11
+    assert len(cluster.store.rows(api.Transfer)) <= 20
     cluster.release_steps()
     cluster.pass_time(12)
-    assert count_backups(cluster) == 20
+    assert count_backups(cluster) == 40
 
 
 @pytest.mark.parametrize("change", ["no default", "label"])

@@ -134,9 +134,8 @@ def test_tasks_return_to_their_data_after_a_fault(fault: str, error: str, availa
     cluster.release_steps()
     assert (cluster.row_of(move).error, cluster.dataset().generation) == (error, before)
     assert (cluster.task().node_id, cluster.rows()) == ("a", ["row"])
-    assert (f"The move of stack g failed. {error}" in cluster.list_problems()) == (
-        fault != "cancel"
-    )
+    is_listed = f"The move of stack g failed. {error}" in " ".join(cluster.list_problems())
+    assert is_listed == (fault != "cancel")
 
 
 def test_failure_is_forgotten_after_a_success_or_an_hour() -> None:

@@ -5,6 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.controlapi import node as nodes
 from swarm.manager.core.controlapi import restores, volumes
+from swarm.manager.core.controlapi.restores import find_backup
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
@@ -387,3 +388,9 @@ def test_file_is_found_in_the_latest_backup(cluster: DataCluster, path: str, fou
     else:
         dump = restores.find_file(cluster.store, request, cluster.repositories["g"])
         assert (dump.backup_id, dump.volume, dump.path) == (latest.id, *found)
+
+
+@pytest.mark.parametrize(("prefix", "why"), [("a", "2 backups begin with a"), ("b", "no backup b")])
+def test_prefix_must_match_exactly_one_backup(prefix: str, why: str) -> None:
+    with pytest.raises(InvalidRequest, match=why):
+        find_backup([api.VolumeBackup(id="a1"), api.VolumeBackup(id="a2")], prefix, "g")

@@ -209,7 +209,7 @@ def test_image_and_volume_events() -> None:
 def test_transfer_has_events_at_its_start_and_end(result: dict, action: str) -> None:
     log = Log()
     row = api.Transfer(
-        id="x", kind=api.TRANSFER_KIND_MOVE, volumes=["v"], node_id="a", to_node_id="b"
+        id="x", kind=api.TRANSFER_KIND_MOVE, owner={"name": "v"}, node_id="a", to_node_id="b"
     )
     about = {"name": "v", "kind": "move", "node": "a", "to": "b"}
     assert log.create(transfer=row) == [("transfer", "create", about)]

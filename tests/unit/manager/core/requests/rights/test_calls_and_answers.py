@@ -13,7 +13,7 @@ from swarm.client.operations.names import random_name
 from swarm.manager.api.authorization import CONTROL_METHODS
 from swarm.manager.api.stacks import StackMethods
 from swarm.manager.api.views import task_view
-from swarm.manager.core.controlapi import objects, ownership, transfers, users, volume_choices
+from swarm.manager.core.controlapi import objects, ownership, users, visible_data
 from swarm.manager.core.controlapi.events.cluster_events import events_of
 from swarm.manager.core.errors import InvalidRequest, Refused
 from swarm.manager.core.requests import audit, rights
@@ -21,6 +21,7 @@ from swarm.manager.core.requests.rights import calls, visible_fields
 from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks.stacks import STACK_LABEL
+from swarm.model.transfers import STATE_REPOSITORY
 from tests.support.cores.stacks_with_users import (
     MARKER,
     StacksWithUsers,
@@ -32,6 +33,7 @@ from tests.support.users import ROOT
 
 METHODS = DESCRIPTOR.services_by_name["Control"].methods_by_name
 _METHOD_BY_REQUEST = {method.input_type: name for name, method in METHODS.items()}
+SHOP, BANK = ({"name": name, "is_stack": True} for name in ("shop", "bank"))
 DATA = "task {container {mounts {type: MOUNT_TYPE_VOLUME source: '%s' target: '/%s'}}}"
 
 
@@ -131,14 +133,17 @@ def test_call_that_names_another_stack_is_refused(cluster: StacksWithUsers) -> N
         api.StopContainerRequest(id=task_id),
         api.KillContainerRequest(task_id=task_id),
         api.RemoveVolumesRequest(volumes=[api.VolumePlace(name="bank_data")]),
-        api.ChooseVolumesRequest(names=["bank_data"]),
-        api.ChooseVolumesRequest(service="bank_db"),
-        api.ListBackupsRequest(volume="bank_data"),
-        api.ListBackupsRequest(stack="bank"),
-        api.CreateTransferRequest(stack="shop", as_name="bank"),
+        api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESET, volumes=["bank_data"]),
+        api.LeaveVolumesRequest(service="bank_db"),
+        api.ListBackupsRequest(name="bank_data"),
+        api.ListBackupsRequest(name="bank"),
+        api.ReadBackupRequest(name="bank"),
+        api.CreateTransferRequest(name="shop", as_name="bank"),
+        api.CopyStackRequest(stack="shop", as_name="bank"),
+        api.CopyStackRequest(stack="bank", as_name="shop"),
         api.ExplainRequest(service="bank_db"),
         api.PushImageRequest(reference="bank/db"),
-        api.CreateTransferRequest(volume="shop_data", as_name="bank_data"),
+        api.CreateTransferRequest(kind=api.TRANSFER_KIND_IMPORT, name="-", as_name="bank_data"),
         api.BuildImageRequest(settings=api.BuildSettings(names=["bank/db"])),
         *entries_of(task_id),
     ]
@@ -156,10 +161,8 @@ def test_call_that_reaches_beyond_stacks_is_refused(cluster: StacksWithUsers) ->
         api.PruneImagesRequest(only_caches=True, image_ids=["a"]),
         api.CreateTransferRequest(kind=api.TRANSFER_KIND_STATE_BACKUP),
         api.PullImageRequest(reference="postgres:16"),
-        api.RemoveVolumesRequest(kept=[api.VolumePlace(name="k")]),
         api.RemoveVolumesRequest(volumes=[api.VolumePlace(name="shop_/../bank_data")]),
-        api.ListBackupsRequest(volume="shop_data", origin="offsite/bank_db"),
-        api.ListBackupsRequest(),
+        api.ListBackupsRequest(name=STATE_REPOSITORY),
         api.ListProcessesRequest(task_id=cluster.task_of("shop_web").id, ps_args="-eo ppid=PID"),
     )
 
@@ -174,7 +177,7 @@ def test_call_within_own_stacks_is_allowed(cluster: StacksWithUsers) -> None:
         api.CheckRegistryAccessRequest(push_name="shop/web"),
         api.EndCanariesRequest(service="shop_web"),
         api.RemoveVolumesRequest(volumes=[api.VolumePlace(name="shop_data")]),
-        api.CreateTransferRequest(kind=api.TRANSFER_KIND_MOVE, volume="shop_data"),
+        api.CreateTransferRequest(kind=api.TRANSFER_KIND_MOVE, name="shop_data"),
         api.ExplainRequest(node="n1"),
         api.AttachInput(stdin=b"more"),
         api.WriteFilesRequest(data=b"more"),
@@ -183,40 +186,39 @@ def test_call_within_own_stacks_is_allowed(cluster: StacksWithUsers) -> None:
         assert call(cluster, copy_with(request)) == request
 
 
-@pytest.mark.parametrize("repository", ["shop_web", "bank_db"])
-def test_deployer_reads_only_own_repositories(cluster: StacksWithUsers, repository: str) -> None:
-    status = api.BackupStatus(last={}, target_id="t", target_name="far", repository=repository)
+def add_dataset(cluster: StacksWithUsers, owner: dict, *names: str, node_id: str = "n1") -> str:
+    """Store a dataset with these volumes, and return the id of its generation."""
+    key, volumes = cluster.ids.new(), [{"name": name} for name in names]
+    generation = api.Generation(id=key, incarnation=cluster.store.incarnation)
     cluster.add_rows(
-        api.BackupTarget(id="t", name="far"),
-        api.VolumeRecord(id="pr-1_d@n1", name="pr-1_d", node_id="n1", adopted=True, backup=status),
+        api.Dataset(id=key, owner=owner, node_id=node_id, volumes=volumes, generation=generation)
     )
+    return key
+
+
+@pytest.mark.parametrize("owner", [SHOP, BANK, {"name": "shop"}])
+def test_data_belongs_to_the_owner_of_its_dataset(cluster: StacksWithUsers, owner: dict) -> None:
+    key = add_dataset(cluster, owner, "pr-1_d")
     for request in (
-        api.ListBackupsRequest(stack="pr-1"),
-        api.ListBackupsRequest(volume="pr-1_d"),
-        api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, volume="pr-1_d"),
+        api.ListBackupsRequest(name=owner["name"]),
+        api.ListBackupsRequest(name="pr-1_d"),
+        api.ReadBackupRequest(name="pr-1_d"),
+        api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, name="pr-1_d"),
+        api.CreateTransferRequest(kind=api.TRANSFER_KIND_RETURN, name=key),
+        api.RemoveVolumesRequest(volumes=[{"generation_id": key, "node_id": "n1"}]),
     ):
-        (call if repository == "shop_web" else assert_refused)(cluster, request)
+        (call if owner == SHOP else assert_refused)(cluster, request)
 
 
-def test_anonymous_volume_belongs_to_its_service(cluster: StacksWithUsers) -> None:
+def test_volume_of_a_container_belongs_to_its_owner(cluster: StacksWithUsers) -> None:
     def remove(digit: str, *owners: dict) -> Message:
-        name = digit * 64
         for node_id, owner in zip(("n1", "n2"), owners, strict=False):
-            fields = {"service_id": "removed"} | owner
-            cluster.add_rows(
-                api.VolumeRecord(id=f"{name}@{node_id}", name=name, node_id=node_id, **fields)
-            )
-        return api.RemoveVolumesRequest(volumes=[api.VolumePlace(name=name)])
+            add_dataset(cluster, owner, digit * 64, node_id=node_id)
+        return api.RemoveVolumesRequest(volumes=[api.VolumePlace(name=digit * 64)])
 
-    call(cluster, remove("1", {"service_id": cluster.id_of("shop_web")}))
-    call(cluster, remove("2", {"stack": "shop"}))
-    call(cluster, remove("3", {"service_name": "shop_old"}))
-    assert_refused(
-        cluster,
-        remove("4", {"service_id": cluster.id_of("bank_db"), "stack": "shop"}),
-        remove("5", {"stack": "shop"}, {"stack": "bank"}),
-        remove("6"),
-    )
+    call(cluster, remove("1", SHOP))
+    call(cluster, remove("2", {"name": "shop_old"}))
+    assert_refused(cluster, remove("3", BANK), remove("4", SHOP, BANK), remove("5"))
 
 
 def test_deployer_enters_only_tasks_within_the_table(cluster: StacksWithUsers) -> None:
@@ -272,7 +274,7 @@ async def test_reused_request_id_reveals_no_other_stack(cluster: StacksWithUsers
         return await here(request, context.caller)
 
     data = DATA % ("bank_data", "a")
-    cluster.deploy(ROOT, "bank", spec_of("bank_db", f"{data} replicated {{replicas: 2}}"))
+    cluster.deploy(ROOT, "bank", spec_of("bank_db", data), spec_of("bank_twin", data))
     manager = Mock(store=cluster.store, propose=propose)
     methods, context = (
         StackMethods(manager, Mock(on_leader=on_leader)),
@@ -298,62 +300,47 @@ def test_signal_that_changes_no_row_is_recorded(cluster: StacksWithUsers) -> Non
     assert audit.describe_call(cluster.store, cluster.deployer, request) is None
 
 
-def test_deployer_copies_only_own_recorded_volumes(cluster: StacksWithUsers) -> None:
+def test_deployer_imports_only_own_volumes(cluster: StacksWithUsers) -> None:
     def copy(source: str, name: str = "shop_new") -> Message:
-        return api.CreateTransferRequest(kind=api.TRANSFER_KIND_COPY, volume=source, as_name=name)
+        return api.CreateTransferRequest(kind=api.TRANSFER_KIND_IMPORT, name=source, as_name=name)
 
-    for name in ("shop_data", "bank_data", "/shop_data"):
-        row = api.VolumeRecord(id=f"{name}@n1", name=name, node_id="n1", adopted=True)
-        cluster.write(ROOT, lambda row=row: objects.create(row, ""))
+    add_dataset(cluster, SHOP, "shop_data", "/shop_data")
+    add_dataset(cluster, BANK, "bank_data")
     call(cluster, copy("shop_data"))
+    call(cluster, copy("-"))
     others = map(copy, ["n1:bank_data", "n1:/shop_data", "n1:shop_unknown"])
     assert_refused(cluster, copy("shop_data", "bank_new"), *others)
 
 
 def test_transfer_touches_only_own_volumes_and_services(cluster: StacksWithUsers) -> None:
-    def create(caller: api.Caller = cluster.deployer, **fields) -> None:
-        row = api.Transfer(id=cluster.ids.new(), node_id="n1", phase=api.TRANSFER_PHASE_DONE)
-        row.MergeFrom(api.Transfer(**({"volumes": ["shop_data"]} | fields)))
+    def create(*names: str, caller: api.Caller = cluster.deployer, **fields) -> None:
+        fields = {"kind": api.TRANSFER_KIND_RESTORE, "owner": SHOP, "dataset_id": key} | fields
+        row = api.Transfer(id=cluster.ids.new(), phase=api.TRANSFER_PHASE_DONE, **fields)
+        row.volumes.extend(api.DatasetVolume(name=name) for name in names)
         cluster.write(caller, lambda: objects.create(row, ""))
 
     cluster.deploy(cluster.deployer, "shop", spec_of("shop_web", DATA % ("shop_data", "a")))
-    create(repository="shop_web", sources=["shop_old", "a" * 64, "/srv"])
+    key = cluster.task_of("shop_web").volumes[0].dataset_id
+    create("shop_data", "a" * 64, backup={"id": "b", "owner": SHOP})
     assert cluster.store.audit.all_records()[-1].to_message().stacks == ["shop"]
-    for fields in (
-        {"volumes": ["bank_data", "shop_data"]},
-        {"repository": "bank_db"},
-        {"repository": "shop_web", "sources": ["bank_data"]},
-        {"volumes": []},
-        {"volumes": ["/srv"], "stack": "shop"},
-        {"by_drain": True},
-        {"kept_id": "k", "sources": ["bank_data"]},
-        {"kept_id": "k", "sources": ["a" * 64]},
+    trusted = cluster.add_user("ops", stacks=["shop"], host_access=True)
+    create("/srv", caller=trusted)
+    for name, fields in (
+        ("bank_data", {"caller": trusted}),
+        ("/srv", {}),
+        ("/srv", {"caller": trusted, "kind": api.TRANSFER_KIND_RETURN}),
+        ("shop_data", {"owner": BANK}),
+        ("shop_data", {"backup": {"id": "b", "owner": BANK}}),
+        ("shop_data", {"by_drain": True}),
+        ("shop_data", {"kind": api.TRANSFER_KIND_IMPORT, "sources": ["bank_data"]}),
     ):
         with pytest.raises(Refused):
-            create(**fields)
-    trusted = cluster.add_user("ops", stacks=["shop"], host_access=True)
-    create(trusted, stack="shop", volumes=["/srv"], sources=["/srv"], kept_id="k")
-    for fields in ({"volumes": ["/srv"]}, {"volumes": ["bank_data"], "stack": "shop"}):
-        with pytest.raises(Refused):
-            create(trusted, **fields)
-    cluster.deploy(ROOT, "bank", spec_of("bank_db", DATA % ("shop_data", "a")))
-    with pytest.raises(Refused, match="interrupt service bank_db"):
-        create()
-
-
-def test_deployer_cannot_restore_a_kept_folder_of_a_node(cluster: StacksWithUsers) -> None:
-    def restore(source: str) -> None:
-        kind, kept = (
-            api.TRANSFER_KIND_RESTORE,
-            api.KeptFolder(id="k", node_id="n1", volumes=[source]),
-        )
-        request = call(cluster, api.CreateTransferRequest(kind=kind, kept_id="k", as_name="shop_x"))
-        row = transfers.new_restore_of_kept(cluster.store, request, "t", [kept])
-        cluster.write(cluster.deployer, lambda: objects.create(row, ""))
-
-    with pytest.raises(Refused, match="restore the folder /srv/bank"):
-        restore("/srv/bank")
-    restore("shop_old")
+            create(name, **fields)
+    reader = spec_of("bank_web", DATA % ("shop_data", "a"))
+    reader.task.container.mounts[0].read_only = True
+    cluster.deploy(ROOT, "bank", reader)
+    with pytest.raises(Refused, match="interrupt service bank_web"):
+        create("shop_data")
 
 
 def test_service_takes_its_tasks_to_another_stack(cluster: StacksWithUsers) -> None:
@@ -364,7 +351,7 @@ def test_service_takes_its_tasks_to_another_stack(cluster: StacksWithUsers) -> N
     spec.annotations.labels[STACK_LABEL] = "bank"
     cluster.update_service(task.service_id, spec)
     assert not cluster.show(cluster.deployer, lines).lines[0].data
-    assert_refused(cluster, *entries_of(task.id), api.ChooseVolumesRequest(service="shop_web"))
+    assert_refused(cluster, *entries_of(task.id), api.LeaveVolumesRequest(service="shop_web"))
 
 
 def test_other_stacks_show_names_but_no_settings_or_errors(cluster: StacksWithUsers) -> None:
@@ -390,7 +377,8 @@ def answers_about(cluster: StacksWithUsers, name: str) -> list[Message]:
         name, f"annotations {{labels {{key: 'swarm.snapshot.before' value: '{MARKER}'}}}}"
     )
     config = cluster.store.get_by_name(api.Config, f"{stack}_conf")
-    transfer = api.Transfer(id=name, volumes=[f"{stack}_data"], error=MARKER)
+    transfer = api.Transfer(id=name, owner={"name": f"{stack}_data"}, error=MARKER)
+    of_stack = api.Transfer(owner={"name": stack, "is_stack": True}, error=MARKER)
     cluster.add_rows(transfer)
     failed = api.Task(service_id=key, status={"err": MARKER})
     return [
@@ -400,7 +388,7 @@ def answers_about(cluster: StacksWithUsers, name: str) -> list[Message]:
         api.ExplainResponse(node={}, placed=[{"task": failed}]),
         api.ListVolumesResponse(volumes=[{"name": f"{stack}_data", "mountpoint": MARKER}]),
         api.ListTransfersResponse(transfers=[{"transfer": transfer}]),
-        api.ListTransfersResponse(transfers=[{"transfer": {"stack": stack, "error": MARKER}}]),
+        api.ListTransfersResponse(transfers=[{"transfer": of_stack}]),
         api.WatchProblemsResponse(
             problems=[{"subject": "service", "subject_id": key, "text": MARKER}]
         ),
@@ -504,21 +492,19 @@ def test_refusal_says_which_name_to_use(cluster: StacksWithUsers) -> None:
 
 def test_deployer_lets_only_own_services_leave_a_folder(cluster: StacksWithUsers) -> None:
     def abandon(service: str) -> None:
-        request = api.ChooseVolumesRequest(names=["/srv"], service=service, force=True)
-        cluster.write(cluster.deployer, lambda: volume_choices.choose(cluster.store, request, ""))
-        call(cluster, request)
+        request = api.LeaveVolumesRequest(names=["/srv"], service=service)
+        cluster.write(cluster.deployer, lambda: visible_data.allow_leaving(store, request, ""))
 
-    writers = [api.VolumeWriter(service_name=name, slot=1) for name in ("shop_web", "bank_db")]
-    row = api.VolumeRecord(id="/srv@n1", name="/srv", node_id="n1", writers=writers)
-    cluster.write(ROOT, lambda: objects.create(row, ""))
-    abandon("shop_web")
-    for service in ("bank_db", ""):
-        with pytest.raises(Refused, match="change folder /srv"):
-            abandon(service)
-    stored, other = (
-        cluster.store.get(api.VolumeRecord, row.id),
-        cluster.add_user("bo", stacks=["b"]),
+    store = cluster.store
+    names = ("shop_web", "bank_db")
+    entries = [api.VolumeUser(service=name, slot=1, writes=True) for name in names]
+    cluster.add_rows(
+        api.Dataset(id="d", owner=BANK, node_id="n1", volumes=[{"name": "/srv", "users": entries}])
     )
+    abandon("shop_web")
+    with pytest.raises(Refused, match="change the folder /srv"):
+        abandon("bank_db")
+    stored, other = store.get(api.Dataset, "d"), cluster.add_user("bo", stacks=["b"])
     for caller, change in (cluster.deployer, objects.delete_row), (other, objects.replace):
         with pytest.raises(Refused):
-            rights.check_transaction(cluster.store, cluster.user_of(caller), change(stored, ""))
+            rights.check_transaction(store, cluster.user_of(caller), change(stored, ""))

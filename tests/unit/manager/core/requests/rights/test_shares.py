@@ -111,13 +111,13 @@ def test_only_subnets_from_the_pool_count(cluster) -> None:
 def test_each_kind_of_transfer_has_a_share(cluster, monkeypatch) -> None:
     monkeypatch.setattr(capacity, "TRANSFERS_MAX", 7)
     owners = (
-        {"stack": "shop"},
-        {"repository": "shop_db"},
-        {"volumes": ["pr-1_a"]},
-        {"stack": "shops"},
+        {"name": "shop", "is_stack": True},
+        {"name": "shop_db"},
+        {"name": "pr-1_a"},
+        {"name": "shops", "is_stack": True},
     )
     for number, owner in enumerate(owners):
-        cluster.add_rows(api.Transfer(id=str(number), kind=api.TRANSFER_KIND_BACKUP, **owner))
+        cluster.add_rows(api.Transfer(id=str(number), kind=api.TRANSFER_KIND_BACKUP, owner=owner))
     check_row(cluster, api.Transfer(id="t", kind=api.TRANSFER_KIND_RESTORE))
     with pytest.raises(Refused, match=r"4 recent transfers .* share is 3, .* goes to stack shop\."):
         check_row(cluster, api.Transfer(id="t", kind=api.TRANSFER_KIND_BACKUP))
