@@ -159,11 +159,6 @@ def binds_folder(options: Mapping[str, str]) -> bool:
     return options.get("type") in ("none", "bind") or "bind" in options.get("o", "").split(",")
 
 
-def bound_folder(options: Mapping[str, str]) -> str:
-    """Return the node's folder that a volume with these driver options binds, or ""."""
-    return options.get("device", "") if binds_folder(options) else ""
-
-
 def is_disk_file_system(kind: str) -> bool:
     """Return False for a network or in-memory file system, such as "nfs4" or "tmpfs"."""
     return not _NOT_ON_DISK.fullmatch(kind)

@@ -91,7 +91,3 @@ def is_internal_label(key: str) -> bool:
 def short_name(stack: str, service_name: str) -> str:
     """Strip the stack prefix from a service name, so that "shop_web" becomes "web"."""
     return service_name.removeprefix(f"{stack}_")
-
-
-def anonymous_volume_labels(service_id: str, slot: int) -> dict[str, str]:
-    return {ANONYMOUS_LABEL: "", SERVICE_LABEL: service_id, SLOT_LABEL: str(slot)}

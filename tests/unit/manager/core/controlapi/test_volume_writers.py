@@ -94,7 +94,7 @@ def test_images_volume_forbids_only_a_start_first_update() -> None:
     cluster.deploy(spec)
     cluster.deploy(labelled(spec, "team"))
     spec.task.container.image = "db:2"
-    with pytest.raises(InvalidRequest, match="volume g_db.d at the same time"):
+    with pytest.raises(InvalidRequest, match=r"volume g_db.d at the same time"):
         cluster.deploy(spec)
 
 

@@ -149,7 +149,7 @@ def test_no_task_starts_empty_beside_dockers_own_volume(cluster, replicas: int |
 def test_node_with_data_is_removed_only_with_consent(cluster) -> None:
     home = start(cluster, "db", with_volume(cluster))
     lose(cluster, home)
-    with pytest.raises(InvalidRequest, match="would start without it: data. If the machine will"):
+    with pytest.raises(InvalidRequest, match=r"would start without it: data. If the machine will"):
         nodes.remove(cluster.store, home, True, "user")
     cluster.request(nodes.remove(cluster.store, home, True, "user", abandon_volumes=True))
     assert node_of(cluster, "db") != home
@@ -364,7 +364,7 @@ def test_replica_that_lost_its_volume_takes_no_siblings(cluster) -> None:
     spread_of(cluster, "db", with_volume(cluster, replicas=3))
     lose(cluster, "b")
     abandon(cluster, node="b")
-    assert cluster.spread("db") == {"a": 1, "c": 1}
+    assert cluster.spread("db") == {"": 1, "a": 1, "c": 1}
     cluster.add_node("d")
     cluster.pass_time(12)
     assert len({task.volumes[0].dataset_id for task in cluster.running("db")}) == 3

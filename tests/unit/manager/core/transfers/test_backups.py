@@ -178,10 +178,11 @@ def test_failed_backup_is_a_problem_and_is_retried() -> None:
     cluster.transfer("backup")
     cluster.result_by_action["back_up"] = {"error": "no\x1b room"}
     cluster.skip_hours(2)
-    assert cluster.list_problems() == [
+    (problem,) = cluster.list_problems()
+    assert problem == (
         "The backup of the data of stack g failed. On a: no  room. "
         "It has a backup from 2 hours ago."
-    ]
+    )
     cluster.result_by_action.clear()
     cluster.skip_hours(0.9)
     assert count_backups(cluster) == 1

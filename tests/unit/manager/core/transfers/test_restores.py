@@ -230,7 +230,7 @@ def test_latest_is_the_backup_that_the_dataset_names(cluster: DataCluster) -> No
     assert cluster.plan("restore")[0].backup == own
     assert cluster.warnings == ["Backup rehearsal is newer, but of another series."]
     cluster.repositories["g"].remove(own)
-    with pytest.raises(InvalidRequest, match="no longer in its target. Add the ID"):
+    with pytest.raises(InvalidRequest, match=r"no longer in its target. Add the ID"):
         cluster.plan("restore")
     cluster.recover(cluster.save_state())
     assert cluster.plan("restore")[0].backup.id == own.series
@@ -327,7 +327,7 @@ def test_folder_and_bound_volume_are_restored_in_place() -> None:
     cluster.create_service("other", db("/srv/part:/d", name="other"))
     cluster.set_availability("b", api.NODE_AVAILABILITY_DRAIN)
     cluster.pass_time(12)
-    with pytest.raises(InvalidRequest, match="other writes to the folder /srv/part. Stop it"):
+    with pytest.raises(InvalidRequest, match=r"other writes to the folder /srv/part. Stop it"):
         cluster.plan("restore")
 
 
