@@ -3,7 +3,8 @@
 import pytest
 
 from tests.support.networks.lab import start_lab
-from tests.support.volumes.transfers import find_folder
+from tests.support.volumes.shop import is_down
+from tests.support.volumes.transfers import find_folder, list_older
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(300)
@@ -24,7 +25,8 @@ def test_removed_node_stops_and_brings_its_data_back() -> None:
         (find_folder(lab, "data") / "file").write_text("rows")
         until(accepts_connections)
         with home.cut_off():
-            lab.swarmctl(f"node rm --force {home.name}")
+            until(lambda: is_down(lab, home), saying="the node is down")
+            lab.swarmctl(f"node rm --force --abandon-volumes {home.name}")
         until(lambda: not task.process.exists(), saying="the old database has stopped")
         until(lambda: not accepts_connections(), saying="its port is closed")
 
@@ -32,5 +34,6 @@ def test_removed_node_stops_and_brings_its_data_back() -> None:
         home.swarmctl(
             f"join --token {lab.swarmctl('join-token -q worker').strip()} {manager.address}"
         )
-        lab.wait_for_tasks("db", 1)
+        (older,) = until(lambda: list_older(lab), saying="the node reports its data")
+        lab.swarmctl(f"volume generation use --force {older}")
         assert lab.swarmctl("exec db.1 busybox cat /data/file") == "rows"
