@@ -79,8 +79,8 @@ async def test_generation_keeps_its_files_but_no_volume(
 ) -> None:
     mount = api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", target="/etc")
     volume = RunVolume("data", generation_id="g1", folder=str(tmp_path / "g1/_data"))
-    await node.run_task(sh("first", "touch /etc/first", mounts=[mount], volumes=(volume,)))
-    await node.runtime.remove("first")
+    await node.run_task(sh("own", "touch /etc/first", mounts=[mount], volumes=(volume,)))
+    await node.runtime.remove("own")
     assert {"first", "passwd"} <= {path.name for path in (tmp_path / "g1/_data").iterdir()}
     assert not await node.runtime.volumes._list_matching({"label": ["swarm.binding"]})
     await node.runtime.volumes.delete_folder(tmp_path / "g1")
