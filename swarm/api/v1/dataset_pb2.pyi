@@ -132,6 +132,7 @@ class Generation(_message.Message):
     COPIED_IDS_FIELD_NUMBER: _builtins.int
     HAS_RUN_FIELD_NUMBER: _builtins.int
     IS_RETIRED_FIELD_NUMBER: _builtins.int
+    IS_FROM_TEST_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     incarnation: _builtins.int
     """The cluster's incarnation in which tasks may use the generation. After a recovery, the leader
@@ -143,6 +144,8 @@ class Generation(_message.Message):
     has_run: _builtins.bool
     is_retired: _builtins.bool
     """A node sets this when the managers withdraw the generation. No task uses it again."""
+    is_from_test: _builtins.bool
+    """True if a test restore has made it. Its machine may later join or restore the living cluster."""
     @_builtins.property
     def ancestors(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Each is ID.INCARNATION, and the parent comes last. The oldest ones are dropped."""
@@ -167,10 +170,11 @@ class Generation(_message.Message):
         copied_ids: _abc.Iterable[_builtins.str] | None = ...,
         has_run: _builtins.bool = ...,
         is_retired: _builtins.bool = ...,
+        is_from_test: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "copied_ids", b"copied_ids", "created_at_ns", b"created_at_ns", "has_run", b"has_run", "id", b"id", "incarnation", b"incarnation", "is_retired", b"is_retired", "origin", b"origin", "takes", b"takes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "copied_ids", b"copied_ids", "created_at_ns", b"created_at_ns", "has_run", b"has_run", "id", b"id", "incarnation", b"incarnation", "is_from_test", b"is_from_test", "is_retired", b"is_retired", "origin", b"origin", "takes", b"takes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -43,6 +43,7 @@ def begin_generation(
         ancestors=[*dict.fromkeys(lines)][-ANCESTORS_MAX:],
         created_at_ns=now_ns,
         origin=origin,
+        is_from_test=view.is_test_restore,
     )
 
 

@@ -70,14 +70,20 @@ def ingest_report(draft: Draft, node: api.Node) -> None:
     for theirs in list_reported(node):
         ours, generation = find_counterpart(draft, theirs, node.id), theirs.generation
         if ours is None:
-            if not generation.is_retired:
+            if not (generation.is_retired or generation.is_from_test):
                 draft.create(_adopt(api.Dataset(id=theirs.id), theirs, node))
         elif generation.id == ours.generation.id:
             if ours.node_id == node.id or _was_gone_before(draft.node(ours.node_id), node):
                 adopted = _adopt(ours, max(theirs, ours, key=_age_order), node)
                 adopted.generation.is_retired = generation.is_retired
                 draft.replace(adopted)
-        elif descends_from(generation, ours.generation):
+        elif generation.is_from_test:
+            continue
+        # A later incarnation is a copy of this cluster, and our tasks have kept the ancestor.
+        elif (
+            descends_from(generation, ours.generation)
+            and generation.incarnation <= draft.incarnation
+        ):
             draft.replace(_without_settled_forks(draft, _adopt(ours, theirs, node)))
         elif _has_forked(draft, ours, theirs) and len(ours.forks) < FORKS_MAX:
             forked, place = copy_with(ours), api.GenerationPlace(id=generation.id, node_id=node.id)

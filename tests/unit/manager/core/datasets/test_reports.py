@@ -274,3 +274,41 @@ def test_recovered_cluster_forgets_its_transfers() -> None:
     cluster.transfer("move")
     cluster.recover(cluster.save_state())
     assert (list(cluster.store.rows(api.Transfer)), cluster.rows()) == ([], ["row"])
+
+
+def restore_on_spare(cluster: DataCluster, *, is_test: bool) -> None:
+    """Give the disk "x" what a copy of the cluster has restored. The original then writes on."""
+    cluster.transfer("backup")
+    copy = DataCluster()
+    copy.repositories, copy.files_by_backup = cluster.repositories, cluster.files_by_backup
+    copy.ids, copy.now, copy.index, copy.term = (
+        cluster.ids,
+        cluster.now,
+        cluster.index,
+        cluster.term,
+    )
+    copy.silent = {"a"}
+    copy.recover(cluster.save_state())
+    copy.propose(lambda draft: draft.replace(copy_with(draft.cluster(), is_test_restore=is_test)))
+    copy.transfer("restore", replace_silent=True)
+    for table, theirs in ((cluster.manifests, copy.manifests), (cluster.disks, copy.disks)):
+        table |= {("x", key): one for (at, key), one in theirs.items() if at == "b"}
+    cluster.rows().append("later")
+    cluster.skip_hours(1)
+
+
+@pytest.mark.parametrize("is_recovered", [False, True])
+def test_data_of_a_test_restore_replaces_nothing(is_recovered: bool) -> None:
+    cluster = shop()
+    restore_on_spare(cluster, is_test=True)
+    cluster.rejoin("x", "c")
+    if is_recovered:
+        cluster.recover(cluster.save_state())
+    assert (cluster.rows(), len(cluster.list_generations())) == (["row", "later"], 1)
+
+
+def test_descendant_from_a_copy_of_the_cluster_is_a_fork() -> None:
+    cluster = shop()
+    restore_on_spare(cluster, is_test=False)
+    cluster.rejoin("x", "c")
+    assert "has different writes on a and on c" in cluster.why_pending()
