@@ -11,7 +11,7 @@ from graphlib import CycleError, TopologicalSorter
 from itertools import takewhile
 
 from swarm import api
-from swarm.manager.core.store import View
+from swarm.manager.core.store import View, is_down
 from swarm.model.services.modes import is_job, is_per_node, is_scaled_to_zero, replicas_of
 from swarm.model.services.schedules import is_scheduled
 from swarm.model.services.tasks import SlotKey, has_exited, is_desired_running, is_healthy, slot_key
@@ -145,10 +145,12 @@ def _is_met(
     of_newest = [task for task in tasks if is_of_latest_run(view, service, task)]
     ready = _slots_in_state(of_newest, api.TASK_STATE_COMPLETE)
     if dependency.condition != api.DEPENDENCY_CONDITION_COMPLETED:
+        # A task on a node that is down keeps its last status, but serves nobody.
+        reached = [task for task in tasks if not is_down(view.node(task.node_id))]
         # Count outdated running tasks too, since a service with a paused update still works.
-        ready |= {slot_key(task) for task in tasks if is_healthy(task, spec)}
+        ready |= {slot_key(task) for task in reached if is_healthy(task, spec)}
         if dependency.condition == api.DEPENDENCY_CONDITION_STARTED:
-            ready |= _slots_in_state(tasks, api.TASK_STATE_RUNNING)
+            ready |= _slots_in_state(reached, api.TASK_STATE_RUNNING)
             # As in Docker Compose, a container that has already exited counts as started.
             ready |= {slot_key(task) for task in of_newest if has_exited(task)}
         if is_job(spec):

@@ -7,6 +7,7 @@ from swarm.manager.core.controlapi import node as nodes
 from swarm.manager.core.controlapi import restores, volumes
 from swarm.manager.core.controlapi.restores import find_backup
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.orchestrator.depends_on import unmet_dependencies
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
 from tests.support.cores.data_cluster import (
@@ -220,6 +221,17 @@ def test_migration_runs_again_before_its_dependents(is_job: bool) -> None:
     assert [cluster.is_running(name) for name in names] == [True, True, False, False]
     complete()
     assert (cluster.rows("g_web"), cluster.list_problems()) == (["photo"], [])
+
+
+def test_migration_waits_for_a_database_on_a_silent_node() -> None:
+    cluster, migrate = shop(), db(name="g_migrate")
+    migrate.depends_on.add(service_name="g_db", condition=api.DEPENDENCY_CONDITION_HEALTHY)
+    cluster.deploy(*shop_specs(), migrate)
+    service = cluster.store.service_by_name("g_migrate")
+    assert service is not None
+    assert not any(unmet_dependencies(cluster.store, service))
+    cluster.lose("a")
+    assert any(unmet_dependencies(cluster.store, service))
 
 
 def test_latest_is_the_backup_that_the_dataset_names(cluster: DataCluster) -> None:
