@@ -36,7 +36,7 @@ from swarm.model.containers.isolation import confines_nothing
 from swarm.model.images.reference import scope_build_digest
 from swarm.model.stacks.stacks import owns_stack, stack_of_annotations
 from swarm.model.transfers import ARCHIVE_SOURCE
-from swarm.model.volumes import describe_volume
+from swarm.model.volumes import describe_volume, is_folder
 
 _METHODS_BY_ROLE = {
     api.USER_ROLE_VIEWER: """
@@ -177,8 +177,10 @@ def _find_named(view: View, request: Message) -> Iterator[_Named]:
             yield _Named(request.name, f"read stack {request.name}")
         case api.CreateTransferRequest():
             yield from _find_transferred(view, request)
-        case api.ListBackupsRequest() | api.ReadBackupRequest():
+        case api.ListBackupsRequest():
             yield _name_backups(view, request.name)
+        case api.ReadBackupRequest():
+            yield from _find_saved(view, request.name)
         case api.SendArchiveRequest(transfer_id=key) if key:
             yield _Named(
                 stack_of_row(view, objects.require(view, api.Transfer, key)), "fill a volume"
@@ -272,7 +274,7 @@ def _find_transferred(view: View, request: api.CreateTransferRequest) -> Iterato
         case api.TRANSFER_KIND_STATE_BACKUP:
             yield _Named("", "back up the cluster's state")
         case _:
-            yield _name_backups(view, request.name)
+            yield from _find_saved(view, request.name)
             if request.as_name:
                 yield _Named(request.as_name, f"change stack {request.as_name}")
 
@@ -285,6 +287,19 @@ def _name_volume(view: View, reference: str) -> _Named:
 def _name_backups(view: View, reference: str) -> _Named:
     repository = data_references.find_repository(view, reference)
     return _Named(stack_of_repository(view, repository), f"use the data of {reference}")
+
+
+def _find_saved(view: View, reference: str) -> Iterator[_Named]:
+    """Yield the owner's backups, and the volumes in them that none of its services mounts.
+
+    A copy joins the dataset of its source, so a dataset can have another stack's volumes.
+    """
+    yield (backups := _name_backups(view, reference))
+    for dataset in rows.of_owner(view, data_references.find_repository(view, reference)):
+        for volume in (one for one in dataset.volumes if not is_folder(one.name)):
+            services = (one.service for _, one in rows.list_users(view, volume))
+            if all(stack_of_row(view, row) != backups.stack for row in services):
+                yield _name_volume(view, volume.name)
 
 
 def _name_generation(view: View, prefix: str, node: str) -> _Named:

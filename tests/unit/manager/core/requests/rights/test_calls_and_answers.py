@@ -210,6 +210,13 @@ def test_data_belongs_to_the_owner_of_its_dataset(cluster: StacksWithUsers, owne
         (call if owner == SHOP else assert_refused)(cluster, request)
 
 
+def test_other_stacks_volume_closes_a_datasets_backups(cluster: StacksWithUsers) -> None:
+    add_dataset(cluster, SHOP, "bank_data")
+    call(cluster, api.ListBackupsRequest(name="shop"))
+    restore = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, name="shop", as_name="pr-1")
+    assert_refused(cluster, api.ReadBackupRequest(name="shop"), restore)
+
+
 def test_volume_of_a_container_belongs_to_its_owner(cluster: StacksWithUsers) -> None:
     def remove(digit: str, *owners: dict) -> Message:
         for node_id, owner in zip(("n1", "n2"), owners, strict=False):
