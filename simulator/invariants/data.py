@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from simulator.invariants.volumes import REPLACING_KINDS
 from simulator.violation import Violation
 from simulator.world.cluster import Cluster
 from swarm import api
@@ -18,6 +19,8 @@ class BackupInvariants:
 
     def __init__(self, cluster: Cluster) -> None:
         self._repositories = cluster.repositories
+        # The ids of the backups whose data a user has replaced since.
+        self._replaced_ids: set[str] = set()
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
@@ -25,6 +28,9 @@ class BackupInvariants:
                 case api.Transfer(ended_at_ns=0), api.Transfer(error="") as new if new.ended_at_ns:
                     if new.kind == api.TRANSFER_KIND_BACKUP:
                         self._check_backup(new)
+                    elif new.kind in REPLACING_KINDS:
+                        made = (one.backup for one in self._repositories.history)
+                        self._replaced_ids |= {b.id for b in made if b.dataset_id == new.dataset_id}
                 case _:
                     pass
 
@@ -38,7 +44,8 @@ class BackupInvariants:
             is_same = earlier.backup.series == backup.series
             for name, old in earlier.volume_by_name.items() if is_same else ():
                 # Tasks only add rows, so a later backup of the same data has all earlier rows.
-                if not old.rows <= last.volume_by_name.get(name, old).rows:
+                has_rows = old.rows <= last.volume_by_name.get(name, old).rows
+                if not has_rows or earlier.backup.id in self._replaced_ids:
                     raise Violation(
                         "a backup expires only older backups of the same data",
                         f"{backup.id} of {name} continues {earlier.backup.id}",

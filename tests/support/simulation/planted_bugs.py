@@ -20,6 +20,7 @@ OVERLAP = "no two tasks of a slot run at once when the order is stop-first"
 UNROUTED = "connections go only to tasks with a route"
 WITH_DATA = "a task sees all acknowledged writes"
 MOVED = "a move loses no write"
+IMPORTED = "an import loses no write"
 SAME_ANSWER = "a repeated request gets the same answer"
 STARTED_ONCE = "a task's container is started once"
 # Committing an entry without a quorum can violate any of these invariants.
@@ -151,9 +152,9 @@ BUGS = {
         "only a command deletes data, unless a complete copy has run", recipe="transfers"
     ),
     "stack-is-scattered": Bug("a stack without constraints has one dataset", recipe="stack_backups"),
-    "commit-before-last-pass": Bug(MOVED, "an import loses no write", recipe="transfers"),
+    "commit-before-last-pass": Bug(MOVED, IMPORTED, recipe="transfers"),
     "transfer-under-running-task": Bug(
-        MOVED, "no volume is replaced under a running task", recipe="transfers"
+        MOVED, IMPORTED, "no volume is replaced under a running task", recipe="transfers"
     ),
     "restore-continues-series": Bug(
         "a backup expires only older backups of the same data", recipe="transfers"
