@@ -19,6 +19,7 @@ from swarm.manager.core.orchestrator.slot import keep_in_place
 from swarm.manager.core.orchestrator.update import last_update_task, updating_until_ns
 from swarm.manager.core.orchestrator.update_status import config_of
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Intents, Plan, Slice
+from swarm.manager.core.store import is_down
 from swarm.model.services.containers import is_container, is_stopped
 from swarm.model.services.modes import replicas_of
 from swarm.model.services.tasks import SlotKey, is_desired_running, is_terminal
@@ -49,6 +50,8 @@ def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:
                 or _is_updating(ctx, service, spec, tasks)
                 # Recheck tasks on draining nodes, in case an update stopped before replacing them.
                 or node_rules.is_rolling_drain(ctx.node_of(task))
+                # A replacement may have been removed while the service waited for a migration.
+                or is_down(ctx.node_of(task))
             ):
                 intents[number] = Intent.CHECK
         ctx = yield Slice(_by_slot_key(service, intents), len(tasks_))

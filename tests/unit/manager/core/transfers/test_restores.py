@@ -221,6 +221,10 @@ def test_migration_runs_again_before_its_dependents(is_job: bool) -> None:
     assert [cluster.is_running(name) for name in names] == [True, True, False, False]
     complete()
     assert (cluster.rows("g_web"), cluster.list_problems()) == (["photo"], [])
+    cluster.lose(cluster.task().node_id)
+    cluster.transfer("restore", replace_silent=True)
+    complete()
+    assert cluster.task("g_web").node_id == cluster.task().node_id
 
 
 def test_migration_waits_for_a_database_on_a_silent_node() -> None:
