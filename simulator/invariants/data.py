@@ -36,7 +36,9 @@ class BackupInvariants:
 
     def _check_backup(self, transfer: api.Transfer) -> None:
         backup, history = transfer.backup, self._repositories.history
-        last = next((one for one in self._repositories.list_all() if one.backup.id == backup.id), None)
+        last = next(
+            (one for one in self._repositories.list_all() if one.backup.id == backup.id), None
+        )
         created = {volume.name for volume in transfer.volumes if volume.created}
         if last is None or not created <= last.volume_by_name.keys():
             raise Violation(SHOWN, f"{backup.id} of {transfer.owner.name}")

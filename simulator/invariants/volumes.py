@@ -22,6 +22,7 @@ from swarm.model.services.tasks import is_desired_running
 # One database keeps its data in this volume, whatever its service is called.
 ORDERS = "orders"
 REPLACING_KINDS = (api.TRANSFER_KIND_RESTORE, api.TRANSFER_KIND_RETURN, api.TRANSFER_KIND_RESET)
+_SHARED = "shared"
 # A volume's name, and a row in it.
 _Row = tuple[str, str]
 
@@ -119,6 +120,8 @@ class VolumeInvariants:
 
     def _check_complete(self, task: api.Task, volume: Volume) -> None:
         owners = self._list_owners(task, volume.name)
+        if len(owners) == 1:
+            self._acknowledged_by_owner.pop((owners[0], _SHARED), None)
         for key in (key for owner in owners for key in self._acknowledged_by_owner[owner]):
             if key not in volume.rows and (volume.name, key) not in self._given_up:
                 raise Violation(
@@ -138,7 +141,7 @@ class VolumeInvariants:
             return [name]
         spec, replica = self._mirror.spec_of(task), (name, task.service_name, task.slot)
         shares = MULTI_WRITER.value_in(spec) and spec.task.placement.max_replicas_per_node != 1
-        return [replica, (replica, "shared")] if shares and task.slot > 1 else [replica]
+        return [replica, (replica, _SHARED)] if shares and task.slot > 1 else [replica]
 
     def _check_alone(self, task: api.Task, volume: Volume, disk: Containers) -> None:
         if MULTI_WRITER.value_in(self._mirror.spec_of(task)):

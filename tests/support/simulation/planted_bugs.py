@@ -151,7 +151,9 @@ BUGS = {
     "deleted-before-copy-has-run": Bug(
         "only a command deletes data, unless a complete copy has run", recipe="transfers"
     ),
-    "stack-is-scattered": Bug("a stack without constraints has one dataset", recipe="stack_backups"),
+    "stack-is-scattered": Bug(
+        "a stack without constraints has one dataset", recipe="stack_backups"
+    ),
     "commit-before-last-pass": Bug(MOVED, IMPORTED, recipe="transfers"),
     "transfer-under-running-task": Bug(
         MOVED, IMPORTED, "no volume is replaced under a running task", recipe="transfers"

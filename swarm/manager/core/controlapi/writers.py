@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from swarm import api
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.members import device_of
+from swarm.manager.core.datasets.mounts import keeps_own_copy
 from swarm.manager.core.datasets.policy import stack_labels
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
@@ -56,6 +57,7 @@ def _list_errors(
             )
         if mount.volume_options and mount not in old.task.container.mounts:
             yield from _check_device(view, mount)
+    yield from _check_parting(view, old, spec)
     if _has_exclusive_mounts(spec):
         yield from _check_replicas(view, old, spec)
         yield from _check_order(view, old, spec)
@@ -88,6 +90,23 @@ def _check_replicas(view: View, old: api.ServiceSpec, spec: api.ServiceSpec) -> 
             f"all of them would write to {describe_volume(name)}. That destroys a database. If "
             f"each replica needs its own data, allow at most 1 replica per node. {SHARING_HINT}"
         )
+
+
+def _check_parting(view: View, old: api.ServiceSpec, spec: api.ServiceSpec) -> Iterator[str]:
+    """Yield an error if replicas that share a volume would each get an empty one."""
+    if min(most_replicas(old), most_replicas(spec)) <= 1:
+        return
+    shared = {one.source for one in _list_written(old) if not keeps_own_copy(old, one)}
+    for mount in _list_written(spec):
+        found = rows.with_volume(view, mount.source) if mount.source in shared else ()
+        if spec.task.placement.max_replicas_per_node == 1 and any(
+            not row.owner.service for row in found
+        ):
+            yield (
+                f"The replicas of {spec.annotations.name} share volume {mount.source}. With at "
+                "most 1 replica per node, all except the first would start with an empty one. If "
+                "you want that, scale the service to 1 first."
+            )
 
 
 def _check_order(view: View, old: api.ServiceSpec, spec: api.ServiceSpec) -> Iterator[str]:
