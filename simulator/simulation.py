@@ -28,7 +28,6 @@ from simulator.workloads.notices import Receiver
 from simulator.workloads.outcomes import Outcomes
 from simulator.workloads.releases import ReleaseUser
 from simulator.workloads.reports import check_reports
-from simulator.workloads.stack_backups import StackOwner
 from simulator.workloads.standalone import ContainerUser
 from simulator.workloads.transfers import TransferUser
 from simulator.workloads.users import Team
@@ -126,7 +125,6 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         "releases": ReleaseUser(cluster),
         "canaries": CanaryUser(cluster),
         "databases": DatabaseUser(cluster),
-        "stack_backups": StackOwner(cluster),
         "transfers": transfer_user,
     }
     users = [user for name, user in user_by_workload.items() if name in scenario.workloads]
@@ -145,7 +143,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         return drains or any(client.busy for client in clients)
 
     awaited.append(spawn(loop, nemesis.make_satisfiable(is_busy)))
-    if scenario.workloads & {"volumes", "databases", "transfers", "stack_backups"}:
+    if scenario.workloads & {"volumes", "databases", "transfers"}:
         spawn(loop, follow_advice(cluster, awaited[-1].done))
     _await_convergence(cluster, lambda: all(process.done.is_set for process in awaited))
     if scenario.rebalance_after_ns:

@@ -40,6 +40,7 @@ def why_not_converged(cluster: CheckedCluster) -> str | None:
         return "there is no leader"
     problem = (
         _transfers_problem(cluster, leader.store)
+        or cluster.invariants.transfers.find_problem(leader.store)
         or _managers_problem(cluster, leader)
         or _tasks_problem(cluster, leader.store)
         or release_problem(leader.store, leader.now_ns())

@@ -6,12 +6,16 @@ from collections.abc import Sequence
 
 from simulator.invariants.mirror import Mirror
 from simulator.invariants.terms import is_down
+from simulator.invariants.volumes import REPLACING_KINDS
 from simulator.violation import Violation
 from simulator.world.cluster import Cluster
 from simulator.world.volumes import Volume
 from swarm import api
-from swarm.manager.core.store import StoreChange
+from swarm.manager.core.store import StoreChange, View
 from swarm.model.transfers import describe_transfer, has_ended, is_running
+
+# This stack has no constraints, and its web server waits for this job.
+STACK, MIGRATION = "blog", "blog_migrate"
 
 
 class TransferInvariants:
@@ -23,6 +27,9 @@ class TransferInvariants:
         self._running: dict[str, api.Transfer] = {}
         # Maps each service that an import has stopped to it, until the service changes again.
         self._import_by_service_id: dict[str, api.Transfer] = {}
+        self._node_by_dataset_id: dict[str, str] = {}
+        # The tasks that existed when the stack's data was last replaced.
+        self._outdated_ids: set[str] = set()
 
     def check_transaction(self, changes: Sequence[StoreChange], *, is_requested: bool) -> None:
         succeeded: list[api.Transfer] = []
@@ -32,6 +39,10 @@ class TransferInvariants:
                     self._import_by_service_id.pop(new.service_id, None)
                 case api.Task(node_id="") | None, api.Task() as new:
                     self._check_stopped(new)
+                case old, api.Dataset() as new if new.owner.name == STACK:
+                    self._check_together(new, is_new=old is None)
+                case api.Dataset() as old, None:
+                    self._node_by_dataset_id.pop(old.id, None)
                 case api.Transfer() as old, None:
                     self._running.pop(old.id, None)
                 case old, api.Transfer() as new:
@@ -45,9 +56,28 @@ class TransferInvariants:
                     pass
         for transfer in succeeded:
             self._check_result(transfer)
+            if transfer.owner.name == STACK and transfer.kind in REPLACING_KINDS:
+                created = {change.row.id for change in changes if change.old is None}
+                self._outdated_ids = self._mirror.task_by_id.keys() - created
         for change in () if is_requested else changes:
             if isinstance(change.old, api.Dataset) and change.old.node_id:
                 _check_replacement(change.old, change.new, succeeded)
+
+    def find_problem(self, view: View) -> str | None:
+        """Return a message if the stack's migration has completed only on data that is gone."""
+        tasks = (task for task in view.tasks() if task.service_name == MIGRATION)
+        completed = {task.id for task in tasks if task.status.state == api.TASK_STATE_COMPLETE}
+        is_outdated = completed and completed <= self._outdated_ids
+        return "the migration hasn't run since the data was replaced" if is_outdated else None
+
+    def _check_together(self, dataset: api.Dataset, *, is_new: bool) -> None:
+        """Check that the stack gets another dataset only if a user has closed the first's node."""
+        for node_id in self._node_by_dataset_id.values() if is_new else ():
+            rows = self._mirror.nodes.get(node_id, ())
+            if all(row.spec.availability == api.NODE_AVAILABILITY_ACTIVE for row in rows):
+                detail = f"{STACK} has data on {node_id}, and gets more on {dataset.node_id}"
+                raise Violation("a stack without constraints has one dataset", detail)
+        self._node_by_dataset_id[dataset.id] = dataset.node_id
 
     def _check_stopped(self, task: api.Task) -> None:
         transfer = self._import_by_service_id.get(task.service_id)

@@ -14,7 +14,7 @@ from swarm.manager.core.store import Ids, View
 
 HAS_EFFECT = "a request has the effect that its user asked for"
 # Users give up this long after the faults, because some clusters can never run their services.
-# A stack's transfers need this long, because managers limit the rate of each node's reports.
+# The transfers need this long, because managers limit the rate of each node's reports.
 OVERTIME_S = 35.0
 # While faults last, users leave their goal this often and do something random.
 _DETOUR_SHARE = 0.25

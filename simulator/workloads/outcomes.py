@@ -15,6 +15,13 @@ from swarm.model.units import NS_PER_SECOND
 
 # A workload, one of its steps, and a value that is true if a change shows this step.
 _Signs = Iterator[tuple[str, str, object]]
+_STEP_BY_KIND = {
+    api.TRANSFER_KIND_BACKUP: "backed up",
+    api.TRANSFER_KIND_RESTORE: "restored",
+    api.TRANSFER_KIND_RETURN: "returned",
+    api.TRANSFER_KIND_MOVE: "moved",
+    api.TRANSFER_KIND_IMPORT: "imported",
+}
 
 
 class Outcomes:
@@ -49,13 +56,8 @@ class Outcomes:
                 yield "releases", "rolled back" if new.rollback_to else "deployed", has_succeeded
                 yield "releases", "failed", new.result.state == api.RELEASE_STATE_FAILED
             case _, api.Transfer(error="") as new if new.ended_at_ns:
-                is_stack = new.owner.is_stack
-                workload = "stack_backups" if is_stack else "transfers"
-                yield workload, "backed up", new.kind == api.TRANSFER_KIND_BACKUP
-                yield workload, "restored", new.kind == api.TRANSFER_KIND_RESTORE
-                yield "stack_backups", "returned", is_stack and new.kind == api.TRANSFER_KIND_RETURN
-                yield "transfers", "moved", new.kind == api.TRANSFER_KIND_MOVE
-                yield "transfers", "imported", new.kind == api.TRANSFER_KIND_IMPORT
+                if step := _STEP_BY_KIND.get(new.kind):
+                    yield "transfers", step, True
                 is_reset = new.kind == api.TRANSFER_KIND_RESET
                 yield "databases", "abandoned", is_reset and new.volumes[0].name == ORDERS
             case _:

@@ -180,18 +180,14 @@ def publish_port_on_two_addresses(cluster: CheckedCluster, user: Client) -> Step
 
 def move_while_copies_fail(cluster: CheckedCluster, user: Client) -> Steps:
     """Move a database's volumes, although no copy can reach the other node."""
-    yield from user.create_service(
-        transfers.new_volume_spec("ledger", "ledger-data", read_only=False)
-    )
+    yield from user.create_service(transfers.new_volume_spec("ledger", "ledger-data"))
     yield 2.0
     leader = cluster.leader()
     assert leader is not None
     [dataset] = leader.store.rows(api.Dataset)
     failure = volume_steps._StepFailed("connection reset")
     with patch.object(volume_steps.StepRunner, "_send", side_effect=failure):
-        yield from transfers.TransferUser(cluster)._start(
-            dataset, api.CreateTransferRequest(kind=api.TRANSFER_KIND_MOVE)
-        )
+        yield from transfers.TransferUser(cluster)._start(dataset, api.TRANSFER_KIND_MOVE)
         yield 5.0
 
 

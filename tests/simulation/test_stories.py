@@ -159,6 +159,22 @@ def test_silent_node_that_returns_in_time_keeps_its_data(monkeypatch) -> None:
     assert tell() == ["n3"], "the story must reach the check"
 
 
+def test_global_task_finds_its_data_after_a_rejoin() -> None:
+    story = Story()
+    story.begin(workers=1, file={"app_db": ("global", "a")})
+    story.leave_and_join(node="n2")
+    assert list_places(story) == ["n1", "n3"]
+
+
+def test_prune_spares_the_volume_of_a_removed_replica() -> None:
+    story = Story()
+    story.begin(workers=0, file={"app_db": ("pair", "")})
+    story.service_scale(service="app_db", replicas=1)
+    story.come_to_rest()
+    story.volume_prune(every=True)
+    assert len(story.volumes) == 2
+
+
 def test_story_notices_a_deleted_generation(monkeypatch) -> None:
     monkeypatch.setattr(Generations, "_is_unneeded", lambda _self, _key, stored, _: stored.manifest)
     story = begin_on_worker()

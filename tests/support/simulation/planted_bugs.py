@@ -151,9 +151,7 @@ BUGS = {
     "deleted-before-copy-has-run": Bug(
         "only a command deletes data, unless a complete copy has run", recipe="transfers"
     ),
-    "stack-is-scattered": Bug(
-        "a stack without constraints has one dataset", recipe="stack_backups"
-    ),
+    "stack-is-scattered": Bug("a stack without constraints has one dataset", recipe="transfers"),
     "commit-before-last-pass": Bug(MOVED, IMPORTED, recipe="transfers"),
     "transfer-under-running-task": Bug(
         MOVED, IMPORTED, "no volume is replaced under a running task", recipe="transfers"
@@ -161,6 +159,6 @@ BUGS = {
     "restore-continues-series": Bug(
         "a backup expires only older backups of the same data", recipe="transfers"
     ),
-    "migration-not-repeated": Bug(CONVERGES, recipe="stack_backups"),
+    "migration-not-repeated": Bug(CONVERGES, recipe="transfers"),
     "vote-without-fsync": Bug(*LOST, recipe="election_crash manager_crash slow_disk"),
 }

@@ -39,6 +39,15 @@ def test_second_writing_replica_needs_the_label(source: str, labels) -> None:
     cluster.deploy(labelled(spec, MULTI_WRITER.label))
 
 
+def test_replicas_that_share_a_volume_cant_be_parted() -> None:
+    cluster, spec = DataCluster(), labelled(db("data:/d", replicas=2), MULTI_WRITER.label)
+    cluster.deploy(spec)
+    with pytest.raises(InvalidRequest, match="would start with an empty one"):
+        cluster.deploy(on_own_nodes(copy_with(spec)))
+    cluster.deploy(db("data:/d"))
+    cluster.deploy(on_own_nodes(spec))
+
+
 @pytest.mark.parametrize(
     ("spec", "datasets"),
     [
