@@ -10,7 +10,7 @@ from simulator.workloads.goal_steps import next_steps, running_tasks, wait_for
 from simulator.workloads.volumes import build_transfers
 from simulator.world import control
 from simulator.world.loop import Signal, Wait
-from simulator.world.volumes import Volume
+from simulator.world.volumes import Folder, Volume
 from swarm import api
 from swarm.manager.core.datasets.generations import may_return
 from swarm.manager.core.datasets.rows import find_tasks, of_task, with_volume
@@ -148,11 +148,11 @@ def _find_stuck(cluster: CheckedCluster, view: View) -> api.Dataset | None:
             # After a transfer, a task may stay on a draining node without a replacement that waits.
             if node and not is_available(node) and may_return(view, [dataset], node):
                 return dataset
-            found = cluster.machine_of(task.node_id).containers.store.volumes_of(
-                dataset.generation.id
-            )
-            is_missing = any(one.created and one.name not in found for one in dataset.volumes)
-            if is_missing and task.status.state < api.TASK_STATE_READY:
+            # A removal deletes the files first, and its transaction may get lost.
+            folders = cluster.machine_of(task.node_id).containers.store.folders
+            folder = folders.get(dataset.generation.id, Folder())
+            created = {volume.name for volume in dataset.volumes if volume.created}
+            if folder.is_complete and not created <= folder.volumes.keys():
                 return dataset
     return None
 
