@@ -104,7 +104,7 @@ def test_new_cluster_restores_from_target_and_password(runtime: str, tmp_path: P
         wrong = refusal_of(lab, target_command(lab, "offsite", s3.location, "another password"))
         assert "password" in wrong
         lab.swarmctl(target_command(lab, "offsite", s3.location))
-        assert "db_data and db_wal" in lab.swarmctl("backup ls db")
+        assert "db_data, db_wal" in lab.swarmctl("backup ls db")
         print(lab.swarmctl("backup restore --force --to n2 db"))
         database = Database(lab)
         database.create_service()

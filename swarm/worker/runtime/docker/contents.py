@@ -69,6 +69,11 @@ class DockerContents:
         async with self._request_archive("PUT", path, archive):
             pass
 
+    async def replace_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
+        """Unpack an archive whose files may replace whole folders."""
+        async with self._request_archive("PUT", path, archive, keeps_folders=False):
+            pass
+
     def read_root(self, *, list_changes: bool) -> AsyncGenerator[bytes]:
         noun = "changes" if list_changes else "export"
         return self._download(f"containers/{self.container_id}/{noun}")
@@ -113,9 +118,14 @@ class DockerContents:
 
     @asynccontextmanager
     async def _request_archive(
-        self, method: str, path: str, body: AsyncIterator[bytes] | None = None
+        self,
+        method: str,
+        path: str,
+        body: AsyncIterator[bytes] | None = None,
+        *,
+        keeps_folders: bool = True,
     ) -> AsyncGenerator[aiohttp.ClientResponse]:
-        query = {"path": path or "/", "noOverwriteDirNonDir": "true"}
+        query = {"path": path or "/", "noOverwriteDirNonDir": json.dumps(keeps_folders)}
         async with (
             engine_errors(f"copy {path}"),
             self._request(method, "archive", query, body) as response,

@@ -158,7 +158,7 @@ class DockerVolumes(Volumes):
             engine_errors(f"delete {folder}"),
             self._helper.open_volumes(_digest(folder), [parent]) as (contents, paths),
         ):
-            await contents.write_files(paths[0], pack_entry(folder.name, tarfile.REGTYPE))
+            await contents.replace_files(paths[0], pack_entry(folder.name, tarfile.REGTYPE))
         await asyncio.to_thread(folder.unlink)
 
     async def check_options(self, run: TaskRun) -> None:
