@@ -51,7 +51,8 @@ def test_stack_is_backed_up_and_restored(clusters, open_dashboard, tmp_path):
         backups, dialog = page.get_by_role("region", name="Backups"), page.get_by_role("dialog")
         expect(backups).to_contain_text("Nothing is backed up.")
         password = f"--password-file={tmp_path / 'password'}"
-        cluster.do("backup", "target", "add", password, "--schedule=manual", "spare", "node:manager-1")
+        target = ("--schedule=manual", "spare", "node:manager-1")
+        cluster.do("backup", "target", "add", password, *target)
         expect(backups).to_contain_text("backup of blog_rows, blog_uploads and the cluster's state")
 
         page.goto("/stacks/blog")
