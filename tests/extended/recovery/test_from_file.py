@@ -41,5 +41,5 @@ def test_one_command_restores_state_images_and_volumes(tmp_path: Path) -> None:
         database.lab = lab
         database.check_sound(commits)
         lab.swarmctl("volume abandon --force uploads")
-        lab.wait_for_tasks("unsaved", 1)
+        assert lab.swarmctl("exec unsaved.1 busybox ls /uploads") == ""
         lab.swarmctl("backup create db_data")
