@@ -11,7 +11,7 @@ from simulator.invariants.canaries import CanaryInvariants
 from simulator.invariants.causes import CauseInvariants
 from simulator.invariants.conditions import check_conditions
 from simulator.invariants.containers import ContainerInvariants
-from simulator.invariants.data import BackupInvariants, check_request
+from simulator.invariants.data import check_request
 from simulator.invariants.delays import DelayInvariants
 from simulator.invariants.drains import DrainInvariants
 from simulator.invariants.features import check_feature_level
@@ -75,7 +75,6 @@ class Invariants:
 
         self.volumes = VolumeInvariants(mirror)
         self.containers = ContainerInvariants(mirror, disk_of)
-        self.backups = BackupInvariants(cluster)
         self.causes = CauseInvariants(mirror)
         self.rollbacks = RollbackInvariants(mirror)
         self.members = MemberInvariants()
@@ -181,7 +180,6 @@ class Invariants:
         for check in (self.files, self.updates, self.jobs, self.overlap, self.history, self.delays):
             check.check_entry(changes)
         self.access.check_entry(changes)
-        self.backups.check_entry(changes)
         self.ca.check_entry(changes)
         self.outages.check_entry(changes)
         self.moves.check_entry(changes)

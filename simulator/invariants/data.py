@@ -1,57 +1,11 @@
-"""Checks that backups are what the managers say they are, and that no request hides data."""
+"""Checks that no accepted request hides data, or gives a volume a second writer."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
-from simulator.invariants.volumes import REPLACING_KINDS
 from simulator.violation import Violation
-from simulator.world.cluster import Cluster
 from swarm import api
-from swarm.manager.core.store import StoreChange, View
+from swarm.manager.core.store import View
 from swarm.model.services.settings import AUTOSCALE_MAX, MULTI_WRITER
-
-SHOWN = "a backup that we show is there"
-
-
-class BackupInvariants:
-    """Compares the datasets' latest backups with the repositories."""
-
-    def __init__(self, cluster: Cluster) -> None:
-        self._repositories = cluster.repositories
-        # The ids of the backups whose data a user has replaced since.
-        self._replaced_ids: set[str] = set()
-
-    def check_entry(self, changes: Sequence[StoreChange]) -> None:
-        for change in changes:
-            match change.old, change.new:
-                case api.Transfer(ended_at_ns=0), api.Transfer(error="") as new if new.ended_at_ns:
-                    if new.kind == api.TRANSFER_KIND_BACKUP:
-                        self._check_backup(new)
-                    elif new.kind in REPLACING_KINDS:
-                        made = (one.backup for one in self._repositories.history)
-                        self._replaced_ids |= {b.id for b in made if b.dataset_id == new.dataset_id}
-                case _:
-                    pass
-
-    def _check_backup(self, transfer: api.Transfer) -> None:
-        backup, history = transfer.backup, self._repositories.history
-        last = next(
-            (one for one in self._repositories.list_all() if one.backup.id == backup.id), None
-        )
-        created = {volume.name for volume in transfer.volumes if volume.created}
-        if last is None or not created <= last.volume_by_name.keys():
-            raise Violation(SHOWN, f"{backup.id} of {transfer.owner.name}")
-        for earlier in history[: history.index(last)]:
-            is_same = earlier.backup.series == backup.series
-            for name, old in earlier.volume_by_name.items() if is_same else ():
-                # Tasks only add rows, so a later backup of the same data has all earlier rows.
-                has_rows = old.rows <= last.volume_by_name.get(name, old).rows
-                if not has_rows or earlier.backup.id in self._replaced_ids:
-                    raise Violation(
-                        "a backup expires only older backups of the same data",
-                        f"{backup.id} of {name} continues {earlier.backup.id}",
-                    )
 
 
 def check_request(view: View, transaction: api.Transaction) -> None:

@@ -1,4 +1,4 @@
-"""Checks the transactions that replace a dataset's generation, against what the disks have."""
+"""Compares the result of each transfer with what the disks and the repositories have."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from swarm import api
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.transfers import describe_transfer, has_ended, is_running
 
+SHOWN = "a backup that we show is there"
 # This stack has no constraints, and its web server waits for this job.
 STACK, MIGRATION = "blog", "blog_migrate"
 
@@ -28,6 +29,8 @@ class TransferInvariants:
         # Maps each service that an import has stopped to it, until the service changes again.
         self._import_by_service_id: dict[str, api.Transfer] = {}
         self._node_by_dataset_id: dict[str, str] = {}
+        # The ids of the backups whose data a user has replaced since.
+        self._replaced_ids: set[str] = set()
         # The tasks that existed when the stack's data was last replaced.
         self._outdated_ids: set[str] = set()
 
@@ -45,18 +48,22 @@ class TransferInvariants:
                     self._node_by_dataset_id.pop(old.id, None)
                 case api.Transfer() as old, None:
                     self._running.pop(old.id, None)
-                case old, api.Transfer() as new:
+                case api.Transfer() as old, api.Transfer() as new:
                     self._running.pop(new.id, None)
                     if is_running(new):
                         self._check_alone(new)
                         self._running[new.id] = new
-                    elif has_ended(new) and not (new.error or _is_ended(old)):
+                    elif has_ended(new) and not (new.error or has_ended(old)):
                         succeeded.append(new)
                 case _:
                     pass
         for transfer in succeeded:
             self._check_result(transfer)
-            if transfer.owner.name == STACK and transfer.kind in REPLACING_KINDS:
+            if transfer.kind not in REPLACING_KINDS:
+                continue
+            made = (one.backup for one in self._cluster.repositories.history)
+            self._replaced_ids |= {one.id for one in made if one.dataset_id == transfer.dataset_id}
+            if transfer.owner.name == STACK:
                 created = {change.row.id for change in changes if change.old is None}
                 self._outdated_ids = self._mirror.task_by_id.keys() - created
         for change in () if is_requested else changes:
@@ -122,6 +129,9 @@ class TransferInvariants:
                 saved = next(one for one in history if one.backup.id == transfer.backup.id)
                 pairs = zip(names, transfer.sources, strict=True)
                 expected = {name: saved.volume_by_name[old] for name, old in pairs}
+            case api.TRANSFER_KIND_BACKUP:
+                self._check_backup(transfer)
+                return
             case _:
                 return
         disks = (machine.containers for machine in self._cluster.machines.values())
@@ -132,9 +142,23 @@ class TransferInvariants:
             if new.is_torn or new.rows != old.rows or old in written:
                 raise Violation(rule, f"{what} ends with other rows in {name}")
 
-
-def _is_ended(row: object) -> bool:
-    return isinstance(row, api.Transfer) and has_ended(row)
+    def _check_backup(self, transfer: api.Transfer) -> None:
+        repositories = self._cluster.repositories
+        backup, history = transfer.backup, repositories.history
+        last = next((one for one in repositories.list_all() if one.backup.id == backup.id), None)
+        created = {volume.name for volume in transfer.volumes if volume.created}
+        if last is None or not created <= last.volume_by_name.keys():
+            raise Violation(SHOWN, f"{backup.id} of {transfer.owner.name}")
+        for earlier in history[: history.index(last)]:
+            is_same = earlier.backup.series == backup.series
+            for name, old in earlier.volume_by_name.items() if is_same else ():
+                # Tasks only add rows, so a later backup of the same data has all earlier rows.
+                has_rows = old.rows <= last.volume_by_name.get(name, old).rows
+                if not has_rows or earlier.backup.id in self._replaced_ids:
+                    raise Violation(
+                        "a backup expires only older backups of the same data",
+                        f"{backup.id} of {name} continues {earlier.backup.id}",
+                    )
 
 
 def _check_replacement(old: api.Dataset, new: object, succeeded: Sequence[api.Transfer]) -> None:

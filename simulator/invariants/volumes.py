@@ -61,8 +61,8 @@ class VolumeInvariants:
                         is_lost = new.to_node_id != new.node_id
                         self._give_up(new.dataset_id, None if is_lost else names)
                 case api.Dataset() as old, new if is_requested:
-                    is_kept = isinstance(new, api.Dataset) and new.node_id
-                    kept = {volume.name for volume in new.volumes} if is_kept else set[str]()
+                    after = new if isinstance(new, api.Dataset) else api.Dataset()
+                    kept = {volume.name for volume in after.volumes if after.node_id}
                     self._give_up(old.id, {volume.name for volume in old.volumes} - kept)
                 case _:
                     pass

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from simulator.invariants.data import SHOWN, check_request
+from simulator.invariants.data import check_request
+from simulator.invariants.transfers import SHOWN
 from simulator.violation import Violation
 from simulator.workloads.probes import ADMIN
 from simulator.world.cluster import Cluster
