@@ -20,6 +20,7 @@ from simulator.world.manager_host import ManagerHost
 from swarm import api
 from swarm.manager.core.alerts.problems import problems_of_data
 from swarm.manager.core.controlapi import backup_targets, objects, resolve, service, transfers
+from swarm.manager.core.datasets.rows import is_per_node_dataset
 from swarm.manager.core.store import Ids, View
 from swarm.model.messages import copy_with
 from swarm.model.services.modes import with_replicas
@@ -144,7 +145,7 @@ class TransferUser:
 
         def check(view: View, rows: Sequence[api.Transfer]) -> None:
             for row in rows:
-                if request.to_node not in ("", row.to_node_id):
+                if request.to_node not in ("", row.to_node_id) and not is_per_node_dataset(row):
                     raise Violation(HAS_EFFECT, f"{name} goes to {row.to_node_id}")
                 if is_restore:
                     self._check_restore(view, row, request)
