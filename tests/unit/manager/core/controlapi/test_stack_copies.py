@@ -5,8 +5,15 @@ import pytest
 from swarm import api
 from swarm.manager.core.controlapi import secrets_configs, service, stack, stack_copies
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, Refused
+from swarm.model.images.login import Login
 from swarm.model.stacks.stacks import STACK_LABEL
-from tests.support.cores.stacks_with_users import MARKER, StacksWithUsers, named, spec_of
+from tests.support.cores.stacks_with_users import (
+    MARKER,
+    StacksWithUsers,
+    named,
+    spec_of,
+    stack_request,
+)
 from tests.support.hostile.specs import container, label
 from tests.support.users import ROOT
 
@@ -213,3 +220,14 @@ def test_deployer_cannot_copy_an_admins_host_access(cluster):
     cluster.deploy(ROOT, "shop", spec_of("shop_web", mount("/srv/secrets")))
     with pytest.raises(Refused):
         copy(cluster, cluster.deployer, "shop", "pr-1")
+
+
+def test_copy_keeps_the_registry_login_of_each_service(cluster) -> None:
+    request = stack_request("blog", spec_of("blog_db"), spec_of("blog_web"))
+    request.services[0].task.container.image = "a.test/db"
+    request.registry_auths["blog_db"] = login = Login("ann", "secret").to_header("a.test")
+    args = (cluster.ids, cluster.now_ns, "root")
+    cluster.write(ROOT, lambda: stack.deploy(cluster.store, request, *args)[0])
+    copy(cluster)
+    copies = map(cluster.store.service_by_name, ["staging_db", "staging_web"])
+    assert [row.registry_auth for row in copies] == [login, ""]

@@ -299,3 +299,15 @@ def test_rename_passes_with_another_program() -> None:
     cluster, other = cluster_with_rows(), db(name="g_cache")
     other.task.container.image = "redis"
     cluster.deploy(other, prune=True)
+
+
+def test_volumes_of_one_service_cannot_swap_their_paths() -> None:
+    cluster = cluster_with_rows("data:/d", "logs:/l")
+    with pytest.raises(InvalidRequest, match="would no longer find its data"):
+        cluster.deploy(db("logs:/d", "data:/l"))
+
+
+def test_own_other_volume_may_not_cover_a_part() -> None:
+    cluster = cluster_with_rows("data:/d", "logs:/l")
+    with pytest.raises(InvalidRequest, match="At /d/part"):
+        cluster.deploy(db("data:/d", "logs:/l", "logs:/d/part"))

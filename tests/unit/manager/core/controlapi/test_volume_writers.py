@@ -3,6 +3,7 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi import service
 from swarm.manager.core.controlapi.service import find_warnings
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.messages import copy_with
@@ -213,3 +214,13 @@ def test_server_is_no_renamed_job_or_container(old) -> None:
     cluster = DataCluster()
     cluster.deploy(old)
     cluster.deploy(db(), prune=True)
+
+
+def test_writer_cannot_take_a_volume_into_another_stack() -> None:
+    cluster = DataCluster()
+    cluster.deploy(db("data:/d"), db("data:/d", name="g_b"))
+    row = cluster.store.service_by_name("g_b")
+    spec = copy_with(cluster.store.current_spec(row.id))
+    spec.annotations.labels[STACK_LABEL] = "other"
+    with pytest.raises(InvalidRequest, match="which stack g writes to"):
+        cluster.submit(service.update(cluster.store, row.id, 0, spec, "ann"))

@@ -566,3 +566,10 @@ def test_scaling_down_keeps_the_first_unnamed_volume(cluster) -> None:
     cluster.say_goodbye("a")
     cluster.scale("db", 1)
     assert [task.slot for task in cluster.live("db")] == [1]
+
+
+def test_volume_with_options_ignores_an_outside_namesake(cluster) -> None:
+    have(cluster, "a")
+    spec = with_volume(cluster)
+    spec.task.container.mounts[0].volume_options.update(type="none", o="bind", device="/srv")
+    assert "" not in spread_of(cluster, "db", spec)

@@ -312,3 +312,17 @@ def test_descendant_from_a_copy_of_the_cluster_is_a_fork() -> None:
     restore_on_spare(cluster, is_test=False)
     cluster.rejoin("x", "c")
     assert "has different writes on a and on c" in cluster.why_pending()
+
+
+def test_retired_generation_keeps_the_list_of_all_volumes() -> None:
+    """Its node reports only the volumes that no successor has taken over."""
+    cluster = shop()
+    cluster.transfer("backup")
+    state = cluster.save_state()
+    for _ in range(2):
+        cluster.transfer("restore", volumes=["g_data"])
+    cluster.transfer("move")
+    cluster.silent = {"b"}
+    cluster.recover(state)
+    assert cluster.dataset().generation.is_retired
+    assert cluster.list_places() == [("a", "g_data g_files")]

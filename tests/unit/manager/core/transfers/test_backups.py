@@ -5,6 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.controlapi import backup_targets, objects, series, volumes
 from swarm.manager.core.datasets.coverage import judge_state_coverage, judge_volumes
+from swarm.manager.core.datasets.policy import list_saved
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.transfers import steps
 from swarm.manager.core.transfers.concurrency_limits import waits_for
@@ -430,3 +431,63 @@ def test_listing_shows_only_what_the_managers_know() -> None:
         event("a")
         volume = next(volumes.with_datasets(cluster.store, {}, cluster.now_ns))
         assert (volume.status, volume.is_lost, volume.in_use) == (status, event is not str, True)
+
+
+def test_failed_backup_of_the_state_is_a_problem() -> None:
+    cluster = nightly()
+    cluster.result_by_action["back_up_state"] = {"error": "no room"}
+    cluster.transfer("state_backup", "")
+    (problem,) = cluster.list_problems()
+    assert problem.startswith("The backup of the cluster's state failed. On m: no room.")
+
+
+def test_backup_of_the_state_expires_and_checks_older_ones() -> None:
+    cluster = nightly()
+    cluster.transfer("state_backup", "")
+    cluster.transfer("backup")
+    state, data = (getattr(cluster.last_step(one), one) for one in ("back_up_state", "back_up"))
+    assert state.keep
+    assert state.keep == data.keep
+
+
+def test_backup_of_the_state_needs_a_manager() -> None:
+    cluster = nightly()
+    cluster.held.add("back_up_state")
+    row = cluster.transfer("state_backup", "")
+    cluster.propose(lambda draft: draft.delete(api.TABLE_MEMBER, "1"))
+    cluster.release_steps()
+    assert cluster.row_of(row).error == "Node m is no longer a manager."
+
+
+def test_warning_of_a_backup_is_shown() -> None:
+    cluster = shop()
+    cluster.result_by_action["back_up"] = {"warning": "A file was skipped."}
+    cluster.transfer("backup")
+    assert cluster.list_problems() == [
+        "The data of stack g was backed up, with a warning: A file was skipped."
+    ]
+
+
+def test_label_for_a_missing_target_is_a_problem() -> None:
+    cluster = shop()
+    deploy_with(cluster, {BACKUP.label: "typo"})
+    assert "the target typo doesn't exist" in " ".join(cluster.list_problems())
+
+
+def test_volume_that_no_task_has_created_isnt_backed_up() -> None:
+    cluster = shop()
+    cluster.down()
+    dataset = copy_with(cluster.dataset())
+    for volume in dataset.volumes:
+        volume.created = volume.name == "g_data"
+    assert [volume.name for volume in list_saved(cluster.store, dataset)] == ["g_data"]
+    cluster.deploy(*shop_specs())
+    assert [volume.name for volume in list_saved(cluster.store, dataset)] == ["g_data"]
+
+
+def test_listing_names_each_volumes_owner_and_dataset() -> None:
+    cluster = shop()
+    listed = volumes.with_datasets(cluster.store, {"a": []}, cluster.now_ns)
+    assert {(one.name, one.owner.name, one.dataset_id, one.hostname) for one in listed} == {
+        (name, "g", cluster.dataset().id, "a") for name in ("g_data", "g_files")
+    }

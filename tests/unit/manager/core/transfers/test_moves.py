@@ -3,8 +3,9 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import service
+from swarm.manager.core.controlapi import node, service, transfers
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.transfers import steps
 from swarm.manager.core.transfers.concurrency_limits import waits_for
 from swarm.model.services.settings import SHARED_VOLUMES
@@ -334,3 +335,43 @@ def test_drain_that_keeps_stopping_tasks_slows_down() -> None:
     assert len(list_moves(cluster)) == 4
     cluster.skip_hours(14 / 60)
     assert len(list_moves(cluster)) == 5
+
+
+def test_destination_is_found_beyond_the_first_sample() -> None:
+    cluster = shop(target=False)
+    cluster.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
+    for number in range(NodeSet().sample_size):
+        row = api.Node(id=f"down{number}")
+        cluster.propose(lambda draft, row=row: draft.create(row))
+    cluster.add_node("z")
+    assert cluster.plan("move")[0].to_node_id == "z"
+
+
+def test_move_that_a_user_cancels_ends_at_once() -> None:
+    cluster = DataCluster()
+    cluster.deploy(db("g_data:/d"))
+    cluster.held.add("fetch_images")
+    move = cluster.transfer("move")
+    cluster.request(transfers.cancel(cluster.store, move.id, "ann"))
+    assert cluster.row_of(move).error == "A user has cancelled it."
+
+
+def test_empty_data_and_the_same_node_need_no_move() -> None:
+    cluster = shop()
+    with pytest.raises(InvalidRequest, match="on that node already"):
+        cluster.plan("move", to_node="a")
+    cluster.down()
+    cluster.lose("a")
+    cluster.request(node.remove(cluster.store, "a", False, "ann", abandon_volumes=True))
+    with pytest.raises(InvalidRequest, match="empty, and has no node"):
+        cluster.plan("move")
+
+
+def test_drain_waits_for_the_reports_after_a_recovery() -> None:
+    cluster = shop()
+    cluster.add_node("c")
+    cluster.silent = {"c"}
+    cluster.recover(cluster.save_state(), wait_s=1)
+    cluster.drain("a")
+    cluster.pass_time(120)
+    assert [(row.to_node_id, row.error) for row in list_moves(cluster)] == [("b", "")]

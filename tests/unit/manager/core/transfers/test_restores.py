@@ -410,3 +410,48 @@ def test_file_is_found_in_the_latest_backup(cluster: DataCluster, path: str, fou
 def test_prefix_must_match_exactly_one_backup(prefix: str, why: str) -> None:
     with pytest.raises(InvalidRequest, match=why):
         find_backup([api.VolumeBackup(id="a1"), api.VolumeBackup(id="a2")], prefix, "g")
+
+
+def test_backup_of_only_a_folder_gives_no_copy() -> None:
+    cluster = DataCluster()
+    cluster.unnamed_data["g_db"] = ["/srv"]
+    add_target(cluster, schedule="manual")
+    spec = labelled(db("/srv:/d"), BACKUP_FOLDERS.label, "/srv")
+    cluster.deploy(spec)
+    cluster.transfer("backup")
+    with pytest.raises(InvalidRequest, match="Nothing can be restored"):
+        cluster.plan("restore", as_name="copy")
+
+
+def test_each_replica_of_a_copy_gets_its_own_data() -> None:
+    cluster = saved(on_own_nodes(db("g_data:/d", replicas=2)))
+    owners = [row.owner for row in cluster.plan("restore", as_name="copy")]
+    assert sorted((one.name, one.service, one.slot) for one in owners) == [
+        ("copy", "copy_db", 1),
+        ("copy", "copy_db", 2),
+    ]
+
+
+def test_restore_fails_if_the_data_is_removed_meanwhile(cluster: DataCluster) -> None:
+    cluster.down()
+    cluster.held.add("download")
+    restore = cluster.transfer("restore")
+    cluster.propose(lambda draft: draft.delete(api.TABLE_DATASET, restore.dataset_id))
+    cluster.release_steps()
+    assert "removed, moved or replaced meanwhile" in cluster.row_of(restore).error
+
+
+def test_restore_waits_for_the_reports_after_a_recovery(cluster: DataCluster) -> None:
+    cluster.silent = {"b"}
+    cluster.recover(cluster.save_state(), wait_s=1)
+    with pytest.raises(InvalidRequest, match="b hasn't reported its data since the recovery"):
+        cluster.plan("restore")
+
+
+def test_generation_can_be_removed_during_another_transfer(cluster: DataCluster) -> None:
+    cluster.transfer("restore")
+    (older,) = cluster.list_generations()
+    cluster.held.add("back_up")
+    cluster.transfer("backup")
+    place = api.VolumePlace(generation_id=older.id, node_id=older.node_id)
+    volumes.check_free(cluster.store, [place])
