@@ -105,4 +105,5 @@ def _is_as_new(stored: api.TaskStatus, told: api.TaskStatus) -> bool:
     """Return True if the stored task status is at least as recent as the reported one."""
     if stored.state != told.state:
         return stored.state > told.state
-    return stored == told or stored.timestamp_ns > told.timestamp_ns
+    is_leaders = stored.state == api.TASK_STATE_ORPHANED
+    return is_leaders or stored == told or stored.timestamp_ns > told.timestamp_ns

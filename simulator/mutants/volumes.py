@@ -18,7 +18,8 @@ def renamed_service_starts_empty(
     real: Real, view: View, location: mounts.Location, need: mounts.Need
 ) -> list[api.Dataset]:
     """Plant a bug that loses a volume when its service comes back under another name."""
-    return [row for row in real(view, location, need) if mounts._is_own(location.user, need, row)]
+    found = real(view, location, need)
+    return [row for row in found if mounts._has_written(location.user, need, row)]
 
 
 @mutant(reports.list_obsolete)

@@ -166,6 +166,17 @@ def test_global_task_finds_its_data_after_a_rejoin() -> None:
     assert list_places(story) == ["n1", "n3"]
 
 
+def test_global_task_keeps_its_copy_next_to_another() -> None:
+    story = Story()
+    story.begin(workers=1, file={"app_db": ("single", "a")})
+    story.service_create(name="app_new", kind="global", mount="a")
+    story.service_constrain(service="app_db", node="n2")
+    story.volume_abandon(volume="a@n1", force=False)
+    story.process_exits(service="app_new", code=1)
+    story.world.wait(5)
+    assert len(story.world.disk_of("n2").running_ids()) == 2
+
+
 def test_prune_spares_the_volume_of_a_removed_replica() -> None:
     story = Story()
     story.begin(workers=0, file={"app_db": ("pair", "")})

@@ -214,7 +214,9 @@ def _describe_rejoined(view: View, task: api.Task, need: Need) -> str:
 def _find_holders(view: View, location: Location, need: Need) -> list[api.Dataset]:
     user, task, name = location.user, location.user.task, need.name
     holders = sorted(rows.with_volume(view, name, "" if task.slot else task.node_id), key=_by_id)
-    own = [row for row in holders if _is_own(user, need, row)]
+    replica = (task.service_name, task.slot)
+    own = [row for row in holders if (row.owner.service, row.owner.slot) == replica]
+    own = own or [row for row in holders if _has_written(user, need, row)]
     if own or is_folder(name):
         # Unrelated stacks may mount the same path.
         relatives = [row for row in holders if row.owner.name == user.stack and not need.is_private]
@@ -236,11 +238,9 @@ def _by_id(dataset: api.Dataset) -> str:
     return dataset.id
 
 
-def _is_own(user: User, need: Need, dataset: api.Dataset) -> bool:
+def _has_written(user: User, need: Need, dataset: api.Dataset) -> bool:
     entry = user.find_entry(rows.find_volume(dataset, need.name), user.slot_for(need))
-    replica = (user.task.service_name, user.task.slot)
-    is_owner = (dataset.owner.service, dataset.owner.slot) == replica
-    return is_owner or (entry is not None and entry.writes)
+    return entry is not None and entry.writes
 
 
 def _is_siblings(user: User, name: str, dataset: api.Dataset) -> bool:
