@@ -174,7 +174,7 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
 
     said = swarmctl(restored, "cluster", "restore", "--password-file", secret, str(backup))
 
-    assert "1 services" in said
+    assert "1 service," in said
     assert "(anna)" in said
     again = ("cluster", "restore", "--password-file", secret, str(backup))
     assert "already restored" in swarmctl(restored, *again)

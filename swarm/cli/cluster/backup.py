@@ -28,7 +28,7 @@ from swarm.host import regular_file
 from swarm.host.disk import FatalDiskError, fsync_folder, sync_file
 from swarm.model.services.schedules import is_scheduled
 from swarm.model.transfers import NODE_SCHEME
-from swarm.model.units import join_names, truncate_id
+from swarm.model.units import format_count, join_names, truncate_id
 
 _CHUNK_BYTES = 256 << 10
 no_images_flag = docker_bool_option("--no-images", help="Leave out the backup's images")
@@ -198,7 +198,8 @@ def _location_of(source: str) -> str:
 
 
 def _describe_restore(answer: api.RestoreResponse) -> None:
-    contents = f"{answer.services} services, {answer.nodes} nodes, {answer.images} images"
+    count_by_noun = {"service": answer.services, "node": answer.nodes, "image": answer.images}
+    contents = ", ".join(format_count(count, noun) for noun, count in count_by_noun.items())
     if answer.was_restored:
         click.echo(
             f"This node has already restored swarm {answer.cluster_id} from this backup: "

@@ -104,9 +104,7 @@ def _warn_of_missing(answer: api.ListVolumesResponse) -> list[str]:
     names = sorted(answer.missing_nodes, key=natural_key)
     more = [f"{len(names) - _NAMED_MAX} more"] if len(names) > _NAMED_MAX else []
     nodes = ", ".join([*names[:_NAMED_MAX], *more])
-    warning = (
-        f"Some volumes are missing from this list, because these nodes can't be reached: {nodes}"
-    )
+    warning = f"This list may be incomplete, because these nodes can't be reached: {nodes}"
     return [warning] if names else []
 
 

@@ -131,7 +131,7 @@ class Day:
             case "rollback":
                 self._order(via, "stack rollback -d shop")
             case _:
-                listed = self._order(via, "volume ls --format '{{.Node}}'").split()
+                listed = self._order(via, "volume ls --format '{{.Node}}'").splitlines()
                 for full in (node.name for node in self._lab.nodes if node.name in listed):
                     for other in (node.name for node in self._lab.nodes if node.name != full):
                         self._order(via, f"node update --availability active {other}")

@@ -47,7 +47,7 @@ def removed(manager_class, monkeypatch):
     return asked
 
 
-MISSING = "Some volumes are missing from this list, because these nodes can't be reached: gamma\n"
+MISSING = "This list may be incomplete, because these nodes can't be reached: gamma\n"
 
 
 def test_volumes_of_all_nodes_are_listed(removed, manager, swarmctl):
