@@ -95,7 +95,8 @@ def describe_doubt(view: View, dataset: api.Dataset) -> str:
         return ""  # The node is down, and users know what that means.
     return (
         f"the newest {what} is no longer on {name}. Start the node that has it. If that is lost, "
-        f"run `swarmctl backup restore {rows.reference_to(view, dataset)}`, or see {listing}."
+        f"run `swarmctl backup restore {rows.reference_to(view, dataset)}`, or see {listing}. "
+        "To start empty, use `swarmctl volume abandon`."
     )
 
 

@@ -236,3 +236,23 @@ def test_missing_volume_is_created_only_if_it_is_new():
         check_missing(RunVolume("data", must_exist=True, owner="shop"), [], "n1")
     with pytest.raises(RuntimeRefused, match="volume create --from n1:data data`"):
         check_missing(RunVolume("data"), ["data"], "n1")
+
+
+def test_generation_stays_until_its_folders_are_taken_over(world):
+    """The successor may belong to another dataset, as after a machine has joined again."""
+    restart_with(world, a_dataset("g1"))
+    successor = a_dataset("g2", takes={"data": "g1"})
+    successor.id, world.held = "other", {effects.Save}
+    world.send_data(datasets=[successor], obsolete_ids=["g1"])
+    world.held = {effects.StoreManifest}
+    world.settle()
+    assert not world.of(effects.DeleteGeneration)
+
+
+def test_task_that_isnt_prepared_follows_its_new_generation(world):
+    world.send_data(datasets=[a_dataset("g2")])
+    run_on(world, "db", "g1")
+    world.manager.tasks["db"].volumes[0].generation_id = "g2"
+    world.want("db", api.TASK_STATE_RUNNING)
+    world.pass_time(5)
+    assert [one.run.volumes[0].generation_id for one in world.of(effects.Prepare)] == ["g2"]

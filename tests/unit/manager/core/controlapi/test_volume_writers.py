@@ -224,3 +224,19 @@ def test_writer_cannot_take_a_volume_into_another_stack() -> None:
     spec.annotations.labels[STACK_LABEL] = "other"
     with pytest.raises(InvalidRequest, match="which stack g writes to"):
         cluster.submit(service.update(cluster.store, row.id, 0, spec, "ann"))
+
+
+def test_unchanged_options_of_a_volume_stay_allowed() -> None:
+    cluster, spec = DataCluster(), db("data:/d")
+    spec.task.container.mounts[0].volume_options.update(type="none", o="bind", device="/srv")
+    cluster.deploy(spec)
+    spec.task.force_update = 1
+    cluster.deploy(spec)
+    spec.task.container.mounts[0].volume_options["device"] = "/other"
+    with pytest.raises(InvalidRequest, match="its new options would hide them"):
+        cluster.deploy(spec)
+
+
+def test_replicas_that_have_their_own_folders_may_grow() -> None:
+    cluster = cluster_with_rows("/srv:/d", replicas=2)
+    cluster.deploy(db("/srv:/d", replicas=3))

@@ -8,10 +8,12 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi import volumes
+from swarm.manager.core.controlapi.data_references import full_name
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Draft, Store
 from swarm.model import volume_names
 from swarm.model.volume_names import VolumeNames
+from swarm.model.volumes import PREFIX_MIN
 from tests.support.cores.data_cluster import cluster_with_rows, db
 
 
@@ -195,3 +197,18 @@ def test_volumes_on_several_nodes_are_checked_separately() -> None:
     cluster.run("t1", "n1")
     places = [api.VolumePlace(name="data", node_id="n2"), api.VolumePlace(name="x", node_id="n1")]
     volumes.check_free(cluster.view, places)
+
+
+def test_containers_volume_is_found_by_its_first_digits() -> None:
+    view, names = Draft(Store()), ["a" * 64, "a" * PREFIX_MIN + "b" * (64 - PREFIX_MIN), "c" * 64]
+    view.create(api.Dataset(id="d", node_id="a", volumes=[{"name": name} for name in names]))
+    assert full_name(view, "c" * PREFIX_MIN) == names[2]
+    assert full_name(view, "c") == "c"
+    with pytest.raises(InvalidRequest, match="2 volumes begin with"):
+        full_name(view, "a" * PREFIX_MIN)
+
+
+def test_folder_of_a_node_isnt_listed_as_a_volume() -> None:
+    cluster = cluster_with_rows("data:/d", "/srv:/s")
+    listed = volumes.with_datasets(cluster.store, {"a": []}, cluster.now_ns)
+    assert [volume.name for volume in listed] == ["data"]

@@ -8,7 +8,7 @@ from swarm.manager.core.datasets.generations import begin_generation, head_of
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.limits import ANCESTORS_MAX
 from swarm.model.messages import copy_with
-from tests.support.cores.data_cluster import DataCluster, db, shop, shop_specs
+from tests.support.cores.data_cluster import DataCluster, cluster_with_rows, db, shop, shop_specs
 
 FORKED, CURRENT = api.GENERATION_STATE_FORKED, api.GENERATION_STATE_CURRENT
 
@@ -252,6 +252,7 @@ def test_only_a_nodes_first_report_counts() -> None:
         lambda row: row.volumes.add(name="../etc"),
         lambda row: row.volumes.add(name="/new\nline"),
         lambda row: row.volumes.add(name="g_data"),
+        lambda row: row.ClearField("volumes"),
     ],
 )
 def test_report_with_an_invalid_name_is_ignored(spoil) -> None:
@@ -326,3 +327,15 @@ def test_retired_generation_keeps_the_list_of_all_volumes() -> None:
     cluster.recover(state)
     assert cluster.dataset().generation.is_retired
     assert cluster.list_places() == [("a", "g_data g_files")]
+
+
+def test_global_task_waits_for_a_rejoined_machines_report() -> None:
+    cluster = cluster_with_rows("g_data:/d", replicas=None)
+    cluster.lose("a")
+    cluster.slow = True
+    cluster.add_node("c")
+    cluster.pass_time(2)
+    assert "c" not in [node_id for node_id, _ in cluster.list_places()]
+    cluster.slow = False
+    cluster.pass_time(12)
+    assert "c" in [node_id for node_id, _ in cluster.list_places()]

@@ -15,13 +15,14 @@ from tests.support.cores.data_cluster import (
     as_job,
     cluster_with_rows,
     db,
+    on_own_nodes,
     shop,
     shop_specs,
 )
 from tests.support.cores.placement import labelled, on
 
 
-def plain(*mounts: str, name: str, replicas: int = 1) -> api.ServiceSpec:
+def plain(*mounts: str, name: str, replicas: int | None = 1) -> api.ServiceSpec:
     """Return a spec whose image declares no volume."""
     spec = db(*mounts, name=name, replicas=replicas)
     spec.task.container.image = "web"
@@ -264,3 +265,22 @@ def test_restart_doesnt_rewrite_the_dataset() -> None:
         cluster.pass_time(12)
         versions.append(cluster.dataset().meta.version)
     assert versions[0] == versions[1]
+
+
+def test_replicas_keep_their_copies_if_they_may_share_later() -> None:
+    cluster = DataCluster()
+    cluster.deploy(on_own_nodes(plain("g_data:/d", name="g_db", replicas=2)))
+    before = cluster.list_places()
+    cluster.deploy(labelled(plain("g_data:/d", name="g_db", replicas=2), MULTI_WRITER.label))
+    cluster.pass_time(30)
+    running = cluster.running(cluster.task().service_id)
+    assert (sorted(task.node_id for task in running), cluster.list_places()) == (["a", "b"], before)
+
+
+def test_global_service_doesnt_choose_a_shared_volumes_node() -> None:
+    cluster = DataCluster()
+    agent, server = plain("g_data:/d", name="g_agent", replicas=None), db("g_data:/d")
+    agent.task.container.mounts[0].read_only = True
+    agent.task.placement.CopyFrom(on("b"))
+    cluster.deploy(agent, server)
+    assert cluster.task().node_id == "a"

@@ -491,3 +491,22 @@ def test_listing_names_each_volumes_owner_and_dataset() -> None:
     assert {(one.name, one.owner.name, one.dataset_id, one.hostname) for one in listed} == {
         (name, "g", cluster.dataset().id, "a") for name in ("g_data", "g_files")
     }
+
+
+def test_reader_doesnt_undo_its_writers_label_none() -> None:
+    cluster, reader = DataCluster(), db("g_data:/d", name="g_web")
+    reader.task.container.mounts[0].read_only = True
+    add_target(cluster, schedule="manual")
+    cluster.deploy(labelled(db("g_data:/d"), BACKUP.label, "none"), reader)
+    assert not list_saved(cluster.store, cluster.dataset())
+
+
+def test_no_backup_fails_while_all_nodes_are_booting() -> None:
+    cluster = nightly()
+    for name in "abm":
+        cluster.lose(name)
+    cluster.skip_hours(24)
+    assert not cluster.store.rows(api.Transfer)
+    for name in "amb":
+        cluster.bring_back(name)
+    assert count_backups(cluster) == 1

@@ -4,10 +4,13 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi import node, service, transfers
+from swarm.manager.core.datasets.generations import may_return
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.scheduler.nodes import NodeSet
+from swarm.manager.core.store import Draft
 from swarm.manager.core.transfers import steps
 from swarm.manager.core.transfers.concurrency_limits import waits_for
+from swarm.model.messages import copy_with
 from swarm.model.services.settings import SHARED_VOLUMES
 from tests.support.cores.data_cluster import (
     DataCluster,
@@ -375,3 +378,16 @@ def test_drain_waits_for_the_reports_after_a_recovery() -> None:
     cluster.drain("a")
     cluster.pass_time(120)
     assert [(row.to_node_id, row.error) for row in list_moves(cluster)] == [("b", "")]
+
+
+@pytest.mark.parametrize("has_stopped", [False, True])
+def test_only_a_move_that_stopped_tasks_lets_them_return(has_stopped: bool) -> None:
+    """A drain that leaves stateful tasks running starts no new ones."""
+    cluster = shop()
+    drained = api.Node(id="a", spec={"availability": api.NODE_AVAILABILITY_DRAIN, "drain": {}})
+    dataset, view = cluster.dataset(), Draft(cluster.store)
+    failed = api.Transfer(id="t", dataset_id=dataset.id, node_id="a", error="no room")
+    view.create(copy_with(failed, stops_tasks=has_stopped))
+    assert may_return(view, [dataset], drained) == has_stopped
+    drained.spec.drain.stop_stateful = True
+    assert not may_return(view, [dataset], drained)

@@ -455,3 +455,30 @@ def test_generation_can_be_removed_during_another_transfer(cluster: DataCluster)
     cluster.transfer("backup")
     place = api.VolumePlace(generation_id=older.id, node_id=older.node_id)
     volumes.check_free(cluster.store, [place])
+
+
+def test_reset_doesnt_take_older_backups_for_its_own(cluster: DataCluster) -> None:
+    first_at_ns = cluster.dataset().backup.first_at_ns
+    cluster.transfer("reset", volumes=["g_files"])
+    assert cluster.dataset().backup.first_at_ns == first_at_ns
+
+
+def test_data_of_a_removed_node_is_restored_without_asking(cluster: DataCluster) -> None:
+    cluster.lose("a")
+    cluster.remove_node("a")
+    assert not cluster.transfer("restore", replace_silent=True).error
+    assert (cluster.task().node_id, cluster.rows()) == ("b", ["row"])
+
+
+def test_return_doesnt_repeat_the_users_of_a_volume(cluster: DataCluster) -> None:
+    cluster.transfer("restore")
+    cluster.transfer("return", cluster.list_generations()[0].id)
+    assert [len(volume.users) for volume in cluster.dataset().volumes] == [1, 1]
+
+
+def test_removed_volume_can_be_restored_by_its_name(cluster: DataCluster) -> None:
+    cluster.down()
+    cluster.remove_volume("g_files")
+    cluster.transfer("restore", volumes=["g_files"])
+    cluster.deploy(*shop_specs())
+    assert (cluster.rows(), cluster.rows("g_web")) == (["row", "later"], ["photo"])
