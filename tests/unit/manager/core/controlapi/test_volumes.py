@@ -15,6 +15,7 @@ from swarm.model import volume_names
 from swarm.model.volume_names import VolumeNames
 from swarm.model.volumes import PREFIX_MIN
 from tests.support.cores.data_cluster import cluster_with_rows, db
+from tests.support.cores.store import create_rows
 
 
 class ServiceWithVolumes:
@@ -200,8 +201,8 @@ def test_volumes_on_several_nodes_are_checked_separately() -> None:
 
 
 def test_containers_volume_is_found_by_its_first_digits() -> None:
-    view, names = Draft(Store()), ["a" * 64, "a" * PREFIX_MIN + "b" * (64 - PREFIX_MIN), "c" * 64]
-    view.create(api.Dataset(id="d", node_id="a", volumes=[{"name": name} for name in names]))
+    names = ["a" * 64, "a" * PREFIX_MIN + "b" * (64 - PREFIX_MIN), "c" * 64]
+    view = create_rows(Store(), api.Dataset(id="d", volumes=[{"name": name} for name in names]))
     assert full_name(view, "c" * PREFIX_MIN) == names[2]
     assert full_name(view, "c") == "c"
     with pytest.raises(InvalidRequest, match="2 volumes begin with"):

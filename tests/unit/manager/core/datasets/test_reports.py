@@ -332,10 +332,8 @@ def test_retired_generation_keeps_the_list_of_all_volumes() -> None:
 def test_global_task_waits_for_a_rejoined_machines_report() -> None:
     cluster = cluster_with_rows("g_data:/d", replicas=None)
     cluster.lose("a")
-    cluster.slow = True
     cluster.add_node("c")
-    cluster.pass_time(2)
+    assert "c hasn't reported its data yet" in cluster.why_pending()
     assert "c" not in [node_id for node_id, _ in cluster.list_places()]
-    cluster.slow = False
     cluster.pass_time(12)
     assert "c" in [node_id for node_id, _ in cluster.list_places()]
