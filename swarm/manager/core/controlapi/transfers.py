@@ -156,6 +156,11 @@ class _Plan:
         row.to_node_id = node_id
         row.sources.append(source)
         row.writer_ids.extend(service.id for service in imports.find_writers(view, row))
+        if row.owner.is_stack and owner.is_stack and row.owner.name != owner.name:
+            row.warning = (
+                f"The copy is backed up, restored and moved with stack {row.owner.name}. For a "
+                f"separate one, run `swarmctl backup restore --as {owner.name} {row.owner.name}`."
+            )
         self.add_row(row)
 
     def add_return(self) -> None:

@@ -163,3 +163,9 @@ def test_source_that_fits_a_service_and_a_node_is_refused() -> None:
     cluster.submit(service.create(cluster.store, db(name="a"), cluster.ids, "ann"))
     with pytest.raises(InvalidRequest, match=r"Use --from a\.d for the volume"):
         cluster.plan("import", "a:/d", as_name="new")
+
+
+@pytest.mark.parametrize("name", ["g_new", "new", "staging_data"])
+def test_copy_for_another_stack_gets_a_warning(name: str) -> None:
+    row = cluster_with_rows("g_data:/d").transfer("import", "g_data", as_name=name)
+    assert ("moved with stack g" in row.warning) == (name == "staging_data")
