@@ -71,8 +71,7 @@ def allow_leaving(view: View, request: api.LeaveVolumesRequest, who: str) -> api
     for dataset in map(copy_with, rows.of_service(view, service)):
         for volume in dataset.volumes:
             for user in volume.users:
-                is_named = volume.name in names or _is_same_path(volume, user, names)
-                if is_named and user.service in (service.name, service.id):
+                if volume.name in names and user.service in (service.name, service.id):
                     user.may_leave_after = revision_id(service.id, service.task_revision)
                     found.add(volume.name)
         if dataset != view.get(api.Dataset, dataset.id):
@@ -82,11 +81,6 @@ def allow_leaving(view: View, request: api.LeaveVolumesRequest, who: str) -> api
             f"No service {request.service} has data there. Check the names.", ErrorCode.NOT_FOUND
         )
     return transaction
-
-
-def _is_same_path(volume: api.DatasetVolume, user: api.VolumeUser, names: set[str]) -> bool:
-    """Return True if the names have the first replica's volume at this unnamed volume's path."""
-    return volume.is_unnamed and unnamed_volume(user.service, 1, user.target) in names
 
 
 def _describe_refusal(changes: Iterable[_Change]) -> str:

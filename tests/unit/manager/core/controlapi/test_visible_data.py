@@ -261,12 +261,13 @@ def test_consent_is_for_one_service_and_its_own_volumes() -> None:
         cluster.deploy(db("new:/d"), db("new:/d", "log:/x", name="g_b"))
 
 
-def test_path_of_an_unnamed_volume_gives_up_all_replicas() -> None:
-    cluster, named = cluster_with_rows(replicas=2), db("data{{.Task.Slot}}:/d", replicas=2)
-    with pytest.raises(InvalidRequest, match=r"The same holds for g_db(\.2)?\.d\."):
-        cluster.deploy(named)
+def test_consent_for_one_replicas_volume_covers_no_other() -> None:
+    cluster, changed = cluster_with_rows(replicas=2), db("a{{.Task.Slot}}:/d", replicas=2)
     cluster.allow_leaving("g_db:/d")
-    cluster.deploy(named)
+    with pytest.raises(InvalidRequest, match=r"has the volume g_db\.2\.d"):
+        cluster.deploy(changed)
+    cluster.allow_leaving("g_db.2.d")
+    cluster.deploy(changed)
 
 
 def test_rollback_returns_to_the_unnamed_volume_with_consent() -> None:
