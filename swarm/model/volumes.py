@@ -121,6 +121,11 @@ def mounts_inside(mounts: Iterable[api.Mount], path: str) -> list[api.Mount]:
     return [mount for mount in others if is_inside(clean_path(mount.target), path)]
 
 
+def is_member_name(name: str) -> bool:
+    """Return True if a dataset can have a volume or a folder with this name."""
+    return name.isprintable() if is_folder(name) else bool(VOLUME_NAME.fullmatch(name))
+
+
 def is_folder(name: str) -> bool:
     """Return True if the name is a bind-mounted path, and not a volume's name."""
     return name.startswith("/")

@@ -28,6 +28,7 @@ from swarm.model.volumes import (
     is_anonymous_name,
     is_folder,
     is_inside,
+    is_member_name,
     name_in_copy,
     resolve_unnamed,
 )
@@ -153,8 +154,9 @@ def list_restores(
 
 
 def _has_valid_names(backup: api.VolumeBackup) -> bool:
-    names = [name for name in backup.volumes if not (is_folder(name) and name.isprintable())]
-    return all(map(VOLUME_NAME.fullmatch, [*names, backup.owner.service or "stack"]))
+    service = backup.owner.service
+    is_valid_service = not service or bool(VOLUME_NAME.fullmatch(service))
+    return is_valid_service and all(map(is_member_name, backup.volumes))
 
 
 def _as_dataset(backup: api.VolumeBackup) -> api.Dataset:

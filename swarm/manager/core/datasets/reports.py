@@ -23,7 +23,7 @@ from swarm.manager.core.store.objects import hostname_of
 from swarm.model.limits import ANCESTORS_MAX, FORKS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.transfers import has_ended
-from swarm.model.volumes import VOLUME_NAME, is_folder
+from swarm.model.volumes import VOLUME_NAME, is_folder, is_member_name
 
 _ID = re.compile(r"[0-9a-z]{1,64}")
 
@@ -43,12 +43,12 @@ def list_reported(node: api.Node) -> Iterator[api.Dataset]:
     for one in node.description.data.generations:
         names = [volume.name for volume in one.volumes]
         plain = [one.owner.name, *filter(None, [one.owner.service])]
-        plain += (name for name in names if not (is_folder(name) and name.isprintable()))
         if (
             _ID.fullmatch(one.id)
             and _ID.fullmatch(one.generation.id)
             and one.generation.origin.isprintable()
             and all(map(VOLUME_NAME.fullmatch, plain))
+            and all(map(is_member_name, names))
             and 0 < len(names) == len({*names})
         ):
             yield one
