@@ -14,7 +14,7 @@ from swarm.manager.core.datasets.policy import list_saved, policy_of, specs_of_o
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes
 from swarm.manager.core.store import Draft, Ids, View, is_down
-from swarm.manager.core.store.kinds import by_mounted_volume, by_outside_volume
+from swarm.manager.core.store.kinds import by_outside_volume
 from swarm.manager.core.transfers import backups, imports
 from swarm.manager.core.transfers.destinations import Destinations, dataset_of, find_linked
 from swarm.manager.core.transfers.drains import new_transfer
@@ -22,7 +22,6 @@ from swarm.manager.core.transfers.preconditions import find_unmet_precondition
 from swarm.model.limits import TRANSFERS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.services.containers import is_container
-from swarm.model.stacks.stacks import project_of, stack_of_name
 from swarm.model.transfers import (
     ARCHIVE_SOURCE,
     describe_conflict,
@@ -147,7 +146,7 @@ class _Plan:
         if is_anonymous_name(name):
             raise InvalidRequest("Such a name is only for containers. Choose another name.")
         source, node_id = find_source(view, self.request.name)
-        owner = _guess_owner(view, name)
+        owner = imports.guess_owner(view, name)
         homes = [row for row in rows.of_owner(view, owner.name) if row.owner == owner]
         node_id = node_id or self._asked_node() or next((row.node_id for row in homes), "")
         candidates = (*rows.with_volume(view, source, node_id), *homes)
@@ -156,10 +155,11 @@ class _Plan:
         row.to_node_id = node_id
         row.sources.append(source)
         row.writer_ids.extend(service.id for service in imports.find_writers(view, row))
-        if row.owner.is_stack and owner.is_stack and row.owner.name != owner.name:
+        if homes and all(home.node_id not in (node_id, "") for home in homes):
+            other = rows.node_name(view, homes[0])
             row.warning = (
-                f"The copy is backed up, restored and moved with stack {row.owner.name}. For a "
-                f"separate one, run `swarmctl backup restore --as {owner.name} {row.owner.name}`."
+                f"The other data of {owner.name} is on {other}. Bring it together with "
+                f"`swarmctl volume move --to {other} {name}`."
             )
         self.add_row(row)
 
@@ -327,11 +327,3 @@ def _parse_source(view: View, text: str) -> str:
     if path == "/":
         raise InvalidRequest("A whole machine can't be copied. Name the folder with the data.")
     return path
-
-
-def _guess_owner(view: View, name: str) -> api.DatasetOwner:
-    """Return the owner of a new volume. The first stack that mounts it corrects a wrong guess."""
-    for service, row in view.find_current(by_mounted_volume, name):
-        stack = project_of(row.spec)
-        return api.DatasetOwner(name=stack or service.name, is_stack=bool(stack))
-    return api.DatasetOwner(name=stack_of_name(name) or name, is_stack=bool(stack_of_name(name)))

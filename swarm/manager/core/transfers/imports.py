@@ -10,15 +10,18 @@ from collections.abc import Iterator
 
 from swarm import api
 from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.generations import derive_id, is_confirmed
 from swarm.manager.core.orchestrator.containers import scale_to_zero
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View
-from swarm.manager.core.store.kinds import by_outside_volume
+from swarm.manager.core.store.kinds import by_mounted_volume, by_outside_volume
 from swarm.manager.core.transfers.destinations import dataset_of
+from swarm.model.limits import DATASET_VOLUMES_MAX
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job, is_per_node, is_scaled_to_zero
 from swarm.model.services.schedules import is_scheduled
 from swarm.model.services.tasks import is_desired_running, is_terminal
+from swarm.model.stacks.stacks import project_of, stack_of_name
 from swarm.model.volumes import describe_volume, is_folder, is_inside, writable_sources
 
 
@@ -26,6 +29,31 @@ def find_source(view: View, transfer: api.Transfer) -> api.DatasetVolume | None:
     """Return the source if it is a volume or folder of the transfer's dataset."""
     stored = view.get(api.Dataset, transfer.dataset_id) or api.Dataset()
     return rows.find_volume(stored, transfer.sources[0])
+
+
+def guess_owner(view: View, name: str) -> api.DatasetOwner:
+    """Return the owner of a new volume. The first stack that mounts it corrects a wrong guess."""
+    for service, row in view.find_current(by_mounted_volume, name):
+        stack = project_of(row.spec)
+        return api.DatasetOwner(name=stack or service.name, is_stack=bool(stack))
+    return api.DatasetOwner(name=stack_of_name(name) or name, is_stack=bool(stack_of_name(name)))
+
+
+def choose_dataset(view: View, transfer: api.Transfer) -> api.Dataset:
+    """Return the dataset that gets the copy. One stack's restore must not replace another's data.
+
+    A replica's copy stays with that replica.
+    """
+    source, owner = dataset_of(view, transfer), guess_owner(view, transfer.volumes[0].name)
+    is_other_stack = source.owner.is_stack and owner.is_stack and source.owner.name != owner.name
+    if source.owner.service or not is_other_stack:
+        return source
+    for home in rows.of_owner(view, owner.name):
+        is_usable = is_confirmed(view, home) and not home.forks
+        is_near = (home.owner, home.node_id) == (owner, transfer.to_node_id)
+        if is_usable and is_near and len(home.volumes) < DATASET_VOLUMES_MAX:
+            return home
+    return api.Dataset(id=derive_id(view, f"dataset {transfer.id}"), owner=owner)
 
 
 def find_writers(view: View, transfer: api.Transfer) -> list[api.Service]:

@@ -94,14 +94,15 @@ def _set_last(status: api.BackupStatus, transfer: api.Transfer) -> None:
 def record_generation(ctx: PassContext, transfer: api.Transfer) -> None:
     """Make the generation that the transfer has built the one that tasks use."""
     draft, ended = ctx.draft, _ended(transfer, ctx.now_ns)
-    old = dataset_of(draft, transfer)
+    is_import = transfer.kind == api.TRANSFER_KIND_IMPORT
+    old = imports.choose_dataset(draft, transfer) if is_import else dataset_of(draft, transfer)
     if transfer.to_node_id:
         new = _with_next_generation(draft, old, transfer, ctx.now_ns)
     else:
         new = generations.without_data(draft, old, transfer.next_id, ctx.now_ns)
-    if transfer.kind == api.TRANSFER_KIND_IMPORT:
+    if is_import:
         ended.writer_ids[:] = imports.stop_writers(ctx, transfer)
-        _record_copy(new, transfer)
+        _record_copy(draft, new, transfer)
     elif transfer.kind == api.TRANSFER_KIND_MOVE:
         copied = [*old.generation.copied_ids, old.generation.id]
         new.generation.copied_ids[:] = copied[-ANCESTORS_MAX:]
@@ -160,13 +161,21 @@ def _describe_origin(transfer: api.Transfer, old: api.Dataset) -> str:
     return as_text(text)
 
 
-def _record_copy(dataset: api.Dataset, transfer: api.Transfer) -> None:
+def _record_copy(draft: Draft, new: api.Dataset, transfer: api.Transfer) -> None:
     """Let the source's users change to the copy, which has all their writes for now."""
+    is_apart = new.id != transfer.dataset_id
+    dataset = copy_with(dataset_of(draft, transfer)) if is_apart else new
     source = rows.find_volume(dataset, transfer.sources[0])
-    copy = rows.put_volume(dataset, transfer.volumes[0].name)
-    for user in source.users if source is not None and source.name != copy.name else ():
+    copy = rows.put_volume(new, transfer.volumes[0].name)
+    if source is None or source.name == copy.name:
+        return
+    for user in source.users:
         user.is_copied = True
-        # Each replica must find its own copy.
+    if is_apart:
+        draft.replace(dataset)
+        return
+    # Each replica must find its own copy.
+    for user in source.users:
         copy.users.add(
             service=user.service,
             is_container=user.is_container,

@@ -165,7 +165,37 @@ def test_source_that_fits_a_service_and_a_node_is_refused() -> None:
         cluster.plan("import", "a:/d", as_name="new")
 
 
-@pytest.mark.parametrize("name", ["g_new", "new", "staging_data"])
-def test_copy_for_another_stack_gets_a_warning(name: str) -> None:
-    row = cluster_with_rows("g_data:/d").transfer("import", "g_data", as_name=name)
-    assert ("moved with stack g" in row.warning) == (name == "staging_data")
+@pytest.mark.parametrize(("name", "owner"), [("g_new", "g"), ("new", "g"), ("h_data", "h")])
+def test_copy_belongs_to_the_stack_that_its_name_says(name: str, owner: str) -> None:
+    cluster = cluster_with_rows("g_data:/d")
+    assert cluster.transfer("import", "g_data", as_name=name).warning == ""
+    assert (cluster.dataset(name).owner.name, cluster.dataset().owner.name) == (owner, "g")
+
+
+def test_copies_for_another_stack_share_its_dataset() -> None:
+    cluster = shop()
+    cluster.transfer("backup")
+    cluster.transfer("import", "g_data", as_name="h_data")
+    cluster.deploy(db("h_data:/d", name="h_db"), name="h")
+    cluster.rows("h_db").append("staging")
+    cluster.transfer("import", "g_files", as_name="h_files")
+    cluster.deploy(*shop_specs())
+    cluster.transfer("move")
+    cluster.transfer("restore")
+    assert cluster.list_places() == [("a", "h_data h_files"), ("b", "g_data g_files")]
+    assert (cluster.rows(), cluster.rows("h_db")) == (["row"], ["row", "staging"])
+
+
+def test_writer_may_take_a_copy_with_another_stacks_name() -> None:
+    cluster = cluster_with_rows("g_data:/d")
+    cluster.transfer("import", "g_data", as_name="pg_data")
+    cluster.deploy(db("pg_data:/d"))
+    assert (cluster.rows(), cluster.dataset("pg_data").owner.name) == (["row"], "g")
+
+
+def test_copy_far_from_its_stacks_data_gets_a_warning() -> None:
+    cluster = shop()
+    cluster.transfer("import", "-", as_name="h_files", to_node="b")
+    row = cluster.transfer("import", "g_data", as_name="h_data")
+    assert "volume move --to b h_data" in row.warning
+    assert cluster.list_places() == [("a", "g_data g_files"), ("a", "h_data"), ("b", "h_files")]
