@@ -13,7 +13,7 @@ from itertools import islice
 
 from swarm import api
 from swarm.manager.core.controlapi.data_references import full_name
-from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets import departures, rows
 from swarm.manager.core.datasets.mounts import volume_name
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View, revision_id
@@ -22,6 +22,7 @@ from swarm.manager.core.store.objects import replacement_of
 from swarm.model.messages import copy_with
 from swarm.model.services.containers import is_container
 from swarm.model.services.settings import SHARED_VOLUMES
+from swarm.model.services.updates import is_withheld
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.volumes import (
     clean_path,
@@ -49,6 +50,23 @@ def check_transaction(view: View, transaction: api.Transaction) -> None:
     )
     if error := _describe_refusal(changes):
         raise FailedPrecondition(error)
+    spec_by_id = {row.service_id: row.spec for row in new_revisions(transaction)}
+    for service in (change.replace.service for change in transaction.changes):
+        if service.stable_revision and service.id in spec_by_id:
+            _check_added_replicas(view, service, spec_by_id[service.id])
+
+
+def _check_added_replicas(view: View, service: api.Service, spec: api.ServiceSpec) -> None:
+    """Refuse replicas that would fill a volume which a waiting update then takes from them."""
+    count, stable = spec.replicated.replicas, view.spec(service.id, service.stable_revision)
+    grows = count > view.current_spec(service.id).replicated.replicas
+    if stable and grows and is_withheld(service, count):
+        for user in departures.list_switched(view, service, stable, spec):
+            raise FailedPrecondition(
+                f"New replicas of {service.name} would start with the old mount at {user.target}, "
+                "and lose sight of their data when the update continues. Change the number of "
+                "replicas before or after this update."
+            )
 
 
 def judge_rename(view: View, old: api.Service, spec: api.ServiceSpec) -> str:

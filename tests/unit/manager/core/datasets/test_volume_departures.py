@@ -4,6 +4,8 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.datasets.departures import find_switched_path
+from swarm.manager.core.errors import InvalidRequest
+from swarm.model.services.settings import CANARY
 from tests.support.cores.data_cluster import DataCluster, db
 
 
@@ -63,6 +65,20 @@ def test_global_task_leaves_only_the_volume_on_its_node(cluster: DataCluster) ->
     cluster.obey()
     found = ((row.node_id, one) for row in cluster.store.rows(api.Dataset) for one in row.volumes)
     assert [(node, one.name) for node, one in found if one.users[0].has_left] == [("a", "old")]
+
+
+def test_replica_isnt_added_while_a_new_mount_waits(cluster: DataCluster) -> None:
+    def shards(source: str, replicas: int) -> api.ServiceSpec:
+        spec = db(f"{source}{{{{.Task.Slot}}}}:/d", replicas=replicas)
+        spec.annotations.labels[CANARY.label] = "1"
+        return spec
+
+    cluster.deploy(shards("old", 2))
+    cluster.allow_leaving("old1", "old2")
+    cluster.deploy(shards("new", 2))
+    with pytest.raises(InvalidRequest, match="would start with the old mount at /d"):
+        cluster.deploy(shards("new", 3))
+    cluster.deploy(shards("new", 1))
 
 
 def test_consent_to_leave_a_volume_outlasts_a_restart(cluster: DataCluster) -> None:
