@@ -177,8 +177,9 @@ def restore(
     else:
         click.echo(
             "Keep the old managers switched off. Find nodes that are down with 'swarmctl node ls', "
-            "and remove the ones that won't return.\nTo add managers, run 'swarmctl swarm "
-            "join-token manager'."
+            "and remove the ones that won't return. If data was moved or restored after this "
+            "backup, its service can run on the older data until the new node is up.\n"
+            "To add managers, run 'swarmctl swarm join-token manager'."
         )
         _list_tokens(session.client)
     if volumes or rehearse:

@@ -69,6 +69,8 @@ def add_target(cluster, location: str = "s3:host/bucket", name: str = "offsite",
 class DataCluster(SmallCluster):
     """The workers a and b, the paused manager m, and the stack "g". Commands return warnings."""
 
+    reports_data = True
+
     def __init__(self) -> None:
         super().__init__()
         # These map a node's id and a generation's id to what the node has.

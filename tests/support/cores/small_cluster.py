@@ -24,6 +24,9 @@ SECOND = 1_000_000_000
 class SmallCluster:
     """A cluster for test scenarios. Names such as "a" or "web" also serve as object ids."""
 
+    # If False, a new node counts as having reported an empty disk.
+    reports_data = False
+
     def __init__(self, seed: int = 1, **budget: int) -> None:
         self.store = Store(check_mutation=True)
         self.ids = RandomIds(random.Random(seed).getrandbits)
@@ -162,6 +165,8 @@ class SmallCluster:
         description = api.NodeDescription(hostname=name, resources=resources)
         number = pick_node_number(self.store, name)
         node = api.Node(id=name, spec=spec, description=description, number=number)
+        if not self.reports_data:
+            node.reported_incarnation = self.store.incarnation
         self.propose(lambda draft: draft.create(node))
         self.revive(name)
 

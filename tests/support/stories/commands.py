@@ -18,7 +18,6 @@ from simulator.world.volumes import Volume
 from swarm import api
 from swarm.client import SwarmError
 from swarm.client.operations import volumes
-from swarm.manager.core.datasets.rows import is_per_node_dataset
 from swarm.model.services.containers import REMOVE_AFTER_NS, is_container, new_container_spec
 from swarm.model.services.settings import CANARY, SCHEDULE
 from swarm.model.transfers import has_ended
@@ -456,8 +455,7 @@ class Story(RuleBasedStateMachine):
     def node_rm(self, node, abandon):
         self.client.nodes.remove(node, force=True, abandon_volumes=abandon)
         here = [one for one in self.volumes.values() if one.node_id == node]
-        # A global service's data is forgotten with its node.
-        ids = {one.dataset_id for one in here if abandon or is_per_node_dataset(one)}
+        ids = {one.dataset_id for one in here if abandon}
         self.memory.allow_hiding(lambda _, sight: sight.dataset_id in ids)
 
     @command(node=WORKER)

@@ -55,6 +55,8 @@ class Memory:
         self._deleted: set[tuple[str, str]] = set()
         # A replica is an owner with a slot, or with a disk if the service is global.
         self._sight_by_replica: dict[tuple[Owner, int | VolumeStore], Sight] = {}
+        # Each service's name with a volume that the user has ever let it leave.
+        self._left: set[tuple[str, str]] = set()
         self._ended_transfer_ids: set[str] = set()
         # Maps each disk whose node has missed a recovery to the time until which that excuses.
         self._absent_until_by_disk: dict[VolumeStore, float] = {}
@@ -76,7 +78,9 @@ class Memory:
     def _visit_replica(self, view: api.ServiceView, task: api.Task, volume: Volume) -> None:
         owner, name = _owner_of(view), volume.name
         replica = (owner, task.slot or self._world.disk_of(task.node_id).store)
-        before = self._sight_by_replica.get(replica, Sight(name, "", set()))
+        # A node that was away can start an earlier spec, on a volume that the service is leaving.
+        is_late = task.revision != view.service.task_revision and (owner.name, name) in self._left
+        before = self._sight_by_replica.get(replica, Sight(name, "", set(), may_leave=is_late))
         has_left = before.volume != name
         missing = set() if has_left and before.may_leave else before.rows - rows_in(volume)
         if hidden := missing - self._read_unknowable():
@@ -144,6 +148,7 @@ class Memory:
                 sight.rows.clear()
 
     def allow_leaving(self, service: str, volume: str) -> None:
+        self._left.add((service, volume))
         for (owner, _), sight in self._sight_by_replica.items():
             sight.may_leave |= (owner.name, sight.volume) == (service, volume)
 

@@ -14,6 +14,7 @@ from swarm.manager.core.controlapi.annotations import check_name
 from swarm.manager.core.controlapi.backup_targets import find_target
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.coverage import has_living_sibling, is_current, target_of_last
+from swarm.manager.core.datasets.generations import describe_doubt
 from swarm.manager.core.datasets.members import device_of
 from swarm.manager.core.datasets.policy import policy_of, saved_folders, specs_of_owner
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
@@ -195,6 +196,11 @@ def _choose_backups(
             continue
         if not own:
             warnings.append(f"The {what} on {dataset.hostname or 'no node'} has no backup.")
+        elif request.only_lost and dataset.forks:
+            warnings.append(
+                f"No backup is restored, because {describe_doubt(view, dataset)} To take the "
+                f"backup instead, run `swarmctl backup restore {reference}`."
+            )
         elif request.only_lost and has_living_sibling(view, dataset):
             warnings.append(
                 f"The {what} on {dataset.hostname} isn't restored, because other replicas may have "

@@ -73,7 +73,8 @@ def describe_awaited(view: View) -> str:
     for incarnation in sorted({*view.index_keys(api.Node, by_reported_incarnation)}):
         found = view.find(api.Node, by_reported_incarnation, incarnation)
         if incarnation != view.incarnation and (node := next(iter(found), None)) is not None:
-            return f"{rows.unique_name(view, node)} hasn't reported its data since the recovery"
+            name = rows.unique_name(view, node)
+            return f"node {name} hasn't reported its data since the recovery. Wait a few seconds."
     return ""
 
 

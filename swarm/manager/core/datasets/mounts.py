@@ -9,7 +9,7 @@ from typing import NamedTuple
 from swarm import api
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.generations import describe_awaited, describe_doubt
-from swarm.manager.core.store import View, is_down
+from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_mounted_volume, by_outside_volume, by_user
 from swarm.model.gotemplate import UNTRUSTED_LIMITS, Template, TemplateError
 from swarm.model.limits import DATASET_VOLUMES_MAX
@@ -197,18 +197,17 @@ def locate_data(view: View, task: api.Task, declared: Iterable[str] = ()) -> Loc
             location.obstacle = location.obstacle or (doubts[0] if all(doubts) else "")
         elif not is_folder(need.name):
             location.new.append(need)
-            awaited = describe_awaited(view) or _describe_rejoined(view, task, need)
+            awaited = describe_awaited(view) or _describe_unreported(view, task)
             location.obstacle = location.obstacle or awaited
     return location
 
 
-def _describe_rejoined(view: View, task: api.Task, need: Need) -> str:
+def _describe_unreported(view: View, task: api.Task) -> str:
     """Say so if a global task's new node may be a former node's machine, which has its data."""
     node = None if task.slot else view.node(task.node_id)
     if node is None or node.HasField("reported_incarnation"):
         return ""
-    is_gone = any(is_down(view.node(row.node_id)) for row in rows.with_volume(view, need.name))
-    return f"{rows.unique_name(view, node)} hasn't reported its data yet" if is_gone else ""
+    return f"node {rows.unique_name(view, node)} hasn't reported its data yet"
 
 
 def _find_holders(view: View, location: Location, need: Need) -> list[api.Dataset]:

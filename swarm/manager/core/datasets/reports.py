@@ -23,6 +23,7 @@ from swarm.manager.core.store.objects import hostname_of
 from swarm.model.limits import ANCESTORS_MAX, FORKS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.transfers import has_ended
+from swarm.model.units import NS_PER_SECOND
 from swarm.model.volumes import VOLUME_NAME, is_folder, is_member_name
 
 _ID = re.compile(r"[0-9a-z]{1,64}")
@@ -79,16 +80,23 @@ def ingest_report(draft: Draft, node: api.Node) -> None:
                 draft.replace(adopted)
         elif generation.is_from_test:
             continue
-        # A later incarnation is a copy of this cluster, and our tasks have kept the ancestor.
-        elif (
-            descends_from(generation, ours.generation)
-            and generation.incarnation <= draft.incarnation
-        ):
+        elif descends_from(generation, ours.generation) and not _is_from_copy(draft, ours, theirs):
             draft.replace(_without_settled_forks(draft, _adopt(ours, theirs, node)))
         elif _has_forked(draft, ours, theirs) and len(ours.forks) < FORKS_MAX:
             forked, place = copy_with(ours), api.GenerationPlace(id=generation.id, node_id=node.id)
             forked.forks.extend([] if place in ours.forks else [place])
             draft.replace(forked)
+
+
+def _is_from_copy(view: View, ours: api.Dataset, theirs: api.Dataset) -> bool:
+    """Return True if a copy of the cluster has made the generation, while our tasks kept ours.
+
+    An incarnation is the second at which its recovery began. A wrong clock only causes a fork.
+    """
+    incarnation = theirs.generation.incarnation
+    backed_up_at_s = ours.backup.last.taken_at_ns // NS_PER_SECOND
+    began_before_backup = ours.generation.incarnation < incarnation < backed_up_at_s
+    return began_before_backup or incarnation > view.incarnation
 
 
 def _without_settled_forks(view: View, dataset: api.Dataset) -> api.Dataset:

@@ -40,18 +40,16 @@ def _list_unmet_preconditions(view: View, nodes: NodeSet, transfer: api.Transfer
         yield from _check_target(view, transfer, "")
         return
     dataset = dataset_of(view, transfer)
-    yield from _check_unchanged(view, transfer, dataset)
+    yield from _check_unchanged(transfer, dataset)
     if transfer.kind in _READING_KINDS and dataset.node_id:
         yield from _check_node(view, dataset.node_id, "has the data")
-        if doubt := generations.describe_doubt(view, dataset):
-            yield doubt[0].upper() + doubt[1:]
+        yield from _as_sentence(generations.describe_doubt(view, dataset))
     if transfer.repository and transfer.phase <= api.TRANSFER_PHASE_COPYING:
         yield from _check_target(view, transfer, dataset.node_id)
     if transfer.kind == api.TRANSFER_KIND_BACKUP:
         yield from _check_saved(view, transfer, dataset)
         return
-    if awaited := generations.describe_awaited(view):
-        yield f"Node {awaited}. Try again in a few seconds."
+    yield from _as_sentence(generations.describe_awaited(view))
     if transfer.kind == api.TRANSFER_KIND_MOVE:
         yield from _check_movable(view, transfer, dataset)
     else:
@@ -65,6 +63,11 @@ def _list_unmet_preconditions(view: View, nodes: NodeSet, transfer: api.Transfer
         yield from _check_destination(Destinations(view, nodes, dataset), transfer)
 
 
+def _as_sentence(reason: str) -> Iterator[str]:
+    if reason:
+        yield reason[0].upper() + reason[1:]
+
+
 def _check_node(view: View, node_id: str, role: str) -> Iterator[str]:
     node = view.node(node_id)
     if node is None:
@@ -73,14 +76,12 @@ def _check_node(view: View, node_id: str, role: str) -> Iterator[str]:
         yield f"Node {hostname_of(node)}, which {role}, is down."
 
 
-def _check_unchanged(view: View, transfer: api.Transfer, dataset: api.Dataset) -> Iterator[str]:
+def _check_unchanged(transfer: api.Transfer, dataset: api.Dataset) -> Iterator[str]:
     """Yield a reason if the dataset is no longer the one that the user has seen."""
     is_waiting = is_backup(transfer) and not is_running(transfer)
     is_same = (transfer.generation_id, transfer.node_id) == (dataset.generation.id, dataset.node_id)
     if not (is_same or (is_waiting and dataset.node_id)):
         yield "The data was removed, moved or replaced meanwhile. Run the command again."
-    if not dataset.generation.id and transfer.kind != api.TRANSFER_KIND_IMPORT:
-        yield from _check_names_free(view, transfer)
 
 
 def _check_names_free(view: View, transfer: api.Transfer) -> Iterator[str]:
@@ -113,7 +114,7 @@ def _check_replaced(view: View, transfer: api.Transfer, dataset: api.Dataset) ->
         yield f"Node {hostname_of(node)}, which has the data, is down."
     if len({one.name for one in (*dataset.volumes, *transfer.volumes)}) > DATASET_VOLUMES_MAX:
         yield f"A stack can have at most {DATASET_VOLUMES_MAX} volumes on a node. Remove some."
-    if dataset.generation.id and transfer.kind != api.TRANSFER_KIND_IMPORT:
+    if transfer.kind != api.TRANSFER_KIND_IMPORT:
         yield from _check_names_free(view, transfer)
     for volume in transfer.volumes if transfer.kind != api.TRANSFER_KIND_RESET else ():
         if volume.device:

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import volumes
+from swarm.manager.core.controlapi import node, volumes
 from swarm.manager.core.datasets.generations import begin_generation, head_of
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.limits import ANCESTORS_MAX
@@ -227,10 +227,10 @@ def test_other_clusters_data_stops_no_service() -> None:
     assert (cluster.rows(), len(cluster.list_generations())) == (["row"], 1)
 
 
-def forge_descendant(cluster: DataCluster, node: str) -> api.Dataset:
+def forge_descendant(cluster: DataCluster, name: str) -> api.Dataset:
     forged = copy_with(cluster.dataset(), node_id="elsewhere")
     forged.generation.CopyFrom(begin_generation(cluster.store, "evil", [forged.generation], "", 0))
-    cluster.manifests[node, "evil"], cluster.disks[node, "evil"] = forged, {}
+    cluster.manifests[name, "evil"], cluster.disks[name, "evil"] = forged, {}
     return forged
 
 
@@ -313,6 +313,42 @@ def test_descendant_from_a_copy_of_the_cluster_is_a_fork() -> None:
     restore_on_spare(cluster, is_test=False)
     cluster.rejoin("x", "c")
     assert "has different writes on a and on c" in cluster.why_pending()
+
+
+def test_spare_machines_old_restore_doesnt_beat_a_backup() -> None:
+    cluster = shop()
+    restore_on_spare(cluster, is_test=False)
+    cluster.transfer("backup")
+    state = cluster.save_state()
+    for table in (cluster.manifests, cluster.disks):
+        table |= {("m", key): one for (at, key), one in table.items() if at == "x"}
+    cluster.silent = {"a"}
+    cluster.recover(state)
+    assert cluster.plan("restore", only_lost=True, replace_silent=True) == []
+    assert "has different writes on a and on m" in cluster.warnings[0]
+    cluster.transfer("restore", replace_silent=True)
+    assert cluster.rows() == ["row", "later"]
+
+
+def test_restore_after_an_earlier_recovery_beats_a_backup() -> None:
+    cluster = shop()
+    cluster.transfer("backup")
+    state = cluster.save_state()
+    cluster.silent = {"a"}
+    cluster.recover(state)
+    cluster.transfer("restore", replace_silent=True)
+    cluster.rows().append("later")
+    cluster.recover(state)
+    assert cluster.rows() == ["row", "later"]
+
+
+def test_removed_machine_keeps_a_global_services_data() -> None:
+    cluster = cluster_with_rows("g_data:/d", replicas=None)
+    cluster.lose("a")
+    cluster.submit(node.remove(cluster.store, "a", False, "ann"))
+    cluster.rejoin("a", "c")
+    (task,) = cluster.store.tasks_of_node("c")
+    assert cluster.disks["c", task.volumes[0].generation_id] == {"g_data": ["row"]}
 
 
 def test_retired_generation_keeps_the_list_of_all_volumes() -> None:
