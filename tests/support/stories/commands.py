@@ -33,6 +33,7 @@ _STACK_OWNER = api.DatasetOwner(name=STACK, is_stack=True)
 _SETTLE_S = 7.0
 _COPY_ADVICE = re.compile(r"`swarmctl volume create --from (\S+) (\S+)`")
 _ABANDON_ADVICE = re.compile(r"`swarmctl volume abandon --service (\S+) (\S+)`")
+_LEFT_WARNING = re.compile(r"wrote to (.*)\. This one doesn't")
 # The Control methods that some rule sends.
 RULED_METHODS: set[str] = set()
 
@@ -196,7 +197,10 @@ class Story(RuleBasedStateMachine):
     @command("CreateService", name=NAMES, kind=KINDS, mount=MOUNTS)
     def service_create(self, name, kind, mount):
         self.is_plain = False
-        self.client.services.create(new_spec(name, kind, mount))
+        warnings = self.client.services.create(new_spec(name, kind, mount)).warnings
+        for names in _LEFT_WARNING.findall("\n".join(warnings)):
+            for volume in re.split(", | and ", names):
+                self.memory.allow_leaving(name, volume)
 
     @command("CreateService", rm=FLAG, mount=MOUNTS)
     def container_run(self, rm, mount):

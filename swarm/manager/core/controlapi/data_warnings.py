@@ -20,14 +20,14 @@ from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
 from swarm.model.stacks.project_files import sent_file_version
 from swarm.model.stacks.stacks import STACK_LABEL, stack_of
 from swarm.model.units import join_names
-from swarm.model.volumes import is_local_volume
+from swarm.model.volumes import clean_path, is_local_volume
 
 
 def warn_of_data(view: View, transaction: api.Transaction) -> list[str]:
     """Return the warnings for a transaction that hasn't been applied yet."""
     revisions = new_revisions(transaction)
     return [
-        *_describe_inherited(view, revisions),
+        *(text for row in revisions for text in _describe_inherited(view, row)),
         *_describe_split(view, revisions),
         *_describe_missing_external(view, revisions),
         *(text for row in revisions for text in _describe_older_secrets(view, row)),
@@ -35,24 +35,26 @@ def warn_of_data(view: View, transaction: api.Transaction) -> list[str]:
     ]
 
 
-def _describe_inherited(view: View, revisions: Iterable[api.ServiceRevision]) -> Iterator[str]:
-    """Yield a warning if a service outside a stack finds the data of a removed namesake."""
-    created = (row.spec for row in revisions if view.service(row.service_id) is None)
-    names = {
-        volume.name
-        for spec in created
-        if not stack_of(spec.annotations.labels)
-        for dataset in view.find(api.Dataset, by_user, spec.annotations.name)
-        for volume in dataset.volumes
-        if volume.is_unnamed
-        and volume.created
-        and volume.name.startswith(f"{spec.annotations.name}.")
-    }
-    if names:
+def _describe_inherited(view: View, row: api.ServiceRevision) -> Iterator[str]:
+    """Yield what becomes of a removed namesake's data, if a service outside a stack is new."""
+    name, mounts = row.spec.annotations.name, row.spec.task.container.mounts
+    if view.service(row.service_id) is not None or stack_of(row.spec.annotations.labels):
+        return
+    inherited, left, targets = set[str](), set[str](), {clean_path(one.target) for one in mounts}
+    volumes = (one for data in view.find(api.Dataset, by_user, name) for one in data.volumes)
+    for volume in (one for one in volumes if one.created):
+        users = (one for one in volume.users if one.service == name and one.writes)
+        if volume.is_unnamed and volume.name.startswith(f"{name}."):
+            inherited.add(volume.name)
+        elif any(not (one.has_left or one.target in targets) for one in users):
+            left.add(volume.name)
+    if inherited:
         yield (
-            f"A service of the same name gets back the data in {join_names(sorted(names))}. To "
+            f"A service of the same name gets back the data in {join_names(sorted(inherited))}. To "
             "start empty, remove the service, and then the volume with `swarmctl volume rm`."
         )
+    if left:
+        yield f"An earlier service {name} wrote to {join_names(sorted(left))}. This one doesn't."
 
 
 def _describe_split(view: View, revisions: Iterable[api.ServiceRevision]) -> Iterator[str]:

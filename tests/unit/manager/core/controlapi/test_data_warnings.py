@@ -20,6 +20,14 @@ def test_only_a_single_service_is_told_what_it_inherits() -> None:
         cluster.remove_service(cluster.task("single").service_id)
 
 
+@pytest.mark.parametrize("mounts", [(), ("old:/d",)])
+def test_new_service_is_told_that_it_lacks_a_namesakes_data(mounts: tuple[str, ...]) -> None:
+    cluster = cluster_with_rows("old:/d")
+    cluster.down()
+    said = cluster.submit(service.create(cluster.store, db(*mounts), cluster.ids, "ann"))
+    assert said == ("" if mounts else "An earlier service g_db wrote to old. This one doesn't.")
+
+
 @pytest.mark.parametrize("cause", ["constraints", "cpus", "memory", ""])
 def test_deployment_says_if_the_data_is_forced_apart(cause: str) -> None:
     cluster, specs = DataCluster(), [db("g_data:/d"), db("g_files:/d", name="g_web")]
