@@ -29,6 +29,7 @@ _RECENT_NS = 2_000_000_000
 _SMALL_BYTES = 1 << 20  # rsync copies a smaller file about as fast as we compare it.
 _BLOCK_BYTES = 64 << 10
 _FICLONE = 0x40049409  # This number is from linux/fs.h.
+_WRITE_AND_WAIT = 7  # This is SYNC_FILE_RANGE_WRITE_AND_WAIT from linux/fs.h.
 # A running task may delete any file, or replace it with a link, a socket or a device.
 _REPLACED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO, errno.EACCES)
 _READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
@@ -114,10 +115,19 @@ def _settle(path: bytes, found: os.stat_result) -> bool:
         return False
     try:
         # A write through mmap changes the ctime only if its page was clean.
-        os.fdatasync(file)
+        _clean_pages(file)
         return os.fstat(file).st_ino == found.st_ino
     finally:
         os.close(file)
+
+
+def _clean_pages(file: int) -> None:
+    """Write the file's dirty pages. fdatasync would also flush the disk, once for each file."""
+    import ctypes  # The last pass starts faster without it.
+
+    whole_file = (ctypes.c_int64(0), ctypes.c_int64(0))
+    if ctypes.CDLL(None, use_errno=True).sync_file_range(file, *whole_file, _WRITE_AND_WAIT):
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def _walk_files(*, is_live: bool) -> Iterator[tuple[bytes, os.stat_result]]:
