@@ -281,16 +281,14 @@ class NodeVolumes:
             except grpc.aio.AioRpcError as error:
                 raise FailedPrecondition(error.details() or "The node has failed.") from None
 
-    async def ask_progress(
-        self, node_ids: Collection[str]
-    ) -> dict[str, Sequence[api.TransferProgress]]:
+    async def ask_progress(self, node_ids: Collection[str]) -> dict[str, api.NodeProgressResponse]:
         """Return the progress of the transfers on each node that answers, keyed by node id."""
 
-        async def ask(channel: grpc.aio.Channel, _node_id: str) -> Sequence[api.TransferProgress]:
+        async def ask(channel: grpc.aio.Channel, _node_id: str) -> api.NodeProgressResponse:
             request = api.NodeProgressRequest()
             answer = await VolumeNodeStub(channel).Progress(request, timeout=_PROGRESS_TIMEOUT_S)
             clamp_message(answer, FROM_NODE)
-            return [one for one in answer.transfers if one.activity.isprintable()]
+            return answer
 
         return await self._agents.ask(self._agents.addresses(node_ids), ask, _PROGRESS_TIMEOUT_S)
 

@@ -983,7 +983,9 @@ class TransferView(_message.Message):
         """Those that an import scales to 0."""
 
     @_builtins.property
-    def progress(self) -> Global___TransferProgress: ...
+    def progress(self) -> Global___TransferProgress:
+        """After the end, it has an activity until the node has put the new generation in place."""
+
     @_builtins.property
     def left_out(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The node's folders that a backup leaves out, although services write to them."""

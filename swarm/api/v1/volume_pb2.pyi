@@ -374,16 +374,22 @@ class NodeProgressResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     TRANSFERS_FIELD_NUMBER: _builtins.int
+    PENDING_IDS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def transfers(self) -> _containers.RepeatedCompositeFieldContainer[_transfer_pb2.TransferProgress]: ...
+    @_builtins.property
+    def pending_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The generations that the node is still building or putting in place."""
+
     def __init__(
         self,
         *,
         transfers: _abc.Iterable[_transfer_pb2.TransferProgress] | None = ...,
+        pending_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["transfers", b"transfers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pending_ids", b"pending_ids", "transfers", b"transfers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

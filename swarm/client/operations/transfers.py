@@ -41,11 +41,16 @@ def wait_for_transfers(
     # The managers forget a transfer an hour after its end, while another one may still run.
     while awaited := [key for key in ids if key not in ended_by_id]:
         views = _get_transfers(client, awaited)
-        ended_by_id |= {view.transfer.id: view for view in views if has_ended(view.transfer)}
-        if running := [view for view in views if not has_ended(view.transfer)]:
+        ended_by_id |= {view.transfer.id: view for view in views if _is_finished(view)}
+        if running := [view for view in views if not _is_finished(view)]:
             on_progress(running)
             time.sleep(_POLL_S)
     return [ended_by_id[key] for key in ids]
+
+
+def _is_finished(view: api.TransferView) -> bool:
+    """Return True if the transfer has ended, and its node has put the new data in place."""
+    return has_ended(view.transfer) and not view.progress.activity
 
 
 def _get_transfers(client: Client, ids: Sequence[str]) -> Sequence[api.TransferView]:

@@ -16,7 +16,7 @@ from swarm.manager.core.store import View
 from swarm.manager.core.transfers.concurrency_limits import waits_for
 from swarm.manager.core.transfers.destinations import dataset_of
 from swarm.manager.image_nodes import Upload
-from swarm.model.transfers import is_running, used_node_ids
+from swarm.model.transfers import has_ended, is_running, used_node_ids
 
 # A row takes at most this many of a request's ids: its own, a generation's and a dataset's.
 _IDS_PER_ROW = 3
@@ -82,7 +82,7 @@ class TransferMethods(BackupTargetMethods):
         rows = sorted(named if request.ids else store.rows(api.Transfer), key=_age_order)
         views = [_view_of(store, row) for row in rows]
         if request.with_progress:
-            await self._add_progress([view for view in views if is_running(view.transfer)])
+            await self._add_progress([view for view in views if _keeps_nodes_busy(view.transfer)])
         return api.ListTransfersResponse(transfers=views)
 
     @on_leader
@@ -100,9 +100,24 @@ class TransferMethods(BackupTargetMethods):
         for view in views:
             # The sender comes last, because it knows more than the receiver.
             for node_id in reversed(used_node_ids(view.transfer)):
-                for progress in by_node.get(node_id, ()):
-                    if progress.transfer_id == view.transfer.id:
-                        view.progress.CopyFrom(progress)
+                if node_id in by_node:
+                    _copy_progress(view, by_node[node_id])
+
+
+def _copy_progress(view: api.TransferView, answer: api.NodeProgressResponse) -> None:
+    if not has_ended(view.transfer):
+        for progress in answer.transfers:
+            if progress.transfer_id == view.transfer.id and progress.activity.isprintable():
+                view.progress.CopyFrom(progress)
+    elif view.transfer.next_id in answer.pending_ids:
+        view.progress.activity = "putting the data in place"
+
+
+def _keeps_nodes_busy(transfer: api.Transfer) -> bool:
+    """Return True if the transfer runs, or if a node may still be activating its generation."""
+    if has_ended(transfer):
+        return bool(transfer.to_node_id) and not transfer.error
+    return is_running(transfer)
 
 
 def _age_order(transfer: api.Transfer) -> tuple[int, str]:

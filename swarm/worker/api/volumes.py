@@ -72,7 +72,10 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
     async def Progress(  # type: ignore[override]
         self, request: api.NodeProgressRequest, context: Context
     ) -> api.NodeProgressResponse:
-        return api.NodeProgressResponse(transfers=self._steps.list_progress())
+        pending_ids = self._steps.inventory.agent.pending_generation_ids
+        return api.NodeProgressResponse(
+            transfers=self._steps.list_progress(), pending_ids=pending_ids
+        )
 
     async def ReadRepository(  # type: ignore[override]
         self, request: api.ReadRepositoryRequest, context: Context

@@ -58,6 +58,12 @@ class Generations:
         """
         return self._assigned is not None and self._saved is self._assigned
 
+    @property
+    def pending_ids(self) -> set[str]:
+        """The generations that are being built or put in place, unless that has failed."""
+        working_ids = self._assigned.working_ids if self._assigned else ()
+        return {*working_ids, *self.in_force} - {*self.active, *self.obstacles}
+
     def next_wakeup(self) -> float | None:
         return self._retries.next_wakeup()
 

@@ -135,6 +135,10 @@ class AgentCore:
         return self._generations.in_force
 
     @property
+    def pending_generation_ids(self) -> set[str]:
+        return self._generations.pending_ids
+
+    @property
     def connected(self) -> bool:
         """True if a manager has replied in the current session."""
         return self._session.is_up

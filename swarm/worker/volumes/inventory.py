@@ -34,6 +34,9 @@ class AgentView(Protocol):
     @property
     def datasets(self) -> Mapping[str, api.Dataset]: ...
 
+    @property
+    def pending_generation_ids(self) -> set[str]: ...
+
     def is_removable(self, generation_id: str) -> bool: ...
 
 

@@ -79,6 +79,10 @@ class StepNode:
     def next_id(self) -> str:
         return f"g{int(self.generation_id[1:]) + 1}"
 
+    @property
+    def pending_generation_ids(self) -> set[str]:
+        return set()
+
     def is_removable(self, generation_id: str) -> bool:
         return generation_id != self.generation_id
 

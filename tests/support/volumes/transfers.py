@@ -37,6 +37,7 @@ def find_volume(lab: Lab, name: str) -> api.Volume:
 
 def find_folder(lab: Lab, name: str) -> Path:
     volume = find_volume(lab, name)
+    assert volume.mountpoint, volume  # The empty path would be the machine's whole disk.
     return next(node for node in lab.nodes if node.name == volume.hostname).path(volume.mountpoint)
 
 

@@ -81,6 +81,16 @@ def test_backup_shows_its_progress_and_its_result(script, manager, swarmctl):
     ]
 
 
+def test_move_waits_until_the_data_is_in_place(script, manager, swarmctl):
+    ended, done = (view_of(api.TRANSFER_KIND_MOVE, ended_at_ns=1) for _ in range(2))
+    ended.progress.activity = "putting the data in place"
+    script.listings = [[ended], [done]]
+    assert swarmctl("volume", "move", "data").out.splitlines() == [
+        "move of service db: putting the data in place",
+        "Moved data of service db from beta to alpha.",
+    ]
+
+
 @pytest.mark.parametrize(
     ("fields", "error"),
     [

@@ -70,6 +70,16 @@ def test_prepared_task_never_starts_on_withdrawn_data(world, is_starting: bool):
     assert not world.containers["db"].starts
 
 
+def test_generation_is_pending_until_it_is_active(world):
+    world.send_data(working_ids=["g1"])
+    assert world.core.pending_generation_ids == {"g1"}
+    world.held = {effects.StoreManifest}
+    world.send_data(datasets=[a_dataset("g1")])
+    assert world.core.pending_generation_ids == {"g1"}
+    world.release(effects.StoreManifest)
+    assert not world.core.pending_generation_ids
+
+
 def test_changed_row_is_stored_and_tasks_do_not_wait(world):
     world.send_data(datasets=[a_dataset("g1")])
     world.held = {effects.StoreManifest}
