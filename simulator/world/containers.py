@@ -172,8 +172,7 @@ class Containers:
             return delay, events.PrepareFailed(run.task_id, str(error), True)
         self.by_task.setdefault(run.task_id, Container(run, mounts))
         data = [volume.name for volume in self.written_by(run.task_id)]
-        targets = {one.name: one.target for one in run.volumes if one.target and one.name in data}
-        return delay, events.Prepared(run.task_id, data, targets)
+        return delay, events.Prepared(run.task_id, data)
 
     def written_by(self, task_id: str) -> list[Volume]:
         """Return the volumes that a task's container can write to."""

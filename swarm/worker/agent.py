@@ -41,8 +41,8 @@ from swarm.worker.runtime.driver import (
 )
 from swarm.worker.runtime.mounts import (
     check_bind_sources,
-    describe_data,
     is_on_local_disk,
+    list_written,
     local_folders,
 )
 from swarm.worker.session import ManagerStreams, OpenChannel
@@ -314,8 +314,8 @@ class Agent:
                 run = await self._steps.inventory.provide_folders(run)
             async with self._preparing:
                 with CONTAINER_ACTIONS["create"].measure():
-                    targets = await self._runtime.prepare(run)
-            data, targets = describe_data(run, targets, await self._list_local(run, targets))
+                    mounted = await self._runtime.prepare(run)
+            data = list_written(run, mounted, await self._list_local(run, mounted))
             data += await asyncio.to_thread(local_folders, folders) if folders else ()
         except PathsDeclared as declared:
             self.deliver(events.PathsDeclared(run.task_id, declared.paths))
@@ -326,7 +326,7 @@ class Agent:
             cause = error.cause if isinstance(error, RuntimeRefused) else api.TASK_CAUSE_OTHER
             self.deliver(events.PrepareFailed(run.task_id, text, refused, is_node, cause))
         else:
-            self.deliver(events.Prepared(run.task_id, data, targets, found))
+            self.deliver(events.Prepared(run.task_id, data, found))
 
     async def _list_local(self, run: TaskRun, names: Iterable[str]) -> list[str]:
         """Return those of the runtime's own volumes that are on the node's disk."""

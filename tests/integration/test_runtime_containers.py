@@ -243,7 +243,7 @@ async def test_unnamed_volume_stays_in_its_generation(
             volume = RunVolume("db.data", "/data", key, folder=str(tmp_path / key / "_data"))
             run = dataclasses.replace(run, volumes=(volume,))
         for _ in range(2):
-            assert await runtime.prepare(run) == ({"db.data": "/data"} if key else {})
+            assert await runtime.prepare(run) == (["db.data"] if key else [])
         await runtime.start(task_id)
         await runtime.wait(task_id)
         said = [data for _, data in await output(runtime, task_id)]

@@ -172,26 +172,6 @@ Global___ContainerStatus: _TypeAlias = ContainerStatus  # noqa: Y015
 class TaskStatus(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    @_typing.final
-    class TargetsEntry(_message.Message):
-        DESCRIPTOR: _descriptor.Descriptor
-
-        KEY_FIELD_NUMBER: _builtins.int
-        VALUE_FIELD_NUMBER: _builtins.int
-        key: _builtins.str
-        value: _builtins.str
-        def __init__(
-            self,
-            *,
-            key: _builtins.str = ...,
-            value: _builtins.str = ...,
-        ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
-        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
-
     STATE_FIELD_NUMBER: _builtins.int
     TIMESTAMP_NS_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
@@ -200,7 +180,6 @@ class TaskStatus(_message.Message):
     ENDPOINTS_FIELD_NUMBER: _builtins.int
     CAUSE_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
-    TARGETS_FIELD_NUMBER: _builtins.int
     DECLARED_PATHS_FIELD_NUMBER: _builtins.int
     FOUND_PATHS_FIELD_NUMBER: _builtins.int
     NEVER_STARTED_FIELD_NUMBER: _builtins.int
@@ -226,10 +205,6 @@ class TaskStatus(_message.Message):
         """The volumes and bind-mounted folders on the node's own disk that the task can write to."""
 
     @_builtins.property
-    def targets(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """Maps each anonymous volume in `data` to its path in the container."""
-
-    @_builtins.property
     def declared_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The image's VOLUME paths that the task has no volume for. It stays PREPARING until it gets
         them, or is replaced by a task on another node.
@@ -250,7 +225,6 @@ class TaskStatus(_message.Message):
         endpoints: _abc.Iterable[Global___PortEndpoint] | None = ...,
         cause: Global___TaskCause.ValueType = ...,
         data: _abc.Iterable[_builtins.str] | None = ...,
-        targets: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         declared_paths: _abc.Iterable[_builtins.str] | None = ...,
         found_paths: _abc.Iterable[_builtins.str] | None = ...,
         never_started: _builtins.bool = ...,
@@ -258,7 +232,7 @@ class TaskStatus(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["container", b"container"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "declared_paths", b"declared_paths", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "state", b"state", "targets", b"targets", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "declared_paths", b"declared_paths", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -247,8 +247,6 @@ class Prepared:
     task_id: str
     # The volumes and folders on the node's own disk that the task can write to.
     data: Sequence[str] = ()
-    # Maps an unnamed volume's name to its path in the container.
-    targets: Mapping[str, str] = field(default_factory=dict[str, str])
     found_paths: Sequence[str] = ()
 
 

@@ -31,7 +31,6 @@ def next_status(
     status = api.TaskStatus(state=state, timestamp_ns=at_ns, message=previous.message)
     status.data.extend(previous.data)
     status.found_paths.extend(previous.found_paths)
-    status.targets.update(previous.targets)
     status.never_started = (
         previous.state < api.TASK_STATE_STARTING and state > api.TASK_STATE_RUNNING
     )

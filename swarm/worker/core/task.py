@@ -448,7 +448,6 @@ class TaskStateMachine:
             if self.status.state < api.TASK_STATE_READY:
                 self.status.data[:] = prepared.data
                 self.status.found_paths[:] = prepared.found_paths
-                self.status.targets.update(prepared.targets)
             self._finish_step(Phase.CREATED)
             self._set_state(api.TASK_STATE_READY, "prepared", now_ns)
 

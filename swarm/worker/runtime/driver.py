@@ -595,8 +595,8 @@ class Runtime(Protocol):
         """Set up overlay networking, and return "" on success or the reason for failure."""
         return f"the {self.name} runtime can't connect tasks to networks"
 
-    async def prepare(self, run: TaskRun) -> dict[str, str]:
-        """Create the task's container unless it exists, and return its volumes' paths by name.
+    async def prepare(self, run: TaskRun) -> Sequence[str]:
+        """Create the task's container unless it exists, and return its volumes' names.
 
         Raise RuntimeRefused if a setting isn't supported or the image doesn't exist, and
         PathsDeclared if the task lacks volumes. Neither leaves a new volume behind.

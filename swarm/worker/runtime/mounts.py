@@ -116,11 +116,6 @@ def own_volume_names(run: TaskRun) -> list[str]:
     return [name for name in volume_names(run.container.mounts) if name not in run.folder_by_volume]
 
 
-def volume_targets(mounts: Sequence[api.Mount]) -> dict[str, str]:
-    """Map the name of each volume to its path in the container."""
-    return {mount.source: clean_path(mount.target) for mount in mounts if is_named_volume(mount)}
-
-
 class HostMount(NamedTuple):
     point: Path
     file_system: str
@@ -152,18 +147,15 @@ def file_system_type(path: Path) -> str:
     return mount.file_system if mount else ""
 
 
-def describe_data(
-    run: TaskRun, target_by_name: Mapping[str, str], local: Collection[str]
-) -> tuple[list[str], dict[str, str]]:
-    """Return the volumes on the node's disk that a task can write to, and the unnamed ones' paths.
+def list_written(run: TaskRun, mounted: Collection[str], local: Collection[str]) -> list[str]:
+    """Return the volumes on the node's disk that a task can write to.
 
-    `target_by_name` has the container's volumes. `local` are the runtime's own ones on the disk.
+    `mounted` are the container's volumes. `local` are the runtime's own ones on the disk.
     """
     mounts = run.container.mounts
     read_only = set(volume_names(mounts)) - set(writable_sources(mounts, api.MOUNT_TYPE_VOLUME))
-    own = [one for one in run.volumes if one.generation_id and one.name in target_by_name]
-    names = {*local, *(volume.name for volume in own)} - read_only
-    return sorted(names), {volume.name: volume.target for volume in own if volume.target}
+    own = (one.name for one in run.volumes if one.generation_id and one.name in mounted)
+    return sorted({*local, *own} - read_only)
 
 
 def local_folders(paths: Iterable[str]) -> list[str]:

@@ -84,7 +84,7 @@ class FakeRuntime(Runtime):
     def images(self) -> FakeImages:
         return self._images
 
-    async def prepare(self, run: TaskRun) -> dict[str, str]:
+    async def prepare(self, run: TaskRun) -> Sequence[str]:
         self.calls.append(("prepare", run.task_id))
         for planned in (self.refusals, self.failures):
             if run.task_id in planned:

@@ -48,12 +48,7 @@ from swarm.worker.runtime.docker.subpaths import Subpaths
 from swarm.worker.runtime.docker.volume_helper import VolumeHelper
 from swarm.worker.runtime.docker.volumes import DockerVolumes
 from swarm.worker.runtime.measured import find_group, measure_container
-from swarm.worker.runtime.mounts import (
-    container_mounts,
-    make_volume_folders,
-    volume_names,
-    volume_targets,
-)
+from swarm.worker.runtime.mounts import container_mounts, make_volume_folders, volume_names
 from swarm.worker.runtime.oci import cgroup
 from swarm.worker.runtime.pauses import Freezer, PauseFailed, Pauses, between_pauses
 from swarm.worker.runtime.task_files import MountedFile, TaskFiles
@@ -186,7 +181,7 @@ class DockerRuntime(driver.Runtime):
         async with engine_errors("connect Docker to the node's router"):
             return await self._networks.use_router(links, engine_url(self._host))
 
-    async def prepare(self, run: driver.TaskRun) -> dict[str, str]:
+    async def prepare(self, run: driver.TaskRun) -> Sequence[str]:
         files = await finish_in_thread(self._files.write, run.task_id, run.files)
         image = run.container.image
         if is_demo(image):
@@ -210,8 +205,8 @@ class DockerRuntime(driver.Runtime):
 
     async def _ensure_created(
         self, run: driver.TaskRun, files: Sequence[MountedFile], image: str
-    ) -> dict[str, str]:
-        """Create or adopt the task's container, and return its volumes' paths by name.
+    ) -> list[str]:
+        """Create or adopt the task's container, and return its volumes' names.
 
         Raise DockerError if Docker refuses.
         """
@@ -242,7 +237,7 @@ class DockerRuntime(driver.Runtime):
         await self._check_image(shown["Id"], self._container_ids[run.task_id])
         if any(mount.type == api.MOUNT_TYPE_VOLUME for mount in mounts):
             await self._check_dev_null(run)
-        return volume_targets(mounts)
+        return volume_names(mounts)
 
     async def _build_config(
         self, run: driver.TaskRun, files: Sequence[MountedFile], image: str

@@ -53,7 +53,7 @@ from swarm.worker.runtime.mounts import (
     check_inherits_nothing,
     container_mounts,
     own_volume_names,
-    volume_targets,
+    volume_names,
 )
 from swarm.worker.runtime.oci import bundle, cgroup, execution
 from swarm.worker.runtime.oci.container import main_command
@@ -164,12 +164,12 @@ class OciRuntime(MonitoredRuntime):
         self._network.links = links
         return ""
 
-    async def prepare(self, run: TaskRun) -> dict[str, str]:
+    async def prepare(self, run: TaskRun) -> Sequence[str]:
         task = self.task_dir(run.task_id)
         async with self._preparing.setdefault(run.task_id, asyncio.Lock()):
             made = task.read_run()
             if made is not None:
-                return made.get("targets") or dict.fromkeys(made["volumes"], "")
+                return made["mounted_volumes"]
             if task.exists():
                 # Clean up after an agent that crashed while preparing this task.
                 await self._tear_down(run.task_id)
@@ -190,7 +190,7 @@ class OciRuntime(MonitoredRuntime):
             except OSError as error:
                 await self._tear_down(run.task_id)
                 raise RuntimeFailed(f"cannot create the container: {error}") from None
-            return volume_targets(run.container.mounts)
+            return volume_names(run.container.mounts)
 
     async def _get_image(self, reference: str) -> StoredImage:
         if is_demo(reference):
@@ -416,7 +416,7 @@ def _run_record(run: TaskRun, image: dict[str, Any]) -> dict[str, Any]:
         "command": main_command(run, image),
         "host_pid": run.container.host_pid,
         "volumes": own_volume_names(run),
-        "targets": volume_targets(run.container.mounts),
+        "mounted_volumes": volume_names(run.container.mounts),
         "written_volumes": writable_sources(run.container.mounts, api.MOUNT_TYPE_VOLUME),
         "owns_volume": any(
             mount.type == api.MOUNT_TYPE_VOLUME and not mount.source

@@ -6,6 +6,7 @@ because that command was written for a container and would act on the user's own
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from copy import deepcopy
 from dataclasses import replace
 
@@ -31,7 +32,7 @@ class DemoRuntime(ProcessRuntime):
         # The process runtime's test task is a command, which this runtime would refuse.
         return ""
 
-    async def prepare(self, run: TaskRun) -> dict[str, str]:
+    async def prepare(self, run: TaskRun) -> Sequence[str]:
         if code := find_foreign_code(run.container):
             raise _refuse(f"run {code}")
         # Variables such as LD_PRELOAD would make our server load foreign code.

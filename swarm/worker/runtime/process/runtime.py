@@ -19,7 +19,7 @@ import shutil
 import signal
 import socket
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple, Self, TypedDict
 
@@ -104,10 +104,10 @@ class ProcessRuntime(MonitoredRuntime):
             raise RuntimeFailed(f"cannot start a process: {error}") from None
         return ""
 
-    async def prepare(self, run: TaskRun) -> dict[str, str]:
+    async def prepare(self, run: TaskRun) -> Sequence[str]:
         task = self.task_dir(run.task_id)
         if task.read_run() is not None:
-            return {}
+            return []
         content = _run_record(run)
         try:
             (task.path / "work").mkdir(parents=True, exist_ok=True)
@@ -118,7 +118,7 @@ class ProcessRuntime(MonitoredRuntime):
             task.write_run(content)
         except OSError as error:
             raise RuntimeFailed(f"cannot write {error.filename}: {error.strerror}") from None
-        return {}
+        return []
 
     def _write_files(self, run: TaskRun, user: User | None) -> list[str]:
         """Write the task's secrets and configs to files.

@@ -422,14 +422,12 @@ def test_standalone_container_reports_each_health_change(world):
     assert world.status("t1") == status
 
 
-def test_status_says_where_anonymous_volumes_are_mounted(world):
+def test_status_has_the_paths_that_the_task_has_found(world):
     world.held = {effects.Prepare}
     world.assign("t1", desired=api.TASK_STATE_READY)
     world.settle()
-    targets = {"web.data": "/data"}
-    world.answer(effects.Prepare, events.Prepared("t1", targets=targets, found_paths=["/srv"]))
+    world.answer(effects.Prepare, events.Prepared("t1", found_paths=["/srv"]))
     world.pass_time(1)
-    assert world.status("t1").targets == targets
     assert world.status("t1").found_paths == ["/srv"]
     assert not world.status("t1").never_started
 

@@ -9,7 +9,7 @@ import pytest
 from swarm import api
 from swarm.model.limits import VOLUME_TARGET_MAX
 from swarm.worker.runtime.driver import PathsDeclared, RuntimeRefused, RunVolume, TaskFile, TaskRun
-from swarm.worker.runtime.mounts import container_mounts, describe_data, is_on_local_disk
+from swarm.worker.runtime.mounts import container_mounts, is_on_local_disk, list_written
 from tests.support.agent.runtimes import make_run
 
 POSTGRES: dict[str, Any] = {"Volumes": {"/var/lib/postgresql/data": {}}}
@@ -95,8 +95,7 @@ def test_data_has_only_written_volumes_on_the_disk() -> None:
     mounts = [a_mount(f"/{name}", name, read_only=name == "read") for name in names]
     own = [RunVolume(name, "", "g1") for name in names[:2]]
     run = a_run(*own, RunVolume("db.a", "/a", "g1"), RunVolume("db.b", "/b", "g1"), mounts=mounts)
-    found = describe_data(run, dict.fromkeys([*names, "db.a"], ""), ["shared"])
-    assert found == (["db.a", "rows", "shared"], {"db.a": "/a"})
+    assert list_written(run, [*names, "db.a"], ["shared"]) == ["db.a", "rows", "shared"]
 
 
 @pytest.mark.parametrize("kind", ["", "ext4", "nfs", "cifs", "tmpfs"])
