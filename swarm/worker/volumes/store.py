@@ -86,12 +86,17 @@ class Store:
     def list_generations(self) -> dict[str, StoredGeneration]:
         """Map the id of each generation and transfer to what its folder has. This call blocks."""
         found = {path.name: StoredGeneration() for path in _list_folder(self._memory)}
-        for folder in _list_folder(self.root):
+        # If the store has its own disk, it has other entries such as lost+found.
+        for folder in (one for one in _list_folder(self.root) if _NAME.fullmatch(one.name)):
             try:
-                found[folder.name] = self.read_generation(folder.name)
+                stored = self.read_generation(folder.name)
             except (DecodeError, NotADirectoryError):
                 # Without its manifest, the generation would look like unfinished work.
                 log.warning("%s is damaged, so the node leaves it alone.", folder)
+                continue
+            # An admin's copy of a generation would look withdrawn, and retire the original.
+            if stored.manifest is None or stored.manifest.generation.id == folder.name:
+                found[folder.name] = stored
         return found
 
     def read_generation(self, generation_id: str) -> StoredGeneration:
