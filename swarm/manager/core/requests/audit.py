@@ -70,6 +70,8 @@ def describe_call(view: View, caller: api.Caller, request: Message) -> api.Audit
             details = ", ".join(
                 one.name or f"generation {one.generation_id}" for one in request.volumes
             )
+        case api.ReadBackupRequest():
+            details = f"from {request.name}:{request.path}"
         case api.PruneBackupsRequest(dry_run=False):
             details = f"{request.name}: {', '.join(request.series) or 'all ended series'}"
         case api.BackupRequest():

@@ -150,6 +150,7 @@ def test_access_to_data_is_recorded() -> None:
             api.RemoveVolumesRequest(volumes=[{"name": "a"}, {"generation_id": "k"}]),
             "a, generation k",
         ),
+        (api.ReadBackupRequest(name="db", path="data/a"), "from db:data/a"),
         (api.PruneBackupsRequest(name="db"), "db: all ended series"),
         (api.BackupRequest(), "the cluster's state and keys"),
         (api.JoinTokensRequest(), "shown"),
