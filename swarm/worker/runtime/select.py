@@ -49,7 +49,7 @@ async def choose_runtime(name: str, config: RuntimeConfig, kept: str = "") -> Ch
     """Return the named runtime, or for "auto" the first one that works.
 
     If `kept` names a runtime, "auto" tries only that one. Any other would find neither the node's
-    tasks nor its volumes. Raise RuntimeFailed if no runtime works.
+    tasks nor its volumes outside generations. Raise RuntimeFailed if no runtime works.
     """
     if name not in RUNTIMES:
         raise RuntimeFailed(f'Unknown runtime "{name}". Use one of {", ".join(RUNTIMES)}.')
@@ -80,7 +80,7 @@ async def choose_runtime(name: str, config: RuntimeConfig, kept: str = "") -> Ch
         await runtime.close()
     if stays:
         raise RuntimeFailed(
-            f"{reasons[0]}. This node keeps its tasks and volumes there. Repair this runtime, "
+            f"{reasons[0]}. This node keeps its tasks there. Repair this runtime, "
             "or choose another one with --runtime."
         )
     raise RuntimeFailed("no runtime works on this node: " + "; ".join(reasons))
@@ -114,8 +114,8 @@ def describe_unseen_volumes(folder: Path, name: str, previous: str) -> str:
     else:
         return ""
     return (
-        f"This node now uses the runtime {name}, so it doesn't see {volumes}. To use them again, "
-        f"start swarmd with `--runtime {owner}`."
+        f"This node now uses the runtime {name}. It keeps its generations, but doesn't see "
+        f"{volumes}. To use these again, start swarmd with `--runtime {owner}`."
     )
 
 
