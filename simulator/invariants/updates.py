@@ -13,7 +13,7 @@ from swarm.manager.core.store import StoreChange
 from swarm.model.messages import copy_with
 from swarm.model.services.modes import replicas_of
 from swarm.model.services.tasks import SlotKey, is_desired_running, slot_key
-from swarm.model.services.updates import awaited_to_complete, in_progress, is_paused, writes_data
+from swarm.model.services.updates import awaited_to_complete, in_progress, is_paused
 
 
 class UpdateInvariants:
@@ -150,14 +150,6 @@ class UpdateInvariants:
             return
         row = self._mirror.revisions[new.id, new.revision]
         earlier = self._mirror.revisions[new.id, old.previous_revision].spec
-        replaced = self._mirror.revisions[new.id, old.revision].spec
-        if writes_data(earlier) and replaced.replicated.replicas <= 1:
-            single = _with_one_replica(earlier)  # Its volume must not get a second writer.
-            if (row.spec.replicated, row.spec.annotations) == (
-                single.replicated,
-                single.annotations,
-            ):
-                earlier = single
         # A deployer's rollback confines the spec that it restores.
         if row.spec != copy_with(earlier, confined=earlier.confined or row.spec.confined):
             raise Violation(
@@ -166,12 +158,3 @@ class UpdateInvariants:
             )
         if row.who == "reconciler" and before == api.UPDATE_STATE_ROLLBACK_STARTED:
             raise Violation("a rollback is never rolled back", f"{new.name} r{new.revision}")
-
-
-def _with_one_replica(spec: api.ServiceSpec) -> api.ServiceSpec:
-    single = copy_with(spec)
-    single.replicated.replicas = 1
-    for label in spec.annotations.labels:
-        if label.startswith("swarm.autoscale."):
-            del single.annotations.labels[label]
-    return single

@@ -20,7 +20,6 @@ from swarm.client.operations.transfer_previews import Preview, describe_data, li
 from swarm.client.operations.transfers import (
     check_succeeded,
     describe_activity,
-    name_to_cancel,
     wait_for_restart,
     wait_for_transfers,
 )
@@ -163,5 +162,5 @@ def _describe_backup(view: api.TransferView) -> str:
 
 
 def _advise(view: api.TransferView) -> str:
-    cancel = f"swarmctl volume cancel {name_to_cancel(view.transfer)}"
+    cancel = f"swarmctl volume cancel {view.transfer.owner.name}"
     return f"Follow it with `swarmctl volume ls`, or cancel it with `{cancel}`."

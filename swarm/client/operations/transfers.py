@@ -121,11 +121,6 @@ def _list_restarting(view: api.TransferView, services: Sequence[api.ServiceView]
     return names & {one.service.name for one in services}
 
 
-def name_to_cancel(transfer: api.Transfer) -> str:
-    """Return a name by which `find_running` finds the transfer."""
-    return transfer.owner.name or transfer.repository or transfer.volumes[0].name
-
-
 def find_running(client: Client, name: str) -> list[api.TransferView]:
     """Return the unfinished transfers of a stack, of a service without a stack, or of a volume."""
 
@@ -134,7 +129,7 @@ def find_running(client: Client, name: str) -> list[api.TransferView]:
         return volume.startswith(name) if is_prefix else volume == resolve_unnamed(name)
 
     running = [view for view in client.transfers.list() if not has_ended(view.transfer)]
-    owned = [view for view in running if name_to_cancel(view.transfer) == name]
+    owned = [view for view in running if view.transfer.owner.name == name]
     return owned or [v for v in running if any(is_named(one.name) for one in v.transfer.volumes)]
 
 

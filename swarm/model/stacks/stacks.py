@@ -19,9 +19,8 @@ IMAGE_LABEL = "com.docker.stack.image"
 VERSION_OF_LABEL = "swarm.version-of"
 # Docker puts this label on anonymous volumes.
 ANONYMOUS_LABEL = "com.docker.volume.anonymous"
-# With these labels, an anonymous volume names the replica that owns it.
+# With this label, an unnamed volume names the service that owns it.
 SERVICE_LABEL = "com.docker.swarm.service.id"
-SLOT_LABEL = "swarm.slot"
 # This label marks the services that `swarmctl run` created.
 RUN_LABEL = "swarm.run"
 # This label marks the services that `swarmctl compose` created.

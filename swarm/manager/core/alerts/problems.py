@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
-from itertools import islice
 
 from swarm import api
 from swarm.manager.core.cluster.ca_rotation import find_awaited
@@ -98,7 +97,7 @@ def problems_of_service(view: View, service: api.Service, now_ns: int) -> list[a
 
 def problems_of_cluster(view: View, now_ns: int) -> list[api.Problem]:
     found = [*_examine_quorum(view), *_examine_rotation(view), *_examine_tokens(view, now_ns)]
-    found += [*_examine_state_backups(view, now_ns), *_examine_versions(view)]
+    found += [*_describe_worst([judge_state_coverage(view, now_ns)]), *_examine_versions(view)]
     return _about("cluster", "", "cluster", found)
 
 
@@ -260,7 +259,7 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
         problem.episode = service.task_revision
         yield problem
     yield from _examine_runs(service)
-    yield from islice(_examine_backups(view, service), 1)
+    yield from _examine_backups(view, service)
     if service.needs_more_replicas:
         yield _warning("autoscale", describe_autoscaling(service), SERVICE_ALERT_DELAY_NS)
     if (problem := _examine_tasks(view, service, now_ns)) is not None:
@@ -308,10 +307,6 @@ def _examine_backups(view: View, service: api.Service) -> Iterator[api.Problem]:
     ):
         text = "Nothing is backed up, because this service has no volume on its node's disk"
         yield _warning("backup", text, SERVICE_ALERT_DELAY_NS)
-
-
-def _examine_state_backups(view: View, now_ns: int) -> Iterator[api.Problem]:
-    yield from _describe_worst([judge_state_coverage(view, now_ns)])
 
 
 def _describe_worst(judged: Iterable[api.Coverage]) -> Iterator[api.Problem]:

@@ -27,7 +27,6 @@ from swarm.model.nodes.host_access import DEFAULT_CAPABILITIES
 from swarm.model.stacks.stacks import (
     ANONYMOUS_LABEL,
     PROJECT_LABEL,
-    SLOT_LABEL,
     STACK_LABEL,
     owns_stack,
     short_name,
@@ -39,7 +38,6 @@ from swarm.model.volumes import VOLUME_NAME
 _RESERVED_LABELS = (
     certificate_configs.LABEL,
     ANONYMOUS_LABEL,
-    SLOT_LABEL,
     "com.docker.swarm.",
     "swarm.cluster",
     "swarm.task",
