@@ -88,6 +88,12 @@ def resolve_unnamed(reference: str) -> str:
     return unnamed_volume(replica, 1, path) if colon else reference
 
 
+def is_named_by(name: str, reference: str) -> bool:
+    """Return True if the reference is the volume's name, its SERVICE:/PATH or its first digits."""
+    is_prefix = len(reference) >= PREFIX_MIN and name.startswith(reference)
+    return name == resolve_unnamed(reference) or (is_prefix and is_anonymous_name(name))
+
+
 def has_scratch_volumes(spec: api.ServiceSpec) -> bool:
     """Return True if the unnamed volumes end with their task, as in a job or with `run --rm`."""
     return is_job(spec) or spec.HasField("remove_after_ns")

@@ -16,7 +16,7 @@ from swarm.model.services.modes import is_job
 from swarm.model.services.updates import awaited_to_complete
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.transfers import describe_transfer, has_ended, is_backup
-from swarm.model.volumes import PREFIX_MIN, is_anonymous_name, resolve_unnamed
+from swarm.model.volumes import is_named_by
 
 # Progress is never stored, so no watch reports it.
 _POLL_S = 0.25
@@ -123,14 +123,13 @@ def _list_restarting(view: api.TransferView, services: Sequence[api.ServiceView]
 
 def find_running(client: Client, name: str) -> list[api.TransferView]:
     """Return the unfinished transfers of a stack, of a service without a stack, or of a volume."""
-
-    def is_named(volume: str) -> bool:
-        is_prefix = is_anonymous_name(volume) and len(name) >= PREFIX_MIN
-        return volume.startswith(name) if is_prefix else volume == resolve_unnamed(name)
-
     running = [view for view in client.transfers.list() if not has_ended(view.transfer)]
     owned = [view for view in running if view.transfer.owner.name == name]
-    return owned or [v for v in running if any(is_named(one.name) for one in v.transfer.volumes)]
+    return owned or [
+        view
+        for view in running
+        if any(is_named_by(one.name, name) for one in view.transfer.volumes)
+    ]
 
 
 class DrainMoves:

@@ -16,7 +16,7 @@ from swarm.client.operations.names import natural_key
 from swarm.model.calls.rejections import VOLUME_IN_USE
 from swarm.model.services.containers import is_container
 from swarm.model.stacks.stacks import ANONYMOUS_LABEL, SERVICE_LABEL
-from swarm.model.volumes import PREFIX_MIN, is_anonymous_name, resolve_unnamed
+from swarm.model.volumes import is_named_by
 
 # The maximum number of unreachable nodes to list in a warning.
 _NAMED_MAX = 10
@@ -65,13 +65,9 @@ def list_volumes(
 
 def select_volumes(volumes: Sequence[api.Volume], reference: str) -> list[api.Volume]:
     """Return the volumes that a name, SERVICE:/PATH or an anonymous volume's prefix means."""
-    exact = [one for one in volumes if one.name == resolve_unnamed(reference)]
-    if exact or len(reference) < PREFIX_MIN:
-        return exact
-    found = [
-        one for one in volumes if is_anonymous_name(one.name) and one.name.startswith(reference)
-    ]
-    return found if len({one.name for one in found}) == 1 else []
+    found = [one for one in volumes if is_named_by(one.name, reference)]
+    exact = [one for one in found if one.name == reference]
+    return found if len({one.name for one in found}) == 1 else exact
 
 
 def find_generation(

@@ -23,13 +23,13 @@ from swarm.manager.core.store.kinds import by_mounted_volume
 from swarm.model.messages import copy_with
 from swarm.model.units import join_names, truncate_id
 from swarm.model.volumes import (
-    PREFIX_MIN,
     VOLUME_NAME,
     describe_owner,
     is_anonymous_name,
     is_folder,
     is_inside,
     is_member_name,
+    is_named_by,
     name_in_copy,
     resolve_unnamed,
 )
@@ -276,9 +276,7 @@ def _is_wanted(name: str, references: Sequence[str], stack: str) -> bool:
 
 def _is_named(name: str, reference: str, stack: str) -> bool:
     """Return True if the reference means the volume. It may leave out the stack's prefix."""
-    wanted = resolve_unnamed(reference)
-    is_prefix = is_anonymous_name(name) and len(wanted) >= PREFIX_MIN and name.startswith(wanted)
-    return is_prefix or name in (wanted, f"{stack}_{wanted}")
+    return is_named_by(name, reference) or name == f"{stack}_{resolve_unnamed(reference)}"
 
 
 def find_former_node(view: View, dataset: api.Dataset, backup: api.VolumeBackup) -> str:
