@@ -30,12 +30,7 @@ def tree_bytes(folder: Path, *, count_links: bool = False) -> int:
     A file with several hard links counts once, unless `count_links` is set. Files that can't be
     reached are ignored.
     """
-    return sum(file_sizes(folder, count_links=count_links))
-
-
-def file_sizes(folder: Path, *, count_links: bool = False) -> Iterator[int]:
-    """Yield the sizes that `tree_bytes` adds up, for a caller who may give up on a large tree."""
-    return (size_bytes for size_bytes, _ in file_stats(folder, count_links=count_links))
+    return sum(size_bytes for size_bytes, _ in file_stats(folder, count_links=count_links))
 
 
 def file_stats(folder: Path, *, count_links: bool = False) -> Iterator[tuple[int, os.stat_result]]:

@@ -127,6 +127,5 @@ async def _copy_folder(source: Path, target: Path, *, keeps_reserve: bool) -> No
     command = ["sh", "-c", _CLEAR_FIRST, "sh", *rsync, f"{VOLUME}/", f"{COPY}/"]
     exit_code, errors = await sandbox.run(command)
     if exit_code:
-        reason = errors[0] if errors else f"exit code {exit_code}"
-        raise StepFailed(f"Can't copy {source} to {target}: {reason}")
+        raise StepFailed(f"Can't copy {source} to {target}: {errors[0]}")
     await asyncio.to_thread(sync_file_system, target)

@@ -113,5 +113,4 @@ async def _unpack(chunks: AsyncIterator[bytes], data: Path, progress: ReportProg
     command = python_command(archives.__name__, "unpack")
     exit_code, errors = await sandbox.run(command, stdin=count_chunks())
     if exit_code:
-        reason = errors[-1] if errors else f"exit code {exit_code}"
-        raise StepFailed(f"Can't unpack the archive: {reason}.")
+        raise StepFailed(f"Can't unpack the archive: {errors[-1]}.")

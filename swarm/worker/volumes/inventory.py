@@ -173,7 +173,8 @@ class Inventory:
             elif (data := self.store.data_of(generation_id, volume.name)).is_dir():
                 folders[volume.name] = data
             elif volume.created:
-                raise _missing(volume.name, data)
+                what = describe_volume(volume.name)
+                raise StepFailed(f"The {what} is missing on the node. It should be in {data}.")
         return folders
 
     async def find_outside_data(self, name: str) -> Path:
@@ -188,7 +189,7 @@ class Inventory:
             )
         folder = Path(volume.options.get("device", "") if is_bind else volume.mountpoint)
         if not folder.is_absolute() or not await asyncio.to_thread(folder.is_dir):
-            raise _missing(name, folder)
+            raise StepFailed(f"The node has no {describe_volume(name)}, or its folder is missing.")
         return folder
 
     async def resolve_folder(self, path: str, *, exists: bool) -> Path:
@@ -207,9 +208,3 @@ class Inventory:
         if folders:
             await self.check_no_outside_writer(folders)
         return folders
-
-
-def _missing(name: str, folder: Path) -> StepFailed:
-    return StepFailed(
-        f"The {describe_volume(name)} is missing on the node. It should be in {folder}."
-    )

@@ -67,8 +67,7 @@ async def _run_changes(sandbox: Sandbox, *flags: str) -> list[int]:
     output: list[bytes] = []
     exit_code, errors = await sandbox.run(command, on_output=output.append)
     if exit_code:
-        reason = errors[-1] if errors else f"exit code {exit_code}"
-        raise StepFailed(f"Can't read the volume's files: {reason}")
+        raise StepFailed(f"Can't read the volume's files: {errors[-1]}")
     return [*map(int, output)]
 
 

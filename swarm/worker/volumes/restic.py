@@ -293,7 +293,7 @@ class Restic:
         if archives.NO_SUCH_PATH in ended.errors:
             raise StepFailed(f"Backup {backup_id[:8]} has no file or folder {path}.")
         if ended.exit_code:
-            raise self._explain(ended.errors or [f"its exit code is {ended.exit_code}"])
+            raise self._explain(ended.errors)
 
     async def list_stored(self, *ids: str) -> list[StoredBackup]:
         """Return these backups or all, oldest first. A missing repository is an error."""
@@ -334,7 +334,7 @@ class Restic:
             await run([*_AFTER_PID_3, "unlock"])
             ended = await run([*_AS_PID_3, *arguments])
         if ended.exit_code not in (0, allowed):
-            raise self._explain(ended.errors or [f"its exit code is {ended.exit_code}"])
+            raise self._explain(ended.errors)
         return ended
 
     def _complete_sandbox(self, sandbox: Sandbox, password: str) -> Sandbox:

@@ -67,7 +67,7 @@ class DiskFull(StepFailed):
 
 class Ended(NamedTuple):
     exit_code: int
-    # The last lines of stderr, shortened and without control characters.
+    # The last lines of stderr, shortened and without control characters. A failure has one or more.
     errors: Sequence[str]
 
 
@@ -140,6 +140,8 @@ class Sandbox:
             exit_code = await process.wait()
         if exit_code and errors and errors[-1].startswith("bwrap: "):
             raise StepFailed(f"The node can't start a sandbox ({errors[-1]}).")
+        if exit_code and not errors:
+            errors.append(f"exit code {exit_code}")
         return Ended(exit_code, list(errors))
 
     @asynccontextmanager

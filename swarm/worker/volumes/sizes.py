@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm import api
-from swarm.host.trees import file_sizes
+from swarm.host.trees import file_stats
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
 # A volume whose files can't be listed in this time has an unknown size. That takes millions.
@@ -105,7 +105,7 @@ class VolumeSizes:
         if not os.access(folder, os.R_OK | os.X_OK):
             return math.nan
         deadline_s, total_bytes = self._clock() + WALK_TIMEOUT_S, 0
-        for size_bytes in file_sizes(folder):
+        for size_bytes, _ in file_stats(folder):
             total_bytes += size_bytes
             if self._clock() > deadline_s or is_unwanted.is_set():
                 return math.nan

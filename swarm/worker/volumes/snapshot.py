@@ -25,12 +25,11 @@ from swarm.worker.runtime.pauses import PauseFailed, Pauses
 from swarm.worker.volumes.changes import COPY, VOLUME
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.passes import RSYNC_FLAGS, finish_pass, list_changes, measure_volume
+from swarm.worker.volumes.rsync import PARTIAL_CODES
 from swarm.worker.volumes.sandbox import DiskFull, Sandbox, disk_full
 from swarm.worker.volumes.scratch import report_growth, temporary_path
 from swarm.worker.volumes.store import entry_name
 
-# rsync exits with these codes if files have changed or vanished while it was reading them.
-_RSYNC_PARTIAL = (23, 24)
 _CLONING_FILE_SYSTEMS = ("xfs", "btrfs")
 _NO_COPY_HINT = (
     "With the label swarm.snapshot.max-pause=0, a backup needs no second copy. That is fine for "
@@ -119,9 +118,8 @@ class FolderCopy:
         exit_code, errors = await sandbox.run(["rsync", *flags, f"{VOLUME}/", f"{COPY}/"])
         if any(os.strerror(errno.ENOSPC) in line for line in errors):
             raise disk_full(self.folder)
-        if exit_code and (is_last or exit_code not in _RSYNC_PARTIAL):
-            reason = errors[0] if errors else f"rsync's exit code is {exit_code}"
-            raise StepFailed(f"Can't copy {describe_volume(self.name)}: {reason}")
+        if exit_code and (is_last or exit_code not in PARTIAL_CODES):
+            raise StepFailed(f"Can't copy {describe_volume(self.name)}: {errors[0]}")
         # A file that rsync has skipped has no copy, so the last pass makes one.
         finish_pass(self.work)
 
