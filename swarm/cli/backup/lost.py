@@ -49,6 +49,6 @@ def _restore_owner(client: Client, owner: str) -> Sequence[api.TransferView]:
     preview = preview_transfers(client, request)
     transfers.confirm_preview(preview, force=True, quiet=False)
     started = client.transfers.create(preview.request).transfers
-    views = transfers.follow_transfers(client, started, quiet=False)
+    views = transfers.follow_transfers(client, started, preview.warnings, quiet=False)
     check_succeeded(views)
     return views

@@ -104,8 +104,8 @@ def _copy_of(preview: Preview) -> api.CopyStackRequest:
 def _start_copy(client: Client, preview: Preview, *, quiet: bool) -> None:
     """Restore the copy's volumes, and then deploy its services and wait for them."""
     started, name = client.transfers.create(preview.request).transfers, preview.request.as_name
-    for view in transfers.finish_or_cancel(client, started, quiet=quiet):
-        click.echo(transfers.describe_result(view))
+    views = transfers.finish_or_cancel(client, started, quiet=quiet)
+    transfers.print_results(views, preview.warnings)
     warnings = client.stacks.copy(_copy_of(preview))
     print_warnings(text for text in warnings if text not in preview.warnings)
     services = sorted(view.service.name for view in services_of(client, name))

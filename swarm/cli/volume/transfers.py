@@ -72,14 +72,17 @@ def run_transfers(
         for view in answer.transfers:
             click.echo(f"Started the {describe_transfer(view.transfer)}. {_advise(view)}")
         return
-    views = follow_transfers(client, answer.transfers, quiet=quiet)
-    print_warnings(text for text in list_warnings(views) if text not in shown_warnings)
+    views = follow_transfers(client, answer.transfers, shown_warnings, quiet=quiet)
     check_succeeded(views)
     show_restart(client, views, quiet=quiet)
 
 
 def follow_transfers(
-    client: Client, views: Sequence[api.TransferView], *, quiet: bool
+    client: Client,
+    views: Sequence[api.TransferView],
+    shown_warnings: Sequence[str] = (),
+    *,
+    quiet: bool,
 ) -> Sequence[api.TransferView]:
     """Show the progress, and then each success. Return the transfers, even if they have failed."""
     try:
@@ -87,10 +90,16 @@ def follow_transfers(
     except KeyboardInterrupt:
         click.echo(f"The {describe_transfer(views[0].transfer)} continues. {_advise(views[0])}")
         raise
+    print_results(views, shown_warnings)
+    return views
+
+
+def print_results(views: Sequence[api.TransferView], shown_warnings: Sequence[str]) -> None:
+    """Print what each successful transfer has done, and the warnings that are new."""
     for view in views:
         if not view.transfer.error:
             click.echo(describe_result(view))
-    return views
+    print_warnings(text for text in list_warnings(views) if text not in shown_warnings)
 
 
 def finish_or_cancel(

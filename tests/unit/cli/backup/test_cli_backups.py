@@ -250,7 +250,8 @@ def lose(answers, *data: api.Coverage, failing=()) -> None:
         error = "No backup." if request.name in failing else ""
         for one in () if error or request.dry_run else data:
             one.node_id = "w1" if one.owner.name == request.name else one.node_id
-        view = restore_of(request.name, error=error, replaces_silent=True)
+        warning = "" if request.dry_run else "Hard links became copies."
+        view = restore_of(request.name, error=error, replaces_silent=True, warning=warning)
         answers["ListTransfers"] = api.ListTransfersResponse(transfers=[view])
         return api.CreateTransferResponse(transfers=[view])
 
@@ -274,6 +275,12 @@ def test_only_data_of_lost_nodes_is_restored(answers, manager):
     run_restore_lost()
     started = [(one.name, one.only_lost, one.replace_silent) for one in answers.started]
     assert started == [("blog", True, True), ("pg", True, True)]
+
+
+def test_restore_of_lost_data_shows_the_nodes_warning(answers, manager, capsys):
+    lose(answers, data_of("db"))
+    run_restore_lost()
+    assert capsys.readouterr().err.count("Hard links became copies.") == 1
 
 
 def test_failed_restore_of_lost_data_stops_no_other(answers, manager):
