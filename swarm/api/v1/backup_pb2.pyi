@@ -752,24 +752,21 @@ Global___ListBackupsRequest: _TypeAlias = ListBackupsRequest  # noqa: Y015
 
 @_typing.final
 class ListBackupsResponse(_message.Message):
+    """Oldest first."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     BACKUPS_FIELD_NUMBER: _builtins.int
-    TARGET_NAME_FIELD_NUMBER: _builtins.int
-    target_name: _builtins.str
     @_builtins.property
-    def backups(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeBackup]:
-        """Oldest first."""
-
+    def backups(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeBackup]: ...
     def __init__(
         self,
         *,
         backups: _abc.Iterable[Global___VolumeBackup] | None = ...,
-        target_name: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "target_name", b"target_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -115,11 +115,11 @@ class BackupTargetMethods(ControlRequests):
     async def ListBackups(
         self, request: api.ListBackupsRequest, context: CallContext
     ) -> api.ListBackupsResponse:
-        target, repository, found = await self._read_own(request, context)
+        _, repository, found = await self._read_own(request, context)
         living = series.list_living_series(self.store, repository)
         for backup in found:
             backup.has_series_ended = backup.series not in living
-        return api.ListBackupsResponse(backups=found, target_name=target.name)
+        return api.ListBackupsResponse(backups=found)
 
     async def ReadBackup(
         self, request: api.ReadBackupRequest, context: CallContext

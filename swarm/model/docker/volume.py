@@ -8,7 +8,7 @@ from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
 
 def volume_to_json(volume: api.Volume) -> Json:
     coverage = volume.coverage
-    has_backups = coverage.last_target or coverage.planned_target or volume.backup_error
+    has_backups = coverage.last_target or coverage.planned_target or coverage.problem
     backup = {"Backup": _backup_to_json(coverage)} if has_backups else {}
     return backup | {
         "CreatedAt": _time_to_json(volume.created_at_ns),

@@ -116,7 +116,7 @@ def with_datasets(
             shown.node_id, shown.hostname = dataset.node_id, dataset.hostname
             shown.created_at_ns = shown.created_at_ns or dataset.meta.created_at_ns
             shown.labels.update(volume.labels)
-            shown.dataset_id, shown.backup_error = dataset.id, dataset.backup.error
+            shown.dataset_id = dataset.id
             shown.owner.CopyFrom(dataset.owner)
             shown.coverage.CopyFrom(coverage_by_name[volume.name])
             shown.is_lost, shown.node_removed = is_down(node), node is None
