@@ -967,11 +967,14 @@ class TransferView(_message.Message):
     WAITS_FOR_FIELD_NUMBER: _builtins.int
     PROGRESS_FIELD_NUMBER: _builtins.int
     LEFT_OUT_FIELD_NUMBER: _builtins.int
+    IS_LOST_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     to_hostname: _builtins.str
     target_name: _builtins.str
     waits_for: _builtins.str
     """Says what the transfer waits for, if it does."""
+    is_lost: _builtins.bool
+    """True if the node that had the data is down or was removed."""
     @_builtins.property
     def transfer(self) -> Global___Transfer: ...
     @_builtins.property
@@ -1002,10 +1005,11 @@ class TransferView(_message.Message):
         waits_for: _builtins.str = ...,
         progress: Global___TransferProgress | None = ...,
         left_out: _abc.Iterable[_builtins.str] | None = ...,
+        is_lost: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["progress", b"progress", "transfer", b"transfer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "left_out", b"left_out", "progress", b"progress", "services", b"services", "target_name", b"target_name", "to_hostname", b"to_hostname", "transfer", b"transfer", "waits_for", b"waits_for", "writers", b"writers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "is_lost", b"is_lost", "left_out", b"left_out", "progress", b"progress", "services", b"services", "target_name", b"target_name", "to_hostname", b"to_hostname", "transfer", b"transfer", "waits_for", b"waits_for", "writers", b"writers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

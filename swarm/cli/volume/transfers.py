@@ -153,7 +153,7 @@ def describe_result(view: api.TransferView) -> str:
     text = f"Restored {data} on {view.to_hostname}."
     if transfer.kind == api.TRANSFER_KIND_RESET:
         text = f"Abandoned {data} on {view.hostname}."
-    if transfer.generation_id and not transfer.replaces_silent:
+    if transfer.generation_id and not view.is_lost:
         undo = f"swarmctl volume generation use {truncate_id(transfer.generation_id)}"
         text += f" To undo this, run `{undo}`."
     return text

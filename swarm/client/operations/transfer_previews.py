@@ -63,7 +63,7 @@ def _describe_plan(view: api.TransferView) -> Iterator[str]:
         if transfer.generation_id:
             yield f"The present data stays on {view.hostname}, but the services won't see it."
     if view.services:
-        effect = f"start on {to}" if transfer.replaces_silent else effect
+        effect = f"start on {to}" if view.is_lost else effect
         yield f"These services {effect}: {', '.join(view.services)}"
 
 

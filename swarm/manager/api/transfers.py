@@ -12,7 +12,7 @@ from swarm.manager.core.controlapi import objects, restores, transfers
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.policy import left_out_folders, specs_of_owner
 from swarm.manager.core.requests.requests import RequestIds
-from swarm.manager.core.store import View
+from swarm.manager.core.store import View, is_down
 from swarm.manager.core.transfers.concurrency_limits import waits_for
 from swarm.manager.core.transfers.destinations import dataset_of
 from swarm.manager.image_nodes import Upload
@@ -147,4 +147,5 @@ def _view_of(view: View, transfer: api.Transfer) -> api.TransferView:
         writers=sorted(row.name for row in filter(None, map(view.service, transfer.writer_ids))),
         waits_for=waits_for(view, transfer),
         left_out=sorted({path for spec in specs for path in left_out_folders(spec)}),
+        is_lost=bool(transfer.node_id) and is_down(view.node(transfer.node_id)),
     )

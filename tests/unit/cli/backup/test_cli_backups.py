@@ -113,7 +113,7 @@ def test_listing_a_mistyped_name_fails(answers, manager, swarmctl):
 
 
 def test_restore_says_everything_before_it_asks(answers, manager, swarmctl):
-    view = {"hostname": "gone"}
+    view = {"hostname": "gone", "is_lost": True}
     answers.set_views(restore_of("db", warning="Doubt.", replaces_silent=True, view=view))
     releases = [{"release": {"number": number}} for number in (1, 2)]
     answers["StackHistory"] = api.StackHistoryResponse(releases=releases)

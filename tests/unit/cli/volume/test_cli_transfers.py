@@ -138,6 +138,14 @@ def test_command_asks_only_if_it_replaces_data(
     assert ("`swarmctl volume generation use g`" in shown.out) == bool(flags)
 
 
+def test_restore_of_a_removed_nodes_data_offers_no_undo(script, manager, swarmctl):
+    view = view_of(api.TRANSFER_KIND_RESTORE, generation_id="g", ended_at_ns=1)
+    view.is_lost = True
+    script.listings = [[view]]
+    shown = swarmctl("backup", "restore", "--force", "db")
+    assert (shown.code, "Restored" in shown.out, "To undo" in shown.out) == (0, True, False)
+
+
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_silent_node_is_replaced_only_if_it_was_shown(script, manager, swarmctl, is_silent):
     fields = {"generation_id": "g", "replaces_silent": is_silent, "ended_at_ns": 1}
