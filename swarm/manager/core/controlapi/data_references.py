@@ -11,7 +11,7 @@ from swarm.manager.core.store.kinds import by_volume_name
 from swarm.manager.core.store.objects import hostname_of
 from swarm.model.transfers import STATE_REPOSITORY
 from swarm.model.units import ellipsis, join_names
-from swarm.model.volumes import PREFIX_MIN, is_anonymous_name, resolve_unnamed
+from swarm.model.volumes import is_anonymous_name, is_named_by, resolve_unnamed
 
 _QUOTED_LENGTH_MAX = 200
 
@@ -19,14 +19,11 @@ _QUOTED_LENGTH_MAX = 200
 def full_name(view: View, reference: str) -> str:
     """Resolve SERVICE:/PATH, or the first digits of a container's unnamed volume."""
     name = resolve_unnamed(reference).rstrip("/") or reference
-    if len(name) < PREFIX_MIN or rows.with_volume(view, name):
+    # Other names can't be a prefix, so they needn't be compared with every volume.
+    if rows.with_volume(view, name) or not is_anonymous_name(name.ljust(64, "0")):
         return name
-    keys = (
-        view.index_keys(api.Dataset, by_volume_name)
-        if is_anonymous_name(name.ljust(64, "0"))
-        else ()
-    )
-    found = [k for k in keys if isinstance(k, str) and k.startswith(name) and is_anonymous_name(k)]
+    keys = view.index_keys(api.Dataset, by_volume_name)
+    found = [key for key in keys if isinstance(key, str) and is_named_by(key, name)]
     if len(found) > 1:
         raise InvalidRequest(f"{len(found)} volumes begin with {name}. Type more of the name.")
     return found[0] if found else name

@@ -263,7 +263,7 @@ def _place_volume(view: View, dataset: api.Dataset, name: str) -> api.DatasetVol
         return api.DatasetVolume(name=name, device=name) if is_saved else None
     if (present := rows.find_volume(dataset, name)) is not None:
         return api.DatasetVolume(name=name, device=present.device)
-    if not VOLUME_NAME.fullmatch(name) or rows.find_rival(view, dataset, name, dataset.node_id):
+    if not is_member_name(name) or rows.find_rival(view, dataset, name, dataset.node_id):
         return None
     specs = (row.spec for _, row in view.find_current(by_mounted_volume, name))
     mounts = (one for spec in specs for one in spec.task.container.mounts if one.source == name)

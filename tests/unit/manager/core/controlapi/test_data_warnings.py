@@ -6,7 +6,14 @@ from swarm import api
 from swarm.manager.core.controlapi import service
 from swarm.model.services.settings import BACKUP, BACKUP_SCHEDULE
 from swarm.model.stacks.project_files import sent_file_name
-from tests.support.cores.data_cluster import DataCluster, add_target, cluster_with_rows, db
+from tests.support.cores.data_cluster import (
+    DataCluster,
+    add_target,
+    cluster_with_rows,
+    db,
+    shop,
+    shop_specs,
+)
 from tests.support.cores.placement import have, labelled, on
 
 
@@ -26,6 +33,46 @@ def test_new_service_is_told_that_it_lacks_a_namesakes_data(mounts: tuple[str, .
     cluster.down()
     said = cluster.submit(service.create(cluster.store, db(*mounts), cluster.ids, "ann"))
     assert said == ("" if mounts else "An earlier service g_db wrote to old. This one doesn't.")
+
+
+def test_namesake_isnt_told_of_data_that_wasnt_its_own() -> None:
+    cluster, spec = cluster_with_rows("left:/d"), db("new:/d", "g_other.d:/r")
+    spec.task.container.mounts[1].read_only = True
+    cluster.allow_leaving("left")
+    cluster.deploy(db("left:/d"), db(name="g_other"))
+    cluster.deploy(spec)
+    cluster.down()
+    said = cluster.submit(service.create(cluster.store, db(), cluster.ids, "ann"))
+    assert said == "An earlier service g_db wrote to new. This one doesn't."
+
+
+def test_data_that_stays_together_gets_no_split_warning() -> None:
+    cluster, web, shard = (
+        shop(),
+        db(name="g_edge"),
+        db("g_s{{.Task.Slot}}:/d", name="g_s", replicas=2),
+    )
+    for spec in (web, shard):
+        spec.task.placement.CopyFrom(on("b"))
+    database = db("g_data:/d")
+    database.task.placement.CopyFrom(on("a"))
+    web.task.container.image = "web"
+    assert "different nodes" not in cluster.deploy(database, web, shard)
+    database.task.placement.CopyFrom(on("b"))
+    assert "different nodes" in cluster.deploy(database, web, shard)
+
+
+def test_data_is_no_longer_backed_up_with_the_label_none() -> None:
+    cluster, spec = shop(), labelled(db("g_data:/d"), BACKUP.label, "none")
+    assert cluster.deploy(spec) == "Service g_db is no longer backed up."
+    assert cluster.deploy(labelled(spec, "team")) == ""
+
+
+def test_label_may_move_to_another_service_of_the_stack() -> None:
+    cluster, (database, web) = shop(target=False), shop_specs()
+    cluster.deploy(*(labelled(spec, BACKUP.label, "offsite") for spec in shop_specs()))
+    assert cluster.deploy(database) == ""
+    assert "Give it the label swarm.backup=offsite" in cluster.deploy(web)
 
 
 @pytest.mark.parametrize("cause", ["constraints", "cpus", "memory", ""])

@@ -165,6 +165,7 @@ def test_fixed_subnet_and_address_stay_with_the_original(cluster):
     copy(cluster)
     ours = cluster.store.get_by_name(api.Network, "staging_net").spec
     (joined,) = cluster.store.current_spec(cluster.id_of("staging_db")).task.networks
+    assert ours.annotations.labels[STACK_LABEL] == "staging"
     assert (ours.subnet != network.subnet, ours.internal, joined.fixed_address) == (True, True, "")
 
 
@@ -198,6 +199,38 @@ def test_stack_of_dockers_client_is_copied_as_it_runs(cluster):
     )
     copy(cluster)
     assert cluster.running(cluster.id_of("staging_db"))
+    (joined,) = cluster.store.current_spec(cluster.id_of("staging_db")).task.networks
+    assert joined.network_id == "none"
+
+
+def test_services_of_the_copy_share_each_network(cluster):
+    joins = (
+        "task {networks {network_id: 'blog_net' aliases: 'blog_db'} networks {network_id: 'other'}}"
+    )
+    cluster.deploy(ROOT, "blog", spec_of("blog_db", joins), spec_of("blog_web", joins))
+    copy(cluster)
+    db, web = (cluster.store.current_spec(cluster.id_of(f"staging_{n}")) for n in ("db", "web"))
+    assert [one.network_id for one in db.task.networks] == [n.network_id for n in web.task.networks]
+    assert [one.aliases for one in db.task.networks] == [["blog_db"]] * 2
+
+
+def test_folder_that_the_original_only_reads_stays(cluster):
+    cluster.add_rows(api.Dataset(id="d", owner={"name": "media"}, volumes=[{"name": "/srv/d"}]))
+    spec, warnings = copy_of(cluster, mount("/srv/d", "read_only: true"))
+    assert ([one.source for one in spec.task.container.mounts], warnings) == (["/srv/d"], "")
+
+
+def test_release_that_lacks_a_secret_isnt_copied(cluster):
+    outside = api.SecretSpec(annotations=named("outside"), data=b"x")
+    cluster.write(ROOT, lambda: secrets_configs.create(cluster.store, outside, cluster.ids, ""))
+    cluster.deploy(ROOT, "blog", spec_of("blog_db", container("secrets {secret_name: 'outside'}")))
+    cluster.deploy(ROOT, "blog", spec_of("blog_db"))
+    cluster.deploy(ROOT, "blog", spec_of("blog_db", container("image: 'v3'")))
+    cluster.pass_time(60)
+    key = cluster.store.get_by_name(api.Secret, "outside").id
+    cluster.propose(lambda draft: draft.delete(api.TABLE_SECRET, key))
+    with pytest.raises(FailedPrecondition, match=r"it needs what was removed: .*outside"):
+        copy(cluster, release=1)
 
 
 @pytest.mark.parametrize("name", ["shop", "bank"])

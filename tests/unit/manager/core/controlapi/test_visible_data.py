@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.core.controlapi import service
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.services.settings import MULTI_WRITER, SHARED_VOLUMES
-from tests.support.cores.data_cluster import DataCluster, cluster_with_rows, db
+from tests.support.cores.data_cluster import DataCluster, as_job, cluster_with_rows, db
 from tests.support.cores.placement import labelled
 
 
@@ -312,3 +312,47 @@ def test_own_other_volume_may_not_cover_a_part() -> None:
     cluster = cluster_with_rows("data:/d", "logs:/l")
     with pytest.raises(InvalidRequest, match="At /d/part"):
         cluster.deploy(db("data:/d", "logs:/l", "logs:/d/part"))
+
+
+def test_folder_may_be_dropped_if_it_is_declared_shared() -> None:
+    cluster = cluster_with_rows("/srv:/x", "data:/y")
+    cluster.down()
+    with pytest.raises(InvalidRequest, match="has the volume data"):
+        cluster.deploy(labelled(db(), SHARED_VOLUMES.label, "/srv,data"))
+    with pytest.raises(InvalidRequest, match="has the folder /srv"):
+        cluster.deploy(labelled(db("data:/y"), SHARED_VOLUMES.label, "/other"))
+    cluster.deploy(labelled(db("data:/y"), SHARED_VOLUMES.label, "/srv"))
+
+
+def test_volume_that_was_only_read_can_be_dropped() -> None:
+    cluster, reader = DataCluster(), db("data:/x")
+    reader.task.container.mounts[0].read_only = True
+    cluster.deploy(reader)
+    cluster.deploy(db())
+
+
+def test_volume_that_no_task_has_created_can_be_dropped() -> None:
+    cluster = DataCluster()
+    cluster.silent = {"a", "b"}
+    cluster.deploy(db("typo:/d"))
+    cluster.deploy(db("data:/d"))
+
+
+def test_server_cant_become_a_job_without_its_unnamed_data() -> None:
+    cluster = cluster_with_rows()
+    cluster.down()
+    with pytest.raises(InvalidRequest, match="no longer find its data"):
+        cluster.deploy(as_job(db()))
+
+
+def test_other_services_unnamed_volume_must_stay_mounted() -> None:
+    cluster = cluster_with_rows()
+    cluster.deploy(db(replicas=0), db("g_db.d:/d", name="g_new"))
+    cluster.down()
+    with pytest.raises(InvalidRequest, match=r"service g_new has the volume g_db\.d"):
+        cluster.deploy(db(name="g_new"))
+
+
+def test_consent_needs_a_volume() -> None:
+    with pytest.raises(InvalidRequest, match="No service g_db has data there"):
+        cluster_with_rows().allow_leaving()

@@ -240,3 +240,63 @@ def test_unchanged_options_of_a_volume_stay_allowed() -> None:
 def test_replicas_that_have_their_own_folders_may_grow() -> None:
     cluster = cluster_with_rows("/srv:/d", replicas=2)
     cluster.deploy(db("/srv:/d", replicas=3))
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        labelled(db("data:/d", replicas=2), MULTI_WRITER.label),
+        on_own_nodes(db("data:/d", replicas=2)),
+    ],
+)
+def test_replicas_may_grow_the_way_they_are(spec: api.ServiceSpec) -> None:
+    cluster = cluster_with_rows("data:/d")
+    cluster.deploy(spec)
+    grown = copy_with(spec)
+    grown.replicated.replicas = 3
+    cluster.deploy(grown)
+
+
+@pytest.mark.parametrize("mount", ["{{.Task.ID}}:/d", "data:/d:ro"])
+def test_start_first_passes_without_a_common_written_volume(mount: str) -> None:
+    cluster, spec = DataCluster(), db(mount.removesuffix(":ro"))
+    spec.task.container.mounts[0].read_only = mount.endswith(":ro")
+    cluster.deploy(spec, db(name="g_other"))
+    spec.update.order = api.UPDATE_ORDER_START_FIRST
+    cluster.deploy(spec)
+
+
+def test_start_first_passes_once_the_images_volume_is_left() -> None:
+    cluster, spec = cluster_with_rows(), db("{{.Task.ID}}:/d")
+    cluster.allow_leaving("g_db.d")
+    cluster.deploy(spec)
+    spec.update.order = api.UPDATE_ORDER_START_FIRST
+    cluster.deploy(spec)
+
+
+def test_second_stack_may_write_what_the_first_only_reads() -> None:
+    cluster, reader = DataCluster(), db("media:/m", "{{.Service.Name}}:/d")
+    reader.task.container.mounts[0].read_only = True
+    cluster.deploy(reader, db("data:/d", name="g_writer"))
+    mounts = "{{.Service.Name}}:/d", "media:/m"
+    cluster.deploy(db(*mounts, name="h_db"), name="h")
+    with pytest.raises(InvalidRequest, match="would write to volume data"):
+        cluster.deploy(db(*mounts, "data:/x", name="h_db"), name="h")
+
+
+def test_pruned_service_has_no_say_in_the_backup_labels() -> None:
+    cluster = DataCluster()
+    cluster.deploy(labelled(db("one:/d"), BACKUP.label, "offsite"))
+    cluster.deploy(labelled(db("two:/d", name="g_new"), BACKUP.label, "spare"), prune=True)
+
+
+@pytest.mark.parametrize(
+    ("image", "labels", "count"),
+    [("db@sha256:1", {}, 2), ("other", {}, 0), ("db", {MULTI_WRITER.label: "true"}, 0)],
+)
+def test_twin_runs_the_same_program_and_cant_share(image: str, labels, count: int) -> None:
+    mounts = "data:/d", "log:/x"
+    cluster, twin = cluster_with_rows(*mounts), db(*mounts, name="twin")
+    twin.task.container.image = image
+    twin.annotations.labels.update(labels)
+    assert warn(cluster, twin).count("same program") == count

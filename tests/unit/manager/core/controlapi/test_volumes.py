@@ -8,14 +8,11 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi import volumes
-from swarm.manager.core.controlapi.data_references import full_name
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Draft, Store
 from swarm.model import volume_names
 from swarm.model.volume_names import VolumeNames
-from swarm.model.volumes import PREFIX_MIN
-from tests.support.cores.data_cluster import cluster_with_rows, db
-from tests.support.cores.store import create_rows
+from tests.support.cores.data_cluster import cluster_with_rows, db, shop
 
 
 class ServiceWithVolumes:
@@ -200,16 +197,60 @@ def test_volumes_on_several_nodes_are_checked_separately() -> None:
     volumes.check_free(cluster.view, places)
 
 
-def test_containers_volume_is_found_by_its_first_digits() -> None:
-    names = ["a" * 64, "a" * PREFIX_MIN + "b" * (64 - PREFIX_MIN), "c" * 64]
-    view = create_rows(Store(), api.Dataset(id="d", volumes=[{"name": name} for name in names]))
-    assert full_name(view, "c" * PREFIX_MIN) == names[2]
-    assert full_name(view, "c") == "c"
-    with pytest.raises(InvalidRequest, match="2 volumes begin with"):
-        full_name(view, "a" * PREFIX_MIN)
+def test_prune_spares_a_named_volume_only_while_it_is_needed() -> None:
+    def is_needed() -> bool:
+        return volumes.NeededVolumes(cluster.store).has("a", "g_data")
+
+    cluster = shop()
+    cluster.deploy(db("g_data:/d", replicas=0))
+    assert is_needed()
+    cluster.down()
+    assert not is_needed()
+    cluster.held.add("send")
+    cluster.transfer("move")
+    assert is_needed()
 
 
-def test_folder_of_a_node_isnt_listed_as_a_volume() -> None:
-    cluster = cluster_with_rows("data:/d", "/srv:/s")
-    listed = volumes.with_datasets(cluster.store, {"a": []}, cluster.now_ns)
-    assert [volume.name for volume in listed] == ["data"]
+def test_volume_that_has_moved_since_the_listing_stays() -> None:
+    cluster = shop()
+    place = api.VolumePlace(name="g_data", node_id="a")
+    place.generation_id = cluster.dataset().generation.id
+    cluster.down()
+    cluster.transfer("move")
+    with pytest.raises(InvalidRequest, match="Volume g_data has moved"):
+        volumes.check_free(cluster.store, [api.VolumePlace(generation_id="x", node_id="a"), place])
+
+
+def test_unnamed_volume_can_go_once_its_service_has_left_it() -> None:
+    cluster = cluster_with_rows("g_log:/x")
+    cluster.allow_leaving("g_db.d")
+    cluster.deploy(db("g_log:/x", "g_data:/d"))
+    cluster.remove_volume("g_db.d")
+    assert cluster.list_places() == [("a", "g_data g_log")]
+
+
+def test_unnamed_volume_is_in_use_until_its_task_has_ended() -> None:
+    cluster = cluster_with_rows()
+    task = cluster.task()
+    cluster.silent.add("a")
+    cluster.remove_service(task.service_id)
+    with pytest.raises(InvalidRequest, match=task.id):
+        cluster.remove_volume("g_db.d")
+
+
+def test_removed_volume_isnt_taken_over_later() -> None:
+    cluster = shop()
+    cluster.transfer("reset", volumes=["g_data"])
+    cluster.down()
+    cluster.remove_volume("g_files")
+    assert not cluster.dataset().generation.takes
+
+
+@pytest.mark.parametrize(("name", "continues"), [("g_files", False), ("g_new", True)])
+def test_series_ends_only_if_its_backups_have_the_volume(name: str, continues: bool) -> None:
+    cluster = shop()
+    cluster.transfer("backup")
+    cluster.transfer("import", "-", as_name="g_new")
+    cluster.down()
+    cluster.remove_volume(name)
+    assert bool(cluster.dataset().backup.series) == continues

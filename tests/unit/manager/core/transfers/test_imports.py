@@ -199,3 +199,28 @@ def test_copy_far_from_its_stacks_data_gets_a_warning() -> None:
     row = cluster.transfer("import", "g_data", as_name="h_data")
     assert "volume move --to b h_data" in row.warning
     assert cluster.list_places() == [("a", "g_data g_files"), ("a", "h_data"), ("b", "h_files")]
+
+
+def test_archive_goes_to_the_node_that_the_user_names() -> None:
+    assert shop().plan("import", "-", as_name="new", to_node="a")[0].to_node_id == "a"
+
+
+@pytest.mark.parametrize("node", ["a", "first"])
+def test_source_names_its_node_by_id_or_hostname(node: str) -> None:
+    cluster = DataCluster()
+    cluster.change_node("a", lambda row: setattr(row.description, "hostname", "first"))
+    assert cluster.plan("import", f"{node}:/srv", as_name="new")[0].to_node_id == "a"
+
+
+def test_abandoned_volume_is_no_source() -> None:
+    cluster = cluster_with_rows("old:/d")
+    cluster.down()
+    cluster.transfer("reset", volumes=["old"])
+    with pytest.raises(InvalidRequest, match="There is no volume old"):
+        cluster.plan("import", "old", as_name="new")
+
+
+def test_import_doesnt_join_a_replicas_dataset() -> None:
+    cluster = cluster_with_rows(replicas=2)
+    cluster.transfer("import", "-", as_name="g_new")
+    assert not cluster.dataset("g_new").owner.service

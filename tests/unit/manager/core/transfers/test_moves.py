@@ -12,6 +12,7 @@ from swarm.manager.core.transfers import steps
 from swarm.manager.core.transfers.concurrency_limits import waits_for
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import SHARED_VOLUMES
+from swarm.model.stacks.stacks import RUN_LABEL
 from tests.support.cores.data_cluster import (
     DataCluster,
     add_target,
@@ -391,3 +392,26 @@ def test_only_a_move_that_stopped_tasks_lets_them_return(has_stopped: bool) -> N
     assert may_return(view, [dataset], drained) == has_stopped
     drained.spec.drain.stop_stateful = True
     assert not may_return(view, [dataset], drained)
+
+
+def test_stack_moves_without_its_replicas_own_data() -> None:
+    cluster = shop()
+    cluster.deploy(*shop_specs(), db(name="g_cache", replicas=2))
+    (row,) = cluster.plan("move")
+    assert (row.dataset_id, row.warning) == (cluster.dataset().id, "")
+
+
+def test_container_is_told_that_only_its_volumes_move() -> None:
+    cluster = DataCluster()
+    spec = labelled(db("data:/d", name="box"), RUN_LABEL)
+    cluster.submit(service.create(cluster.store, spec, cluster.ids, "ann"))
+    assert "box takes along only its volumes" in cluster.plan("move", "data")[0].warning
+
+
+def test_each_kind_of_transfer_has_its_own_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transfers, "TRANSFERS_MAX", 1)
+    cluster = shop()
+    cluster.transfer("backup")
+    cluster.transfer("move")
+    with pytest.raises(InvalidRequest, match="There were 1 move requests lately"):
+        cluster.plan("move")

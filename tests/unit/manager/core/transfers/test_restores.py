@@ -20,7 +20,7 @@ from tests.support.cores.data_cluster import (
     shop,
     shop_specs,
 )
-from tests.support.cores.placement import labelled
+from tests.support.cores.placement import labelled, on
 
 
 @pytest.fixture
@@ -482,3 +482,148 @@ def test_removed_volume_can_be_restored_by_its_name(cluster: DataCluster) -> Non
     cluster.transfer("restore", volumes=["g_files"])
     cluster.deploy(*shop_specs())
     assert (cluster.rows(), cluster.rows("g_web")) == (["row", "later"], ["photo"])
+
+
+def test_named_backup_goes_to_the_replica_that_made_it() -> None:
+    cluster = saved(on_own_nodes(db("g_wal:/d", replicas=2)))
+    for backup in cluster.repositories["g"]:
+        (row,) = cluster.plan("restore", backup_id=backup.id)
+        assert (row.dataset_id, row.warning) == (backup.dataset_id, "")
+        (row,) = cluster.plan("restore", backup_id=backup.id, node="b")
+        assert (row.node_id, row.backup) == ("b", backup)
+
+
+def test_named_backup_of_a_removed_replica_replaces_no_other() -> None:
+    cluster = saved(db(replicas=2))
+    cluster.deploy(db())
+    cluster.remove_volume("g_db.2.d")
+    backup = next(one for one in cluster.repositories["g"] if one.owner.slot == 2)
+    (row,) = cluster.plan("restore", backup_id=backup.id)
+    assert (row.owner.slot, row.generation_id) == (2, "")
+
+
+def test_new_cluster_gives_each_node_its_own_global_data() -> None:
+    old = saved(db(replicas=None))
+    old.transfer("backup")
+    planned = as_new_cluster(old).plan("restore")
+    assert sorted(row.to_node_id + row.backup.hostname for row in planned) == ["aa", "bb"]
+
+
+def test_global_data_returns_to_a_machine_of_the_same_name() -> None:
+    cluster = saved(db(replicas=None))
+    cluster.lose("b")
+    cluster.remove_node("b")
+    cluster.add_node("c")
+    cluster.change_node("c", lambda row: setattr(row.description, "hostname", "b"))
+    cluster.down()
+    (row,) = cluster.plan("restore", node="b")
+    assert (row.to_node_id, row.backup.hostname) == ("c", "b")
+
+
+def test_new_cluster_keeps_a_stacks_datasets_apart() -> None:
+    far = db("g_far:/d", name="g_far")
+    far.task.placement.CopyFrom(on("b"))
+    near = db("g_data:/d")
+    near.task.placement.CopyFrom(on("a"))
+    old = saved(near, far)
+    cluster = as_new_cluster(old)
+    planned = {row.sources[0]: row.to_node_id for row in cluster.plan("restore")}
+    assert planned == {"g_data": "a", "g_far": "b"}
+    for name in planned:
+        assert [row.sources for row in old.plan("restore", volumes=[name])] == [[name]]
+        assert old.warnings == []
+        request = api.ReadBackupRequest(name="g", path=name)
+        for one in (old, cluster):
+            dump = restores.find_file(one.store, request, old.repositories["g"])
+            assert dump.backup_id == old.dataset(name).backup.last.id
+
+
+def test_backup_of_renamed_volumes_still_fits_its_dataset(cluster: DataCluster) -> None:
+    cluster.transfer("import", "-", as_name="g_new")
+    cluster.down()
+    for name in ("g_data", "g_files"):
+        cluster.remove_volume(name)
+    assert cluster.plan("restore")[0].dataset_id == cluster.dataset("g_new").id
+
+
+@pytest.mark.parametrize("owner", [{"name": "bank"}, {"service": "../x"}])
+def test_backup_with_a_forged_owner_is_ignored(cluster: DataCluster, owner) -> None:
+    cluster.repositories["g"][0].owner.MergeFrom(api.DatasetOwner(**owner))
+    with pytest.raises(InvalidRequest, match="There is no backup of g"):
+        cluster.plan("restore")
+
+
+def test_older_backup_is_taken_once_the_latest_is_known_lost(cluster: DataCluster) -> None:
+    cluster.transfer("backup")
+    first, _ = cluster.repositories["g"]
+    cluster.repositories["g"].pop()
+    dataset = copy_with(cluster.dataset())
+    dataset.backup.is_missing = True
+    cluster.propose(lambda draft: draft.replace(dataset))
+    assert cluster.plan("restore")[0].backup == first
+
+
+def test_restored_cluster_takes_the_latest_of_the_series(cluster: DataCluster) -> None:
+    state = cluster.save_state()
+    latest = cluster.transfer("backup").backup
+    cluster.recover(state)
+    assert (cluster.plan("restore")[0].backup.id, cluster.warnings) == (latest.id, [])
+
+
+def test_copy_is_a_stack_without_containers_volumes(cluster: DataCluster) -> None:
+    cluster.repositories["g"][0].volumes.append("ab" * 32)
+    (row,) = cluster.plan("restore", as_name="copy")
+    assert [one.name for one in row.volumes] == ["copy_data", "copy_files"]
+    assert row.owner == api.DatasetOwner(name="copy", is_stack=True)
+    cluster.repositories["g"][0].volumes[:] = ["g_" + "x" * 198]
+    with pytest.raises(InvalidRequest, match="Nothing can be restored"):
+        cluster.plan("restore", as_name="longer")
+
+
+def test_waiting_services_bound_volume_is_restored_in_place() -> None:
+    spec = db("g_data:/d", "disk:/x")
+    spec.task.container.mounts[1].volume_options.update(type="none", o="bind", device="/disk")
+    cluster = as_new_cluster(saved(spec))
+    spec.replicated.replicas = 0
+    cluster.deploy(spec)
+    (row,) = cluster.plan("restore")
+    assert [(one.name, one.device) for one in row.volumes] == [("disk", "/disk"), ("g_data", "")]
+
+
+def test_stack_without_data_looks_in_its_labels_target() -> None:
+    cluster = DataCluster()
+    add_target(cluster)
+    add_target(cluster, "s3:host/other", "second")
+    cluster.deploy(labelled(db(replicas=0), BACKUP.label, "second"))
+    assert restores.find_origin(cluster.store, "g", "")[0].name == "second"
+    with pytest.raises(InvalidRequest, match="backup target"):
+        restores.find_origin(DataCluster().store, "g", "")
+
+
+def test_file_comes_from_the_named_backup(cluster: DataCluster) -> None:
+    cluster.transfer("backup")
+    found = cluster.repositories["g"]
+    request = api.ReadBackupRequest(name="g", path="data/x", backup_id=found[0].id)
+    assert restores.find_file(cluster.store, request, found).backup_id == found[0].id
+    with pytest.raises(InvalidRequest, match="must be printable"):
+        restores.find_file(cluster.store, copy_with(request, path="data/\n"), found)
+
+
+def test_generation_of_a_removed_dataset_can_return(cluster: DataCluster) -> None:
+    cluster.transfer("restore")
+    cluster.down()
+    for name in ("g_data", "g_files"):
+        cluster.remove_volume(name)
+    cluster.transfer("return", cluster.list_generations()[0].id)
+    cluster.deploy(*shop_specs())
+    assert cluster.rows() == ["row", "later"]
+
+
+def test_volume_is_abandoned_only_once_and_without_a_warning(cluster: DataCluster) -> None:
+    cluster.down()
+    assert cluster.transfer("reset", volumes=["g_data"]).warning == ""
+    assert cluster.plan("restore", volumes=["g_files"])[0].warning == ""
+    cluster.transfer("reset", volumes=["g_data", "g_files"])
+    with pytest.raises(InvalidRequest, match="abandoned already"):
+        cluster.plan("reset", volumes=["g_data"])
+    assert cluster.plan("restore", only_lost=True) == []
