@@ -16,7 +16,6 @@ from swarm.model.limits import ANCESTORS_MAX, TRANSFER_ERROR_MAX
 from swarm.model.messages import copy_with
 from swarm.model.transfers import is_backup, is_in_place, name_volumes
 from swarm.model.units import blank_unprintable, ellipsis, truncate_id
-from swarm.model.volumes import is_folder
 
 _BACKUP_ID_LENGTH = 64
 
@@ -134,7 +133,7 @@ def _with_next_generation(
             generation.takes[name] = _source_of(transfer)
     for volume in list(new.volumes):
         is_left = is_reset if volume.name in built else not is_in_place(transfer)
-        if is_left and (is_folder(volume.name) or volume.device):
+        if is_left and volume.device:
             rows.drop_volumes(new, [volume.name])
         elif is_left:
             volume.created &= is_move
@@ -166,8 +165,7 @@ def _record_copy(draft: Draft, new: api.Dataset, transfer: api.Transfer) -> None
     is_apart = new.id != transfer.dataset_id
     dataset = copy_with(dataset_of(draft, transfer)) if is_apart else new
     source = rows.find_volume(dataset, transfer.sources[0])
-    copy = rows.put_volume(new, transfer.volumes[0].name)
-    if source is None or source.name == copy.name:
+    if source is None:
         return
     for user in source.users:
         user.is_copied = True
@@ -175,6 +173,7 @@ def _record_copy(draft: Draft, new: api.Dataset, transfer: api.Transfer) -> None
         draft.replace(dataset)
         return
     # Each replica must find its own copy.
+    copy = rows.put_volume(new, transfer.volumes[0].name)
     for user in source.users:
         copy.users.add(
             service=user.service,

@@ -5,8 +5,10 @@ import pytest
 from swarm import api
 from swarm.model.calls.rejections import NODE_REMOVED
 from swarm.model.limits import DATA_REPORT_BYTES_MAX
+from swarm.model.messages import copy_with
 from swarm.worker.core import effects, events
 from swarm.worker.core.events import StoredGeneration
+from swarm.worker.core.generations import list_ancestor_ids
 from swarm.worker.core.volumes import check_missing
 from swarm.worker.runtime.driver import RuntimeRefused, RunVolume
 
@@ -68,6 +70,20 @@ def test_prepared_task_never_starts_on_withdrawn_data(world, is_starting: bool):
     world.release(effects.Save)
     world.pass_time(5)
     assert not world.containers["db"].starts
+    assert len(world.of(effects.Prepare)) == 1
+
+
+def test_task_is_prepared_once_its_withdrawn_data_returns(world):
+    world.send_data(datasets=[a_dataset("g1")])
+    world.held = {effects.Save}
+    run_on(world, "db", "g1")
+    world.manager.incarnation = 2
+    world.send_data()
+    world.release(effects.Save)
+    assert not world.containers
+    world.send_data(datasets=[a_dataset("g1", incarnation=2)])
+    world.pass_time(1)
+    assert world.containers["db"].starts
 
 
 def test_generation_is_pending_until_it_is_active(world):
@@ -266,3 +282,52 @@ def test_task_that_isnt_prepared_follows_its_new_generation(world):
     world.want("db", api.TASK_STATE_RUNNING)
     world.pass_time(5)
     assert [one.run.volumes[0].generation_id for one in world.of(effects.Prepare)] == ["g2"]
+
+
+@pytest.mark.parametrize("is_in_force", [False, True])
+@pytest.mark.parametrize("dataset_id", ["d", "other"])
+def test_generation_stays_while_its_dataset_is_completed(world, is_in_force, dataset_id: str):
+    restart_with(world, a_dataset("old", "former"))
+    successor = copy_with(a_dataset("g2", "former"), id=dataset_id)
+    world.held = {effects.StoreManifest}
+    if not is_in_force:
+        restart_with(world, successor, is_complete=False)
+    world.send_data(datasets=[successor] * is_in_force, obsolete_ids=["old"])
+    assert ("old" in world.generations) == (dataset_id == "d")
+
+
+def test_unfinished_work_stays_while_a_generation_is_completed(world):
+    """The activation may be filling a folder that has no manifest yet."""
+    world.generations["keeper"] = StoredGeneration()
+    restart_with(world)
+    world.held = {effects.StoreManifest}
+    world.send_data(datasets=[a_dataset("g1")])
+    assert "keeper" in world.generations
+    world.release(effects.StoreManifest)
+    assert "keeper" not in world.generations
+
+
+def test_activation_waits_only_for_tasks_of_its_ancestors(world):
+    other = copy_with(a_dataset("other"), id="other")
+    world.send_data(datasets=[a_dataset("g1"), other])
+    run_on(world, "db", "g1")
+    run_on(world, "web", "other")
+    successor = a_dataset("g2", ancestors=["elsewhere.1", "g1.1", "g2.0"])
+    world.send_data(datasets=[successor, other])
+    assert "g2" not in world.generations
+    world.exit("db", 0)
+    world.settle()
+    assert world.generations["g2"].is_complete
+
+
+def test_task_waits_for_an_interrupted_activation(world):
+    world.held = {effects.StoreManifest}
+    restart_with(world, a_dataset("g1"), is_complete=False)
+    world.send_data(datasets=[a_dataset("g1")])
+    run_on(world, "db", "g1")
+    assert not world.containers
+
+
+def test_ancestors_are_listed_once_and_newest_first():
+    generation = api.Generation(id="g3", ancestors=["g1.0", "g2.0", "g2.1", "g3.1"])
+    assert list_ancestor_ids(generation) == ["g2", "g1"]

@@ -47,6 +47,19 @@ def test_step_waits_for_a_cancelled_one_on_its_data(world) -> None:
     assert not world.description().step_results
 
 
+def test_cancelled_step_doesnt_delay_one_on_other_data(world) -> None:
+    send_steps(world, a_step("send"))
+    send_steps(world, a_step("import", ""))
+    assert world.of(effects.RunStep)[-1].step.id == "import"
+
+
+def test_first_pass_keeps_no_task_from_starting(world) -> None:
+    send_steps(world, a_step("send"), a_step("last import", ""))
+    world.assign("db", volumes=VOLUMES)
+    world.settle()
+    assert world.containers["db"].starts
+
+
 def test_working_files_stay_until_their_step_has_ended(world) -> None:
     send_steps(world, a_step("import"))
     world.generations |= dict.fromkeys(["t", "g2"], events.StoredGeneration())

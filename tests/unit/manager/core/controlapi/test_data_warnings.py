@@ -47,11 +47,8 @@ def test_namesake_isnt_told_of_data_that_wasnt_its_own() -> None:
 
 
 def test_data_that_stays_together_gets_no_split_warning() -> None:
-    cluster, web, shard = (
-        shop(),
-        db(name="g_edge"),
-        db("g_s{{.Task.Slot}}:/d", name="g_s", replicas=2),
-    )
+    cluster, web = shop(), db(name="g_edge")
+    shard = db("g_s{{.Task.Slot}}:/d", name="g_s", replicas=2)
     for spec in (web, shard):
         spec.task.placement.CopyFrom(on("b"))
     database = db("g_data:/d")

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import backup_targets, objects, series, volumes
+from swarm.manager.core.controlapi import backup_targets, node, objects, series, volumes
 from swarm.manager.core.datasets.coverage import judge_state_coverage, judge_volumes
 from swarm.manager.core.datasets.policy import list_saved
 from swarm.manager.core.errors import InvalidRequest
@@ -510,3 +510,92 @@ def test_no_backup_fails_while_all_nodes_are_booting() -> None:
     for name in "amb":
         cluster.bring_back(name)
     assert count_backups(cluster) == 1
+
+
+def test_scheduled_backup_to_a_missing_target_fails() -> None:
+    cluster = shop()
+    deploy_with(cluster, {BACKUP.label: "typo"})
+    cluster.skip_hours(24)
+    assert "target doesn't exist" in cluster.dataset().backup.error
+
+
+def test_labels_choose_the_target_of_a_users_backup() -> None:
+    cluster = shop(target=False)
+    with pytest.raises(InvalidRequest, match="backup target"):
+        cluster.plan("backup")
+    add_target(cluster)
+    add_target(cluster, "s3:host/other", "second")
+    deploy_with(cluster, {BACKUP.label: "second"})
+    assert cluster.plan("backup")[0].target_id == "second"
+
+
+def test_dataset_with_nothing_to_save_is_skipped() -> None:
+    cluster = shop()
+    cluster.deploy(labelled(db(name="g_cache", replicas=2), BACKUP.label, "none"))
+    assert [row.dataset_id for row in cluster.plan("backup")] == [cluster.dataset().id]
+
+
+def test_scheduled_backup_waits_for_the_reports_after_a_recovery() -> None:
+    cluster = nightly()
+    cluster.silent = {"b"}
+    cluster.recover(cluster.save_state(), wait_s=0)
+    cluster.skip_hours(24)
+    assert not cluster.store.rows(api.Transfer)
+
+
+@pytest.mark.parametrize("found", [[], ["disk"]])
+def test_backup_lists_a_device_only_if_its_node_has_saved_it(found: list[str]) -> None:
+    cluster, spec = shop(), db("disk:/d", name="g_disk")
+    spec.task.container.mounts[0].volume_options.update(type="ext4", device="/dev/sdb")
+    cluster.deploy(spec)
+    cluster.held.add("back_up")
+    row = cluster.transfer("backup")
+    ((_, step),) = steps.steps_of(cluster.store, row)
+    result = api.StepResult(step_id=step.id, backup={"id": "1", "volumes": found})
+    cluster.change_node("a", lambda row: row.description.step_results.append(result))
+    assert cluster.dataset().backup.last.volumes == [*found, "g_data", "g_files"]
+
+
+def test_backup_fails_if_its_volume_is_removed_meanwhile() -> None:
+    cluster = shop()
+    cluster.down()
+    cluster.held.add("back_up")
+    row, dataset = cluster.transfer("backup"), copy_with(cluster.dataset())
+    del dataset.volumes[1]
+    cluster.propose(lambda draft: draft.replace(dataset))
+    assert cluster.row_of(row).error == "The volume g_files was removed meanwhile."
+
+
+def test_backup_fails_if_its_data_is_abandoned_before_it_starts() -> None:
+    cluster = shop()
+    cluster.down()
+    cluster.held.add("prepare_repository")
+    row = cluster.transfer("backup")
+    cluster.submit(node.remove(cluster.store, "a", True, "ann", abandon_volumes=True))
+    assert "removed, moved or replaced meanwhile" in cluster.row_of(row).error
+    assert not cluster.dataset().HasField("backup")
+
+
+def test_backups_of_a_removed_stack_dont_expire() -> None:
+    cluster = shop()
+    cluster.down()
+    cluster.transfer("backup")
+    assert not cluster.last_step("back_up").back_up.keep
+
+
+def test_command_runs_only_in_a_task_that_is_up() -> None:
+    cluster = shop()
+    deploy_with(cluster, {}, **{settings.SNAPSHOT_BEFORE.label: "dump"})
+    cluster.silent.add("a")
+    cluster.report(cluster.task(), api.TASK_STATE_FAILED)
+    (row,) = cluster.plan("backup")
+    ((_, step),) = steps.steps_of(cluster.store, copy_with(row, phase=api.TRANSFER_PHASE_COPYING))
+    assert [(one.service_name, one.task_id) for one in step.back_up.commands] == [("g_db", "")]
+
+
+def test_restored_cluster_expects_no_backup_to_be_the_latest() -> None:
+    cluster = shop()
+    cluster.transfer("backup")
+    cluster.recover(cluster.save_state())
+    cluster.transfer("backup")
+    assert not cluster.last_step("prepare_repository").prepare_repository.last_backup_id

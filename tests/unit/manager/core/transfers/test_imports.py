@@ -5,9 +5,14 @@ import pytest
 from swarm import api
 from swarm.manager.core.controlapi import service
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.transfers import preconditions
+from swarm.model.limits import DATASET_VOLUMES_MAX
+from swarm.model.messages import copy_with
+from swarm.model.services.settings import SCHEDULE
 from swarm.model.stacks.stacks import RUN_LABEL
 from tests.support.cores.data_cluster import (
     DataCluster,
+    as_job,
     cluster_with_rows,
     db,
     on_own_nodes,
@@ -224,3 +229,107 @@ def test_import_doesnt_join_a_replicas_dataset() -> None:
     cluster = cluster_with_rows(replicas=2)
     cluster.transfer("import", "-", as_name="g_new")
     assert not cluster.dataset("g_new").owner.service
+
+
+@pytest.mark.parametrize(("mounter", "owner"), [("h_db", ("h", True)), ("lone", ("lone", False))])
+def test_import_belongs_to_whoever_will_mount_it(mounter: str, owner) -> None:
+    cluster, spec = DataCluster(), db("my_data:/d", name=mounter, replicas=0)
+    if owner[1]:
+        cluster.deploy(spec, name="h")
+    else:
+        cluster.create_service(mounter, spec)
+    found = cluster.transfer("import", "-", as_name="my_data").owner
+    assert (found.name, found.is_stack) == owner
+
+
+@pytest.mark.parametrize("is_replica", [False, True])
+def test_copy_stays_with_a_replica_or_a_single_service(is_replica: bool) -> None:
+    cluster = DataCluster()
+    if is_replica:
+        cluster.deploy(on_own_nodes(db("old:/d", replicas=2)))
+    else:
+        cluster.create_service("db", db("old:/d", name="db"))
+        cluster.obey()
+    cluster.transfer("import", "a:old", as_name="new_data")
+    assert ("a", "new_data old") in cluster.list_places()
+    (user,) = cluster.dataset("new_data").volumes[0].users
+    assert (user.slot, user.has_left) == (1, True)
+
+
+@pytest.mark.parametrize(
+    "spoil",
+    [
+        lambda row: row.forks.add(id="x", node_id="b"),
+        lambda row: setattr(row.generation, "is_retired", True),
+        lambda row: row.volumes.extend(
+            api.DatasetVolume(name=f"v{number}") for number in range(1, DATASET_VOLUMES_MAX)
+        ),
+    ],
+)
+def test_copy_doesnt_join_a_full_or_doubted_dataset(spoil) -> None:
+    cluster = shop()
+    cluster.transfer("import", "g_data", as_name="h_data")
+    spoil(home := copy_with(cluster.dataset("h_data")))
+    cluster.propose(lambda draft: draft.replace(home))
+    cluster.transfer("import", "g_files", as_name="h_files")
+    assert ("a", "h_files") in cluster.list_places()
+
+
+@pytest.mark.parametrize(
+    ("spec", "is_stopped"),
+    [
+        (db("old:/d", replicas=0), False),
+        (as_job(db("old:/d")), False),
+        (labelled(as_job(db("old:/d")), SCHEDULE.label, "@daily"), True),
+    ],
+)
+def test_only_a_writer_that_would_run_again_is_stopped(spec, is_stopped: bool) -> None:
+    cluster = cluster_with_rows("old:/d")
+    cluster.down()
+    cluster.deploy(spec)
+    (row,) = cluster.plan("import", "old", as_name="new")
+    assert bool(row.writer_ids) == is_stopped
+
+
+def test_single_outside_volume_doesnt_become_a_rival() -> None:
+    cluster = cluster_with_rows("g_data:/d")
+    have(cluster, "b", "g_data")
+    with pytest.raises(InvalidRequest, match="There is a volume g_data on a already"):
+        cluster.plan("import", "b:g_data", as_name="g_data")
+
+
+@pytest.mark.parametrize(
+    ("mount", "replicas", "is_refused"),
+    [("/srv/x/y", 1, True), ("/srv", 1, True), ("/srv", None, False), ("/other", 1, False)],
+)
+def test_folder_is_copied_only_while_nobody_writes_to_it(mount, replicas, is_refused) -> None:
+    cluster = DataCluster()
+    cluster.create_service("x", db(f"{mount}:/d", name="x", replicas=replicas))
+    cluster.obey()
+    if is_refused:
+        with pytest.raises(InvalidRequest, match=f"x writes to the folder {mount}"):
+            cluster.plan("import", "a:/srv/x", as_name="new")
+        cluster.scale("x", 0)
+        cluster.obey()
+    cluster.plan("import", "a:/srv/x", as_name="new")
+
+
+def test_bound_volume_is_copied_from_its_folder() -> None:
+    cluster, spec = DataCluster(), db("disk:/d")
+    spec.task.container.mounts[0].volume_options.update(type="none", o="bind", device="/disk")
+    cluster.deploy(spec)
+    cluster.transfer("import", "disk", as_name="new")
+    assert cluster.last_step("import_files").import_files.source == "/disk"
+    assert not cluster.dataset("new").generation.takes
+
+
+def test_full_dataset_takes_no_import(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(preconditions, "DATASET_VOLUMES_MAX", 3)
+    cluster = shop()
+    cluster.transfer("import", "-", as_name="g_third")
+    with pytest.raises(InvalidRequest, match="at most 3 volumes"):
+        cluster.plan("import", "-", as_name="g_fourth")
+
+
+def test_import_runs_on_a_node_that_takes_no_tasks() -> None:
+    assert DataCluster().transfer("import", "m:/srv", as_name="new").error == ""

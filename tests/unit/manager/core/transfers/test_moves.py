@@ -3,16 +3,18 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import node, service, transfers
+from swarm.manager.core.controlapi import node, objects, service, transfers
 from swarm.manager.core.datasets.generations import may_return
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.scheduler.nodes import NodeSet
+from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes
 from swarm.manager.core.store import Draft
 from swarm.manager.core.transfers import steps
 from swarm.manager.core.transfers.concurrency_limits import waits_for
+from swarm.manager.core.transfers.destinations import Destinations, dataset_of
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.stacks.stacks import RUN_LABEL
+from swarm.model.transfers import has_ended
 from tests.support.cores.data_cluster import (
     DataCluster,
     add_target,
@@ -414,4 +416,96 @@ def test_each_kind_of_transfer_has_its_own_limit(monkeypatch: pytest.MonkeyPatch
     cluster.transfer("backup")
     cluster.transfer("move")
     with pytest.raises(InvalidRequest, match="There were 1 move requests lately"):
+        cluster.plan("move")
+
+
+def test_move_names_its_volumes_and_leaves_a_folder_behind() -> None:
+    cluster = cluster_with_rows("data:/d", "/srv:/s")
+    cluster.down()
+    move = cluster.transfer("move")
+    assert [one.name for one in move.volumes] == ["data"]
+    assert [one.name for one in cluster.last_step("send").volumes] == ["data"]
+    assert cluster.list_places() == [("b", "data")]
+
+
+def test_two_replicas_copies_dont_go_to_one_node() -> None:
+    cluster = DataCluster()
+    cluster.deploy(on_own_nodes(db("data:/d", replicas=2)))
+    cluster.down()
+    cluster.add_node("c")
+    cluster.held.add("send")
+    cluster.transfer("move", node="a", to_node="c")
+    with pytest.raises(InvalidRequest, match="c has its own volume data"):
+        cluster.plan("move", node="b", to_node="c")
+
+
+def test_moved_datasets_of_one_service_meet_on_a_busy_node() -> None:
+    cluster = DataCluster()
+    cluster.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
+    for name, mounts in (("one", "x:/d"), ("two", "y:/d"), ("both", "x:/d y:/y")):
+        cluster.create_service(name, db(*mounts.split(), name=name))
+        cluster.obey()
+    cluster.set_availability("b", ACTIVE)
+    cluster.add_node("c")
+    cluster.held.add("send")
+    first, second = cluster.plan("move", "x", to_node="c")
+    cluster.submit(objects.create_all([first], "ann"))
+    nodes = count_nodes(cluster.store, cluster.store.nodes())
+    destinations = Destinations(cluster.store, nodes, dataset_of(cluster.store, second))
+    assert destinations.choose_node() == "c"
+
+
+def test_replica_moves_without_its_siblings_data() -> None:
+    cluster = DataCluster()
+    cluster.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
+    cluster.deploy(db("s{{.Task.Slot}}:/d", replicas=2))
+    cluster.set_availability("b", ACTIVE)
+    cluster.transfer("move", "s2")
+    assert cluster.list_places() == [("a", "s1"), ("b", "s2")]
+
+
+@pytest.mark.parametrize(("socket", "node"), [("", "b"), ("/var/run/docker.sock:/s", "m")])
+def test_data_of_a_service_with_the_socket_prefers_a_manager(socket: str, node: str) -> None:
+    cluster = cluster_with_rows("data:/d", *socket.split())
+    cluster.set_availability("m", ACTIVE)
+    cluster.change_node("m", lambda row: setattr(row, "role", api.NODE_ROLE_MANAGER))
+    assert cluster.plan("move")[0].to_node_id == node
+
+
+def test_backups_leave_room_for_a_move_on_their_node() -> None:
+    cluster = shop()
+    cluster.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
+    for name in "hi":
+        cluster.deploy(db(name=f"{name}_db"), name=name)
+    cluster.set_availability("b", ACTIVE)
+    cluster.held.add("back_up")
+    for name in "hi":
+        cluster.transfer("backup", name)
+    assert has_ended(cluster.transfer("move"))
+    cluster.drain("a")
+    assert list_moves(cluster)[-1].by_drain
+
+
+def test_drain_moves_nothing_off_a_node_that_is_down() -> None:
+    cluster = shop()
+    cluster.lose("a")
+    cluster.drain("a")
+    assert list_moves(cluster) == []
+
+
+def test_drain_doesnt_wait_after_a_users_move_has_failed() -> None:
+    cluster = shop()
+    cluster.result_by_action["send"] = {"error": "no room"}
+    cluster.transfer("move")
+    cluster.result_by_action.clear()
+    cluster.drain("a")
+    assert cluster.task().node_id == "b"
+
+
+def test_data_of_a_quarantined_service_stays() -> None:
+    cluster = shop()
+    row = copy_with(cluster.store.service_by_name("g_db"))
+    row.quarantine.reason = "in quarantine"
+    cluster.propose(lambda draft: draft.replace(row))
+    with pytest.raises(InvalidRequest, match="Service g_db is in quarantine"):
         cluster.plan("move")

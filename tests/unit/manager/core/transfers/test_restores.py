@@ -627,3 +627,40 @@ def test_volume_is_abandoned_only_once_and_without_a_warning(cluster: DataCluste
     with pytest.raises(InvalidRequest, match="abandoned already"):
         cluster.plan("reset", volumes=["g_data"])
     assert cluster.plan("restore", only_lost=True) == []
+
+
+@pytest.mark.parametrize("case", ["", "stopped", "test restore", "replica"])
+def test_restore_repeats_only_a_migration_that_can_run(case: str) -> None:
+    cluster, (database, web), migrate = shop(), shop_specs(), as_job(db(name="g_migrate"))
+    web.depends_on.add(service_name="g_migrate", condition=api.DEPENDENCY_CONDITION_COMPLETED)
+    if case == "stopped":
+        migrate = db("/d", name="g_migrate", replicas=0)
+        migrate.task.restart.condition = api.RESTART_CONDITION_NONE
+    cluster.deploy(database, web, migrate, db(name="g_cache", replicas=2))
+    cluster.transfer("backup")
+    if case == "test restore":
+        cluster.propose(lambda d: d.replace(copy_with(d.cluster(), is_test_restore=True)))
+    before = cluster.store.service_by_name("g_migrate")
+    cluster.transfer("restore", volumes=["g_cache.2.d" if case == "replica" else "g_data"])
+    after = cluster.store.service_by_name("g_migrate")
+    assert (after.revision - before.revision, after.held) == (not case, False)
+    assert after.previous_revision == before.previous_revision
+
+
+def test_reset_of_a_folder_leaves_its_other_writers_alone() -> None:
+    cluster = cluster_with_rows("data:/d", "/srv:/s")
+    cluster.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
+    cluster.create_service("other", db("/srv/part:/d", name="other"))
+    cluster.obey()
+    assert cluster.transfer("reset", volumes=["/srv"]).error == ""
+
+
+def test_older_backup_doesnt_become_the_latest(cluster: DataCluster) -> None:
+    latest = cluster.transfer("backup").backup
+    cluster.transfer("restore", backup_id=cluster.repositories["g"][0].id)
+    assert cluster.dataset().backup.last == latest
+
+
+def test_data_is_restored_on_a_node_that_takes_no_tasks(cluster: DataCluster) -> None:
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
+    assert (cluster.transfer("restore").error, cluster.rows()) == ("", ["row"])
