@@ -86,7 +86,7 @@ def judge_state_coverage(view: View, now_ns: int) -> api.Coverage:
 def target_of_last(view: View, status: api.BackupStatus) -> api.BackupTarget | None:
     """Return the target that has the latest backup, or None if there is none or it is gone."""
     target = view.get(api.BackupTarget, status.target_id)
-    if target is None or status.is_missing or not status.HasField("last"):
+    if target is None or status.is_missing:
         return None
     return None if target.node_id and view.node(target.node_id) is None else target
 

@@ -12,7 +12,8 @@ def find_switched_path(view: View, service: api.Service, older: api.ServiceSpec)
     Its newest writes are then in the new volume, so only a user may send it back.
     """
     entries = list_switched(view, service, older, view.current_spec(service.id))
-    left, used = ({one.target for one in entries if one.has_left == was} for was in (True, False))
+    left = {one.target for one in entries if one.has_left}
+    used = {one.target for one in entries if not one.has_left}
     return min(left & used, default="")
 
 

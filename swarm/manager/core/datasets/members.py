@@ -21,7 +21,7 @@ from swarm.model.limits import VOLUME_USERS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.services.containers import is_container
 from swarm.model.services.settings import SHARED_VOLUMES
-from swarm.model.services.tasks import is_desired_running, is_terminal, slot_key
+from swarm.model.services.tasks import is_desired_running, slot_key
 from swarm.model.volumes import clean_path, is_folder, mounts_inside
 
 
@@ -234,4 +234,4 @@ def _has_run(draft: Draft, dataset: api.Dataset, task: api.Task) -> bool:
 def _is_newest(draft: Draft, task: api.Task) -> bool:
     """Return False if a successor is assigned already. That task decides about the volumes."""
     live = [one for one in draft.tasks_of_slot(*slot_key(task)) if one.node_id]
-    return is_desired_running(task) and not is_terminal(task) and live[-1:] == [task]
+    return is_desired_running(task) and live[-1:] == [task]

@@ -76,9 +76,9 @@ class User:
         """Return the value of `VolumeUser.slot`."""
         return self.task.slot if need.is_private else min(self.task.slot, 1)
 
-    def find_entry(self, volume: api.DatasetVolume | None, slot: int) -> api.VolumeUser | None:
-        users = volume.users if volume is not None else ()
-        return next((one for one in users if (one.service, one.slot) == (self.key, slot)), None)
+    def find_entry(self, volume: api.DatasetVolume, slot: int) -> api.VolumeUser | None:
+        own = (one for one in volume.users if (one.service, one.slot) == (self.key, slot))
+        return next(own, None)
 
     def name_unnamed(self, target: str) -> str:
         if is_container(self.spec):
@@ -215,7 +215,7 @@ def _find_holders(view: View, location: Location, need: Need) -> list[api.Datase
     holders = sorted(rows.with_volume(view, name, "" if task.slot else task.node_id), key=_by_id)
     replica = (task.service_name, task.slot)
     own = [row for row in holders if (row.owner.service, row.owner.slot) == replica]
-    own = own or [row for row in holders if _has_written(user, need, row)]
+    own = own or [row for row in holders if user.slot_for(need) in _list_writers(user, name, row)]
     if own or is_folder(name):
         # Unrelated stacks may mount the same path.
         relatives = [row for row in holders if row.owner.name == user.stack and not need.is_private]
@@ -237,14 +237,14 @@ def _by_id(dataset: api.Dataset) -> str:
     return dataset.id
 
 
-def _has_written(user: User, need: Need, dataset: api.Dataset) -> bool:
-    entry = user.find_entry(rows.find_volume(dataset, need.name), user.slot_for(need))
-    return entry is not None and entry.writes
+def _list_writers(user: User, name: str, dataset: api.Dataset) -> list[int]:
+    """Return the slots of the service's replicas that write to the dataset's volume."""
+    entries = (one for volume in dataset.volumes if volume.name == name for one in volume.users)
+    return [one.slot for one in entries if one.service == user.key and one.writes]
 
 
 def _is_siblings(user: User, name: str, dataset: api.Dataset) -> bool:
-    volume = rows.find_volume(dataset, name) or api.DatasetVolume()
-    is_taken = any(one.service == user.key and one.writes for one in volume.users)
+    is_taken = bool(_list_writers(user, name, dataset))
     return is_taken or dataset.owner.service == user.task.service_name
 
 

@@ -113,9 +113,8 @@ def _is_saved(view: View, dataset: api.Dataset, volume: api.DatasetVolume) -> bo
 
 def saved_folders(spec: api.ServiceSpec) -> list[str]:
     """Return the folders that are backed up with the service's volumes."""
-    if BACKUP_FOLDERS.label not in spec.annotations.labels or is_excluded(spec):
-        return []
-    return [path for path in rows.written_folders(spec) if path in BACKUP_FOLDERS.value_in(spec)]
+    listed = () if is_excluded(spec) else BACKUP_FOLDERS.value_in(spec)
+    return [path for path in rows.written_folders(spec) if path in listed]
 
 
 def left_out_folders(spec: api.ServiceSpec) -> list[str]:

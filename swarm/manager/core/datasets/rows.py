@@ -15,7 +15,7 @@ from swarm.manager.core.store.kinds import (
     by_volume_name,
 )
 from swarm.manager.core.store.objects import hostname_of
-from swarm.model.services.containers import is_container, is_stopped
+from swarm.model.services.containers import is_stopped
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.services.tasks import is_terminal
@@ -113,7 +113,7 @@ def find_tasks(view: View, dataset: api.Dataset) -> list[api.Task]:
     """Return the tasks that use the dataset on its node, and haven't ended."""
     return [
         task
-        for task in (view.tasks_of_node(dataset.node_id) if dataset.node_id else ())
+        for task in view.tasks_of_node(dataset.node_id)
         if not is_terminal(task) and any(one.dataset_id == dataset.id for one in task.volumes)
     ]
 
@@ -141,8 +141,7 @@ def list_replicas(view: View, dataset: api.Dataset) -> list[Replica]:
     replica_by_key = {
         (one.service.name, one.slot): one
         for one in found
-        if is_per_node(one.spec) == is_per_node_dataset(dataset)
-        and not (is_container(one.spec) and is_stopped(one.spec))
+        if is_per_node(one.spec) == is_per_node_dataset(dataset) and not is_stopped(one.spec)
     }
     return [replica_by_key[key] for key in sorted(replica_by_key)]
 

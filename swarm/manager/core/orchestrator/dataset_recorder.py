@@ -33,13 +33,14 @@ class Recorder(Controller):
         self._task_by_id: dict[str, api.Task] = {}
         # These tasks have reports that must wait until the nodes have reported their data.
         self._waiting_ids: dict[str, None] = {}
-        self._unconfirmed_ids: dict[str, None] = {}
+        # These datasets may be ready for a confirmation.
+        self._dataset_ids: dict[str, None] = {}
         # These services may now have a single replica, or a label for their folders.
         self._changed_service_ids: dict[str, None] = {}
 
     def start(self, view: View) -> None:
         unconfirmed = (row for row in view.rows(api.Dataset) if not is_confirmed(view, row))
-        self._unconfirmed_ids = dict.fromkeys(row.id for row in unconfirmed)
+        self._dataset_ids = dict.fromkeys(row.id for row in unconfirmed)
 
     def load_row(self, row: StoreObject, _view: View, _now: float) -> None:
         if isinstance(row, api.Task):
@@ -59,27 +60,26 @@ class Recorder(Controller):
             self._changed_service_ids[new.service_id] = None
         elif isinstance(new, api.Node):
             self.retry_row(new, view)
-        elif isinstance(new, api.Dataset) and not is_confirmed(view, new):
-            self._unconfirmed_ids[new.id] = None
+        elif isinstance(new, api.Dataset):
+            self._dataset_ids[new.id] = None
 
     def retry_row(self, row: StoreObject, view: View) -> None:
         """Queue everything that may have caused a rejected change of a dataset."""
         if isinstance(row, api.Dataset):
-            self._unconfirmed_ids[row.id] = None
-            for task in view.tasks_of_node(row.node_id) if row.node_id else ():
+            self._dataset_ids[row.id] = None
+            for task in view.tasks_of_node(row.node_id):
                 self._queue_task(task)
         elif isinstance(row, api.Task):
             self._queue_task(row)
         elif isinstance(row, api.Node) and view.incarnation:
-            found = rows.on_node(view, row.id)
-            self._unconfirmed_ids |= {one.id: None for one in found if not is_confirmed(view, one)}
+            self._dataset_ids |= {one.id: None for one in rows.on_node(view, row.id)}
         elif isinstance(row, api.Service) and bind_sources.list_paths(view.current_spec(row.id)):
             self._changed_service_ids[row.id] = None
 
     def run_pass(self, ctx: PassContext) -> None:
         draft = ctx.draft
         for key in self._list_confirmable(draft.base):
-            del self._unconfirmed_ids[key]
+            del self._dataset_ids[key]
             if (dataset := draft.get(api.Dataset, key)) and not is_confirmed(draft, dataset):
                 reports.confirm_dataset(draft, dataset)
         services, self._changed_service_ids = self._changed_service_ids, {}
@@ -99,9 +99,9 @@ class Recorder(Controller):
         return ctx.now if self._list_confirmable(ctx.draft.base) else None
 
     def _list_confirmable(self, view: View) -> list[str]:
-        if not self._unconfirmed_ids or describe_awaited(view):
+        if not self._dataset_ids or describe_awaited(view):
             return []
-        return list(islice(self._unconfirmed_ids, _CONFIRMED_PER_PASS))
+        return list(islice(self._dataset_ids, _CONFIRMED_PER_PASS))
 
 
 def _has_report(task: api.Task) -> bool:
@@ -113,11 +113,12 @@ def _add_reported(ctx: PassContext, task: api.Task) -> bool:
     draft, changed = ctx.draft, copy_with(task)
     if paths := _list_declared(task):
         affinity = volume_affinity.affinity_of(draft, ctx.scheduler.nodes, task, paths)
-        if affinity is not None and affinity.obstacle:
+        if affinity is None:
+            return True
+        if affinity.obstacle:
             return False
-        if affinity is not None:
-            node_id = volume_affinity.choose_for_started(ctx.scheduler.nodes, task, affinity)
-            members.Assignment(draft, affinity.location, changed, node_id, ctx.now_ns).add_volumes()
+        node_id = volume_affinity.choose_for_started(ctx.scheduler.nodes, task, affinity)
+        members.Assignment(draft, affinity.location, changed, node_id, ctx.now_ns).add_volumes()
     elif _has_new_folders(draft, task):
         if describe_awaited(draft):
             return False

@@ -84,9 +84,9 @@ def affinity_of(
     unplaced = (need for need, datasets in location.found if not all(r.node_id for r in datasets))
     for need in (*location.new, *unplaced) if task.slot else ():
         holders = rows.with_volume(view, need.name) if need.is_private else ()
-        affinity.taken_by_node |= {row.node_id: need.name for row in holders if row.node_id}
+        affinity.taken_by_node |= {row.node_id: need.name for row in holders}
     affinity.obstacle = affinity.obstacle or _describe_outside(view, affinity)
-    if task.slot and not affinity.required:
+    if not affinity.required:
         _add_folders(view, affinity)
     if task.slot and not affinity.required and (location.new or location.found):
         _add_homes(view, nodes, affinity)
