@@ -91,6 +91,14 @@ def test_path_is_recorded_after_a_lost_proposal(cluster: PathCluster) -> None:
     assert list(cluster.store.service("web").node_id_by_path) == ["/srv/site"]
 
 
+def test_known_path_doesnt_rewrite_the_service(cluster: PathCluster) -> None:
+    cluster.start_on_a(web())
+    changed = []
+    cluster.followers.append(lambda changes: changed.extend(one.table for one in changes))
+    cluster.report(cluster.running("web")[0], api.TASK_STATE_RUNNING, health="healthy")
+    assert changed == [api.TABLE_TASK]
+
+
 def test_stack_gets_one_warning_for_all_paths(cluster: PathCluster) -> None:
     (warning,) = cluster.warn_of(web("/srv/b", "/srv/a"), web("/srv/a", mode="rw"))
     assert warning.startswith("A node that lacks /srv/a, /srv/b may mount an empty folder")
