@@ -109,14 +109,14 @@ class Containers:
     # Callbacks that notify the agent when a container's health changes, keyed by task ID.
     _watching: dict[str, Notify] = field(default_factory=dict[str, Notify])
     # The IDs of the tasks whose exit has been reported to the current agent process.
-    _known_ended: set[str] = field(default_factory=set[str])
+    known_ended: set[str] = field(default_factory=set[str])
     _number: int = 0
     _start: Signal | None = None
 
     def agent_gone(self) -> None:
         self._waiting.clear()
         self._watching.clear()
-        self._known_ended.clear()
+        self.known_ended.clear()
 
     def power_cut(self) -> None:
         """Mark all running containers as exited with an unknown exit code."""
@@ -137,7 +137,7 @@ class Containers:
         return container is not None and container.state is ContainerState.RUNNING
 
     def list_containers(self) -> list[Found]:
-        self._known_ended |= {t for t, c in self.by_task.items() if c.exit is not None}
+        self.known_ended |= {t for t, c in self.by_task.items() if c.exit is not None}
         return [
             Found(task_id, container.run.name, container.state, {}, container.exit)
             for task_id, container in self.by_task.items()
@@ -189,7 +189,7 @@ class Containers:
     def start(self, task_id: str, now_ns: int) -> tuple[float, events.Event]:
         delay = self.rng.uniform(0.01, 0.2)
         container = self.by_task.get(task_id)
-        if task_id in self._known_ended:
+        if task_id in self.known_ended:
             raise Violation("a finished task is never restarted", f"task {task_id} on {self.name}")
         if container is None:
             return delay, events.StartFailed(task_id, "no such container")

@@ -169,7 +169,10 @@ class StoryCluster(Cluster):
         now_ns = machine.manager.now_ns()
         member, node = machine.as_member(raft_id), machine.as_node(machine.role, now_ns)
         machine.manager.stop("restored")
-        self.starts.clear()  # The older state doesn't know which tasks have run since.
+        # The older state doesn't know which tasks have run or ended since.
+        self.starts.clear()
+        for one in self.machines.values():
+            one.containers.known_ended.clear()
         disk, index = self.new_disk(MANAGER), store.applied_index
         disk.format(
             recovery.new_cluster(
