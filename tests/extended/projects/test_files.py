@@ -93,7 +93,8 @@ class Checkout:
         return self.run(f"stack deploy --detach=false -c compose.yaml {flags} shop", code)
 
     def remove(self) -> None:
-        service_ids = [view.service.id for view in self.lab.client.services.list()]
+        services = (view.service for view in self.lab.client.services.list())
+        service_ids = [service.id for service in services if service.name.startswith("shop_")]
         self.run("stack rm shop")
         wait_for_removal(self.lab.client, service_ids)
 
