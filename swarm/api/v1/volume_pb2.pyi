@@ -369,23 +369,45 @@ Global___NodeProgressRequest: _TypeAlias = NodeProgressRequest  # noqa: Y015
 class NodeProgressResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class PendingGenerationsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     TRANSFERS_FIELD_NUMBER: _builtins.int
-    PENDING_IDS_FIELD_NUMBER: _builtins.int
+    PENDING_GENERATIONS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def transfers(self) -> _containers.RepeatedCompositeFieldContainer[_transfer_pb2.TransferProgress]: ...
     @_builtins.property
-    def pending_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The generations that the node is still building or putting in place."""
+    def pending_generations(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Maps each generation that the node is still building or putting in place to the error of its
+        last attempt, which is usually empty.
+        """
 
     def __init__(
         self,
         *,
         transfers: _abc.Iterable[_transfer_pb2.TransferProgress] | None = ...,
-        pending_ids: _abc.Iterable[_builtins.str] | None = ...,
+        pending_generations: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["pending_ids", b"pending_ids", "transfers", b"transfers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pending_generations", b"pending_generations", "transfers", b"transfers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

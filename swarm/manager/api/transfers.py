@@ -15,6 +15,7 @@ from swarm.manager.core.requests.requests import RequestIds
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.transfers.concurrency_limits import waits_for
 from swarm.manager.core.transfers.destinations import dataset_of
+from swarm.manager.core.transfers.outcomes import as_text
 from swarm.manager.image_nodes import Upload
 from swarm.model.transfers import has_ended, is_running, used_node_ids
 
@@ -109,7 +110,10 @@ def _copy_progress(view: api.TransferView, answer: api.NodeProgressResponse) -> 
         for progress in answer.transfers:
             if progress.transfer_id == view.transfer.id and progress.activity.isprintable():
                 view.progress.CopyFrom(progress)
-    elif view.transfer.next_id in answer.pending_ids:
+    elif error := answer.pending_generations.get(view.transfer.next_id):
+        reason = as_text(error).rstrip(".")
+        view.transfer.error = f"On {view.to_hostname}, {reason}. The node keeps trying."
+    elif view.transfer.next_id in answer.pending_generations:
         view.progress.activity = "putting the data in place"
 
 

@@ -72,9 +72,9 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
     async def Progress(  # type: ignore[override]
         self, request: api.NodeProgressRequest, context: Context
     ) -> api.NodeProgressResponse:
-        pending_ids = self._steps.inventory.agent.pending_generation_ids
+        pending = self._steps.inventory.agent.pending_generations
         return api.NodeProgressResponse(
-            transfers=self._steps.list_progress(), pending_ids=pending_ids
+            transfers=self._steps.list_progress(), pending_generations=pending
         )
 
     async def ReadRepository(  # type: ignore[override]

@@ -59,10 +59,11 @@ class Generations:
         return self._assigned is not None and self._saved is self._assigned
 
     @property
-    def pending_ids(self) -> set[str]:
-        """The generations that are being built or put in place, unless that has failed."""
+    def pending(self) -> dict[str, str]:
+        """The value of `NodeProgressResponse.pending_generations`."""
         working_ids = self._assigned.working_ids if self._assigned else ()
-        return {*working_ids, *self.in_force} - {*self.active, *self.obstacles}
+        keys = (key for key in (*working_ids, *self.in_force) if key not in self.active)
+        return {key: self.obstacles.get(key, "") for key in keys}
 
     def next_wakeup(self) -> float | None:
         return self._retries.next_wakeup()

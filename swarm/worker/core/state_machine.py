@@ -135,8 +135,8 @@ class AgentCore:
         return self._generations.in_force
 
     @property
-    def pending_generation_ids(self) -> set[str]:
-        return self._generations.pending_ids
+    def pending_generations(self) -> dict[str, str]:
+        return self._generations.pending
 
     @property
     def connected(self) -> bool:

@@ -80,8 +80,8 @@ class StepNode:
         return f"g{int(self.generation_id[1:]) + 1}"
 
     @property
-    def pending_generation_ids(self) -> set[str]:
-        return set()
+    def pending_generations(self) -> dict[str, str]:
+        return {}
 
     def is_removable(self, generation_id: str) -> bool:
         return generation_id != self.generation_id

@@ -88,12 +88,12 @@ def test_task_is_prepared_once_its_withdrawn_data_returns(world):
 
 def test_generation_is_pending_until_it_is_active(world):
     world.send_data(working_ids=["g1"])
-    assert world.core.pending_generation_ids == {"g1"}
+    assert world.core.pending_generations == {"g1": ""}
     world.held = {effects.StoreManifest}
     world.send_data(datasets=[a_dataset("g1")])
-    assert world.core.pending_generation_ids == {"g1"}
+    assert world.core.pending_generations == {"g1": ""}
     world.release(effects.StoreManifest)
-    assert not world.core.pending_generation_ids
+    assert not world.core.pending_generations
 
 
 def test_changed_row_is_stored_and_tasks_do_not_wait(world):
@@ -210,6 +210,7 @@ def test_failure_on_the_disk_is_retried(world, kind: type):
     assert ("EIO" in world.of(effects.Warn)[-1].message, world.containers) == (True, {})
     world.pass_time(0.5)
     assert is_listing or "EIO" in world.status("db").err
+    assert is_listing or "EIO" in world.core.pending_generations["g1"]
     world.pass_time(2)
     assert (world.status("db").state, world.status("db").err) == (api.TASK_STATE_RUNNING, "")
 
