@@ -19,7 +19,7 @@ def renamed_service_starts_empty(
 ) -> list[api.Dataset]:
     """Plant a bug that loses a volume when its service comes back under another name."""
     found = real(view, location, need)
-    return [row for row in found if mounts._has_written(location.user, need, row)]
+    return [row for row in found if mounts._list_writers(location.user, need.name, row)]
 
 
 @mutant(reports.list_obsolete)
