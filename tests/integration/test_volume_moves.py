@@ -8,6 +8,7 @@ import os
 import struct
 import subprocess
 import tarfile
+import threading
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
@@ -237,6 +238,18 @@ async def test_user_lists_measures_and_removes_data(nodes: StepNodes):
     assert [(key, one.volumes) for key, one in node.store.list_generations().items()] == [
         ("g2", set())
     ]
+    assert not [*node.store.root.glob(".tmp*")]
+
+
+async def test_removal_answers_before_a_slow_deletion_ends(nodes: StepNodes, monkeypatch):
+    node, may_delete = await nodes.add("node"), threading.Event()
+    data = node.create_volume("data")
+    monkeypatch.setattr("swarm.worker.volumes.inventory._DELETE_WAIT_S", 0.01)
+    monkeypatch.setattr("swarm.worker.volumes.store.tree_bytes", lambda _: may_delete.wait(10))
+    assert await node.inventory.remove(api.VolumePlace(generation_id="g1", name="data")) is None
+    assert not data.exists()
+    may_delete.set()
+    await node.store.remove("g1")  # Deletions run in order.
     assert not [*node.store.root.glob(".tmp*")]
 
 

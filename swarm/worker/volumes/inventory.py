@@ -24,6 +24,9 @@ from swarm.worker.volumes import places
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.store import Store, check_name
 
+# The manager waits 4 seconds for a removal. Without an answer, it keeps the volume's row.
+_DELETE_WAIT_S = 2.0
+
 
 class AgentView(Protocol):
     """The part of `AgentCore` that says which data is in use."""
@@ -105,7 +108,10 @@ class Inventory:
         rows = self.agent.datasets.get(key, api.Dataset()).volumes
         if not is_folder(name) and any(row.name == name and row.device for row in rows):
             return await self._volumes.remove(name)
-        return await asyncio.shield(self.store.remove(key, name))
+        # The store has renamed the folder, so the volume is gone even if many files remain.
+        deletion = self.store.remove(key, name)
+        await asyncio.wait([deletion], timeout=_DELETE_WAIT_S)
+        return deletion.result() if deletion.done() else None
 
     def measure_generation(self, generation_id: str) -> api.GenerationView:
         """Return a generation's volumes, size and latest write. This call blocks."""
