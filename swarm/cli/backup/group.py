@@ -36,7 +36,7 @@ _COLUMNS = (
     Column("Node", "NODE"),
     Column("Volumes", "VOLUMES"),
     Column("Series", "SERIES", truncate_id),
-    Column("Ended", "ENDED"),
+    Column("Ended", "SERIES ENDED"),
 )
 
 target_flag = click.option(
@@ -113,8 +113,9 @@ def create(
     "ls",
     aliases=("list",),
     help="List the backups of a stack, or the latest backup of each",
-    epilog=f"The name {STATE_REPOSITORY} stands for the cluster's state. A backup expires only "
-    "older backups of its own series. A series that has ended stays until you prune it.",
+    epilog=f"The name {STATE_REPOSITORY} stands for the cluster's state. If you have removed a "
+    "stack's volumes, name the stack to see its backups. A backup expires only older backups of "
+    "its own series. A series that has ended stays until you prune it.",
 )
 @target_flag
 @flags.format_option()
@@ -186,8 +187,9 @@ def prune(
     "cp",
     usage="[OPTIONS] STACK:VOLUME/PATH DEST_PATH|-",
     help="Copy a file or folder out of a backup",
-    epilog="For a file in a node's folder, write STACK:/PATH. Use '-' as the destination to stream "
-    "a tar archive to stdout.",
+    epilog="PATH starts inside the volume, so leave out the container's mount point. For a file in "
+    "a node's folder, write STACK:/PATH. Use '-' as the destination to stream a tar archive to "
+    "stdout.",
 )
 @flags.docker_bool_option("--archive", "-a", help="Archive mode (copy all uid/gid information)")
 @click.option(

@@ -60,8 +60,8 @@ def _describe_next_steps(writers: Sequence[str], name: str) -> str:
     service = writers[0] if len(writers) == 1 else "SERVICE"
     return (
         f"Scaled {', '.join(writers)} to 0, because the copy would miss further writes.\n"
-        f"To use the copy, mount {name} in your Compose file and deploy it. Without a file, run:\n"
-        f"  swarmctl service update --mount-add source={name},target=PATH --replicas 1 {service}\n"
-        "To keep using the original, run:\n"
-        f"  swarmctl service scale {service}=1"
+        f"To start {service} on the original again, deploy its stack or run:\n"
+        f"  swarmctl service scale {service}=1\n"
+        f"To give it the copy instead, mount {name} in your Compose file, or run:\n"
+        f"  swarmctl service update --mount-add source={name},target=PATH --replicas 1 {service}"
     )

@@ -40,7 +40,8 @@ generation = DockerGroup("generation", help="Manage the present and older states
     "ls",
     aliases=("list",),
     help="List the generations of a stack's data, or of all data",
-    epilog="A restore keeps the data that it replaces as an older generation.",
+    epilog="A restore keeps the data that it replaces as an older generation. If the data's node "
+    "was down, that generation appears when the node returns.",
 )
 @flags.format_option()
 @flags.no_trunc_option()

@@ -60,9 +60,9 @@ def find_backup(found: Sequence[api.VolumeBackup], prefix: str, name: str) -> ap
     """Return the backup whose id begins with `prefix`, or raise InvalidRequest."""
     fitting = [one for one in found if one.id.startswith(prefix)]
     if not fitting:
+        listing = f"swarmctl backup ls {name}" if found else "swarmctl backup ls"
         raise InvalidRequest(
-            f"There is no backup {f'{prefix} ' if prefix else ''}of {name}. See `swarmctl backup "
-            f"ls {name}`.",
+            f"There is no backup {f'{prefix} ' if prefix else ''}of {name}. See `{listing}`.",
             ErrorCode.NOT_FOUND,
         )
     if len(fitting) > 1:

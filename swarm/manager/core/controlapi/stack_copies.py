@@ -52,9 +52,9 @@ def copy(
     stack.check_name(request.stack)
     stack.check_name(name := request.as_name)
     if view.services_of_stack(name):
+        removal = "" if name == request.stack else f", or run `swarmctl stack rm {name}`"
         raise InvalidRequest(
-            f"Stack {name} already exists. Choose another name for the copy, or remove it with "
-            f"`swarmctl stack rm {name}`.",
+            f"Stack {name} already exists. Choose another name for the copy{removal}.",
             ErrorCode.ALREADY_EXISTS,
         )
     specs, warnings = _find_specs(view, request)

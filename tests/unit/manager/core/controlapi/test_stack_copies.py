@@ -235,8 +235,9 @@ def test_release_that_lacks_a_secret_isnt_copied(cluster):
 
 @pytest.mark.parametrize("name", ["shop", "bank"])
 def test_name_in_use_is_refused(cluster, name):
-    with pytest.raises(InvalidRequest, match=f"Stack {name} already exists"):
+    with pytest.raises(InvalidRequest, match=f"Stack {name} already exists") as raised:
         copy(cluster, name="shop", as_name=name)
+    assert ("stack rm" in str(raised.value)) == (name != "shop")
 
 
 def test_deployer_must_own_both_stacks(cluster):

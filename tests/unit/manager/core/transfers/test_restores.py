@@ -100,7 +100,7 @@ def test_restore_of_one_volume_names_the_others(cluster: DataCluster, name: str)
     [
         ({"volumes": ["typo"]}, "The backup has no volume typo"),
         ({"backup_id": "?"}, r"There is no backup \? of g"),
-        ({"name": "h"}, "There is no backup of h"),
+        ({"name": "h"}, "There is no backup of h. See `swarmctl backup ls`"),
         ({"name": "../x"}, "name '../x' is invalid"),
         ({"as_name": "../x"}, "name '../x' is invalid"),
         ({"target": "typo"}, "There is no backup target typo"),
