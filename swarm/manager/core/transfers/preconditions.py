@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 from swarm import api
 from swarm.manager.core.datasets import generations, rows
+from swarm.manager.core.datasets.coverage import advise_on_loss
 from swarm.manager.core.datasets.policy import list_saved
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.store import View, is_down
@@ -42,7 +43,10 @@ def _list_unmet_preconditions(view: View, nodes: NodeSet, transfer: api.Transfer
     dataset = dataset_of(view, transfer)
     yield from _check_unchanged(transfer, dataset)
     if transfer.kind in _READING_KINDS and dataset.node_id:
-        yield from _check_node(view, dataset.node_id, "has the data")
+        for reason in _check_node(view, dataset.node_id, "has the data"):
+            source, command = advise_on_loss(view, dataset)
+            remedy = f" If it is lost, switch it off. To continue {source}, run {command}"
+            yield reason + remedy * (transfer.kind == api.TRANSFER_KIND_MOVE)
         yield from _as_sentence(generations.describe_doubt(view, dataset))
     if transfer.repository and transfer.phase <= api.TRANSFER_PHASE_COPYING:
         yield from _check_target(view, transfer, dataset.node_id)

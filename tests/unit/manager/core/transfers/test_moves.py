@@ -486,6 +486,14 @@ def test_backups_leave_room_for_a_move_on_their_node() -> None:
     assert list_moves(cluster)[-1].by_drain
 
 
+def test_move_from_a_down_node_names_the_remedy() -> None:
+    cluster = shop()
+    cluster.transfer("backup")
+    cluster.lose("a")
+    with pytest.raises(InvalidRequest, match="last backup, run `swarmctl backup restore g`"):
+        cluster.plan("move")
+
+
 def test_drain_moves_nothing_off_a_node_that_is_down() -> None:
     cluster = shop()
     cluster.lose("a")
