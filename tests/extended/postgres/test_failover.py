@@ -79,12 +79,17 @@ class Database:
     def find_primary(self) -> Task:
         """Wait until all members run on one timeline and one is synchronous. Return the primary."""
 
+        def read_roles(task: Task) -> dict[str, str]:
+            answer = task.run("curl -sf --noproxy '*' 127.0.0.1:8008/cluster || echo {}")
+            members = json.loads(answer).get("members", [])
+            is_split = len({one.get("timeline") for one in members}) > 1
+            return {} if is_split else {one["role"]: one["name"] for one in members}
+
         def find() -> Task | None:
             tasks = self.lab.wait_for_tasks("postgres_member", 3)
-            answer = tasks[0].run("curl -sf --noproxy '*' 127.0.0.1:8008/cluster || echo {}")
-            members = json.loads(answer).get("members", [])
-            name_by_role = {one["role"]: one["name"] for one in members}
-            if len(name_by_role) < 3 or len({one.get("timeline") for one in members}) > 1:
+            # A member that was cut off still names the old primary, so all must agree.
+            name_by_role, *others = map(read_roles, tasks)
+            if len(name_by_role) < 3 or others != [name_by_role] * 2:
                 return None
             names = [(task.process / "root/etc/hostname").read_text().strip() for task in tasks]
             return tasks[names.index(name_by_role["leader"])]
