@@ -89,8 +89,10 @@ def _check_unchanged(transfer: api.Transfer, dataset: api.Dataset) -> Iterator[s
 
 
 def _check_names_free(view: View, transfer: api.Transfer) -> Iterator[str]:
+    """Yield a reason if the transfer would add a volume that its replicas have elsewhere."""
+    stored = view.get(api.Dataset, transfer.dataset_id) or api.Dataset()
     names = (volume.name for volume in transfer.volumes if not is_folder(volume.name))
-    for name in names:
+    for name in (name for name in names if rows.find_volume(stored, name) is None):
         if (other := rows.find_rival(view, transfer, name, transfer.to_node_id)) is not None:
             yield (
                 f"There is another {describe_volume(name)} on {rows.node_name(view, other)}. Run "

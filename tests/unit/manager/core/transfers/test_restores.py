@@ -20,7 +20,7 @@ from tests.support.cores.data_cluster import (
     shop,
     shop_specs,
 )
-from tests.support.cores.placement import labelled, on
+from tests.support.cores.placement import have, labelled, on
 
 
 @pytest.fixture
@@ -664,3 +664,11 @@ def test_older_backup_doesnt_become_the_latest(cluster: DataCluster) -> None:
 def test_data_is_restored_on_a_node_that_takes_no_tasks(cluster: DataCluster) -> None:
     cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
     assert (cluster.transfer("restore").error, cluster.rows()) == ("", ["row"])
+
+
+def test_one_of_two_volumes_with_a_name_can_be_abandoned() -> None:
+    cluster = DataCluster()
+    have(cluster, "ab", "g_data")
+    for node in "ab":
+        cluster.transfer("import", f"{node}:g_data", as_name="g_data")
+    assert cluster.transfer("reset", volumes=["g_data"], node="a").error == ""
