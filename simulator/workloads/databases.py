@@ -132,7 +132,10 @@ def _find_stuck(cluster: CheckedCluster, view: View) -> api.Dataset | None:
     is_busy = not all(map(has_ended, view.rows(api.Transfer)))
     if is_busy or any(node.status.state != api.NODE_STATE_READY for node in view.nodes()):
         return None
-    for task in view.tasks_unassigned():
+    # The data of a service in quarantine can't be moved or abandoned.
+    frozen_ids = {row.id for row in view.services() if row.HasField("quarantine")}
+    tasks = (task for task in view.tasks() if task.service_id not in frozen_ids)
+    for task in (one for one in view.tasks_unassigned() if one.service_id not in frozen_ids):
         affinity = affinity_of(view, nodes, task)
         anywhere = nodes.walk(nodes.demand(view, task.service_id, task.revision))
         if affinity is None or any(_is_open(view, key) for key in affinity.select_nodes(anywhere)):
@@ -142,7 +145,7 @@ def _find_stuck(cluster: CheckedCluster, view: View) -> api.Dataset | None:
         for node_id, name in affinity.taken_by_node.items():
             if not any(find_tasks(view, row) for row in with_volume(view, name, node_id)):
                 return next(iter(with_volume(view, name, node_id)))
-    for task in filter(is_desired_running, view.tasks()):
+    for task in filter(is_desired_running, tasks):
         node = view.node(task.node_id)
         for dataset in of_task(view, task) if node is not None else ():
             # After a transfer, a task may stay on a draining node without a replacement that waits.
