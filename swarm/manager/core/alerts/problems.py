@@ -110,7 +110,7 @@ def problems_of_data(view: View, owner_name: str, now_ns: int) -> list[api.Probl
     )
     transfers = view.find(api.Transfer, by_owner_name, owner_name)
     # Only the latest result counts, and a retry that is under way doesn't resolve it.
-    by_age = sorted(transfers, key=lambda row: (row.meta.created_at_ns, row.id))
+    by_age = sorted(transfers, key=lambda row: row.meta.version)  # A clock may have been wrong.
     for row in {(row.dataset_id, is_backup(row), has_ended(row)): row for row in by_age}.values():
         found += _examine_transfer(view, row, now_ns)
     found = list({problem.id: problem for problem in reversed(found)}.values())

@@ -50,7 +50,7 @@ def result_of(view: View, release: api.Release, now_ns: int) -> api.ReleaseResul
     """Return the release's stored result, or else judge it by the present state."""
     if release.HasField("result"):
         return release.result
-    judgement = Judgement(release, max(now_ns, release.meta.created_at_ns))
+    judgement = Judgement(release, now_ns)
     for _ in judgement.examine_tasks(view):
         pass
     return judgement.result

@@ -573,3 +573,14 @@ def test_part_of_a_project_must_not_reach_a_foreign_db(shop):
     request.skipped_services.append("db")
     with pytest.raises(InvalidRequest, match="its name leads to service shop_db"):
         stack.deploy(shop.store, request, shop.ids, shop.now_ns, "ann")
+
+
+def test_release_from_a_wrong_clock_still_has_its_trial() -> None:
+    shop = ReleaseCluster()
+    shop.clock_set_s += 3600
+    shop.stuck_images.add("v1")
+    shop.deploy(spec("web", update=api.UpdateConfig(monitor_ns=60 * 10**9)))
+    shop.clock_set_s -= 3600
+    shop.stuck_images.clear()
+    shop.pass_time(2)
+    assert reason(shop) == "web hasn't run long enough"

@@ -161,6 +161,17 @@ def test_failure_is_forgotten_after_a_success_or_an_hour() -> None:
     assert list_moves(cluster) == []
 
 
+def test_success_ends_a_failure_under_a_wrong_clock() -> None:
+    cluster = shop()
+    cluster.skip_hours(2)
+    cluster.result_by_action["send"] = {"error": "no room"}
+    cluster.transfer("move")
+    cluster.skip_hours(-2)
+    cluster.result_by_action.clear()
+    cluster.transfer("move")
+    assert cluster.list_problems() == []
+
+
 def test_slow_transfer_becomes_a_problem() -> None:
     cluster = shop()
     cluster.held.add("send")
