@@ -224,7 +224,7 @@ def _find_holders(view: View, location: Location, need: Need) -> list[api.Datase
         return [row for row in holders if not (task.slot and _is_siblings(user, name, row))]
     else:
         rivals = [row for row in holders if not row.owner.service]
-        chosen = rivals or holders
+        chosen = rivals or [row for row in holders if _has_replica(name, row)] or holders
     if len(rivals) > 1:
         location.obstacle = (
             f"there is a volume {name} on {join_names([rows.node_name(view, r) for r in rivals])}. "
@@ -241,6 +241,12 @@ def _list_writers(user: User, name: str, dataset: api.Dataset) -> list[int]:
     """Return the slots of the service's replicas that write to the dataset's volume."""
     entries = (one for volume in dataset.volumes if volume.name == name for one in volume.users)
     return [one.slot for one in entries if one.service == user.key and one.writes]
+
+
+def _has_replica(name: str, dataset: api.Dataset) -> bool:
+    """Return True if a replica has joined a global service's copy, and written to it."""
+    entries = (one for volume in dataset.volumes if volume.name == name for one in volume.users)
+    return rows.is_per_node_dataset(dataset) and any(one.slot and one.writes for one in entries)
 
 
 def _is_siblings(user: User, name: str, dataset: api.Dataset) -> bool:

@@ -284,3 +284,15 @@ def test_global_service_doesnt_choose_a_shared_volumes_node() -> None:
     agent.task.placement.CopyFrom(on("b"))
     cluster.deploy(agent, server)
     assert cluster.task().node_id == "a"
+
+
+@pytest.mark.parametrize("node", ["a", "b"])
+def test_renamed_service_finds_its_copy_among_global_ones(node: str) -> None:
+    cluster = cluster_with_rows("g_data:/d", replicas=None)
+    cluster.create_service("old", pinned(db("g_data:/d", name="old"), node))
+    cluster.obey()
+    cluster.remove_service("old")
+    cluster.obey()
+    cluster.create_service("new", db("g_data:/d", name="new"))
+    cluster.obey()
+    assert cluster.task("new").node_id == node
