@@ -22,6 +22,8 @@ class Mirror:
         self.revisions: dict[tuple[str, int], api.ServiceRevision] = {}
         # Keep two versions of each node, because the leader may have acted on the previous one.
         self.nodes: dict[str, list[api.Node]] = {}
+        # The leader may also have acted just before a node's removal.
+        self.removed_nodes: dict[str, list[api.Node]] = {}
         self.tasks: dict[SlotKey, dict[str, api.Task]] = defaultdict(dict)
         # The last version of every task, even if it was deleted.
         self.task_by_id: dict[str, api.Task] = {}
@@ -60,7 +62,7 @@ class Mirror:
             case _, api.Node() as node:
                 self.nodes[node.id] = [node, *self.nodes.get(node.id, ())][:2]
             case api.Node() as node, None:
-                del self.nodes[node.id]
+                self.removed_nodes[node.id] = self.nodes.pop(node.id)[:1]
             case _:
                 pass
 

@@ -71,7 +71,7 @@ class PlacementInvariants:
         return self._mirror.spec_of(task).task.resources.reservations
 
     def _check_placed(self, task: api.Task) -> None:
-        rows = self._mirror.nodes.get(task.node_id, [])
+        rows = (self._mirror.removed_nodes | self._mirror.nodes).get(task.node_id, [])
         spec = self._mirror.spec_of(task)
         if rows and not any(allows_access(row, spec) for row in rows):
             raise Violation(

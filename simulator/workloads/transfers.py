@@ -249,7 +249,9 @@ def _new_stack() -> list[api.ServiceSpec]:
     """Return a database, a cache whose image declares a volume, a migration and a web server."""
     database, cache = new_volume_spec(_DATABASE, "blog_data", _LOG), new_volume_spec("blog_cache")
     migration, web = new_volume_spec(MIGRATION), new_volume_spec("blog_web", _LOG, "")
-    database.annotations.labels[BACKUP.label] = _TARGET
+    # Each has the label, because a service in quarantine gets removed.
+    for spec in (database, cache, migration, web):
+        spec.annotations.labels[BACKUP.label] = _TARGET
     cache.task.container.image, migration.task.container.image = DATABASE_IMAGE, JOB_IMAGE
     migration.replicated_job.total_completions = 1
     web.task.container.mounts[0].read_only = True
