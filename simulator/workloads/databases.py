@@ -13,7 +13,7 @@ from simulator.world.loop import Signal, Wait
 from simulator.world.volumes import Folder, Volume
 from swarm import api
 from swarm.manager.core.datasets.generations import may_return
-from swarm.manager.core.datasets.rows import find_tasks, of_task, with_volume
+from swarm.manager.core.datasets.rows import find_tasks, list_replicas, of_task, with_volume
 from swarm.manager.core.scheduler.nodes import count_nodes, is_available
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import View
@@ -113,6 +113,8 @@ def follow_advice(cluster: CheckedCluster, repaired: Signal) -> control.Steps:
         yield 1.0
         leader = cluster.leader()
         if leader is not None and (dataset := _find_stuck(cluster, leader.store)):
+            services = (one.service for one in list_replicas(leader.store, dataset))
+            yield from client.remove_services([s for s in services if s.HasField("quarantine")])
             name = dataset.volumes[0].name
             move = api.CreateTransferRequest(
                 kind=api.TRANSFER_KIND_MOVE, name=name, node=dataset.node_id
@@ -132,7 +134,7 @@ def _find_stuck(cluster: CheckedCluster, view: View) -> api.Dataset | None:
     is_busy = not all(map(has_ended, view.rows(api.Transfer)))
     if is_busy or any(node.status.state != api.NODE_STATE_READY for node in view.nodes()):
         return None
-    # The data of a service in quarantine can't be moved or abandoned.
+    # The tasks of a service in quarantine are left alone, so nobody waits for them.
     frozen_ids = {row.id for row in view.services() if row.HasField("quarantine")}
     tasks = (task for task in view.tasks() if task.service_id not in frozen_ids)
     for task in (one for one in view.tasks_unassigned() if one.service_id not in frozen_ids):
