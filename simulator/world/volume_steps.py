@@ -10,6 +10,7 @@ from simulator.world.repositories import Snapshot
 from simulator.world.volumes import Folder, Volume, VolumeStore
 from swarm import api
 from swarm.model.messages import copy_with
+from swarm.model.transfers import writes_generation
 from swarm.worker.core import effects, events
 
 if TYPE_CHECKING:
@@ -105,6 +106,8 @@ class StepRunner:
     def _carry_out(self, step: api.VolumeStep, result: api.StepResult) -> _Work:
         yield self._rng.uniform(0.01, 0.2)
         repositories, store = self._cluster.repositories, self._disk.store
+        if step.id in store.folders.get(step.transfer_id, Folder()).done_step_ids:
+            return
         match step.WhichOneof("action"):
             case "prepare_repository" if (prepare := step.prepare_repository).last_backup_id:
                 found = repositories.find(prepare.repository, prepare.last_backup_id)
@@ -135,6 +138,8 @@ class StepRunner:
                 store.folders.setdefault(step.next_id, Folder())
             case _:
                 pass
+        if writes_generation(step):
+            store.folders.setdefault(step.transfer_id, Folder()).done_step_ids.add(step.id)
         yield self._rng.uniform(0.01, 0.1)
 
     def _find_volumes(self, step: api.VolumeStep, generation_id: str) -> list[Volume]:

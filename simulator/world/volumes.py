@@ -34,6 +34,8 @@ class Folder:
     volumes: dict[str, Volume] = field(default_factory=dict[str, Volume])
     manifest: api.Dataset | None = None
     is_complete: bool = False
+    # A transfer's folder records the steps that must not be repeated.
+    done_step_ids: set[str] = field(default_factory=set[str])
 
     @property
     def is_retired(self) -> bool:

@@ -80,6 +80,11 @@ def used_node_ids(transfer: api.Transfer) -> list[str]:
     return list(dict.fromkeys(filter(None, [transfer.node_id, transfer.to_node_id])))
 
 
+def writes_generation(step: api.VolumeStep) -> bool:
+    """Return True if the next generation is incomplete while the step runs."""
+    return step.WhichOneof("action") in ("download", "send", "import_files")
+
+
 def find_result(node: api.Node | None, step_id: str) -> api.StepResult | None:
     """Return the result that this node reports. What other nodes say about a step doesn't count."""
     results = node.description.step_results if node is not None else ()

@@ -12,6 +12,7 @@ import threading
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
@@ -457,6 +458,18 @@ async def test_hostile_archive_reaches_nothing(nodes: StepNodes, tmp_path: Path)
     ):
         assert words in await import_archive(node, archive)
     assert not [*tmp_path.rglob("planted")]  # noqa: ASYNC240
+
+
+async def test_step_that_has_filled_a_generation_runs_once(nodes: StepNodes, monkeypatch):
+    """After a restart, the agent gets the step again while the leader commits its result."""
+    ids = SimpleNamespace(token_hex=lambda _: "step")
+    monkeypatch.setattr("tests.support.volumes.nodes.secrets", ids)
+    node = await nodes.add("node")
+    (file := node.create_volume("data") / "file").write_text("first")
+    for _ in range(2):
+        assert not await node.run(["new"], import_files={"source": "data", "is_in_dataset": True})
+        assert (node.store.data_of(node.next_id, "new") / "file").read_text() == "first"
+        file.write_text("second")
 
 
 async def test_import_fails_without_an_archive(nodes: StepNodes, monkeypatch: pytest.MonkeyPatch):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -15,11 +15,12 @@ from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.host.background import Background
-from swarm.host.disk import make_folder
+from swarm.host.disk import NoSpaceError, make_folder, write_durably
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.model.limits import ERROR_LENGTH_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import join_host_port, partition_host_port
+from swarm.model.transfers import writes_generation
 from swarm.model.units import truncate_id
 from swarm.model.volumes import describe_volume
 from swarm.security.node_keys import NodeBundle
@@ -33,6 +34,7 @@ from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed, describe_failure
 from swarm.worker.volumes.pipe import open_pipes
 from swarm.worker.volumes.receiving import Receiver
+from swarm.worker.volumes.store import check_name
 
 if TYPE_CHECKING:
     from swarm.worker.volumes.live import LiveUploads
@@ -127,13 +129,13 @@ class Steps:
             await restic.dump(request.backup_id, request.volume, request.path, write)
 
     async def close(self) -> None:
-        """End all steps. The agent must ignore their results, because the next one repeats them."""
+        """End all steps. The agent must ignore their results, because the next one takes over."""
         await self._background.cancel()
         await self._store.close()
 
     async def _run_step(self, step: api.VolumeStep, result: api.StepResult) -> None:
         try:
-            outcome = await self._perform_action(step, partial(self._record_progress, step))
+            outcome = await self._perform_once(step, partial(self._record_progress, step))
         except Exception as error:
             outcome = api.StepResult(error=describe_failure(error))
         result.CopyFrom(outcome or api.StepResult())
@@ -151,6 +153,25 @@ class Steps:
         self._progress_by_step_id[step.id] = api.TransferProgress(
             transfer_id=step.transfer_id, activity=activity, done_bytes=done, total_bytes=total
         )
+
+    async def _perform_once(
+        self, step: api.VolumeStep, progress: ReportProgress
+    ) -> api.StepResult | None:
+        """Perform a step, unless it writes to a generation and has succeeded before a restart.
+
+        The leader may be acting on that success, and would put a half-written repetition in force.
+        """
+        if not writes_generation(step):
+            return await self._perform_action(step, progress)
+        record = self._store.folder_of(step.transfer_id) / check_name(step.id)
+        with suppress(FileNotFoundError):
+            return api.StepResult.FromString(await asyncio.to_thread(record.read_bytes))
+        result = await self._perform_action(step, progress) or api.StepResult()
+        # A move must also work if the sender's disk is full.
+        with suppress(NoSpaceError, OSError) if step.HasField("send") else nullcontext():
+            await self._store.make_work_folder(step.transfer_id)
+            await finish_in_thread(write_durably, record, result.SerializeToString())
+        return result
 
     async def _perform_action(
         self, step: api.VolumeStep, progress: ReportProgress
