@@ -187,8 +187,8 @@ def test_prune_spares_the_volume_of_a_removed_replica() -> None:
 
 
 def test_story_notices_a_deleted_generation(monkeypatch) -> None:
-    monkeypatch.setattr(Generations, "_is_unneeded", lambda _self, _key, stored, _: stored.manifest)
     story = begin_on_worker()
+    monkeypatch.setattr(Generations, "_is_unneeded", lambda _self, _key, stored, _: stored.manifest)
     with pytest.raises(DataDeletedError):
         story.volume_abandon(volume="a@n2", force=False)
 
