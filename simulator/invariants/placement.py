@@ -71,7 +71,8 @@ class PlacementInvariants:
         return self._mirror.spec_of(task).task.resources.reservations
 
     def _check_placed(self, task: api.Task) -> None:
-        rows = (self._mirror.removed_nodes | self._mirror.nodes).get(task.node_id, [])
+        mirror = self._mirror
+        rows = mirror.nodes.get(task.node_id) or mirror.removed_nodes.get(task.node_id, [])
         spec = self._mirror.spec_of(task)
         if rows and not any(allows_access(row, spec) for row in rows):
             raise Violation(

@@ -237,16 +237,20 @@ def _by_id(dataset: api.Dataset) -> str:
     return dataset.id
 
 
+def _find_writers(name: str, dataset: api.Dataset) -> Iterator[api.VolumeUser]:
+    entries = (one for volume in dataset.volumes if volume.name == name for one in volume.users)
+    return (one for one in entries if one.writes)
+
+
 def _list_writers(user: User, name: str, dataset: api.Dataset) -> list[int]:
     """Return the slots of the service's replicas that write to the dataset's volume."""
-    entries = (one for volume in dataset.volumes if volume.name == name for one in volume.users)
-    return [one.slot for one in entries if one.service == user.key and one.writes]
+    return [one.slot for one in _find_writers(name, dataset) if one.service == user.key]
 
 
 def _has_replica(name: str, dataset: api.Dataset) -> bool:
     """Return True if a replica has joined a global service's copy, and written to it."""
-    entries = (one for volume in dataset.volumes if volume.name == name for one in volume.users)
-    return rows.is_per_node_dataset(dataset) and any(one.slot and one.writes for one in entries)
+    writers = _find_writers(name, dataset)
+    return rows.is_per_node_dataset(dataset) and any(one.slot for one in writers)
 
 
 def _is_siblings(user: User, name: str, dataset: api.Dataset) -> bool:

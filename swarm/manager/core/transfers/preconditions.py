@@ -44,9 +44,8 @@ def _list_unmet_preconditions(view: View, nodes: NodeSet, transfer: api.Transfer
     yield from _check_unchanged(transfer, dataset)
     if transfer.kind in _READING_KINDS and dataset.node_id:
         for reason in _check_node(view, dataset.node_id, "has the data"):
-            source, command = advise_on_loss(view, dataset)
-            remedy = f" If it is lost, switch it off. To continue {source}, run {command}"
-            yield reason + remedy * (transfer.kind == api.TRANSFER_KIND_MOVE)
+            is_move = transfer.kind == api.TRANSFER_KIND_MOVE
+            yield f"{reason} {_advise_on_move(view, dataset)}" if is_move else reason
         yield from _as_sentence(generations.describe_doubt(view, dataset))
     if transfer.repository and transfer.phase <= api.TRANSFER_PHASE_COPYING:
         yield from _check_target(view, transfer, dataset.node_id)
@@ -65,6 +64,11 @@ def _list_unmet_preconditions(view: View, nodes: NodeSet, transfer: api.Transfer
             yield f"Service {service.name} is {service.quarantine.reason}."
     if transfer.to_node_id or transfer.kind != api.TRANSFER_KIND_RESET:
         yield from _check_destination(Destinations(view, nodes, dataset), transfer)
+
+
+def _advise_on_move(view: View, dataset: api.Dataset) -> str:
+    source, command = advise_on_loss(view, dataset)
+    return f"If it is lost, switch it off. To continue {source}, run {command}"
 
 
 def _as_sentence(reason: str) -> Iterator[str]:
