@@ -183,7 +183,7 @@ ADDRESSES_PER_PORT_MAX = 16
 # A node reports at most this many ports that it failed to bind, to keep its description small.
 PORT_FAULTS_MAX = 20
 # A node reports at most one condition of each kind.
-CONDITIONS_MAX = 6
+CONDITIONS_MAX = 7
 # A condition's message can quote an error, and is shown in lists.
 CONDITION_MESSAGE_MAX = 300
 # A node reports at most this many routes. That many /16 subnets can't fill the default pool.

@@ -27,7 +27,7 @@ from swarm.api.v1 import registry_pb2 as swarm_dot_api_dot_v1_dot_registry__pb2
 from swarm.api.v1 import types_pb2 as swarm_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aswarm/api/v1/cluster.proto\x12\x0cswarm.api.v1\x1a\x1aswarm/api/v1/network.proto\x1a\x1bswarm/api/v1/registry.proto\x1a\x18swarm/api/v1/types.proto\"\xf8\x02\n\x0b\x43lusterSpec\x12.\n\x0b\x61nnotations\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.Annotations\x12\x1a\n\x12task_history_limit\x18\x02 \x01(\x03\x12\x1b\n\x13heartbeat_period_ns\x18\x03 \x01(\x03\x12\x1d\n\x15\x63\x65rtificate_expiry_ns\x18\x04 \x01(\x03\x12\x19\n\x11snapshot_interval\x18\x05 \x01(\x04\x12\x15\n\rmax_snapshots\x18\x06 \x01(\x04\x12\x11\n\tauto_lock\x18\x07 \x01(\x08\x12\x1d\n\x15slow_follower_entries\x18\x08 \x01(\x04\x12\x15\n\relection_tick\x18\t \x01(\r\x12\x16\n\x0eheartbeat_tick\x18\n \x01(\r\x12 \n\x12rebalance_after_ns\x18\xaa\x01 \x01(\x03H\x00\x88\x01\x01\x12\x15\n\x0c\x66orce_rotate\x18\xf0\x01 \x01(\x04\x42\x15\n\x13_rebalance_after_ns\"g\n\x0e\x43lusterSecrets\x12\x14\n\x0croot_key_pem\x18\x01 \x01(\x0c\x12\x14\n\x0cworker_token\x18\x02 \x01(\t\x12\x15\n\rmanager_token\x18\x03 \x01(\t\x12\x12\n\nunlock_key\x18\x04 \x01(\t\"X\n\nFormerRoot\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x12\x1d\n\x15\x63ross_certificate_pem\x18\x02 \x01(\x0c\x12\x12\n\nis_trusted\x18\x03 \x01(\x08\"\xbb\x01\n\nStolenNode\x12\n\n\x02id\x18\x01 \x01(\t\x12\x10\n\x08hostname\x18\x02 \x01(\t\x12\x13\n\x0bwas_manager\x18\x03 \x01(\x08\x12\x15\n\rremoved_at_ns\x18\x04 \x01(\x03\x12\x13\n\x0bservice_ids\x18\x05 \x03(\t\x12\x12\n\nsecret_ids\x18\x06 \x03(\t\x12\x12\n\nconfig_ids\x18\x07 \x03(\t\x12\x10\n\x08had_data\x18\x08 \x01(\x08\x12\x14\n\x0crepositories\x18\t \x03(\t\"\xcf\x03\n\x07\x43luster\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\'\n\x04spec\x18\x03 \x01(\x0b\x32\x19.swarm.api.v1.ClusterSpec\x12\x1c\n\x14root_certificate_pem\x18\x04 \x01(\x0c\x12-\n\x07secrets\x18\x05 \x01(\x0b\x32\x1c.swarm.api.v1.ClusterSecrets\x12\x13\n\x0bincarnation\x18\x06 \x01(\x04\x12\x15\n\rfeature_level\x18\x07 \x01(\x04\x12.\n\x07network\x18\t \x01(\x0b\x32\x1d.swarm.api.v1.NetworkSettings\x12\x30\n\x08registry\x18\x14 \x01(\x0b\x32\x1e.swarm.api.v1.RegistrySettings\x12/\n\x0c\x66ormer_roots\x18\xf0\x01 \x03(\x0b\x32\x18.swarm.api.v1.FormerRoot\x12/\n\x0cstolen_nodes\x18\xf1\x01 \x03(\x0b\x32\x18.swarm.api.v1.StolenNode\x12\x18\n\x0fis_test_restore\x18\xfa\x01 \x01(\x08\x12\x16\n\rrestored_from\x18\xfb\x01 \x01(\t\"6\n\x11RotateRootRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\r\n\x05\x66orce\x18\x02 \x01(\x08\"\x14\n\x12RotateRootResponse\"h\n\x17RemoveStolenNodeRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x11\n\treference\x18\x02 \x01(\t\x12\r\n\x05\x66orce\x18\x03 \x01(\x08\x12\x17\n\x0f\x61\x62\x61ndon_volumes\x18\x04 \x01(\x08\"\xeb\x01\n\x08\x45xposure\x12\x0f\n\x07secrets\x18\x01 \x03(\t\x12\x0f\n\x07\x63onfigs\x18\x02 \x03(\t\x12\x14\n\x0c\x65nvironments\x18\x03 \x03(\t\x12\x17\n\x0fregistry_logins\x18\x04 \x03(\t\x12\x10\n\x08\x63hannels\x18\x05 \x03(\t\x12\x18\n\x10\x62\x61\x63kup_passwords\x18\x06 \x03(\t\x12\x0f\n\x07s3_keys\x18\x07 \x03(\t\x12\x14\n\x0crepositories\x18\x08 \x03(\t\x12\x1a\n\x12restorable_volumes\x18\x0b \x03(\t\x12\x0f\n\x07volumes\x18\t \x03(\t\x12\x0e\n\x06tokens\x18\n \x03(\t\"\x80\x01\n\x18RemoveStolenNodeResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12)\n\x07removed\x18\x02 \x01(\x0b\x32\x18.swarm.api.v1.StolenNode\x12(\n\x08\x65xposure\x18\x03 \x01(\x0b\x32\x16.swarm.api.v1.Exposureb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aswarm/api/v1/cluster.proto\x12\x0cswarm.api.v1\x1a\x1aswarm/api/v1/network.proto\x1a\x1bswarm/api/v1/registry.proto\x1a\x18swarm/api/v1/types.proto\"\x8b\x03\n\x0b\x43lusterSpec\x12.\n\x0b\x61nnotations\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.Annotations\x12\x1a\n\x12task_history_limit\x18\x02 \x01(\x03\x12\x1b\n\x13heartbeat_period_ns\x18\x03 \x01(\x03\x12\x1d\n\x15\x63\x65rtificate_expiry_ns\x18\x04 \x01(\x03\x12\x19\n\x11snapshot_interval\x18\x05 \x01(\x04\x12\x15\n\rmax_snapshots\x18\x06 \x01(\x04\x12\x11\n\tauto_lock\x18\x07 \x01(\x08\x12\x1d\n\x15slow_follower_entries\x18\x08 \x01(\x04\x12\x15\n\relection_tick\x18\t \x01(\r\x12\x16\n\x0eheartbeat_tick\x18\n \x01(\r\x12 \n\x12rebalance_after_ns\x18\xaa\x01 \x01(\x03H\x00\x88\x01\x01\x12\x15\n\x0c\x66orce_rotate\x18\xf0\x01 \x01(\x04\x12\x11\n\x08\x66\x61ilover\x18\xfa\x01 \x01(\tB\x15\n\x13_rebalance_after_ns\"g\n\x0e\x43lusterSecrets\x12\x14\n\x0croot_key_pem\x18\x01 \x01(\x0c\x12\x14\n\x0cworker_token\x18\x02 \x01(\t\x12\x15\n\rmanager_token\x18\x03 \x01(\t\x12\x12\n\nunlock_key\x18\x04 \x01(\t\"X\n\nFormerRoot\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x12\x1d\n\x15\x63ross_certificate_pem\x18\x02 \x01(\x0c\x12\x12\n\nis_trusted\x18\x03 \x01(\x08\"\xbb\x01\n\nStolenNode\x12\n\n\x02id\x18\x01 \x01(\t\x12\x10\n\x08hostname\x18\x02 \x01(\t\x12\x13\n\x0bwas_manager\x18\x03 \x01(\x08\x12\x15\n\rremoved_at_ns\x18\x04 \x01(\x03\x12\x13\n\x0bservice_ids\x18\x05 \x03(\t\x12\x12\n\nsecret_ids\x18\x06 \x03(\t\x12\x12\n\nconfig_ids\x18\x07 \x03(\t\x12\x10\n\x08had_data\x18\x08 \x01(\x08\x12\x14\n\x0crepositories\x18\t \x03(\t\"\xcf\x03\n\x07\x43luster\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\'\n\x04spec\x18\x03 \x01(\x0b\x32\x19.swarm.api.v1.ClusterSpec\x12\x1c\n\x14root_certificate_pem\x18\x04 \x01(\x0c\x12-\n\x07secrets\x18\x05 \x01(\x0b\x32\x1c.swarm.api.v1.ClusterSecrets\x12\x13\n\x0bincarnation\x18\x06 \x01(\x04\x12\x15\n\rfeature_level\x18\x07 \x01(\x04\x12.\n\x07network\x18\t \x01(\x0b\x32\x1d.swarm.api.v1.NetworkSettings\x12\x30\n\x08registry\x18\x14 \x01(\x0b\x32\x1e.swarm.api.v1.RegistrySettings\x12/\n\x0c\x66ormer_roots\x18\xf0\x01 \x03(\x0b\x32\x18.swarm.api.v1.FormerRoot\x12/\n\x0cstolen_nodes\x18\xf1\x01 \x03(\x0b\x32\x18.swarm.api.v1.StolenNode\x12\x18\n\x0fis_test_restore\x18\xfa\x01 \x01(\x08\x12\x16\n\rrestored_from\x18\xfb\x01 \x01(\t\"6\n\x11RotateRootRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\r\n\x05\x66orce\x18\x02 \x01(\x08\"\x14\n\x12RotateRootResponse\"h\n\x17RemoveStolenNodeRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x11\n\treference\x18\x02 \x01(\t\x12\r\n\x05\x66orce\x18\x03 \x01(\x08\x12\x17\n\x0f\x61\x62\x61ndon_volumes\x18\x04 \x01(\x08\"\xeb\x01\n\x08\x45xposure\x12\x0f\n\x07secrets\x18\x01 \x03(\t\x12\x0f\n\x07\x63onfigs\x18\x02 \x03(\t\x12\x14\n\x0c\x65nvironments\x18\x03 \x03(\t\x12\x17\n\x0fregistry_logins\x18\x04 \x03(\t\x12\x10\n\x08\x63hannels\x18\x05 \x03(\t\x12\x18\n\x10\x62\x61\x63kup_passwords\x18\x06 \x03(\t\x12\x0f\n\x07s3_keys\x18\x07 \x03(\t\x12\x14\n\x0crepositories\x18\x08 \x03(\t\x12\x1a\n\x12restorable_volumes\x18\x0b \x03(\t\x12\x0f\n\x07volumes\x18\t \x03(\t\x12\x0e\n\x06tokens\x18\n \x03(\t\"\x80\x01\n\x18RemoveStolenNodeResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12)\n\x07removed\x18\x02 \x01(\x0b\x32\x18.swarm.api.v1.StolenNode\x12(\n\x08\x65xposure\x18\x03 \x01(\x0b\x32\x16.swarm.api.v1.Exposureb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,23 +35,23 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.cluster_pb2', 
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_CLUSTERSPEC']._serialized_start=128
-  _globals['_CLUSTERSPEC']._serialized_end=504
-  _globals['_CLUSTERSECRETS']._serialized_start=506
-  _globals['_CLUSTERSECRETS']._serialized_end=609
-  _globals['_FORMERROOT']._serialized_start=611
-  _globals['_FORMERROOT']._serialized_end=699
-  _globals['_STOLENNODE']._serialized_start=702
-  _globals['_STOLENNODE']._serialized_end=889
-  _globals['_CLUSTER']._serialized_start=892
-  _globals['_CLUSTER']._serialized_end=1355
-  _globals['_ROTATEROOTREQUEST']._serialized_start=1357
-  _globals['_ROTATEROOTREQUEST']._serialized_end=1411
-  _globals['_ROTATEROOTRESPONSE']._serialized_start=1413
-  _globals['_ROTATEROOTRESPONSE']._serialized_end=1433
-  _globals['_REMOVESTOLENNODEREQUEST']._serialized_start=1435
-  _globals['_REMOVESTOLENNODEREQUEST']._serialized_end=1539
-  _globals['_EXPOSURE']._serialized_start=1542
-  _globals['_EXPOSURE']._serialized_end=1777
-  _globals['_REMOVESTOLENNODERESPONSE']._serialized_start=1780
-  _globals['_REMOVESTOLENNODERESPONSE']._serialized_end=1908
+  _globals['_CLUSTERSPEC']._serialized_end=523
+  _globals['_CLUSTERSECRETS']._serialized_start=525
+  _globals['_CLUSTERSECRETS']._serialized_end=628
+  _globals['_FORMERROOT']._serialized_start=630
+  _globals['_FORMERROOT']._serialized_end=718
+  _globals['_STOLENNODE']._serialized_start=721
+  _globals['_STOLENNODE']._serialized_end=908
+  _globals['_CLUSTER']._serialized_start=911
+  _globals['_CLUSTER']._serialized_end=1374
+  _globals['_ROTATEROOTREQUEST']._serialized_start=1376
+  _globals['_ROTATEROOTREQUEST']._serialized_end=1430
+  _globals['_ROTATEROOTRESPONSE']._serialized_start=1432
+  _globals['_ROTATEROOTRESPONSE']._serialized_end=1452
+  _globals['_REMOVESTOLENNODEREQUEST']._serialized_start=1454
+  _globals['_REMOVESTOLENNODEREQUEST']._serialized_end=1558
+  _globals['_EXPOSURE']._serialized_start=1561
+  _globals['_EXPOSURE']._serialized_end=1796
+  _globals['_REMOVESTOLENNODERESPONSE']._serialized_start=1799
+  _globals['_REMOVESTOLENNODERESPONSE']._serialized_end=1927
 # @@protoc_insertion_point(module_scope)

@@ -37,6 +37,7 @@ class ClusterSpec(_message.Message):
     HEARTBEAT_TICK_FIELD_NUMBER: _builtins.int
     REBALANCE_AFTER_NS_FIELD_NUMBER: _builtins.int
     FORCE_ROTATE_FIELD_NUMBER: _builtins.int
+    FAILOVER_FIELD_NUMBER: _builtins.int
     task_history_limit: _builtins.int
     """The number of tasks kept per slot, including the current task. Negative keeps all. Default: 5."""
     heartbeat_period_ns: _builtins.int
@@ -62,6 +63,8 @@ class ClusterSpec(_message.Message):
     """
     force_rotate: _builtins.int
     """Docker's clients raise this number to replace the root. The engine API then calls RotateRoot."""
+    failover: _builtins.str
+    """The default of the label swarm.failover, which is "auto" unless this is set."""
     @_builtins.property
     def annotations(self) -> _types_pb2.Annotations: ...
     def __init__(
@@ -79,10 +82,11 @@ class ClusterSpec(_message.Message):
         heartbeat_tick: _builtins.int = ...,
         rebalance_after_ns: _builtins.int | None = ...,
         force_rotate: _builtins.int = ...,
+        failover: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_rebalance_after_ns", b"_rebalance_after_ns", "annotations", b"annotations", "rebalance_after_ns", b"rebalance_after_ns"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rebalance_after_ns", b"_rebalance_after_ns", "annotations", b"annotations", "auto_lock", b"auto_lock", "certificate_expiry_ns", b"certificate_expiry_ns", "election_tick", b"election_tick", "force_rotate", b"force_rotate", "heartbeat_period_ns", b"heartbeat_period_ns", "heartbeat_tick", b"heartbeat_tick", "max_snapshots", b"max_snapshots", "rebalance_after_ns", b"rebalance_after_ns", "slow_follower_entries", b"slow_follower_entries", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rebalance_after_ns", b"_rebalance_after_ns", "annotations", b"annotations", "auto_lock", b"auto_lock", "certificate_expiry_ns", b"certificate_expiry_ns", "election_tick", b"election_tick", "failover", b"failover", "force_rotate", b"force_rotate", "heartbeat_period_ns", b"heartbeat_period_ns", "heartbeat_tick", b"heartbeat_tick", "max_snapshots", b"max_snapshots", "rebalance_after_ns", b"rebalance_after_ns", "slow_follower_entries", b"slow_follower_entries", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__rebalance_after_ns: _TypeAlias = _typing.Literal["rebalance_after_ns"]  # noqa: Y015
     _WhichOneofArgType__rebalance_after_ns: _TypeAlias = _typing.Literal["_rebalance_after_ns", b"_rebalance_after_ns"]  # noqa: Y015

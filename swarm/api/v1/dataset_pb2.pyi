@@ -11,6 +11,7 @@ from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import backup_pb2 as _backup_pb2
+from swarm.api.v1 import standby_pb2 as _standby_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -53,11 +54,20 @@ class Dataset(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     FORKS_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
+    STANDBY_NODE_ID_FIELD_NUMBER: _builtins.int
+    LEASE_ID_FIELD_NUMBER: _builtins.int
+    FAILOVERS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     node_id: _builtins.str
     """It is empty after a user has given up all data. The next task then places the dataset again."""
     hostname: _builtins.str
     """The hostname is copied, because the node may be removed."""
+    standby_node_id: _builtins.str
+    """The node that gets copies. Only a generation in the pool has one."""
+    lease_id: _builtins.str
+    """If set, the tasks answer only while their node holds a lease. A new standby or a new generation
+    gets a new id.
+    """
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -70,11 +80,15 @@ class Dataset(_message.Message):
 
     @_builtins.property
     def forks(self) -> _containers.RepeatedCompositeFieldContainer[Global___GenerationPlace]:
-        """The generations that have forked from this one. No task runs until a user has chosen."""
+        """Nodes don't get the other fields.
+        The generations that have forked from this one. No task runs until a user has chosen.
+        """
 
     @_builtins.property
-    def backup(self) -> _backup_pb2.BackupStatus:
-        """Nodes don't get this field."""
+    def backup(self) -> _backup_pb2.BackupStatus: ...
+    @_builtins.property
+    def failovers(self) -> _containers.RepeatedCompositeFieldContainer[_standby_pb2.Failover]:
+        """The latest failovers, oldest first."""
 
     def __init__(
         self,
@@ -88,10 +102,13 @@ class Dataset(_message.Message):
         volumes: _abc.Iterable[Global___DatasetVolume] | None = ...,
         forks: _abc.Iterable[Global___GenerationPlace] | None = ...,
         backup: _backup_pb2.BackupStatus | None = ...,
+        standby_node_id: _builtins.str = ...,
+        lease_id: _builtins.str = ...,
+        failovers: _abc.Iterable[_standby_pb2.Failover] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "generation", b"generation", "meta", b"meta", "owner", b"owner"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "forks", b"forks", "generation", b"generation", "hostname", b"hostname", "id", b"id", "meta", b"meta", "node_id", b"node_id", "owner", b"owner", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "failovers", b"failovers", "forks", b"forks", "generation", b"generation", "hostname", b"hostname", "id", b"id", "lease_id", b"lease_id", "meta", b"meta", "node_id", b"node_id", "owner", b"owner", "standby_node_id", b"standby_node_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -133,6 +150,7 @@ class Generation(_message.Message):
     HAS_RUN_FIELD_NUMBER: _builtins.int
     IS_RETIRED_FIELD_NUMBER: _builtins.int
     IS_FROM_TEST_FIELD_NUMBER: _builtins.int
+    IS_IN_POOL_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     incarnation: _builtins.int
     """The cluster's incarnation in which tasks may use the generation. After a recovery, the leader
@@ -146,6 +164,8 @@ class Generation(_message.Message):
     """A node sets this when the managers withdraw the generation. No task uses it again."""
     is_from_test: _builtins.bool
     """True if a test restore has made it. Its machine may later join or restore the living cluster."""
+    is_in_pool: _builtins.bool
+    """True if its volumes are in the node's btrfs pool, and false if they are plain folders."""
     @_builtins.property
     def ancestors(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Each is ID.INCARNATION, and the parent comes last. The oldest ones are dropped."""
@@ -171,10 +191,11 @@ class Generation(_message.Message):
         has_run: _builtins.bool = ...,
         is_retired: _builtins.bool = ...,
         is_from_test: _builtins.bool = ...,
+        is_in_pool: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "copied_ids", b"copied_ids", "created_at_ns", b"created_at_ns", "has_run", b"has_run", "id", b"id", "incarnation", b"incarnation", "is_from_test", b"is_from_test", "is_retired", b"is_retired", "origin", b"origin", "takes", b"takes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "copied_ids", b"copied_ids", "created_at_ns", b"created_at_ns", "has_run", b"has_run", "id", b"id", "incarnation", b"incarnation", "is_from_test", b"is_from_test", "is_in_pool", b"is_in_pool", "is_retired", b"is_retired", "origin", b"origin", "takes", b"takes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -324,29 +345,65 @@ Global___VolumeUser: _TypeAlias = VolumeUser  # noqa: Y015
 
 @_typing.final
 class DataReport(_message.Message):
-    """The generations that a node has, except those that the managers have put in force there."""
+    """The data on a node's disk."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class CopyErrorsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     INCARNATION_FIELD_NUMBER: _builtins.int
     GENERATIONS_FIELD_NUMBER: _builtins.int
+    POOLED_IDS_FIELD_NUMBER: _builtins.int
+    COPIES_FIELD_NUMBER: _builtins.int
+    COPY_ERRORS_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     """The incarnation of the assignments that the node has compared its disk with."""
     @_builtins.property
     def generations(self) -> _containers.RepeatedCompositeFieldContainer[Global___Dataset]:
-        """Each is the last row that the node got for the generation. If they don't all fit into the
-        description, the retired ones are left out first.
+        """The generations that aren't in force, each with the last row that the node got for it. If they
+        don't all fit into the description, the retired ones are left out first.
         """
+
+    @_builtins.property
+    def pooled_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The ids of the generations in the pool that are in force."""
+
+    @_builtins.property
+    def copies(self) -> _containers.RepeatedCompositeFieldContainer[_standby_pb2.StandbyCopy]: ...
+    @_builtins.property
+    def copy_errors(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Maps a dataset's id to the reason why its copies keep failing to reach the standby."""
 
     def __init__(
         self,
         *,
         incarnation: _builtins.int = ...,
         generations: _abc.Iterable[Global___Dataset] | None = ...,
+        pooled_ids: _abc.Iterable[_builtins.str] | None = ...,
+        copies: _abc.Iterable[_standby_pb2.StandbyCopy] | None = ...,
+        copy_errors: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["generations", b"generations", "incarnation", b"incarnation"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copies", b"copies", "copy_errors", b"copy_errors", "generations", b"generations", "incarnation", b"incarnation", "pooled_ids", b"pooled_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -15,6 +15,7 @@ from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import node_pb2 as _node_pb2
 from swarm.api.v1 import secret_pb2 as _secret_pb2
 from swarm.api.v1 import service_pb2 as _service_pb2
+from swarm.api.v1 import standby_pb2 as _standby_pb2
 from swarm.api.v1 import task_pb2 as _task_pb2
 from swarm.api.v1 import transfer_pb2 as _transfer_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
@@ -179,6 +180,7 @@ class AgentMessage(_message.Message):
     LOGS_FIELD_NUMBER: _builtins.int
     DESCRIPTION_FIELD_NUMBER: _builtins.int
     GOODBYE_FIELD_NUMBER: _builtins.int
+    LEASES_FIELD_NUMBER: _builtins.int
     RESTARTING_FIELD_NUMBER: _builtins.int
     restarting: _builtins.bool
     """Set in every message once swarmd is about to exit and to leave its tasks running."""
@@ -194,6 +196,8 @@ class AgentMessage(_message.Message):
     def description(self) -> _node_pb2.NodeDescription: ...
     @_builtins.property
     def goodbye(self) -> Global___SessionGoodbye: ...
+    @_builtins.property
+    def leases(self) -> _standby_pb2.Leases: ...
     def __init__(
         self,
         *,
@@ -203,13 +207,14 @@ class AgentMessage(_message.Message):
         logs: _logs_pb2.LogBatch | None = ...,
         description: _node_pb2.NodeDescription | None = ...,
         goodbye: Global___SessionGoodbye | None = ...,
+        leases: _standby_pb2.Leases | None = ...,
         restarting: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "kind", b"kind", "logs", b"logs", "statuses", b"statuses"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "kind", b"kind", "leases", b"leases", "logs", b"logs", "statuses", b"statuses"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "kind", b"kind", "logs", b"logs", "restarting", b"restarting", "statuses", b"statuses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "kind", b"kind", "leases", b"leases", "logs", b"logs", "restarting", b"restarting", "statuses", b"statuses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["hello", "heartbeat", "statuses", "logs", "description", "goodbye"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["hello", "heartbeat", "statuses", "logs", "description", "goodbye", "leases"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -646,6 +651,7 @@ class ManagerMessage(_message.Message):
     ACKNOWLEDGED_FIELD_NUMBER: _builtins.int
     LOG_SUBSCRIPTION_FIELD_NUMBER: _builtins.int
     LOG_UNSUBSCRIBE_FIELD_NUMBER: _builtins.int
+    LEASES_FIELD_NUMBER: _builtins.int
     DEPENDENCIES_FIELD_NUMBER: _builtins.int
     IMAGE_DUTIES_FIELD_NUMBER: _builtins.int
     ATTACH_FIELD_NUMBER: _builtins.int
@@ -670,6 +676,8 @@ class ManagerMessage(_message.Message):
     @_builtins.property
     def log_subscription(self) -> _logs_pb2.LogSubscription: ...
     @_builtins.property
+    def leases(self) -> _standby_pb2.Leases: ...
+    @_builtins.property
     def dependencies(self) -> Global___Dependencies: ...
     @_builtins.property
     def image_duties(self) -> _image_pb2.ImageDuties: ...
@@ -687,6 +695,7 @@ class ManagerMessage(_message.Message):
         acknowledged: Global___StatusAck | None = ...,
         log_subscription: _logs_pb2.LogSubscription | None = ...,
         log_unsubscribe: _builtins.str = ...,
+        leases: _standby_pb2.Leases | None = ...,
         dependencies: Global___Dependencies | None = ...,
         image_duties: _image_pb2.ImageDuties | None = ...,
         attach: _attach_pb2.AttachRequest | None = ...,
@@ -695,11 +704,11 @@ class ManagerMessage(_message.Message):
         routes_version: _builtins.int = ...,
         routed_networks: Global___RoutedNetworks | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe", "routed_networks", b"routed_networks"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "leases", b"leases", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe", "routed_networks", b"routed_networks"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe", "routed_networks", b"routed_networks", "routes_version", b"routes_version", "sent_at_ns", b"sent_at_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "leases", b"leases", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe", "routed_networks", b"routed_networks", "routes_version", b"routes_version", "sent_at_ns", b"sent_at_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["info", "assignments", "acknowledged", "log_subscription", "log_unsubscribe", "dependencies", "image_duties", "attach", "detach"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["info", "assignments", "acknowledged", "log_subscription", "log_unsubscribe", "leases", "dependencies", "image_duties", "attach", "detach"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 

@@ -11,6 +11,7 @@ from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import dataset_pb2 as _dataset_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import network_pb2 as _network_pb2
+from swarm.api.v1 import standby_pb2 as _standby_pb2
 from swarm.api.v1 import transfer_pb2 as _transfer_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
@@ -73,6 +74,8 @@ class _ConditionKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Conditi
     CONDITION_KIND_CLOCK: _ConditionKind.ValueType  # 4
     CONDITION_KIND_SHUTDOWN: _ConditionKind.ValueType  # 5
     """The machine is shutting down. This is the only kind that evicts running tasks."""
+    CONDITION_KIND_POOL: _ConditionKind.ValueType  # 6
+    """The node has a btrfs pool, but can't mount it or write to it."""
 
 class ConditionKind(_ConditionKind, metaclass=_ConditionKindEnumTypeWrapper): ...
 
@@ -83,6 +86,8 @@ CONDITION_KIND_NETWORK: ConditionKind.ValueType  # 3
 CONDITION_KIND_CLOCK: ConditionKind.ValueType  # 4
 CONDITION_KIND_SHUTDOWN: ConditionKind.ValueType  # 5
 """The machine is shutting down. This is the only kind that evicts running tasks."""
+CONDITION_KIND_POOL: ConditionKind.ValueType  # 6
+"""The node has a btrfs pool, but can't mount it or write to it."""
 Global___ConditionKind: _TypeAlias = ConditionKind  # noqa: Y015
 
 class _ConditionEffect:
@@ -329,6 +334,7 @@ class NodeDescription(_message.Message):
     IMAGES_FIELD_NUMBER: _builtins.int
     OUTSIDE_VOLUMES_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
+    POOL_FIELD_NUMBER: _builtins.int
     DATA_PATH_FIELD_NUMBER: _builtins.int
     PORT_FAULTS_FIELD_NUMBER: _builtins.int
     ROUTES_FIELD_NUMBER: _builtins.int
@@ -354,6 +360,8 @@ class NodeDescription(_message.Message):
     def data(self) -> _dataset_pb2.DataReport:
         """Unset until the agent has got assignments."""
 
+    @_builtins.property
+    def pool(self) -> _standby_pb2.PoolSupport: ...
     @_builtins.property
     def data_path(self) -> _network_pb2.DataPath: ...
     @_builtins.property
@@ -384,6 +392,7 @@ class NodeDescription(_message.Message):
         images: _image_pb2.NodeImages | None = ...,
         outside_volumes: _abc.Iterable[_builtins.str] | None = ...,
         data: _dataset_pb2.DataReport | None = ...,
+        pool: _standby_pb2.PoolSupport | None = ...,
         data_path: _network_pb2.DataPath | None = ...,
         port_faults: _abc.Iterable[Global___PortFault] | None = ...,
         routes: _abc.Iterable[_builtins.str] | None = ...,
@@ -391,9 +400,9 @@ class NodeDescription(_message.Message):
         step_results: _abc.Iterable[_transfer_pb2.StepResult] | None = ...,
         root_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "resources", b"resources"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "pool", b"pool", "resources", b"resources"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data", b"data", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "outside_volumes", b"outside_volumes", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "root_ids", b"root_ids", "routes", b"routes", "step_results", b"step_results"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data", b"data", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "outside_volumes", b"outside_volumes", "platform", b"platform", "pool", b"pool", "port_faults", b"port_faults", "resources", b"resources", "root_ids", b"root_ids", "routes", b"routes", "step_results", b"step_results"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from swarm.api.v1 import pipe_pb2 as swarm_dot_api_dot_v1_dot_pipe__pb2
+from swarm.api.v1 import standby_pb2 as swarm_dot_api_dot_v1_dot_standby__pb2
 
 GRPC_GENERATED_VERSION = '1.85.1'
 GRPC_VERSION = grpc.__version__
@@ -39,6 +40,11 @@ class VolumePeerStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_pipe__pb2.PipeRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_pipe__pb2.PipeResponse.FromString,
                 _registered_method=True)
+        self.RenewLeases = channel.unary_unary(
+                '/swarm.api.v1.VolumePeer/RenewLeases',
+                request_serializer=swarm_dot_api_dot_v1_dot_standby__pb2.Leases.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_standby__pb2.Leases.FromString,
+                _registered_method=True)
 
 
 class VolumePeerServicer:
@@ -52,6 +58,13 @@ class VolumePeerServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RenewLeases(self, request, context):
+        """Any node may ask. The standby grants only the leases of datasets that the caller has.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_VolumePeerServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -59,6 +72,11 @@ def add_VolumePeerServicer_to_server(servicer, server):
                     servicer.Pipe,
                     request_deserializer=swarm_dot_api_dot_v1_dot_pipe__pb2.PipeRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_pipe__pb2.PipeResponse.SerializeToString,
+            ),
+            'RenewLeases': grpc.unary_unary_rpc_method_handler(
+                    servicer.RenewLeases,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_standby__pb2.Leases.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_standby__pb2.Leases.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -88,6 +106,33 @@ class VolumePeer:
             '/swarm.api.v1.VolumePeer/Pipe',
             swarm_dot_api_dot_v1_dot_pipe__pb2.PipeRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_pipe__pb2.PipeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RenewLeases(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.VolumePeer/RenewLeases',
+            swarm_dot_api_dot_v1_dot_standby__pb2.Leases.SerializeToString,
+            swarm_dot_api_dot_v1_dot_standby__pb2.Leases.FromString,
             options,
             channel_credentials,
             insecure,

@@ -8,6 +8,7 @@ A pipe connects a program on one node to rsync or sftp-server on another node
 from collections import abc as _abc
 from grpc import aio as _aio
 from swarm.api.v1 import pipe_pb2 as _pipe_pb2
+from swarm.api.v1 import standby_pb2 as _standby_pb2
 import abc as _abc_1
 import grpc as _grpc
 import sys
@@ -37,6 +38,8 @@ class VolumePeerStub:
     """A worker may call this only while the node runs a step that names it. Otherwise the call fails
     with NOT_FOUND.
     """
+    RenewLeases: _grpc.UnaryUnaryMultiCallable[_standby_pb2.Leases, _standby_pb2.Leases]
+    """Any node may ask. The standby grants only the leases of datasets that the caller has."""
 
 @_typing.type_check_only
 class VolumePeerAsyncStub(VolumePeerStub):
@@ -45,6 +48,8 @@ class VolumePeerAsyncStub(VolumePeerStub):
     """A worker may call this only while the node runs a step that names it. Otherwise the call fails
     with NOT_FOUND.
     """
+    RenewLeases: _aio.UnaryUnaryMultiCallable[_standby_pb2.Leases, _standby_pb2.Leases]  # type: ignore[assignment]
+    """Any node may ask. The standby grants only the leases of datasets that the caller has."""
 
 class VolumePeerServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -56,5 +61,13 @@ class VolumePeerServicer(metaclass=_abc_1.ABCMeta):
         """A worker may call this only while the node runs a step that names it. Otherwise the call fails
         with NOT_FOUND.
         """
+
+    @_abc_1.abstractmethod
+    def RenewLeases(
+        self,
+        request: _standby_pb2.Leases,
+        context: _ServicerContext,
+    ) -> _typing.Union[_standby_pb2.Leases, _abc.Awaitable[_standby_pb2.Leases]]:
+        """Any node may ask. The standby grants only the leases of datasets that the caller has."""
 
 def add_VolumePeerServicer_to_server(servicer: VolumePeerServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

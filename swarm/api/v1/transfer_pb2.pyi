@@ -12,6 +12,7 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import backup_pb2 as _backup_pb2
 from swarm.api.v1 import dataset_pb2 as _dataset_pb2
+from swarm.api.v1 import standby_pb2 as _standby_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -41,6 +42,8 @@ class _TransferKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Transfer
     """`volume generation use` brings back the volumes of another generation."""
     TRANSFER_KIND_RESET: _TransferKind.ValueType  # 6
     """`volume abandon` lets volumes start empty."""
+    TRANSFER_KIND_FAILOVER: _TransferKind.ValueType  # 7
+    """A move to the standby while the dataset's node is down."""
 
 class TransferKind(_TransferKind, metaclass=_TransferKindEnumTypeWrapper):
     """Every kind except the two backups builds the next generation of a dataset."""
@@ -56,6 +59,8 @@ TRANSFER_KIND_RETURN: TransferKind.ValueType  # 5
 """`volume generation use` brings back the volumes of another generation."""
 TRANSFER_KIND_RESET: TransferKind.ValueType  # 6
 """`volume abandon` lets volumes start empty."""
+TRANSFER_KIND_FAILOVER: TransferKind.ValueType  # 7
+"""A move to the standby while the dataset's node is down."""
 Global___TransferKind: _TypeAlias = TransferKind  # noqa: Y015
 
 class _TransferPhase:
@@ -73,7 +78,9 @@ class _TransferPhaseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Transfe
     TRANSFER_PHASE_STOPPING: _TransferPhase.ValueType  # 3
     """From this phase until the transfer ends, no task starts on the dataset."""
     TRANSFER_PHASE_LAST_PASS: _TransferPhase.ValueType  # 4
-    TRANSFER_PHASE_DONE: _TransferPhase.ValueType  # 5
+    TRANSFER_PHASE_TAKEOVER: _TransferPhase.ValueType  # 5
+    """The standby turns its copy into the next generation."""
+    TRANSFER_PHASE_DONE: _TransferPhase.ValueType  # 6
 
 class TransferPhase(_TransferPhase, metaclass=_TransferPhaseEnumTypeWrapper):
     """A transfer skips the phases that its kind doesn't need, and never returns to an earlier one."""
@@ -87,7 +94,9 @@ TRANSFER_PHASE_COPYING: TransferPhase.ValueType  # 2
 TRANSFER_PHASE_STOPPING: TransferPhase.ValueType  # 3
 """From this phase until the transfer ends, no task starts on the dataset."""
 TRANSFER_PHASE_LAST_PASS: TransferPhase.ValueType  # 4
-TRANSFER_PHASE_DONE: TransferPhase.ValueType  # 5
+TRANSFER_PHASE_TAKEOVER: TransferPhase.ValueType  # 5
+"""The standby turns its copy into the next generation."""
+TRANSFER_PHASE_DONE: TransferPhase.ValueType  # 6
 Global___TransferPhase: _TypeAlias = TransferPhase  # noqa: Y015
 
 class _RepositoryUse:
@@ -150,6 +159,8 @@ class Transfer(_message.Message):
     WARNING_FIELD_NUMBER: _builtins.int
     PAUSED_NS_FIELD_NUMBER: _builtins.int
     DAMAGE_FIELD_NUMBER: _builtins.int
+    TO_POOL_FIELD_NUMBER: _builtins.int
+    LEASE_ID_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     kind: Global___TransferKind.ValueType
     phase: Global___TransferPhase.ValueType
@@ -172,7 +183,7 @@ class Transfer(_message.Message):
     replaces_silent: _builtins.bool
     """True if the dataset's node was down at the request. The transfer fails if that node returns."""
     by_drain: _builtins.bool
-    """True if a drain has started the move. It then ends with the drain."""
+    """True if a drain or a shutdown has started the move. It then ends with the drain."""
     stops_tasks: _builtins.bool
     """True from the phase STOPPING on, and after a transfer that got so far has ended."""
     cancelled: _builtins.bool
@@ -186,6 +197,10 @@ class Transfer(_message.Message):
     """How long a backup has paused the tasks."""
     damage: _builtins.str
     """Set if the repository didn't have the previous backup. See BackupStatus.damage."""
+    to_pool: _builtins.bool
+    """The next generation's `is_in_pool`."""
+    lease_id: _builtins.str
+    """The lease that the leader's own failover relies on. It is empty if a user has accepted the copy."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -238,10 +253,12 @@ class Transfer(_message.Message):
         warning: _builtins.str = ...,
         paused_ns: _builtins.int = ...,
         damage: _builtins.str = ...,
+        to_pool: _builtins.bool = ...,
+        lease_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "meta", b"meta", "owner", b"owner"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "damage", b"damage", "dataset_id", b"dataset_id", "ended_at_ns", b"ended_at_ns", "error", b"error", "generation_id", b"generation_id", "id", b"id", "kind", b"kind", "manager_node_id", b"manager_node_id", "meta", b"meta", "next_id", b"next_id", "node_id", b"node_id", "owner", b"owner", "paused_ns", b"paused_ns", "phase", b"phase", "replaces_silent", b"replaces_silent", "repository", b"repository", "sources", b"sources", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "volumes", b"volumes", "warning", b"warning", "writer_ids", b"writer_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "damage", b"damage", "dataset_id", b"dataset_id", "ended_at_ns", b"ended_at_ns", "error", b"error", "generation_id", b"generation_id", "id", b"id", "kind", b"kind", "lease_id", b"lease_id", "manager_node_id", b"manager_node_id", "meta", b"meta", "next_id", b"next_id", "node_id", b"node_id", "owner", b"owner", "paused_ns", b"paused_ns", "phase", b"phase", "replaces_silent", b"replaces_silent", "repository", b"repository", "sources", b"sources", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "to_pool", b"to_pool", "volumes", b"volumes", "warning", b"warning", "writer_ids", b"writer_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -580,6 +597,68 @@ class SendStep(_message.Message):
 Global___SendStep: _TypeAlias = SendStep  # noqa: Y015
 
 @_typing.final
+class CopyStep(_message.Message):
+    """Bring the standby's copy up to date. It then has every write from before the step began."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LABEL_FIELD_NUMBER: _builtins.int
+    TO_FIELD_NUMBER: _builtins.int
+    IS_LAST_FIELD_NUMBER: _builtins.int
+    is_last: _builtins.bool
+    """If true, no task runs, and the programs don't run at low priority."""
+    @_builtins.property
+    def label(self) -> _standby_pb2.CopyLabel:
+        """The agent's state machine sets the lease's id."""
+
+    @_builtins.property
+    def to(self) -> _backup_pb2.VolumePeerAddress: ...
+    def __init__(
+        self,
+        *,
+        label: _standby_pb2.CopyLabel | None = ...,
+        to: _backup_pb2.VolumePeerAddress | None = ...,
+        is_last: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["label", b"label", "to", b"to"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_last", b"is_last", "label", b"label", "to", b"to"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CopyStep: _TypeAlias = CopyStep  # noqa: Y015
+
+@_typing.final
+class TakeOverStep(_message.Message):
+    """Make the next generation a writable snapshot of the node's copy."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LABEL_FIELD_NUMBER: _builtins.int
+    AWAITS_LEASE_FIELD_NUMBER: _builtins.int
+    awaits_lease: _builtins.bool
+    """If true, the step begins only when all leases of the old node have ended."""
+    @_builtins.property
+    def label(self) -> _standby_pb2.CopyLabel:
+        """The copy must be of this generation. If this has a lease's id, the copy must have the same one,
+        and must be recent.
+        """
+
+    def __init__(
+        self,
+        *,
+        label: _standby_pb2.CopyLabel | None = ...,
+        awaits_lease: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["label", b"label"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaits_lease", b"awaits_lease", "label", b"label"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TakeOverStep: _TypeAlias = TakeOverStep  # noqa: Y015
+
+@_typing.final
 class ImportStep(_message.Message):
     """Fill the step's only volume in the next generation."""
 
@@ -670,6 +749,7 @@ class VolumeStep(_message.Message):
     GENERATION_ID_FIELD_NUMBER: _builtins.int
     NEXT_ID_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
+    TO_POOL_FIELD_NUMBER: _builtins.int
     PREPARE_REPOSITORY_FIELD_NUMBER: _builtins.int
     BACK_UP_FIELD_NUMBER: _builtins.int
     BACK_UP_STATE_FIELD_NUMBER: _builtins.int
@@ -680,6 +760,8 @@ class VolumeStep(_message.Message):
     RECEIVE_FIELD_NUMBER: _builtins.int
     IMPORT_FILES_FIELD_NUMBER: _builtins.int
     CHECK_FIELD_NUMBER: _builtins.int
+    COPY_FIELD_NUMBER: _builtins.int
+    TAKE_OVER_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """Unique for the transfer and the action. Other fields may change while the step runs."""
     transfer_id: _builtins.str
@@ -687,6 +769,8 @@ class VolumeStep(_message.Message):
     """The dataset's present generation, if this node has it in force. The step waits for that."""
     next_id: _builtins.str
     """The generation that the transfer builds, if this node gets it."""
+    to_pool: _builtins.bool
+    """True if `next_id` belongs in the pool."""
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[_dataset_pb2.DatasetVolume]: ...
     @_builtins.property
@@ -709,6 +793,10 @@ class VolumeStep(_message.Message):
     def import_files(self) -> Global___ImportStep: ...
     @_builtins.property
     def check(self) -> Global___CheckStep: ...
+    @_builtins.property
+    def copy(self) -> Global___CopyStep: ...
+    @_builtins.property
+    def take_over(self) -> Global___TakeOverStep: ...
     def __init__(
         self,
         *,
@@ -717,6 +805,7 @@ class VolumeStep(_message.Message):
         generation_id: _builtins.str = ...,
         next_id: _builtins.str = ...,
         volumes: _abc.Iterable[_dataset_pb2.DatasetVolume] | None = ...,
+        to_pool: _builtins.bool = ...,
         prepare_repository: Global___PrepareRepositoryStep | None = ...,
         back_up: Global___BackUpStep | None = ...,
         back_up_state: Global___BackUpStateStep | None = ...,
@@ -727,12 +816,14 @@ class VolumeStep(_message.Message):
         receive: Global___ReceiveStep | None = ...,
         import_files: Global___ImportStep | None = ...,
         check: Global___CheckStep | None = ...,
+        copy: Global___CopyStep | None = ...,
+        take_over: Global___TakeOverStep | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "back_up_state", b"back_up_state", "check", b"check", "download", b"download", "fetch_images", b"fetch_images", "import_files", b"import_files", "prepare_repository", b"prepare_repository", "receive", b"receive", "send", b"send", "serve_repository", b"serve_repository"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "back_up_state", b"back_up_state", "check", b"check", "copy", b"copy", "download", b"download", "fetch_images", b"fetch_images", "import_files", b"import_files", "prepare_repository", b"prepare_repository", "receive", b"receive", "send", b"send", "serve_repository", b"serve_repository", "take_over", b"take_over"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "back_up_state", b"back_up_state", "check", b"check", "download", b"download", "fetch_images", b"fetch_images", "generation_id", b"generation_id", "id", b"id", "import_files", b"import_files", "next_id", b"next_id", "prepare_repository", b"prepare_repository", "receive", b"receive", "send", b"send", "serve_repository", b"serve_repository", "transfer_id", b"transfer_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "back_up_state", b"back_up_state", "check", b"check", "copy", b"copy", "download", b"download", "fetch_images", b"fetch_images", "generation_id", b"generation_id", "id", b"id", "import_files", b"import_files", "next_id", b"next_id", "prepare_repository", b"prepare_repository", "receive", b"receive", "send", b"send", "serve_repository", b"serve_repository", "take_over", b"take_over", "to_pool", b"to_pool", "transfer_id", b"transfer_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_action: _TypeAlias = _typing.Literal["prepare_repository", "back_up", "back_up_state", "download", "serve_repository", "fetch_images", "send", "receive", "import_files", "check"]  # noqa: Y015
+    _WhichOneofReturnType_action: _TypeAlias = _typing.Literal["prepare_repository", "back_up", "back_up_state", "download", "serve_repository", "fetch_images", "send", "receive", "import_files", "check", "copy", "take_over"]  # noqa: Y015
     _WhichOneofArgType_action: _TypeAlias = _typing.Literal["action", b"action"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_action) -> _WhichOneofReturnType_action | None: ...
 
@@ -748,6 +839,9 @@ class DataAssignments(_message.Message):
     OBSOLETE_IDS_FIELD_NUMBER: _builtins.int
     STEPS_FIELD_NUMBER: _builtins.int
     WORKING_IDS_FIELD_NUMBER: _builtins.int
+    PAIRS_FIELD_NUMBER: _builtins.int
+    OBSOLETE_COPY_IDS_FIELD_NUMBER: _builtins.int
+    STANDBY_IMAGES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def datasets(self) -> _containers.RepeatedCompositeFieldContainer[_dataset_pb2.Dataset]:
         """The generations that are in force on the node. Tasks start only on these."""
@@ -764,6 +858,18 @@ class DataAssignments(_message.Message):
         these working files, and deletes all others.
         """
 
+    @_builtins.property
+    def pairs(self) -> _containers.RepeatedCompositeFieldContainer[_standby_pb2.StandbyPair]:
+        """The datasets with a standby that the node has, or is the standby of."""
+
+    @_builtins.property
+    def obsolete_copy_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The node deletes its copies of these datasets."""
+
+    @_builtins.property
+    def standby_images(self) -> Global___FetchImagesStep:
+        """The images of the services that the node is the standby for."""
+
     def __init__(
         self,
         *,
@@ -771,10 +877,13 @@ class DataAssignments(_message.Message):
         obsolete_ids: _abc.Iterable[_builtins.str] | None = ...,
         steps: _abc.Iterable[Global___VolumeStep] | None = ...,
         working_ids: _abc.Iterable[_builtins.str] | None = ...,
+        pairs: _abc.Iterable[_standby_pb2.StandbyPair] | None = ...,
+        obsolete_copy_ids: _abc.Iterable[_builtins.str] | None = ...,
+        standby_images: Global___FetchImagesStep | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["standby_images", b"standby_images"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["datasets", b"datasets", "obsolete_ids", b"obsolete_ids", "steps", b"steps", "working_ids", b"working_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["datasets", b"datasets", "obsolete_copy_ids", b"obsolete_copy_ids", "obsolete_ids", b"obsolete_ids", "pairs", b"pairs", "standby_images", b"standby_images", "steps", b"steps", "working_ids", b"working_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -792,6 +901,7 @@ class StepResult(_message.Message):
     CHECKED_FIELD_NUMBER: _builtins.int
     DAMAGE_FIELD_NUMBER: _builtins.int
     IS_LAST_MISSING_FIELD_NUMBER: _builtins.int
+    COPIED_AT_NS_FIELD_NUMBER: _builtins.int
     step_id: _builtins.str
     error: _builtins.str
     """Empty if the step has succeeded."""
@@ -802,6 +912,8 @@ class StepResult(_message.Message):
     damage: _builtins.str
     is_last_missing: _builtins.bool
     """True if the repository lacks `last_backup_id`, or is refused. The step may have failed."""
+    copied_at_ns: _builtins.int
+    """A TakeOverStep sets this to its copy's `taken_at_ns`."""
     @_builtins.property
     def backup(self) -> _backup_pb2.VolumeBackup:
         """These fields are set by a BackUpStep. See BackupStatus for `warning`."""
@@ -817,10 +929,11 @@ class StepResult(_message.Message):
         checked: _builtins.bool = ...,
         damage: _builtins.str = ...,
         is_last_missing: _builtins.bool = ...,
+        copied_at_ns: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "checked", b"checked", "damage", b"damage", "error", b"error", "is_last_missing", b"is_last_missing", "paused_ns", b"paused_ns", "step_id", b"step_id", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "checked", b"checked", "copied_at_ns", b"copied_at_ns", "damage", b"damage", "error", b"error", "is_last_missing", b"is_last_missing", "paused_ns", b"paused_ns", "step_id", b"step_id", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -968,6 +1081,7 @@ class TransferView(_message.Message):
     PROGRESS_FIELD_NUMBER: _builtins.int
     LEFT_OUT_FIELD_NUMBER: _builtins.int
     IS_LOST_FIELD_NUMBER: _builtins.int
+    COPY_AGE_NS_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     to_hostname: _builtins.str
     target_name: _builtins.str
@@ -975,6 +1089,8 @@ class TransferView(_message.Message):
     """Says what the transfer waits for, if it does."""
     is_lost: _builtins.bool
     """True if the node that had the data is down or was removed."""
+    copy_age_ns: _builtins.int
+    """The age of the copy that a failover uses, if the standby has told it."""
     @_builtins.property
     def transfer(self) -> Global___Transfer: ...
     @_builtins.property
@@ -1006,12 +1122,15 @@ class TransferView(_message.Message):
         progress: Global___TransferProgress | None = ...,
         left_out: _abc.Iterable[_builtins.str] | None = ...,
         is_lost: _builtins.bool = ...,
+        copy_age_ns: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["progress", b"progress", "transfer", b"transfer"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns", "copy_age_ns", b"copy_age_ns", "progress", b"progress", "transfer", b"transfer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "is_lost", b"is_lost", "left_out", b"left_out", "progress", b"progress", "services", b"services", "target_name", b"target_name", "to_hostname", b"to_hostname", "transfer", b"transfer", "waits_for", b"waits_for", "writers", b"writers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns", "copy_age_ns", b"copy_age_ns", "hostname", b"hostname", "is_lost", b"is_lost", "left_out", b"left_out", "progress", b"progress", "services", b"services", "target_name", b"target_name", "to_hostname", b"to_hostname", "transfer", b"transfer", "waits_for", b"waits_for", "writers", b"writers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__copy_age_ns: _TypeAlias = _typing.Literal["copy_age_ns"]  # noqa: Y015
+    _WhichOneofArgType__copy_age_ns: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__copy_age_ns) -> _WhichOneofReturnType__copy_age_ns | None: ...
 
 Global___TransferView: _TypeAlias = TransferView  # noqa: Y015
 

@@ -246,21 +246,47 @@ Global___NodeVolumesRequest: _TypeAlias = NodeVolumesRequest  # noqa: Y015
 
 @_typing.final
 class NodeVolumesResponse(_message.Message):
-    """It has the runtime's volumes, and those of the generations that are in force."""
-
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class CopyAgesNsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     VOLUMES_FIELD_NUMBER: _builtins.int
+    COPY_AGES_NS_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Volume]: ...
+    def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Volume]:
+        """The runtime's volumes, and those of the generations that are in force."""
+
+    @_builtins.property
+    def copy_ages_ns(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """Maps a dataset's id to the age of the copy that the node has as its standby."""
+
     def __init__(
         self,
         *,
         volumes: _abc.Iterable[Global___Volume] | None = ...,
+        copy_ages_ns: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copy_ages_ns", b"copy_ages_ns", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

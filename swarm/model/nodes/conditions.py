@@ -13,6 +13,7 @@ _ADVICE_BY_KIND = {
     api.CONDITION_KIND_NETWORK: "Run `swarmctl network doctor`.",
     api.CONDITION_KIND_CLOCK: "Switch on NTP on both machines.",
     api.CONDITION_KIND_SHUTDOWN: "See which tasks it waits for with `swarmctl node ps NODE`.",
+    api.CONDITION_KIND_POOL: "Run `swarmd check` on the node, and look at its `dmesg`.",
 }
 _CONSEQUENCE_BY_EFFECT = {
     api.CONDITION_EFFECT_AVOID: ", so new tasks prefer other nodes",

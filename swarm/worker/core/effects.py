@@ -6,8 +6,8 @@ a failure or a restart of the agent.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.worker.core.events import Row
@@ -253,6 +253,17 @@ class ChangeRouter:
 
 
 @dataclass(frozen=True, slots=True)
+class RenewLinks:
+    """Let tasks with a lease send until a time on the monotonic clock. The result is LinksRenewed.
+
+    The router drops their packets afterwards, even if the agent is dead.
+    """
+
+    # Maps a link's device and address to that time.
+    end_by_link: Mapping[tuple[str, str], float]
+
+
+@dataclass(frozen=True, slots=True)
 class ForgetConnections:
     """Delete conntrack entries so that the affected flows are load-balanced again.
 
@@ -386,13 +397,56 @@ class CancelStep:
     step_id: str
 
 
-DataEffect = ListGenerations | StoreManifest | DeleteGeneration | RunStep | CancelStep
+@dataclass(frozen=True, slots=True)
+class SendCopy:
+    """Bring the standby's copy up to date. The result is CopySent, even after CancelCopy."""
+
+    copy: api.CopyStep
+
+
+@dataclass(frozen=True, slots=True)
+class CancelCopy:
+    """End the SendCopy of a dataset, because it has another standby or generation now."""
+
+    dataset_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class DeleteCopies:
+    """Delete all snapshots of a dataset, sent or received. The result is CopiesDeleted."""
+
+    dataset_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class KeepStandbyImages:
+    """Get and keep these images, in place of the previous ones. No event reports the result."""
+
+    # Maps each image to its secret registry credentials, which may be empty.
+    images: Mapping[str, str] = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class AskStandby:
+    """Ask a standby for leases. LeasesGranted follows if it answers."""
+
+    standby: api.VolumePeerAddress
+    request: api.Leases
+
+
+StandbyEffect = SendCopy | CancelCopy | DeleteCopies | KeepStandbyImages | AskStandby
+
+DataEffect = (
+    ListGenerations | StoreManifest | DeleteGeneration | RunStep | CancelStep | StandbyEffect
+)
 
 TaskEffect = (
     Prepare | CancelPrepare | FindOutsideWriters | Start | Wait | WatchHealth | Stop | Remove
 )
 
-RouterEffect = ReadRouter | ChangeRouter | ForgetConnections | WatchPeers | WaitUntilQuiet
+RouterEffect = (
+    ReadRouter | ChangeRouter | RenewLinks | ForgetConnections | WatchPeers | WaitUntilQuiet
+)
 
 NetworkEffect = OpenPorts | ClosePorts | ReservePorts | UpdateRoutes | SetLocalTask | RouterEffect
 

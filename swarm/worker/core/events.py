@@ -107,6 +107,50 @@ class GenerationChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class CopySent:
+    """SendCopy has ended. Without an error, the standby has made the copy durable."""
+
+    dataset_id: str
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class CopyStored:
+    """This node has a complete and durable copy, which replaces its earlier one of the dataset.
+
+    The event also comes for an unchanged copy, and for each copy in a pool that was just mounted.
+    """
+
+    copy: api.StandbyCopy
+
+
+@dataclass(frozen=True, slots=True)
+class CopiesDeleted:
+    dataset_id: str
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class LeasesGranted:
+    """A standby has answered AskStandby."""
+
+    node_id: str
+    leases: api.Leases
+
+
+@dataclass(frozen=True, slots=True)
+class LinksRenewed:
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class PoolChecked:
+    """The result of a periodic check of the btrfs pool. `error` is empty if it works."""
+
+    error: str
+
+
+@dataclass(frozen=True, slots=True)
 class VolumesListFailed:
     error: str
 
@@ -456,10 +500,18 @@ TaskEvent = (
 
 GenerationEvent = GenerationsListed | GenerationsListFailed | GenerationChanged
 
+StandbyEvent = CopySent | CopyStored | CopiesDeleted | LeasesGranted
+
 RouterResult = RouterRead | RouterChanged | RouterFailed
 
 NetworkEvent = (
-    RouterResult | RouterDisturbed | PeersSilent | PortsReserved | BuildStarted | BuildEnded
+    RouterResult
+    | RouterDisturbed
+    | LinksRenewed
+    | PeersSilent
+    | PortsReserved
+    | BuildStarted
+    | BuildEnded
 )
 
 Event = (
@@ -474,6 +526,7 @@ Event = (
     | VolumesRemoved
     | StepEnded
     | GenerationEvent
+    | StandbyEvent
     | DiscardTasks
     | Received
     | SessionClosed
@@ -485,6 +538,7 @@ Event = (
     | PortFaultsChanged
     | MachineMeasured
     | RuntimeChecked
+    | PoolChecked
     | StopAll
     | ShutDown
     | AnnounceRestart
