@@ -61,6 +61,8 @@ OPEN_SESSIONS_PER_NODE_MAX = 4
 SPARE_ATTACH_STREAMS_PER_NODE_MAX = 4
 # Each pipe runs a program. A node has two transfers, and a manager also lists backups for users.
 PIPES_PER_NODE_MAX = 8
+# The agent keeps at most this much free space in its btrfs pool, unless a setting says otherwise.
+POOL_FREE_BYTES_DEFAULT = 20 << 30
 # The receiving agent handles a chunk of a pipe in well under a millisecond.
 PIPE_CHUNK_BYTES_MAX = 256 << 10
 # A node whose disk is full still takes this much through a pipe, which suffices for restic's locks.

@@ -22,7 +22,8 @@ from swarm.worker.runtime.mounts import is_on_local_disk
 from swarm.worker.runtime.volumes import Volumes
 from swarm.worker.volumes import places
 from swarm.worker.volumes.outcome import StepFailed
-from swarm.worker.volumes.store import Store, check_name
+from swarm.worker.volumes.places import check_name
+from swarm.worker.volumes.store import Store
 
 # The manager waits 4 seconds for a removal. Without an answer, it keeps the volume's row.
 _DELETE_WAIT_S = 2.0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import stat
 from collections.abc import Iterable
 from pathlib import Path
@@ -14,6 +15,14 @@ from swarm.worker.volumes.outcome import StepFailed
 
 # A generation's folder on a data disk is at the top of that disk, and its name begins with this.
 SPARE_PREFIX = ".swarm-spare-"
+NAME = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,254}")
+
+
+def check_name(name: str) -> str:
+    """Return the name, or raise StepFailed if it could lead out of a folder."""
+    if not NAME.fullmatch(name):
+        raise StepFailed(f"{name[:80]!r} is not a valid name.")
+    return name
 
 
 def resolve_folder(

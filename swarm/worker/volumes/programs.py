@@ -9,13 +9,16 @@ from swarm.worker.volumes.outcome import StepFailed
 
 # The packages have these names on Debian and Ubuntu.
 PACKAGE_BY_PROGRAM = {
+    "btrfs": "btrfs-progs",
     "bwrap": "bubblewrap",
+    "losetup": "mount",
+    "mkfs.btrfs": "btrfs-progs",
     "restic": "restic",
     "rsync": "rsync",
     "sftp-server": "openssh-sftp-server",
 }
-# Distributions keep sftp-server outside the PATH.
-_OTHER_FOLDERS = ("/usr/lib/openssh", "/usr/libexec/openssh", "/usr/lib/ssh")
+# Distributions keep sftp-server outside the PATH, and only root's PATH has sbin.
+_OTHER_FOLDERS = ("/usr/lib/openssh", "/usr/libexec/openssh", "/usr/lib/ssh", "/usr/sbin", "/sbin")
 
 
 def locate_program(name: str) -> str:

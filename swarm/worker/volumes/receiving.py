@@ -28,9 +28,10 @@ from swarm.security.roles import Peer
 from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.volumes import rsync
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
+from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.sandbox import Sandbox, check_root, disk_full, feed, printable
 from swarm.worker.volumes.sftp import SFTP_SERVER, SftpWatcher
-from swarm.worker.volumes.store import Store, check_name
+from swarm.worker.volumes.store import Store
 
 # A caller has this long to name its program, and to hang up after the program's end.
 _CALLER_TIMEOUT_S = 10.0

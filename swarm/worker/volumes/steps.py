@@ -33,8 +33,8 @@ from swarm.worker.volumes.imports import Importer
 from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed, describe_failure
 from swarm.worker.volumes.pipe import open_pipes
+from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.receiving import Receiver
-from swarm.worker.volumes.store import check_name
 
 if TYPE_CHECKING:
     from swarm.worker.volumes.live import LiveUploads

@@ -4,7 +4,9 @@ The store's folder has these paths:
 
     GENERATION/.manifest      the dataset's row, once the managers have put the generation in force
     GENERATION/.complete      exists once the generation has taken over its folders
-    GENERATION/NAME/_data     a volume's files
+    GENERATION/.pooled        exists if the volumes are in the pool
+    GENERATION/NAME/_data     a volume's files, if they aren't
+    .pool, .pool.*            the btrfs pool, and its file
     TRANSFER/                 a transfer's snapshot, and restic's own files
     .tmp-*                    folders that are being deleted, or that nothing needs after a restart
 
@@ -19,7 +21,6 @@ import asyncio
 import hashlib
 import logging
 import os
-import re
 import secrets
 import shutil
 from collections.abc import Generator
@@ -39,8 +40,10 @@ from swarm.worker.core.events import StoredGeneration
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.driver import Identity, RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.volumes import Volumes
-from swarm.worker.volumes import places
+from swarm.worker.volumes import btrfs, places
 from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.places import check_name
+from swarm.worker.volumes.pool import Pool
 from swarm.worker.volumes.sandbox import check_root
 
 log = logging.getLogger(__name__)
@@ -50,7 +53,7 @@ STORE_FOLDER = "generations"
 # Tasks own this folder. Its parent is swarmd's, so that swarmd can rename it without being root.
 DATA = "_data"
 _MANIFEST, _COMPLETE, _TEMPORARY = ".manifest", ".complete", ".tmp-"
-_NAME = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,254}")
+_POOLED = ".pooled"
 _FILE_NAME_LENGTH_MAX = 255
 
 
@@ -59,6 +62,7 @@ class Store:
 
     def __init__(self, root: Path, identity: Identity, volumes: Volumes) -> None:
         self.root = root.absolute()
+        self.pool = Pool(self.root)
         self._volumes = volumes
         mark = router_mark(identity.cluster_id, identity.node_id)
         self._memory = Path(f"/run/swarm-transfers-{mark}")
@@ -81,13 +85,41 @@ class Store:
 
     def data_of(self, generation_id: str, name: str) -> Path:
         """Return where a generation stores the files of a volume or folder."""
-        return self.folder_of(generation_id) / entry_name(name) / DATA
+        entry = self.folder_of(generation_id) / entry_name(name)
+        # Copies of the node's own folders stay outside the pool.
+        if self.is_pooled(generation_id) and not is_folder(name) and not os.path.lexists(entry):
+            return self.pool.live_of(generation_id) / entry.name / DATA
+        return entry / DATA
+
+    def is_pooled(self, generation_id: str) -> bool:
+        return (self.folder_of(generation_id) / _POOLED).exists()
+
+    async def put_in_pool(self, generation_id: str) -> None:
+        """Durably give a generation an empty subvolume, unless it has one."""
+        await self._mark_pooled(generation_id)
+        if not (live := self.pool.live_of(generation_id)).exists():
+            await finish_in_thread(btrfs.create_subvolume, live)
+            await self.pool.sync()
+
+    async def adopt_snapshot(self, generation_id: str, snapshot: Path) -> None:
+        """Durably make a generation a writable copy of a snapshot, and drop its earlier files."""
+        if (self.folder_of(generation_id) / _MANIFEST).exists():
+            raise StepFailed("The generation is already in force.")
+        await self._mark_pooled(generation_id)
+        await self.pool.delete_subvolume(live := self.pool.live_of(generation_id))
+        await self.pool.take_snapshot(snapshot, live, read_only=False)
+
+    async def _mark_pooled(self, generation_id: str) -> None:
+        await self.pool.open()
+        if not self.is_pooled(generation_id):
+            await finish_in_thread(make_folder, folder := self.folder_of(generation_id))
+            await finish_in_thread(write_durably, folder / _POOLED, b"")
 
     def list_generations(self) -> dict[str, StoredGeneration]:
         """Map the id of each generation and transfer to what its folder has. This call blocks."""
         found = {path.name: StoredGeneration() for path in _list_folder(self._memory)}
         # If the store has its own disk, it has other entries such as lost+found.
-        for folder in (one for one in _list_folder(self.root) if _NAME.fullmatch(one.name)):
+        for folder in (one for one in _list_folder(self.root) if places.NAME.fullmatch(one.name)):
             try:
                 stored = self.read_generation(folder.name)
             except (DecodeError, NotADirectoryError):
@@ -208,13 +240,6 @@ class Store:
             log.warning("%s can't be deleted: %s", trash, error)
             return None
         return freed_bytes
-
-
-def check_name(name: str) -> str:
-    """Return the name, or raise StepFailed if it could lead out of a folder."""
-    if not _NAME.fullmatch(name):
-        raise StepFailed(f"{name[:80]!r} is not a valid name.")
-    return name
 
 
 def entry_name(name: str) -> str:

@@ -29,6 +29,7 @@ from swarm.worker.volumes.steps import StepDependencies, Steps
 from swarm.worker.volumes.store import Store
 from tests.support.agent.image_node import a_node_bundle
 from tests.support.agent.runtimes import make_run
+from tests.support.volumes.pools import POOL_FREE_BYTES, delete_pool
 
 TRANSFER = "transfer1"
 
@@ -49,6 +50,7 @@ class StepNode:
             else OciRuntime(self.identity, folder, layout=layout)
         )
         self.store = Store(folder / "generations", self.identity, self.runtime.volumes)
+        self.store.pool.free_bytes_max = POOL_FREE_BYTES
         self.inventory = Inventory(self.store, self.runtime.volumes, self, folder)
         self.dataset = api.Dataset(id="d", generation={"id": "g1"})
         self.tasks: dict[str, TaskStateMachine] = {}
@@ -164,6 +166,7 @@ class StepNode:
             await self.runtime.remove(found.task_id)
         await self.runtime.purge()
         await self.runtime.close()
+        delete_pool(self.store)
 
 
 class StepNodes:

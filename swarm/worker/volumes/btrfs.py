@@ -1,0 +1,99 @@
+"""The ioctls of btrfs (linux/btrfs.h). All functions block, and raise OSError.
+
+The program `btrfs` prints the names that a task has chosen without quotes, so its lists can lie.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import struct
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+_RESIZE, _SUBVOL_CREATE, _SNAP_DESTROY = 0x50009403, 0x5000940E, 0x5000940F
+_SNAP_CREATE_V2, _SUBVOL_SETFLAGS = 0x50009417, 0x4008941A
+_GET_SUBVOL_ROOTREF, _INO_LOOKUP_USER = 0xD000943D, 0xD000943E
+_SUBVOL_RDONLY = 2
+_ARGUMENT_BYTES = 4096
+_SUBVOLUME_INODE = 256
+
+
+def create_subvolume(path: Path) -> None:
+    """Create a subvolume that only root can enter, unless it exists."""
+    with suppress(FileExistsError):
+        _call_with_name(path.parent, _SUBVOL_CREATE, path.name)
+    path.chmod(0o700)
+
+
+def take_snapshot(source: Path, target: Path, *, read_only: bool) -> None:
+    """Create `target`. The kernel commits the file system's transaction before it returns."""
+    with _open_folder(source) as descriptor:
+        head = struct.pack("qQQ32x", descriptor, 0, _SUBVOL_RDONLY if read_only else 0)
+        _call(target.parent, _SNAP_CREATE_V2, head + os.fsencode(target.name))
+
+
+def delete_subvolume(path: Path) -> None:
+    """Delete a subvolume and those in it, unless it is missing. No task may be using it."""
+    if not os.path.lexists(path):
+        return
+    while nested := list_nested(path):
+        _call(path, _SUBVOL_SETFLAGS, b"")  # Nothing can be deleted in a read-only subvolume.
+        for inner in nested:
+            inner.lstat()  # A wrong path must not cause an endless loop.
+            delete_subvolume(inner)
+    _call_with_name(path.parent, _SNAP_DESTROY, path.name)
+
+
+def is_subvolume(path: Path) -> bool:
+    return not path.is_symlink() and path.is_dir() and path.stat().st_ino == _SUBVOLUME_INODE
+
+
+def list_nested(subvolume: Path) -> list[Path]:
+    """Return up to 255 of the subvolumes whose parent is this one, without reading its folders."""
+    found = _call(subvolume, _GET_SUBVOL_ROOTREF, b"", tolerated=errno.EOVERFLOW)
+    count = found[_ARGUMENT_BYTES - 8]
+    paths: list[Path] = []
+    for tree_id, folder_id in struct.iter_unpack("QQ", found[8 : 8 + 16 * count]):
+        # A task may delete its subvolume meanwhile, or give it a path that is too long.
+        with suppress(FileNotFoundError):
+            lookup = struct.pack("QQ", folder_id, tree_id)
+            answer = _call(subvolume, _INO_LOOKUP_USER, lookup, tolerated=errno.ENAMETOOLONG)
+            name, folder = (
+                os.fsdecode(text.partition(b"\0")[0])
+                for text in struct.unpack("16x256s3824s", answer)
+            )
+            paths.append(subvolume / folder / (name or "..."))
+    return paths
+
+
+def resize(mount_point: Path, size_bytes: int) -> None:
+    _call_with_name(mount_point, _RESIZE, str(size_bytes))
+
+
+def _call_with_name(folder: Path, request: int, name: str) -> None:
+    _call(folder, request, bytes(8) + os.fsencode(name))
+
+
+def _call(folder: Path, request: int, argument: bytes, tolerated: int = 0) -> bytearray:
+    buffer = bytearray(argument.ljust(_ARGUMENT_BYTES, b"\0"))
+    with _open_folder(folder) as descriptor:
+        try:
+            # A positive result means that another operation, such as a balance, is running.
+            code = errno.EBUSY if fcntl.ioctl(descriptor, request, buffer) else 0
+        except OSError as error:
+            code = error.errno or errno.EIO
+    if code not in (0, tolerated):
+        raise OSError(code, os.strerror(code), str(folder))
+    return buffer
+
+
+@contextmanager
+def _open_folder(folder: Path) -> Generator[int]:
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)

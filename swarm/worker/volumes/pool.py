@@ -1,0 +1,203 @@
+"""The node's btrfs pool, which has the datasets that can have a standby (docs/design/data.md).
+
+The pool's folder has these paths:
+
+    live/GENERATION/NAME/_data   a volume's files. Each generation is a subvolume.
+    copies/DATASET/              a subvolume with read-only snapshots, which were sent or received
+    tmp/                         subvolumes that nothing needs after a restart
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import secrets
+import shutil
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from swarm.host.disk import FatalDiskError, NoSpaceError, make_folder, write_durably
+from swarm.host.uninterrupted import finish_in_thread
+from swarm.images.room import room_bytes
+from swarm.model.limits import POOL_FREE_BYTES_DEFAULT
+from swarm.worker.runtime.mounts import file_system_type
+from swarm.worker.runtime.oci.rootfs import sync_file_system
+from swarm.worker.volumes import btrfs
+from swarm.worker.volumes.outcome import StepFailed, describe_failure
+from swarm.worker.volumes.places import check_name
+from swarm.worker.volumes.pool_file import POOL_FOLDER, SIZE_BYTES_MIN, PoolFile
+
+log = logging.getLogger(__name__)
+
+_ERRORS = (StepFailed, OSError, NoSpaceError, FatalDiskError)
+_CHECK_S = 10.0
+# The free space is read more often while it falls quickly.
+_IDLE_POLL_S, _BUSY_POLL_S = 0.5, 0.05
+_STEP_BYTES = 16 << 20  # Sizes are multiples of this.
+# Shrinking moves data, and the pool can't grow meanwhile.
+_SHRINK_BYTES_MAX = 1 << 30
+_SHRINK_DELAY_S = 60.0
+
+
+class Pool:
+    """The pool in the folder `store`. It keeps up to `free_bytes_max` free.
+
+    Methods raise StepFailed or OSError.
+    """
+
+    def __init__(self, store: Path, free_bytes_max: int = POOL_FREE_BYTES_DEFAULT) -> None:
+        self.file = PoolFile(store)
+        self.root = self.file.mount_point
+        self.free_bytes_max = free_bytes_max
+        self._store = store
+        # With this record, a missing file or mount is never replaced by an empty pool.
+        self._record = store / f"{POOL_FOLDER}.made"
+        self._is_prepared = False
+        self._lock = asyncio.Lock()
+        self._shrink_at = 0.0
+        self._resize_error = ""
+
+    @property
+    def exists(self) -> bool:
+        """True if the node has made a pool, even if it can't be mounted now."""
+        return self._record.exists()
+
+    def live_of(self, generation_id: str) -> Path:
+        return self.root / "live" / check_name(generation_id)
+
+    def copies_of(self, dataset_id: str) -> Path:
+        return self.root / "copies" / check_name(dataset_id)
+
+    def name_temporary(self) -> Path:
+        """Return a new path for a subvolume, which the next agent deletes if it still exists."""
+        return self.root / "tmp" / secrets.token_hex(8)
+
+    async def open(self) -> None:
+        """Create and mount the pool, unless that is done."""
+        if self._is_prepared and self.file.is_mounted:
+            return
+        async with self._lock:
+            try:
+                await finish_in_thread(self._mount)
+            except _ERRORS as error:
+                reason = describe_failure(error)
+                raise StepFailed(f"The node can't mount its btrfs pool. {reason}") from None
+        await self.adjust_size()
+
+    def _mount(self) -> None:
+        if not self.file.is_mounted:
+            if not self.file.path.exists():
+                self._create()
+            self.file.mount()
+        if file_system_type(self.root.resolve()) != "btrfs":
+            raise StepFailed(f"Another file system is mounted at {self.root}.")
+        for name in ("live", "copies", "tmp"):
+            make_folder(self.root / name)
+        if not self.exists:
+            write_durably(self._record, b"")
+        if not self._is_prepared:
+            for leftover in (self.root / "tmp").iterdir():
+                with suppress(OSError):  # The pool may be read-only.
+                    btrfs.delete_subvolume(leftover)
+        self._is_prepared = True
+
+    def _create(self) -> None:
+        if self.exists:
+            raise StepFailed(
+                f"Put {self.file.path} back, or mount your own disk at {self.root} again. If the "
+                f"data is lost, delete {self._record} to get an empty pool."
+            )
+        if not self.free_bytes_max:
+            raise StepFailed("Its setting pool-free-space is 0.")
+        self.file.create()
+
+    async def make_copies_folder(self, dataset_id: str) -> Path:
+        await self.open()
+        await finish_in_thread(btrfs.create_subvolume, folder := self.copies_of(dataset_id))
+        return folder
+
+    async def take_snapshot(self, source: Path, target: Path, *, read_only: bool) -> None:
+        """Durably create `target`, which has every write to `source` from before this call."""
+        await finish_in_thread(btrfs.take_snapshot, source, target, read_only=read_only)
+
+    async def delete_subvolume(self, path: Path) -> None:
+        """Delete a subvolume and those in it. It may be missing."""
+        await finish_in_thread(btrfs.delete_subvolume, path)
+
+    async def list_nested(self, subvolume: Path) -> list[Path]:
+        """Return the subvolumes that tasks have created in this one. Snapshots omit their files."""
+        return await asyncio.to_thread(btrfs.list_nested, subvolume)
+
+    async def sync(self) -> None:
+        await asyncio.to_thread(sync_file_system, self.root)
+
+    async def check(self) -> str:
+        """Mount the pool if the node has one. Return what is wrong with it, or ""."""
+        if not self.exists:
+            return ""
+        try:
+            await self.open()
+            if os.statvfs(self.root).f_flag & os.ST_RDONLY:
+                return "The node's btrfs pool is read-only. See why with `dmesg`, and reboot."
+        except _ERRORS as error:
+            return describe_failure(error)
+        return ""
+
+    async def watch(self, report: Callable[[str], None]) -> None:
+        """Keep free space in the pool forever, and report the result of each `check`."""
+        check_at, free_bytes = 0.0, 0
+        while True:
+            if time.monotonic() >= check_at and self.exists:
+                check_at = time.monotonic() + _CHECK_S
+                report(await self.check())
+            before_bytes, free_bytes = free_bytes, await self.adjust_size()
+            is_busy = before_bytes - free_bytes > _STEP_BYTES // 16
+            await asyncio.sleep(_BUSY_POLL_S if is_busy else _IDLE_POLL_S)
+
+    async def adjust_size(self, needed_bytes: int = 0) -> int:
+        """Grow or shrink the pool if that is due, and return its free bytes from before.
+
+        The caller is about to write `needed_bytes`. An admin's own mount keeps its size.
+        """
+        if not self._is_prepared:
+            return 0
+        async with self._lock:
+            return await finish_in_thread(self._adjust_size, needed_bytes)
+
+    def _adjust_size(self, needed_bytes: int) -> int:
+        if not self.file.is_mounted or not self.file.path.exists():
+            return 0
+        free_bytes, now = shutil.disk_usage(self.root).free, time.monotonic()
+        try:
+            self.file.fill_holes()
+            size_bytes, room = self.file.path.stat().st_size, room_bytes(self._store)
+            limit = self.free_bytes_max or POOL_FREE_BYTES_DEFAULT
+            change = plan_change(free_bytes, room, limit, needed_bytes)
+            new_bytes = max(SIZE_BYTES_MIN, size_bytes + change)
+            if new_bytes >= size_bytes:
+                self._shrink_at = now + _SHRINK_DELAY_S
+            is_due = new_bytes > size_bytes or now >= self._shrink_at
+            if is_due and not os.statvfs(self.root).f_flag & os.ST_RDONLY:
+                self.file.resize(new_bytes)
+        except _ERRORS as error:
+            if (reason := describe_failure(error)) != self._resize_error:
+                log.warning("The btrfs pool can't be resized: %s", reason)
+            self._resize_error = reason
+            self._shrink_at = now + _SHRINK_DELAY_S
+        return free_bytes
+
+
+def plan_change(free_bytes: int, room_bytes: int, limit_bytes: int, needed_bytes: int = 0) -> int:
+    """Return the bytes by which a pool should grow, or a negative number if it should shrink.
+
+    `free_bytes` are free in the pool, and `room_bytes` on the disk outside of it.
+    """
+    wanted_bytes = needed_bytes + min(limit_bytes, (free_bytes + room_bytes - needed_bytes) // 2)
+    if free_bytes < max(needed_bytes, wanted_bytes * 3 // 4):
+        return min(room_bytes, wanted_bytes - free_bytes + _STEP_BYTES) // _STEP_BYTES * _STEP_BYTES
+    if free_bytes > wanted_bytes * 3 // 2 + _STEP_BYTES:
+        return -(min(_SHRINK_BYTES_MAX, free_bytes - wanted_bytes) // _STEP_BYTES * _STEP_BYTES)
+    return 0

@@ -1,0 +1,136 @@
+"""The file and the loop device below a node's btrfs pool (docs/design/data.md).
+
+All methods block, and raise StepFailed or the errors of the disk.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+from swarm.host.disk import fsync_folder
+from swarm.host.trees import BLOCK_BYTES
+from swarm.images.room import room_bytes
+from swarm.model.units import human_size
+from swarm.worker.runtime.oci.rootfs import sync_file_system
+from swarm.worker.volumes import btrfs
+from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.programs import find_program
+
+# The pool is mounted at this name in the store's folder.
+POOL_FOLDER = ".pool"
+SIZE_BYTES_MIN = 256 << 20  # btrfs can't be resized to less.
+# Discarding would make the file sparse. With flushoncommit, a snapshot has every earlier write.
+_MOUNT_OPTIONS = "noatime,nodiscard,flushoncommit"
+# A snapshot waits for the unsynced writes of the whole pool, and commits wait for the snapshot.
+_DIRTY_BYTES_MAX = 128 << 20
+
+
+class PoolFile:
+    """It is never sparse, because btrfs goes read-only if the disk below it is full."""
+
+    def __init__(self, store: Path) -> None:
+        self.mount_point = store / POOL_FOLDER
+        self.path = store / f"{POOL_FOLDER}.img"
+
+    @property
+    def is_mounted(self) -> bool:
+        return os.path.ismount(self.mount_point)
+
+    def create(self) -> None:
+        """Create the file with an empty file system. It gets its name only when it is complete."""
+        (new := self.path.with_suffix(".new")).unlink(missing_ok=True)
+        if (room := room_bytes(new.parent)) < SIZE_BYTES_MIN:
+            raise StepFailed(f"The node's disk has room for only {human_size(room)}.")
+        try:
+            new.touch(mode=0o600)
+            # If the disk has btrfs too, it must overwrite the file in place.
+            with suppress(StepFailed):
+                _run("chattr", "+C", new)
+            _allocate(new, SIZE_BYTES_MIN)
+            _run("mkfs.btrfs", "--quiet", "--nodiscard", new)
+            _allocate(new, SIZE_BYTES_MIN)
+            new.rename(self.path)
+        finally:
+            new.unlink(missing_ok=True)
+        fsync_folder(new.parent)
+
+    def mount(self) -> None:
+        self.mount_point.mkdir(mode=0o700, exist_ok=True)
+        # A container may still hold an earlier mount. A second device would corrupt the pool.
+        device = _run("losetup", "--find", "--show", "--nooverlap", "--sector-size=4096", self.path)
+        try:
+            with suppress(StepFailed):  # Some file systems have no direct I/O.
+                _run("losetup", "--direct-io=on", device)
+            _run("mount", "-t", "btrfs", "-o", _MOUNT_OPTIONS, device, self.mount_point)
+        finally:
+            # The kernel frees a device that is in use when its last mount ends.
+            _run("losetup", "--detach", device)
+        for link in Path("/sys/fs/btrfs").glob(f"*/devices/{Path(device).name}"):
+            with suppress(OSError):  # Linux has these files since 6.2.
+                (link.parents[1] / "bdi/max_bytes").write_text(str(_DIRTY_BYTES_MAX))
+                (link.parents[1] / "bdi/strict_limit").write_text("1")
+
+    def release(self) -> None:
+        """Unmount the pool and free its loop device. The data stays. An admin's own mount stays."""
+        if not os.path.exists(self.path) or os.geteuid():  # noqa: PTH110 - Path raises for EACCES
+            return
+        while self.is_mounted:
+            _run("umount", "--lazy", self.mount_point)
+        for device in self._list_devices():
+            with suppress(StepFailed):  # The kernel may just have freed it.
+                _run("losetup", "--detach", device)
+
+    def resize(self, size_bytes: int) -> None:
+        """Grow or shrink the pool. The file is never smaller than its file system."""
+        if not (devices := self._list_devices()):
+            raise StepFailed(f"{self.mount_point} is not a mount of {self.path}.")
+        if size_bytes < self.path.stat().st_size:
+            btrfs.resize(self.mount_point, size_bytes)
+            sync_file_system(self.mount_point)
+            os.truncate(self.path, size_bytes)
+            _run("losetup", "--set-capacity", devices[0])
+        else:
+            _allocate(self.path, size_bytes)
+            _run("losetup", "--set-capacity", devices[0])
+            btrfs.resize(self.mount_point, size_bytes)
+
+    def fill_holes(self) -> None:
+        """Allocate the blocks that fstrim, or a copy of the file, has left out."""
+        found = self.path.stat()
+        if 0 < found.st_size - found.st_blocks * BLOCK_BYTES <= room_bytes(self.path.parent):
+            _allocate(self.path, found.st_size)
+
+    def measure_free_bytes(self) -> int:
+        """Return the part of the file that is free in the pool, or 0 if there is no such pool."""
+        if not self.is_mounted or not self.path.exists():
+            return 0
+        return shutil.disk_usage(self.mount_point).free
+
+    def _list_devices(self) -> list[str]:
+        return _run("losetup", "--noheadings", "--output=NAME", "--associated", self.path).split()
+
+
+def _allocate(path: Path, size_bytes: int) -> None:
+    with path.open("r+b") as file:
+        old_bytes = os.fstat(file.fileno()).st_size
+        try:
+            os.posix_fallocate(file.fileno(), 0, size_bytes)
+        except OSError:
+            file.truncate(old_bytes)
+            raise
+        os.fsync(file.fileno())
+
+
+def _run(program: str, *arguments: str | Path) -> str:
+    command = [find_program(program), *arguments]
+    ended = subprocess.run(
+        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+    )
+    if ended.returncode:
+        reason = ended.stderr.strip().partition("\n")[0] or f"{program} has failed"
+        raise StepFailed(f"{reason.rstrip('.')}.")
+    return ended.stdout.strip()

@@ -1,0 +1,36 @@
+"""Stores with a small real btrfs pool. They need root, btrfs and a loop device."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from swarm.host.background import cancel_and_wait
+from swarm.worker.runtime.driver import Identity
+from swarm.worker.runtime.volumes import Volumes
+from swarm.worker.volumes.store import Store
+
+POOL_FREE_BYTES = 256 << 20
+
+
+@asynccontextmanager
+async def open_pooled_store(folder: Path, node_id: str = "node") -> AsyncGenerator[Store]:
+    """Yield a store whose pool is mounted and grows. Afterwards, unmount and delete the pool."""
+    store = Store(folder, Identity("cluster", node_id), Volumes())
+    store.pool.free_bytes_max = POOL_FREE_BYTES
+    watching = asyncio.create_task(store.pool.watch(lambda _: None))
+    try:
+        await store.pool.open()
+        yield store
+    finally:
+        await cancel_and_wait(watching)
+        await store.close()
+        delete_pool(store)
+
+
+def delete_pool(store: Store) -> None:
+    """Free the pool's disk space now, because pytest keeps the folders of its latest runs."""
+    store.pool.file.release()
+    store.pool.file.path.unlink(missing_ok=True)
