@@ -239,6 +239,8 @@ VOLUME_USERS_MAX = 20
 ANCESTORS_MAX = 32
 # A dataset names this many forks. One is enough to make a user choose.
 FORKS_MAX = 10
+# A dataset remembers this many failovers whose lost writes are still on a node.
+FAILOVERS_MAX = 10
 # A node's report of its generations must leave room in its description.
 DATA_REPORT_BYTES_MAX = 1 << 20
 

@@ -18,7 +18,7 @@ ARCHIVE_SOURCE = "-"
 
 
 def kind_name(transfer: api.Transfer) -> str:
-    """Return "backup", "restore", "move", "import", "return" or "reset"."""
+    """Return "backup", "restore", "move", "import", "return", "reset" or "failover"."""
     if is_backup(transfer):
         return "backup"
     return api.TransferKind.Name(transfer.kind).removeprefix("TRANSFER_KIND_").lower()
@@ -63,6 +63,17 @@ def is_running(transfer: api.Transfer) -> bool:
 def is_backup(transfer: api.Transfer) -> bool:
     """Return True for a backup of a dataset, or of the cluster's state."""
     return transfer.kind in (api.TRANSFER_KIND_BACKUP, api.TRANSFER_KIND_STATE_BACKUP)
+
+
+def is_move(transfer: api.Transfer) -> bool:
+    """Return True if the next generation is a copy of the present one, as in a failover."""
+    return transfer.kind in (api.TRANSFER_KIND_MOVE, api.TRANSFER_KIND_FAILOVER)
+
+
+def moves_by_copy(transfer: api.Transfer, dataset: api.Dataset) -> bool:
+    """Return True if a move makes its destination the standby, and needs no rsync."""
+    is_pooled = transfer.to_pool and dataset.generation.is_in_pool
+    return transfer.kind == api.TRANSFER_KIND_MOVE and is_pooled
 
 
 def is_in_place(transfer: api.Transfer) -> bool:

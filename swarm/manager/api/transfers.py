@@ -12,9 +12,9 @@ from swarm.manager.core.controlapi import objects, restores, transfers
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.policy import left_out_folders, specs_of_owner
 from swarm.manager.core.requests.requests import RequestIds
+from swarm.manager.core.scheduler.destinations import dataset_of
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.transfers.concurrency_limits import waits_for
-from swarm.manager.core.transfers.destinations import dataset_of
 from swarm.manager.core.transfers.outcomes import as_text
 from swarm.manager.image_nodes import Upload
 from swarm.model.transfers import has_ended, is_running, used_node_ids

@@ -16,6 +16,7 @@ from swarm.manager.core.consensus.consensus import AppliedEntry, Consensus, Entr
 from swarm.manager.core.consensus.proposer import Proposer
 from swarm.manager.core.consensus.raft import MemoryStorage
 from swarm.manager.core.consensus.raft.config import Rng
+from swarm.manager.core.dispatcher.lease_reads import LeaseReads
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.dispatcher.status_forwarder import StatusForwarder
 from swarm.manager.core.leader.leadership import Leadership
@@ -64,6 +65,7 @@ class ManagerCore:
         self.consensus = Consensus(raft_id, storage, store, rng, nonce, timing or Timing())
         self._scale = scale or Scale()
         self.sessions = Sessions(self._scale)
+        self._lease_reads = LeaseReads()
         self._limit_warned_at: dict[str, float] = {}
         self._known_store = store
         # Maps every open session to its node, even before the agent has sent its first message.
@@ -154,6 +156,8 @@ class ManagerCore:
             self._update_leadership(now, now_ns, out, users_first)
             if not self._propose_pending(now, now_ns, out):
                 break
+        if self._lease_reads.waiting:
+            out = list(self._lease_reads.answer_ready(out, self.store))
         more = self._flush_sessions(now, out)
         if self._reconciler_wants_turn(now) or more:
             out.append(fx.Yield())
@@ -304,6 +308,9 @@ class ManagerCore:
             case "description":
                 row = self.store.node(node_id)
                 self._forwarder.add_description(node_id, message.description, "", row)
+            case "leases":
+                if token := self._lease_reads.add_request(session_id, node_id, message.leases):
+                    self.consensus.request_read(token)
             case "statuses":
                 updates = message.statuses.updates
                 unstored = self.sessions.ingest_statuses(session_id, updates, self.store, now)

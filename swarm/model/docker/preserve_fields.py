@@ -70,6 +70,7 @@ def merge_cluster_spec(changes: Json, current: api.ClusterSpec) -> api.ClusterSp
             whole[name] = value
     spec = from_json(api.ClusterSpec, whole)
     _copy_unset(spec, current, ("rebalance_after_ns",))
+    spec.failover = spec.failover or current.failover
     return spec
 
 

@@ -12,6 +12,7 @@ from difflib import get_close_matches
 from typing import Any, Generic, TypeVar
 
 from swarm import api
+from swarm.model.failover import AUTO, MODES
 from swarm.model.limits import CANARIES_MAX, DURATION_NS_MAX, TASKS_MAX
 from swarm.model.services.modes import mode_name
 from swarm.model.time.cron import load_zone, parse_expression
@@ -169,6 +170,8 @@ AUTOSCALE_MAX = Setting("swarm.autoscale.max", "", _parse_replicas, "10", ("repl
 AUTOSCALE_DOWN_AFTER = Setting(
     "swarm.autoscale.down-after", "5m", _parse_window_ns, modes=("replicated",)
 )
+# Without this label, the cluster's setting says whether the service's data fails over.
+FAILOVER = Setting("swarm.failover", AUTO, _one_of(*MODES), "manual")
 # The target that gets the service's local volumes in place of the default target, or NO_BACKUP.
 BACKUP = Setting("swarm.backup", "", _parse_target_name, "offsite")
 NO_BACKUP = "none"
@@ -199,6 +202,7 @@ _SETTINGS: tuple[Setting[Any], ...] = (
     AUTOSCALE_MIN,
     AUTOSCALE_MAX,
     AUTOSCALE_DOWN_AFTER,
+    FAILOVER,
     BACKUP,
     BACKUP_FOLDERS,
     BACKUP_SCHEDULE,

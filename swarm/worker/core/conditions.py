@@ -80,6 +80,10 @@ class Conditions:
         message = error and f"can't use its container runtime ({error})"
         self._observe(api.CONDITION_KIND_RUNTIME, api.CONDITION_EFFECT_BLOCK, message, now)
 
+    def ingest_pool(self, error: str, now: float) -> None:
+        message = error and f"can't use its btrfs pool ({error})"
+        self._observe(api.CONDITION_KIND_POOL, api.CONDITION_EFFECT_AVOID, message, now)
+
     def ingest_network(self, fault: str, silent_peers: Sequence[str], now: float) -> None:
         """Update the network condition. `silent_peers` is empty if any other node answers."""
         effect, message = api.CONDITION_EFFECT_AVOID, ""

@@ -226,6 +226,7 @@ class Generations:
                 rows.append(manifest)
         rows.sort(key=lambda row: (row.generation.is_retired, -row.generation.created_at_ns))
         report = api.DataReport(incarnation=self._incarnation)
+        report.pooled_ids.extend(k for k, row in self.in_force.items() if row.generation.is_in_pool)
         room_bytes = DATA_REPORT_BYTES_MAX - report.ByteSize()
         for row in rows:
             if (size_bytes := row.ByteSize() + _ENTRY_OVERHEAD_BYTES) <= room_bytes:

@@ -26,6 +26,10 @@ class Journal:
         """True if all writes have reached the disk."""
         return self._in_flight is None and not self._pending
 
+    def is_saved(self, kind: str, key: str) -> bool:
+        """Return True if the row's latest write has reached the disk."""
+        return (kind, key) not in self._pending and (kind, key) not in (self._in_flight or ())
+
     def put(self, kind: str, key: str, value: bytes) -> None:
         self._pending[kind, key] = value
 

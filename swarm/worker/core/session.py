@@ -81,6 +81,7 @@ SessionRequest = (
     api.Assignments
     | api.Dependencies
     | api.ImageDuties
+    | api.Leases
     | api.SessionInfo
     | Subscribe
     | Unsubscribe
@@ -229,6 +230,9 @@ class Session:
         batch = api.LogBatch(subscription_id=subscription_id, done=True, error=error)
         return self._send_message(api.AgentMessage(logs=batch))
 
+    def ask_for_leases(self, request: api.Leases) -> list[effects.Effect]:
+        return self._send_message(api.AgentMessage(leases=request))
+
     def deregister(self) -> list[effects.Effect]:
         """Send any remaining task statuses, deregister the node and stop reconnecting."""
         sends = self.flush_statuses() + self._send_message(
@@ -315,6 +319,8 @@ class Session:
                 self._on_assignments(message.assignments, now)
             case "image_duties":
                 self._out.append(message.image_duties)
+            case "leases":
+                self._out.append(message.leases)
             case "acknowledged":
                 self._outbox.acknowledge(message.acknowledged.updates)
             case "log_subscription":

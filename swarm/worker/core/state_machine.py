@@ -21,8 +21,10 @@ from swarm.model.time.timers import Wakeups
 from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.concurrency_limit import ConcurrencyLimit
 from swarm.worker.core.conditions import Conditions
+from swarm.worker.core.copies import Copies
 from swarm.worker.core.generations import Generations
 from swarm.worker.core.journal import Journal
+from swarm.worker.core.leases import LEASE, PAIR, Leases
 from swarm.worker.core.network import stored
 from swarm.worker.core.network.state_machine import NetworkCore
 from swarm.worker.core.outbox import Outbox
@@ -85,6 +87,8 @@ class AgentCore:
         self._volumes = OutsideVolumes()
         times = self._config.task
         self._generations = Generations(node_id, Retries(times.retry_min_s, times.retry_max_s))
+        self._leases = Leases(node_id, self._journal)
+        self._copies = Copies(self._leases, Retries(times.retry_min_s, times.retry_max_s))
         self._usable = UsableData()
         self._network = NetworkCore(node_id, self._journal, self._config.scale)
         self._dependencies = Dependencies()
@@ -96,7 +100,7 @@ class AgentCore:
             "remove": ConcurrencyLimit(self._config.parallel_removes),
         }
         self._writers = WriterQueue()
-        self._steps = Steps()
+        self._steps = Steps(self._leases, self._copies)
         self._tasks: dict[str, TaskStateMachine] = {}
         # The dict serves as an ordered set, so the order of effects doesn't depend on hashing.
         self._assigned: dict[str, None] = {}
@@ -139,6 +143,16 @@ class AgentCore:
         return self._generations.pending
 
     @property
+    def pairs(self) -> Mapping[str, api.StandbyPair]:
+        """The node's pairs, by dataset id. Callers must not modify them."""
+        return self._leases.pairs
+
+    @property
+    def copies(self) -> Mapping[str, api.StandbyCopy]:
+        """The copies that the node has received, by dataset id. Callers must not modify them."""
+        return {key: copy for key, copy in self._copies.stored.items() if copy.taken_at_ns}
+
+    @property
     def connected(self) -> bool:
         """True if a manager has replied in the current session."""
         return self._session.is_up
@@ -164,6 +178,14 @@ class AgentCore:
             generation_id, self._tasks.values(), self._steps.busy_ids
         )
 
+    def accepts_copy(self, node_id: str, label: api.CopyLabel) -> bool:
+        """Return True if that node may send this copy now."""
+        return self._leases.accepts_copy(node_id, label)
+
+    def grant_leases(self, node_id: str, request: api.Leases) -> api.Leases:
+        """Return the answer to a node that asks its standby for leases."""
+        return self._leases.grant_leases(node_id, request)
+
     def next_wakeup(self) -> float | None:
         times = (
             self._session.next_wakeup(),
@@ -172,6 +194,8 @@ class AgentCore:
             self._volumes.next_wakeup(),
             self._generations.next_wakeup(),
             self._steps.next_wakeup(),
+            self._leases.next_wakeup(),
+            self._copies.next_wakeup(),
             self._network.next_wakeup(),
             self._shutdown.next_wakeup() if self._shutdown else None,
         )
@@ -184,16 +208,18 @@ class AgentCore:
         """
         self._out = []
         self._out += self._generations.handle(event, now)
+        self._out += self._copies.handle(event, now)
         self._dispatch_event(event, now, now_ns)
         self._out += self._volumes.handle(event, now)
         self._judge_conditions(event, now, now_ns)
         self._wake_tasks(now, now_ns)
         self._interrupt_tasks(now, now_ns)
+        self._serve_leases(now, now_ns)
         self._serve_network(now, now_ns)
         self._serve_data(now, now_ns)
         self._admit_tasks(now, now_ns)
         self._flush_journal()
-        self._finish_stop_all()
+        self._finish_stop_all(now)
         self._serve_session(self._session.run_timers(now), now, now_ns)
         return self._out
 
@@ -220,6 +246,8 @@ class AgentCore:
                     self._step_task(task_id, task_messages.Discard(), now, now_ns)
             case events.StepEnded(result):
                 self._steps.end_step(result)
+            case events.LeasesGranted(node_id, leases):
+                self._leases.ingest_grant(node_id, leases)
             case events.StopAll():
                 self._stop_all(now, now_ns)
             case events.ShutDown():
@@ -249,14 +277,14 @@ class AgentCore:
                 description = deepcopy(self._description)
                 description.data_path.CopyFrom(data_path)
                 self._set_description(description, now, now_ns)
-            case events.MachineMeasured() | events.RuntimeChecked():
+            case events.MachineMeasured() | events.RuntimeChecked() | events.PoolChecked():
                 pass  # _judge_conditions processes these events.
             case events.VolumesListed() | events.VolumesListFailed() | events.VolumesRemoved():
                 pass  # OutsideVolumes.handle processes these events.
             case _:
                 if isinstance(event, events.NetworkEvent):
                     self._network.handle_event(event, now)
-                elif not isinstance(event, events.GenerationEvent):
+                elif not isinstance(event, events.GenerationEvent | events.StandbyEvent):
                     self._warn_of(event)
                     self._step_task(event.task_id, event, now, now_ns)
 
@@ -269,6 +297,8 @@ class AgentCore:
                 conditions.ingest_network(network.fault, network.unreached_peers, now)
             case events.RuntimeChecked(error):
                 conditions.ingest_runtime(error, now)
+            case events.PoolChecked(error):
+                conditions.ingest_pool(error, now)
             case events.ShutDown():
                 conditions.report_shutdown(now)
             case events.Received(message=message) if message.sent_at_ns:
@@ -300,6 +330,7 @@ class AgentCore:
         self._description.outside_volumes[:] = self._volumes.names
         if self._generations.report is not None:
             self._description.data.CopyFrom(self._generations.report)
+            self._copies.add_to_report(self._description.data)
         del self._description.port_faults[:]
         self._description.port_faults.extend(self._port_faults)
         self._description.routes[:] = self._network.routes
@@ -307,7 +338,7 @@ class AgentCore:
         self._description.conditions.extend(self._conditions.reported)
         del self._description.step_results[:]
         self._description.step_results.extend(self._steps.results)
-        self._volumes.changed = self._steps.changed = False
+        self._volumes.changed = self._steps.changed = self._copies.changed = False
         self._serve_session(
             self._session.handle(events.Described(self._description), now), now, now_ns
         )
@@ -317,6 +348,8 @@ class AgentCore:
         self._description = loaded.description
         self._boot = loaded.boot.encode()
         self._network.load_rows(loaded)
+        self._leases.load_rows(loaded.rows)
+        self._network.leased.set_leases(self._leases.end_by_generation)
         self._set_facts(loaded.description)
         tasks: list[api.Task] = []
         for row in loaded.rows:
@@ -333,8 +366,8 @@ class AgentCore:
                 case "position":
                     position = api.Assignments.FromString(row.value)
                     self._session.position = (position.incarnation, position.store_version)
-                case kind if kind in stored.ROW_KINDS:
-                    pass  # NetworkCore loads its own rows.
+                case kind if kind in (*stored.ROW_KINDS, PAIR, LEASE):
+                    pass  # NetworkCore and Leases load their own rows.
                 case _:
                     self._out.append(
                         effects.Warn(f"the database has a row of unknown kind {row.kind}")
@@ -391,6 +424,8 @@ class AgentCore:
                 case api.ImageDuties() as duties:
                     keep, forget = list(duties.keep), list(duties.forget)
                     self._out.append(effects.KeepImages(keep, forget, list(duties.named)))
+                case api.Leases() as leases:
+                    self._leases.ingest_grant("", leases)
                 case api.SessionInfo() as info:
                     self._journal.put(MANAGERS, "", _managers_row(info))
                 case Subscribe(session, subscription):
@@ -430,8 +465,7 @@ class AgentCore:
         )
         self._journal.put(POSITION, "", position.SerializeToString())
         if assignments.HasField("data"):
-            self._generations.assign(deepcopy(assignments.data), assignments.incarnation)
-            self._out += self._steps.assign(assignments.data.steps)
+            self._assign_data(deepcopy(assignments.data), assignments.incarnation, now)
         late_ids = set(assignments.late_task_ids)
         for task in assignments.tasks:
             is_late = task.id in late_ids
@@ -447,6 +481,13 @@ class AgentCore:
             self._has_all_assignments = True
             self._remove_orphans(now, now_ns)
             self._drop_revisions(assignments)
+
+    def _assign_data(self, data: api.DataAssignments | None, incarnation: int, now: float) -> None:
+        """Replace the node's data assignments. With None, it changes nothing on its disk."""
+        self._generations.assign(data, incarnation)
+        data = data or api.DataAssignments()
+        self._leases.assign(data)
+        self._out += self._copies.assign(data) + self._steps.assign(data.steps, now)
 
     def _take_task(
         self, task: api.Task, now: float, now_ns: int, *, complete: bool, is_late: bool
@@ -589,23 +630,47 @@ class AgentCore:
             else:
                 self._out.append(output)
 
+    def _serve_leases(self, now: float, now_ns: int) -> None:
+        """Ask for leases, and pass their ends to the router."""
+        request, asks = self._leases.ask_if_due(now)
+        self._out += self._session.ask_for_leases(request) if request else ()
+        self._out += asks
+        self._leases.drop_unused(self._tasks.values())
+        if self._network.leased.set_leases(self._leases.end_by_generation):
+            self._wake_data_users(now, now_ns)
+
+    def _is_enforced(self, generation_id: str) -> bool:
+        users = (one for one in self._tasks.values() if one.may_use({generation_id}))
+        return all(self._network.leased.is_enforced(one) for one in users if one.needs_links)
+
     def _serve_data(self, now: float, now_ns: int) -> None:
-        """Change generations and start steps. Then let the tasks know which data they may use."""
+        """Change generations, and start steps and copies. Then tell tasks what they may use."""
         generations, steps, machines = self._generations, self._steps, self._tasks.values()
         report = generations.report
         if self._found is not None:
-            self._out += generations.reconcile(machines, steps.busy_ids)
-            self._out += steps.start_steps(machines, generations, now)
-        if self._volumes.changed or steps.changed or generations.report != report:
+            self._leases.note_enforced(self._is_enforced)
+            self._out += generations.reconcile(machines, steps.busy_ids | self._copies.busy_ids)
+            self._out += steps.start_steps(machines, generations, now, now_ns)
+            self._out += self._copies.reconcile(generations.active, now, now_ns)
+        has_news = self._volumes.changed or steps.changed or self._copies.changed
+        if has_news or generations.report != report:
             self._set_description(self._description, now, now_ns)
-        active, obstacles, locked = generations.active, generations.obstacles, steps.locked_ids
-        if locked:
+        usable = self._find_usable(now)
+        if usable != self._usable:
+            self._usable.dataset_by_generation = usable.dataset_by_generation
+            self._usable.obstacle_by_generation = usable.obstacle_by_generation
+            self._usable.leased_ids = usable.leased_ids
+            self._wake_data_users(now, now_ns)
+
+    def _find_usable(self, now: float) -> UsableData:
+        active, obstacles = self._generations.active, self._generations.obstacles
+        if locked := self._steps.locked_ids | self._leases.list_lacking(now):
             active = {key: row for key, row in active.items() if key not in locked}
-        if UsableData(active, obstacles) != self._usable:
-            self._usable.dataset_by_generation = active
-            self._usable.obstacle_by_generation = obstacles
-            for task_id in [machine.id for machine in machines if machine.task.volumes]:
-                self._step_task(task_id, task_messages.Due(), now, now_ns)
+        return UsableData(active, obstacles, frozenset(self._leases.end_by_generation))
+
+    def _wake_data_users(self, now: float, now_ns: int) -> None:
+        for task_id in [machine.id for machine in self._tasks.values() if machine.task.volumes]:
+            self._step_task(task_id, task_messages.Due(), now, now_ns)
 
     def _interrupt_tasks(self, now: float, now_ns: int) -> None:
         for task_id in self._shutdown.find_due(self._tasks.values(), now) if self._shutdown else ():
@@ -656,23 +721,22 @@ class AgentCore:
         for task_id in list(self._tasks):
             self._step_task(task_id, task_messages.Withdrawn(), now, now_ns)
         self._remove_orphans(now, now_ns)
-        self._generations.assign(None, 0)
-        self._out += self._steps.assign(())
+        self._assign_data(None, 0, now)
         self._network.withdraw_services()
 
     def _stop_serving(self, now: float, now_ns: int) -> None:
         """Stop the tasks and close the ports, because other nodes run the services by now."""
         for machine in [machine for machine in self._tasks.values() if machine.may_run]:
             self._step_task(machine.id, task_messages.Interrupted(_NODE_REMOVED), now, now_ns)
-        self._generations.assign(None, 0)
-        self._out += self._steps.assign(())
+        self._assign_data(None, 0, now)
         self._network.apply_assignments(api.Assignments(routes=api.Routes(complete=True)))
 
-    def _finish_stop_all(self) -> None:
+    def _finish_stop_all(self, now: float) -> None:
         if self._shutdown:
             # A full disk is no reason to wait. The next boot's id shows what has ended the tasks.
             is_saving = not (self._journal.is_clean or self._retries.is_failing("save"))
-            is_done = not is_saving and self._shutdown.is_done(self._tasks.values())
+            is_done = self._shutdown.is_done(self._tasks.values(), self._copies, now)
+            is_done &= not is_saving
         else:
             is_done = self._stopping_all and not self._tasks and self._journal.is_clean
         if not is_done or self._all_stopped or self._found is None:

@@ -8,23 +8,32 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from swarm import api
+from swarm.model.failover import TAKEOVER_WAIT_S
 from swarm.model.limits import STEP_STALL_S
+from swarm.model.messages import copy_with
 from swarm.worker.core import effects
+from swarm.worker.core.copies import Copies
 from swarm.worker.core.generations import Generations
+from swarm.worker.core.leases import Leases
 from swarm.worker.core.task import TaskStateMachine
 
 
 class Steps:
     """`changed` becomes True when `results` changes, and the caller resets it."""
 
-    def __init__(self) -> None:
+    def __init__(self, leases: Leases, copies: Copies) -> None:
         self.changed = False
+        self._leases = leases
+        self._copies = copies
         self._assigned: list[api.VolumeStep] = []
         self._running: dict[str, api.VolumeStep] = {}
         self._cancelled_ids: set[str] = set()
         self._result_by_id: dict[str, api.StepResult] = {}
         # Maps the id of a step that can't start yet to the time at which it fails.
         self._deadline_by_id: dict[str, float] = {}
+        # Maps the id of a failover's step to the time at which all leases have ended. A new agent
+        # waits again, because it doesn't know when its predecessor last granted one.
+        self._takeover_at_by_id: dict[str, float] = {}
 
     @property
     def results(self) -> list[api.StepResult]:
@@ -42,11 +51,18 @@ class Steps:
         return {key for one in steps for key in (one.transfer_id, one.generation_id, one.next_id)}
 
     def next_wakeup(self) -> float | None:
-        return min(self._deadline_by_id.values(), default=None)
+        times = (*self._deadline_by_id.values(), *self._takeover_at_by_id.values())
+        return min(times, default=None)
 
-    def assign(self, steps: Iterable[api.VolumeStep]) -> list[effects.Effect]:
+    def assign(self, steps: Iterable[api.VolumeStep], now: float) -> list[effects.Effect]:
         """Replace the node's steps, and cancel those that are withdrawn."""
-        self._assigned = list(steps)
+        known_ids, self._assigned = {step.id for step in self._assigned}, list(steps)
+        self._takeover_at_by_id = {
+            step.id: self._takeover_at_by_id.get(step.id, now + TAKEOVER_WAIT_S)
+            for step in self._assigned
+            if step.take_over.awaits_lease
+            if step.id in self._takeover_at_by_id or step.id not in known_ids
+        }
         wanted = {step.id for step in self._assigned}
         results = {key: result for key, result in self._result_by_id.items() if key in wanted}
         self.changed |= results != self._result_by_id
@@ -64,24 +80,40 @@ class Steps:
             self.changed = True
 
     def start_steps(
-        self, machines: Collection[TaskStateMachine], generations: Generations, now: float
+        self,
+        machines: Collection[TaskStateMachine],
+        generations: Generations,
+        now: float,
+        now_ns: int,
     ) -> list[effects.Effect]:
         """Start the steps that may run now, and fail those that have waited for too long."""
         out: list[effects.Effect] = []
         deadlines, self._deadline_by_id = self._deadline_by_id, {}
+        self._takeover_at_by_id = {k: at for k, at in self._takeover_at_by_id.items() if now < at}
         for step in self._assigned:
-            if step.id in self._running or step.id in self._result_by_id:
+            if step.id in (*self._running, *self._result_by_id, *self._takeover_at_by_id):
                 continue
             if not (obstacle := self._find_obstacle(step, machines, generations)):
-                self._running[step.id] = step
-                out.append(effects.RunStep(step))
+                out += self._start_step(step, now_ns)
             elif now < (deadline := deadlines.get(step.id, now + STEP_STALL_S)):
                 self._deadline_by_id[step.id] = deadline
             else:
-                error = f"The node can't begin, because {obstacle.rstrip('.')}."
-                self._result_by_id[step.id] = api.StepResult(step_id=step.id, error=error)
-                self.changed = True
+                self._fail_step(step, f"The node can't begin, because {obstacle.rstrip('.')}.")
         return out
+
+    def _start_step(self, step: api.VolumeStep, now_ns: int) -> list[effects.Effect]:
+        if step.take_over.awaits_lease and (error := self._copies.why_no_takeover(step, now_ns)):
+            self._fail_step(step, error)
+            return []
+        if step.HasField("copy"):
+            step, label = copy_with(step), step.copy.label
+            step.copy.label.CopyFrom(self._leases.label_copy(label.dataset_id, label.generation_id))
+        self._running[step.id] = step
+        return [effects.RunStep(step)]
+
+    def _fail_step(self, step: api.VolumeStep, error: str) -> None:
+        self._result_by_id[step.id] = api.StepResult(step_id=step.id, error=error)
+        self.changed = True
 
     def _find_obstacle(
         self, step: api.VolumeStep, machines: Iterable[TaskStateMachine], generations: Generations
@@ -102,4 +134,4 @@ class Steps:
 
 
 def _is_last_pass(step: api.VolumeStep) -> bool:
-    return step.send.is_last or step.import_files.is_last
+    return step.send.is_last or step.copy.is_last or step.import_files.is_last

@@ -27,7 +27,7 @@ from enum import Enum
 from swarm import api
 from swarm.model.limits import GRACE_NS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.networks.networks import predefined_network_of
+from swarm.model.networks.networks import HOST, predefined_network_of
 from swarm.model.services import defaults
 from swarm.model.services.containers import is_container, is_one_off
 from swarm.model.services.tasks import is_desired_running
@@ -221,6 +221,12 @@ class TaskStateMachine:
     def needs_links(self) -> bool:
         """True if the task needs network interfaces, because it is active or being prepared."""
         return not self.is_terminal or self.phase is Phase.PREPARING
+
+    @property
+    def is_routed(self) -> bool:
+        """True if the task can send packets only through the node's router."""
+        is_host = self.spec is not None and predefined_network_of(self.spec.task) == HOST
+        return self.node.has_router and not is_host
 
     def may_use(self, generation_ids: Collection[str]) -> bool:
         """Return True if the task has volumes in these generations. An orphan may have any."""
@@ -464,7 +470,7 @@ class TaskStateMachine:
         """Return True if the task may use its volumes now. Otherwise report the reason, if any."""
         if self._runs_already:
             return True
-        if obstacle := self._data.find_obstacle(self.task):
+        if obstacle := self._data.find_obstacle(self.task, is_routed=self.is_routed):
             self._report_wait(obstacle)
         targets = {volume.target for volume in self.task.volumes}
         return obstacle is None and targets.issuperset(self.status.declared_paths)

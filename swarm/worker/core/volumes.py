@@ -25,12 +25,16 @@ class UsableData:
     dataset_by_generation: Mapping[str, api.Dataset] = field(default_factory=dict[str, api.Dataset])
     # Says why a generation isn't usable, unless it will be in a moment.
     obstacle_by_generation: Mapping[str, str] = field(default_factory=dict[str, str])
+    # The router must be able to silence the tasks of these generations.
+    leased_ids: Collection[str] = frozenset()
 
-    def find_obstacle(self, task: api.Task) -> str | None:
+    def find_obstacle(self, task: api.Task, *, is_routed: bool) -> str | None:
         """Return None if the task may use its volumes, and else a reason, which may be empty."""
-        for volume in task.volumes:
-            if (key := volume.generation_id) and key not in self.dataset_by_generation:
+        for key in filter(None, (volume.generation_id for volume in task.volumes)):
+            if key not in self.dataset_by_generation:
                 return self.obstacle_by_generation.get(key, "")
+            if key in self.leased_ids and not is_routed:
+                return ""  # The managers are about to remove the standby.
         return None
 
     def describe_volume(self, volume: api.TaskVolume) -> RunVolume:

@@ -127,6 +127,8 @@ class NodeNetwork:
                 self._background.spawn(self._report_result(self._read_router(router, effect)))
             case effects.ChangeRouter():
                 self._background.spawn(self._report_result(_change_router(router, effect)))
+            case effects.RenewLinks():
+                self._background.spawn(self._renew_links(router, effect))
             case effects.ForgetConnections():
                 self._background.spawn(_forget_connections(router, effect))
             case effects.WaitUntilQuiet():
@@ -178,6 +180,14 @@ class NodeNetwork:
         if self._router is not None and self._router.data_path != self._data_path:
             self._data_path = self._router.data_path
             self._deliver(events.DataPathChanged(self._data_path))
+
+    async def _renew_links(self, router: Router, effect: effects.RenewLinks) -> None:
+        try:
+            await router.renew_links(effect.end_by_link)
+        except OSError as error:
+            self._deliver(events.LinksRenewed(str(error)))
+        else:
+            self._deliver(events.LinksRenewed())
 
     async def _read_router(self, router: Router, effect: effects.ReadRouter) -> events.RouterRead:
         await router.configure(effect.number, effect.port)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import re
 import socket
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -163,6 +163,10 @@ class Router:
         """
         with NETWORK_ACTIONS["update"].measure():
             await self._run(self._kernel.perform_steps, steps)
+
+    async def renew_links(self, end_by_link: Mapping[tuple[str, str], float]) -> None:
+        """Perform the effect RenewLinks."""
+        await self._run(self._kernel.renew_links, end_by_link)
 
     async def create_link(self, device: str, network: TaskNetwork, peer: str, netns: str) -> None:
         """Connect a task to the router with a veth pair. See `TaskLinks.create_link`."""

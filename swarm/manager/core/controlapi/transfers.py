@@ -8,16 +8,16 @@ from swarm import api
 from swarm.manager.core.controlapi import data_references, objects, resolve, restores
 from swarm.manager.core.controlapi.backup_targets import find_target
 from swarm.manager.core.controlapi.volumes import check_volume_name
-from swarm.manager.core.datasets import reports, rows
+from swarm.manager.core.datasets import reports, rows, standbys
 from swarm.manager.core.datasets.generations import find_reported, is_confirmed, transfers_of
 from swarm.manager.core.datasets.policy import list_saved, policy_of, specs_of_owner
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
+from swarm.manager.core.scheduler.destinations import Destinations, dataset_of, find_linked
 from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes
 from swarm.manager.core.store import Draft, Ids, View, is_down
 from swarm.manager.core.store.kinds import by_outside_volume
 from swarm.manager.core.transfers import backups, imports
-from swarm.manager.core.transfers.destinations import Destinations, dataset_of, find_linked
-from swarm.manager.core.transfers.drains import new_transfer
+from swarm.manager.core.transfers.new_rows import goes_to_pool, new_failover, new_transfer
 from swarm.manager.core.transfers.preconditions import find_unmet_precondition
 from swarm.model.limits import TRANSFERS_MAX
 from swarm.model.messages import copy_with
@@ -129,9 +129,12 @@ class _Plan:
         for dataset in {row.id: row for row in (*datasets, *linked)}.values():
             if dataset.node_id != datasets[0].node_id:
                 continue
-            if dataset.node_id in ("", to_node_id):
-                place = "on that node already" if dataset.node_id else "empty, and has no node"
-                raise FailedPrecondition(f"The {rows.describe_dataset(dataset)} is {place}.")
+            if not dataset.node_id:
+                what = rows.describe_dataset(dataset)
+                raise FailedPrecondition(f"The {what} is empty, and has no node.")
+            if is_down(view.node(dataset.node_id)) and standbys.find_copy(view, dataset):
+                self._add_failover(dataset, to_node_id)
+                continue
             row = self._begin_row(dataset, ())
             for service, spec, _ in rows.list_replicas(view, dataset):
                 if is_container(spec):
@@ -139,6 +142,11 @@ class _Plan:
             row.to_node_id = to_node_id
             self.add_row(row)
             to_node_id = row.to_node_id
+
+    def _add_failover(self, dataset: api.Dataset, to_node_id: str) -> None:
+        row = new_failover(dataset, self.ids.new(), self.ids.new())
+        row.to_node_id = to_node_id or row.to_node_id
+        self._add_replacement(row, dataset, "")
 
     def add_import(self) -> None:
         view, name = self.view, self.request.as_name
@@ -217,8 +225,9 @@ class _Plan:
     def _add_replacement(self, row: api.Transfer, dataset: api.Dataset, hostname: str) -> None:
         """Add a transfer that replaces data. "Down" is not "lost", so that needs consent."""
         node = self.view.node(dataset.node_id)
-        row.replaces_silent = node is not None and is_down(node)
-        if row.replaces_silent and not (self.request.replace_silent or self.request.dry_run):
+        is_silent = node is not None and is_down(node)
+        row.replaces_silent |= is_silent
+        if is_silent and not (self.request.replace_silent or self.request.dry_run):
             raise FailedPrecondition(
                 f"Node {dataset.hostname} is down, and may have newer data. Bring it back, or "
                 "switch it off and add --force."
@@ -250,6 +259,8 @@ class _Plan:
             nodes = count_nodes(view, filter(None, [view.node(row.to_node_id)]))
         elif not (is_backup(row) or row.kind == api.TRANSFER_KIND_RESET):
             row.to_node_id, nodes = _find_destination(view, dataset_of(view, row), hostname)
+        if row.next_id and row.kind != api.TRANSFER_KIND_FAILOVER:
+            row.to_pool = goes_to_pool(view, _list_nodes(view), row)
         if is_checked and (unmet := find_unmet_precondition(view, nodes, row)):
             raise FailedPrecondition(unmet)
         self.rows.append(row)
@@ -274,6 +285,14 @@ def _find_destination(view: View, dataset: api.Dataset, hostname: str) -> tuple[
         if node_id := Destinations(view, nodes, dataset).choose_node(hostname):
             break
     return node_id, nodes
+
+
+def _list_nodes(view: View) -> NodeSet:
+    """Return all nodes without their tasks, which would take long to count."""
+    nodes = NodeSet()
+    for node in view.nodes():
+        nodes.put_node(node, (), view)
+    return nodes
 
 
 def _excludes(other: api.Transfer, new: api.Transfer) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
@@ -39,6 +39,8 @@ class Assignment:
     task: api.Task
     node_id: str
     now_ns: int
+    # Says whether a dataset that is placed now belongs in its node's pool.
+    wants_pool: Callable[[api.Dataset], bool]
     _dataset_by_id: dict[str, api.Dataset] = field(default_factory=dict[str, api.Dataset])
 
     def add_volumes(self) -> None:
@@ -63,9 +65,10 @@ class Assignment:
     def write_datasets(self) -> None:
         draft = self.draft
         for dataset in self._dataset_by_id.values():
-            is_same = dataset == draft.get(api.Dataset, dataset.id) and not draft.has_changed(
-                dataset
-            )
+            stored = draft.get(api.Dataset, dataset.id) or api.Dataset()
+            if dataset.node_id and dataset.generation.id != stored.generation.id:
+                dataset.generation.is_in_pool = self.wants_pool(dataset)
+            is_same = dataset == stored and not draft.has_changed(dataset)
             with draft.group(slot_key(self.task), [precondition(dataset)] if is_same else ()):
                 if not is_same:
                     rows.write_dataset(draft, dataset)

@@ -117,11 +117,13 @@ def saved_folders(spec: api.ServiceSpec) -> list[str]:
     return [path for path in rows.written_folders(spec) if path in listed]
 
 
+def data_folders(spec: api.ServiceSpec) -> list[str]:
+    """Return the folders of its nodes that may hold the service's data."""
+    paths = rows.written_folders(spec)
+    return [path for path in paths if not any(is_inside(path, top) for top in _SYSTEM_FOLDERS)]
+
+
 def left_out_folders(spec: api.ServiceSpec) -> list[str]:
     """Return the folders that may hold the service's data, and that no label decides about."""
-    return [
-        path
-        for path in (() if is_excluded(spec) else rows.written_folders(spec))
-        if path not in saved_folders(spec)
-        and not any(is_inside(path, folder) for folder in _SYSTEM_FOLDERS)
-    ]
+    paths = () if is_excluded(spec) else data_folders(spec)
+    return [path for path in paths if path not in saved_folders(spec)]

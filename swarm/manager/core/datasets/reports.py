@@ -123,6 +123,8 @@ def _adopt(ours: api.Dataset, theirs: api.Dataset, node: api.Node) -> api.Datase
     adopted = copy_with(ours, node_id=node.id, hostname=hostname_of(node))
     adopted.owner.CopyFrom(theirs.owner)
     adopted.generation.CopyFrom(theirs.generation)
+    if (theirs.generation.id, node.id) != (ours.generation.id, ours.node_id):
+        adopted.standby_node_id = adopted.lease_id = ""
     # A retired generation reports only the volumes that its successor hasn't taken over.
     rows.drop_volumes(adopted, () if theirs.generation.is_retired else _names_of(adopted))
     for volume in theirs.volumes:
@@ -156,6 +158,8 @@ def confirm_dataset(draft: Draft, dataset: api.Dataset) -> None:
         ancestors = [*generation.ancestors, head_of(generation)]
         confirmed.generation.ancestors[:] = ancestors[-ANCESTORS_MAX:]
         confirmed.generation.incarnation = draft.incarnation
+        # The node may have had other standbys and leases since the restored state was saved.
+        confirmed.lease_id = ""
         draft.replace(confirmed)
 
 

@@ -152,6 +152,19 @@ def written_folders(spec: api.ServiceSpec) -> list[str]:
     return [path for path in paths if path not in SHARED_VOLUMES.value_in(spec)]
 
 
+def list_fixed(view: View, dataset: api.Dataset) -> Iterator[str]:
+    """Yield sentences about the members whose files can't leave their node."""
+    for volume in dataset.volumes:
+        if volume.device and not is_folder(volume.name):
+            yield f"Volume {volume.name} has driver options, which don't move with it."
+        for _, replica in list_users(view, volume) if volume.device else ():
+            yield (
+                f"Service {replica.service.name} also writes to the folder {volume.name}, and bind "
+                "mounts aren't copied. Copy it into a volume with `swarmctl volume create --from`. "
+                f"If its files don't matter, add the label {SHARED_VOLUMES.label}={volume.name}."
+            )
+
+
 def unique_name(view: View, node: api.Node) -> str:
     """Return the node's hostname, or its id if another node has the same hostname."""
     is_unique = len(view.nodes_by_hostname(node.description.hostname)) == 1

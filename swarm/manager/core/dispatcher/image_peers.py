@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from swarm import api
 from swarm.manager.core.datasets.rows import list_replicas
+from swarm.manager.core.datasets.standbys import on_standby
 from swarm.manager.core.orchestrator.image_placement import serves_images
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import (
@@ -23,7 +24,7 @@ from swarm.manager.core.store.kinds import (
 )
 from swarm.model.images.reference import image_key
 from swarm.model.services.tasks import is_terminal
-from swarm.model.transfers import is_running
+from swarm.model.transfers import is_move, is_running
 
 DOWNLOAD_WINDOW_S = 30.0
 PEERS_MAX = 24
@@ -77,15 +78,15 @@ class ImagePeers:
 def has_task_with(view: View, node_id: str, reference: str) -> bool:
     """Return True if the node should run a task with this image. Only then may it copy a pull.
 
-    A task that will come with a move of its volumes counts too.
+    A task that will come with a move or a failover of its volumes counts too.
     """
-    for move in view.find(api.Transfer, by_involved_node, node_id):
-        if move.kind == api.TRANSFER_KIND_MOVE and move.to_node_id == node_id and is_running(move):
-            replicas = list_replicas(view, view.get(api.Dataset, move.dataset_id) or api.Dataset())
-            if any(
-                image_key(one.spec.task.container.image) == image_key(reference) for one in replicas
-            ):
-                return True
+    transfers = view.find(api.Transfer, by_involved_node, node_id)
+    moves = (row for row in transfers if is_move(row) and row.to_node_id == node_id)
+    moved = (view.get(api.Dataset, row.dataset_id) for row in moves if is_running(row))
+    for dataset in filter(None, (*moved, *on_standby(view, node_id))):
+        images = (one.spec.task.container.image for one in list_replicas(view, dataset))
+        if image_key(reference) in map(image_key, images):
+            return True
     rows = view.find(api.ServiceRevision, by_image, image_key(reference))
     revisions = {(row.service_id, row.revision) for row in rows}
     return any(

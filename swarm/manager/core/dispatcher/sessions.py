@@ -14,13 +14,15 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.manager.core.allocator.data_paths import data_path_port
 from swarm.manager.core.cluster.ca_rotation import manager_ids
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.standbys import on_standby
 from swarm.manager.core.dispatcher.liveness import heartbeat_period_ns, period_for_size_ns
 from swarm.manager.core.dispatcher.reports import Reports
 from swarm.manager.core.dispatcher.route_feeds import RouteFeeds, RouteUpdate
 from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
-from swarm.manager.core.store import RowKey, StoreChange, View
+from swarm.manager.core.store import RowKey, StoreChange, View, is_down
 from swarm.manager.core.store.kinds import (
     by_dataset,
     by_held_image,
@@ -164,10 +166,18 @@ class Sessions:
             self._task_changed(change.old, change.new, row, now)
         elif isinstance(row, api.Node):
             self._node_changed(change.old, change.new, row.id, now)
+            if _pairing_facts(change.old) != _pairing_facts(change.new):
+                paired = (*rows.on_node(view, row.id), *on_standby(view, row.id))
+                self._resend_data((one for one in paired if one.generation.is_in_pool), view, now)
+        elif isinstance(row, api.Service) and change.old is not None:
+            # A standby keeps the service's image.
+            self._resend_data(
+                (d for d in rows.of_service(view, row) if d.standby_node_id), view, now
+            )
         elif isinstance(row, api.Image):
             self._image_changed(change.old, change.new, view, now)
         elif isinstance(row, api.Transfer | api.Dataset):
-            self._resend_data(change, view, now)
+            self._resend_data((change.old, change.new), view, now)
         elif isinstance(row, api.Member):
             self._managers = None
             self._resend_info(now)
@@ -344,8 +354,8 @@ class Sessions:
             session.owes_duties = True
             self._schedule_flush(session, now)
 
-    def _resend_data(self, change: StoreChange, view: View, now: float) -> None:
-        node_ids = [*_nodes_concerned(change.old, view), *_nodes_concerned(change.new, view)]
+    def _resend_data(self, changed: Iterable[object], view: View, now: float) -> None:
+        node_ids = [node_id for row in changed for node_id in _nodes_concerned(row, view)]
         for session in filter(None, map(self._session_by_node.get, node_ids)):
             session.owes_data = True
             self._schedule_flush(session, now)
@@ -455,7 +465,16 @@ def _nodes_concerned(row: object, view: View) -> list[str]:
     key = row.id if isinstance(row, api.Dataset) else row.dataset_id
     transfers = [row] if isinstance(row, api.Transfer) else view.find(api.Transfer, by_dataset, key)
     holders = (node.id for node in view.find(api.Node, by_reported_dataset, key))
-    return [row.node_id, *holders, *(one for each in transfers for one in by_involved_node(each))]
+    involved = (one for each in transfers for one in by_involved_node(each))
+    dataset = row if isinstance(row, api.Dataset) else view.get(api.Dataset, key) or api.Dataset()
+    return [row.node_id, dataset.standby_node_id, *holders, *involved]
+
+
+def _pairing_facts(node: object) -> object:
+    """Return what other nodes' pairs and obsolete copies depend on."""
+    if not isinstance(node, api.Node):
+        return None
+    return is_down(node), node.description.images.address, node.description.data.copies
 
 
 def _unsent_revisions(

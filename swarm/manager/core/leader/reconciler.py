@@ -49,6 +49,7 @@ from swarm.manager.core.store.image_names import find_revisions
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, Row
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.store.reverse_index import ReverseIndex
+from swarm.manager.core.transfers.standby_keeper import StandbyKeeper
 from swarm.manager.core.transfers.work_queue import TransferQueue
 from swarm.model.calls.rate_limit import RateLimit
 from swarm.model.cluster.scale import Scale
@@ -145,6 +146,7 @@ class Reconciler:
                 Rebalancer(): Stage.AFTER_ORCHESTRATORS,
                 # The scheduler must see a transfer's hold end only once that is committed.
                 TransferQueue(): Stage.AFTER_SCHEDULER,
+                StandbyKeeper(): Stage.AFTER_SCHEDULER,
                 CaRotation(): Stage.AFTER_SCHEDULER,
                 FeatureLevel(): Stage.AFTER_SCHEDULER,
                 ReleaseRecorder(): Stage.AFTER_SCHEDULER,

@@ -6,17 +6,19 @@ The leader believes that only for tasks that it has assigned to the agent.
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import islice
 
 from swarm import api
 from swarm.manager.core.datasets import bind_sources, members, reports, rows
 from swarm.manager.core.datasets.generations import describe_awaited, is_confirmed
-from swarm.manager.core.datasets.mounts import list_needs, locate_data
+from swarm.manager.core.datasets.mounts import Location, list_needs, locate_data
 from swarm.manager.core.datasets.policy import saved_folders
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.scheduler import volume_affinity
-from swarm.manager.core.store import Draft, StoreChange, StoreObject, View
+from swarm.manager.core.scheduler.destinations import wants_pool
+from swarm.manager.core.store import StoreChange, StoreObject, View
 from swarm.model.limits import IMAGE_VOLUMES_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
 from swarm.model.services.tasks import data_of, is_desired_running, is_terminal, slot_key
@@ -118,11 +120,11 @@ def _add_reported(ctx: PassContext, task: api.Task) -> bool:
         if affinity.obstacle:
             return False
         node_id = volume_affinity.choose_for_started(ctx.scheduler.nodes, task, affinity)
-        members.Assignment(draft, affinity.location, changed, node_id, ctx.now_ns).add_volumes()
+        _add_volumes(ctx, affinity.location, changed, node_id)
     elif _has_new_folders(draft, task):
         if describe_awaited(draft):
             return False
-        _add_folders(draft, changed, ctx.now_ns)
+        _add_folders(ctx, changed)
     if changed != task and draft.task(task.id) is not None:
         with draft.group(slot_key(task)):
             draft.replace(changed)
@@ -150,8 +152,9 @@ def _has_new_folders(view: View, task: api.Task) -> bool:
     return has_new and placed[-1:] in ([], [task.node_id])
 
 
-def _add_folders(draft: Draft, task: api.Task, now_ns: int) -> None:
+def _add_folders(ctx: PassContext, task: api.Task) -> None:
     """Record the folders of a single replica, and those that a label asks backups of."""
+    draft = ctx.draft
     location = locate_data(draft, task)
     user, found = location.user, {need.name: datasets for need, datasets in location.found}
     needs = [
@@ -167,4 +170,9 @@ def _add_folders(draft: Draft, task: api.Task, now_ns: int) -> None:
         if any(row.node_id == task.node_id for row in found.get(need.name, ()))
     ]
     location.new, location.optional = [need for need in needs if need.name not in found], []
-    members.Assignment(draft, location, task, task.node_id, now_ns).add_volumes()
+    _add_volumes(ctx, location, task, task.node_id)
+
+
+def _add_volumes(ctx: PassContext, location: Location, task: api.Task, node_id: str) -> None:
+    pooled = partial(wants_pool, ctx.draft, ctx.scheduler.nodes)
+    members.Assignment(ctx.draft, location, task, node_id, ctx.now_ns, pooled).add_volumes()

@@ -11,6 +11,7 @@ from collections import OrderedDict
 from collections.abc import Collection, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import chain
 from typing import NamedTuple
 
@@ -23,6 +24,7 @@ from swarm.manager.core.datasets.mounts import locate_data, may_have_data
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.scheduler import explain, volume_affinity
 from swarm.manager.core.scheduler.demand import Demand
+from swarm.manager.core.scheduler.destinations import wants_pool
 from swarm.manager.core.scheduler.filters import (
     USAGE_REASONS,
     Reason,
@@ -401,7 +403,8 @@ class Scheduler:
         require_found_paths(draft, assigned)
         slots = [slot_key(assigned)]
         if demand.volumes or self._group_of[task.id].slot or not task.slot:
-            Assignment(draft, locate_data(draft, task), assigned, node_id, now_ns).add_volumes()
+            location, pooled = locate_data(draft, task), partial(wants_pool, draft, self.nodes)
+            Assignment(draft, location, assigned, node_id, now_ns, pooled).add_volumes()
         if demand.max_replicas_per_node:
             slots += _slots_making_room(draft, assigned)
         for slot in slots:

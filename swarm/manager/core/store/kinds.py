@@ -101,7 +101,9 @@ def by_outside_volume(node: api.Node) -> Sequence[str]:
 
 
 def by_reported_dataset(node: api.Node) -> list[str]:
-    return [dataset.id for dataset in node.description.data.generations]
+    """Index a node under the datasets of which it has an old generation or a copy."""
+    data = node.description.data
+    return [*(row.id for row in data.generations), *(one.label.dataset_id for one in data.copies)]
 
 
 def by_reported_incarnation(node: api.Node) -> list[int]:
@@ -219,6 +221,10 @@ def by_volume_name(dataset: api.Dataset) -> list[Hashable]:
 
 def by_node(dataset: api.Dataset) -> tuple[str]:
     return (dataset.node_id,)
+
+
+def by_standby(dataset: api.Dataset) -> list[str]:
+    return [dataset.standby_node_id] if dataset.standby_node_id else []
 
 
 def by_owner_name(row: api.Dataset | api.Transfer) -> tuple[str]:
@@ -343,7 +349,11 @@ KINDS: Sequence[Kind[Any]] = (
         name_taken="network with name {name} already exists. Choose another name, or remove it.",
     ),
     Kind(api.Volume, api.TABLE_VOLUME, names=lambda volume: [volume.name]),
-    Kind(api.Dataset, api.TABLE_DATASET, indexes=[by_volume_name, by_node, by_owner_name, by_user]),
+    Kind(
+        api.Dataset,
+        api.TABLE_DATASET,
+        indexes=[by_volume_name, by_node, by_standby, by_owner_name, by_user],
+    ),
     Kind(
         api.Release,
         api.TABLE_RELEASE,

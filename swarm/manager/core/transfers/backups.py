@@ -7,10 +7,10 @@ from swarm.manager.core.datasets.coverage import is_current, is_wanted
 from swarm.manager.core.datasets.generations import describe_awaited, transfers_of
 from swarm.manager.core.datasets.policy import default_target, list_saved, policy_of, specs_of_owner
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.scheduler.destinations import dataset_of
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_phase
 from swarm.manager.core.transfers.concurrency_limits import waits_for
-from swarm.manager.core.transfers.destinations import dataset_of
 from swarm.manager.core.transfers.outcomes import find_status
 from swarm.model.messages import copy_with
 from swarm.model.time.cron import next_time_ns

@@ -69,7 +69,8 @@ def find_waiting_restores(view: View, transfer: api.Transfer) -> Iterator[api.Tr
 def _find_conflicts(view: View, transfer: api.Transfer) -> Iterator[api.Transfer]:
     """Yield the running transfers that have the dataset, the repository or a node's last place."""
     yield from filter(is_running, transfers_of(view, transfer.dataset_id))
-    for node_id in used_node_ids(transfer):
+    # A machine that shuts down can't wait, and its standbys need only the latest changes.
+    for node_id in () if transfer.by_drain and transfer.to_pool else used_node_ids(transfer):
         here = filter(is_running, view.find(api.Transfer, by_involved_node, node_id))
         alike = [row for row in here if is_backup(row) == is_backup(transfer)]
         started = [row for row in alike if node_id in used_node_ids(row)]

@@ -1,14 +1,19 @@
-"""Move the datasets of a node whose drain has `--move-volumes`, one at a time."""
+"""Move the datasets of a node that is drained or shuts down.
+
+Those with a standby go there. The others move only if the drain has `--move-volumes`.
+"""
 
 from __future__ import annotations
 
 from swarm import api
-from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets import rows, standbys
 from swarm.manager.core.datasets.generations import describe_awaited, transfers_of
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.scheduler.destinations import Destinations
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_involved_node
-from swarm.manager.core.transfers.destinations import Destinations
+from swarm.manager.core.transfers.new_rows import goes_to_pool, new_transfer
+from swarm.model.nodes.conditions import is_shutting_down
 from swarm.model.transfers import is_backup
 from swarm.model.units import NS_PER_MINUTE
 from swarm.model.volumes import is_folder
@@ -20,25 +25,16 @@ _RETRY_AFTER_STOPS_NS = 15 * NS_PER_MINUTE
 _QUICK_RETRIES = 3
 
 
-def new_transfer(
-    kind: api.TransferKind.ValueType, dataset: api.Dataset, key: str, next_id: str
-) -> api.Transfer:
-    """Return the row of a transfer that builds a generation, still without its destination."""
-    row = api.Transfer(id=key, kind=kind, dataset_id=dataset.id, owner=dataset.owner)
-    row.node_id, row.generation_id, row.next_id = dataset.node_id, dataset.generation.id, next_id
-    if kind == api.TRANSFER_KIND_MOVE:
-        names = (volume.name for volume in dataset.volumes if not is_folder(volume.name))
-        row.volumes.extend(api.DatasetVolume(name=name) for name in names)
-    return row
-
-
 def move_next_dataset(ctx: PassContext, node_id: str) -> int | None:
     """Start the drain's next move. Return the time of a retry, if only failed ones are left."""
     view = ctx.draft.base
     node = view.node(node_id) or api.Node()
     unmoved = find_unmoved(view, node) if node.status.state == api.NODE_STATE_READY else []
-    running = view.find(api.Transfer, by_involved_node, node_id)
-    if not unmoved or any(row.node_id == node_id and not is_backup(row) for row in running):
+    involved = view.find(api.Transfer, by_involved_node, node_id)
+    running = {row.dataset_id for row in involved if row.node_id == node_id and not is_backup(row)}
+    unmoved = [row for row in unmoved if row.id not in running]
+    # A drain interrupts one application at a time, but a shutdown has stopped them all.
+    if not unmoved or (running and not is_shutting_down(node)):
         return None
     if describe_awaited(view):
         return ctx.now_ns + _RETRY_NS
@@ -48,20 +44,30 @@ def move_next_dataset(ctx: PassContext, node_id: str) -> int | None:
         return _retry_at_ns(view, dataset)
     move = new_transfer(api.TRANSFER_KIND_MOVE, dataset, ctx.ids.new(), ctx.ids.new())
     # Without a destination, the transfer fails and so reports why there is none.
-    move.to_node_id = Destinations(ctx.draft, ctx.scheduler.nodes, dataset).choose_node()
-    move.by_drain = True
+    places = Destinations(ctx.draft, ctx.scheduler.nodes, dataset)
+    is_free = node.spec.drain.move_volumes and not is_shutting_down(node)
+    move.to_node_id = places.choose_node() if is_free else dataset.standby_node_id
+    move.by_drain, move.to_pool = True, goes_to_pool(ctx.draft, ctx.scheduler.nodes, move)
     ctx.draft.create(move)
     return None
 
 
 def find_unmoved(view: View, node: api.Node) -> list[api.Dataset]:
-    """Return the datasets that the node's drain has yet to move."""
+    """Return the datasets that the node's drain or shutdown has yet to move."""
     return [
         row
-        for row in (rows.on_node(view, node.id) if node.spec.drain.move_volumes else ())
-        if not rows.is_per_node_dataset(row)
-        and not all(is_folder(volume.name) for volume in row.volumes)
+        for row in (rows.on_node(view, node.id) if is_leaving(node) else ())
+        if standbys.goes_to_standby(view, row) or (node.spec.drain.move_volumes and _has_files(row))
     ]
+
+
+def is_leaving(node: api.Node) -> bool:
+    return node.spec.availability == api.NODE_AVAILABILITY_DRAIN or is_shutting_down(node)
+
+
+def _has_files(dataset: api.Dataset) -> bool:
+    has_volumes = not all(is_folder(volume.name) for volume in dataset.volumes)
+    return has_volumes and not rows.is_per_node_dataset(dataset)
 
 
 def _retry_at_ns(view: View, dataset: api.Dataset) -> int:

@@ -13,9 +13,9 @@ from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.generations import derive_id, is_confirmed
 from swarm.manager.core.orchestrator.containers import scale_to_zero
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.scheduler.destinations import dataset_of
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_mounted_volume, by_outside_volume
-from swarm.manager.core.transfers.destinations import dataset_of
 from swarm.model.limits import DATASET_VOLUMES_MAX
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job, is_per_node, is_scaled_to_zero

@@ -14,14 +14,24 @@ from swarm.manager.core.transfers.imports import remove_waiting_tasks
 from swarm.model.messages import copy_with
 from swarm.model.services.modes import is_job, is_scaled_to_zero
 from swarm.model.services.schedules import is_scheduled
+from swarm.model.units import NS_PER_SECOND
+
+# The times come from the clocks of two nodes.
+_CLOCK_MARGIN_NS = 10 * NS_PER_SECOND
 
 
-def repeat_migrations(ctx: PassContext, dataset: api.Dataset) -> None:
-    """Start the jobs that others wait for, and hold back the dataset's services that wait."""
+def repeat_migrations(ctx: PassContext, dataset: api.Dataset, copied_at_ns: int) -> None:
+    """Start the jobs that others wait for, and hold back the dataset's services that wait.
+
+    After a failover, the data has all that was done before `copied_at_ns`. Otherwise that is 0.
+    """
     draft = ctx.draft
     if dataset.owner.service or not dataset.owner.is_stack or draft.is_test_restore:
         return
     jobs = [row for row in draft.services_of_stack(dataset.owner.name) if _is_awaited(draft, row)]
+    ended_ns = (task.status.timestamp_ns for job in jobs for task in draft.tasks_of_service(job.id))
+    if copied_at_ns and max(ended_ns, default=0) < copied_at_ns - _CLOCK_MARGIN_NS:
+        return
     for old in jobs:
         spec = copy_with(draft.current_spec(old.id))
         spec.task.force_update += 1

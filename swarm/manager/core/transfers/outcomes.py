@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm import api
-from swarm.manager.core.datasets import generations, rows
+from swarm.manager.core.datasets import generations, rows, standbys
 from swarm.manager.core.datasets.coverage import target_of_last
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.scheduler.destinations import dataset_of
 from swarm.manager.core.store import Draft, View
 from swarm.manager.core.transfers import imports
-from swarm.manager.core.transfers.destinations import dataset_of
 from swarm.manager.core.transfers.migrations import repeat_migrations
-from swarm.model.limits import ANCESTORS_MAX, TRANSFER_ERROR_MAX
+from swarm.model.limits import ANCESTORS_MAX, FAILOVERS_MAX, TRANSFER_ERROR_MAX
 from swarm.model.messages import copy_with
-from swarm.model.transfers import is_backup, is_in_place, name_volumes
+from swarm.model.transfers import is_backup, is_in_place, is_move, name_volumes
 from swarm.model.units import blank_unprintable, ellipsis, truncate_id
 
 _BACKUP_ID_LENGTH = 64
@@ -90,7 +90,7 @@ def _set_last(status: api.BackupStatus, transfer: api.Transfer) -> None:
     status.last.CopyFrom(transfer.backup)
 
 
-def record_generation(ctx: PassContext, transfer: api.Transfer) -> None:
+def record_generation(ctx: PassContext, transfer: api.Transfer, copied_at_ns: int) -> None:
     """Make the generation that the transfer has built the one that tasks use."""
     draft, ended = ctx.draft, _ended(transfer, ctx.now_ns)
     is_import = transfer.kind == api.TRANSFER_KIND_IMPORT
@@ -105,12 +105,29 @@ def record_generation(ctx: PassContext, transfer: api.Transfer) -> None:
     elif transfer.kind == api.TRANSFER_KIND_MOVE:
         copied = [*old.generation.copied_ids, old.generation.id]
         new.generation.copied_ids[:] = copied[-ANCESTORS_MAX:]
+    elif transfer.kind == api.TRANSFER_KIND_FAILOVER:
+        new.generation.copied_ids[:] = old.generation.copied_ids
+        _record_failover(draft, new, transfer, min(max(copied_at_ns, 0), ctx.now_ns))
     else:
         _record_replacement(draft, new.backup, transfer)
     draft.replace(ended)
     rows.write_dataset(draft, new)
     if transfer.kind not in (api.TRANSFER_KIND_IMPORT, api.TRANSFER_KIND_MOVE):
-        repeat_migrations(ctx, new)
+        repeat_migrations(ctx, new, copied_at_ns)
+
+
+def _record_failover(view: View, new: api.Dataset, transfer: api.Transfer, at_ns: int) -> None:
+    down_at_ns = (view.node(transfer.node_id) or api.Node()).status.changed_at_ns
+    earlier = list(map(copy_with, standbys.list_unmerged(view, new.failovers)))
+    del new.failovers[:]
+    new.failovers.extend(earlier[1 - FAILOVERS_MAX :])
+    new.failovers.add(
+        old_generation_id=transfer.generation_id,
+        old_node_id=transfer.node_id,
+        to_hostname=new.hostname,
+        copied_at_ns=at_ns,
+        down_at_ns=down_at_ns,
+    )
 
 
 def _with_next_generation(
@@ -122,8 +139,8 @@ def _with_next_generation(
     parents = [*(one.generation for one in others), old.generation]
     origin = _describe_origin(transfer, old)
     generation = generations.begin_generation(view, transfer.next_id, parents, origin, now_ns)
-    is_move = transfer.kind == api.TRANSFER_KIND_MOVE
-    built = {} if is_move else {volume.name: volume for volume in transfer.volumes}
+    generation.is_in_pool, is_copy = transfer.to_pool, is_move(transfer)
+    built = {} if is_copy else {volume.name: volume for volume in transfer.volumes}
     is_reset = transfer.kind == api.TRANSFER_KIND_RESET
     for name, volume in built.items():
         stored = rows.put_volume(new, name)
@@ -132,15 +149,20 @@ def _with_next_generation(
         if _source_of(transfer):
             generation.takes[name] = _source_of(transfer)
     for volume in list(new.volumes):
-        is_left = is_reset if volume.name in built else not is_in_place(transfer)
+        stays = is_in_place(transfer) and (volume.device or not is_copy)
+        is_left = is_reset if volume.name in built else not stays
         if is_left and volume.device:
             rows.drop_volumes(new, [volume.name])
         elif is_left:
-            volume.created &= is_move
+            volume.created &= is_copy
         elif volume.name not in built and not volume.device:
             generation.takes[volume.name] = old.generation.id
     new.generation.CopyFrom(generation)
     new.ClearField("forks")
+    # The former node has a snapshot in common with the standby, so it needs only the changes.
+    is_swapped = new.node_id == old.standby_node_id
+    standby_id = old.node_id if is_swapped else old.standby_node_id
+    new.standby_node_id, new.lease_id = standby_id if transfer.to_pool else "", ""
     return new
 
 
@@ -153,6 +175,7 @@ def _describe_origin(transfer: api.Transfer, old: api.Dataset) -> str:
     names = name_volumes(volume.name for volume in transfer.volumes)
     text = {
         api.TRANSFER_KIND_MOVE: f"moved from {old.hostname}",
+        api.TRANSFER_KIND_FAILOVER: f"failed over from {old.hostname}",
         api.TRANSFER_KIND_RESTORE: f"restored from backup {truncate_id(transfer.backup.id)}",
         api.TRANSFER_KIND_RETURN: f"returned to {truncate_id(_source_of(transfer))}",
         api.TRANSFER_KIND_IMPORT: f"imported {names}",

@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from swarm import api
+from swarm.manager.core.datasets import standbys
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.scheduler.destinations import dataset_of
 from swarm.manager.core.store import Draft, View, is_down
 from swarm.manager.core.transfers import backups, outcomes, steps
 from swarm.manager.core.transfers.concurrency_limits import (
@@ -19,11 +21,12 @@ from swarm.manager.core.transfers.concurrency_limits import (
 )
 from swarm.manager.core.transfers.preconditions import find_unmet_precondition
 from swarm.model.messages import copy_with
-from swarm.model.transfers import find_result, has_ended, is_backup
+from swarm.model.transfers import find_result, has_ended, is_backup, moves_by_copy
 from swarm.model.units import NS_PER_HOUR
 
 _PREPARING, _COPYING = api.TRANSFER_PHASE_PREPARING, api.TRANSFER_PHASE_COPYING
 _STOPPING, _LAST_PASS = api.TRANSFER_PHASE_STOPPING, api.TRANSFER_PHASE_LAST_PASS
+_TAKEOVER = api.TRANSFER_PHASE_TAKEOVER
 # The phases between WAITING and DONE.
 _PHASES_BY_KIND: Mapping[int, Sequence[api.TransferPhase.ValueType]] = {
     api.TRANSFER_KIND_BACKUP: (_PREPARING, _COPYING),
@@ -33,6 +36,7 @@ _PHASES_BY_KIND: Mapping[int, Sequence[api.TransferPhase.ValueType]] = {
     api.TRANSFER_KIND_IMPORT: (_COPYING, _STOPPING, _LAST_PASS),
     api.TRANSFER_KIND_RETURN: (_COPYING, _STOPPING),
     api.TRANSFER_KIND_RESET: (_COPYING, _STOPPING),
+    api.TRANSFER_KIND_FAILOVER: (_TAKEOVER,),
 }
 # Commands and notices read a transfer's result from its row, so the row stays for a while.
 _HISTORY_NS = NS_PER_HOUR
@@ -100,15 +104,21 @@ def _may_leave_phase(draft: Draft, transfer: api.Transfer) -> bool:
 
 def _finish_phase(ctx: PassContext, transfer: api.Transfer) -> None:
     draft = ctx.draft
-    later = [phase for phase in _PHASES_BY_KIND[transfer.kind] if phase > transfer.phase]
+    dataset, phases = dataset_of(draft, transfer), _PHASES_BY_KIND[transfer.kind]
+    is_by_copy = moves_by_copy(transfer, dataset)
+    later = [one for one in (*phases, *[_TAKEOVER] * is_by_copy) if one > transfer.phase]
     if later:
         changed = copy_with(transfer, phase=later[0], stops_tasks=later[0] >= _STOPPING)
         if transfer.phase == api.TRANSFER_PHASE_WAITING and is_backup(transfer):
             backups.fill_in_backup(draft, changed)
         if changed.phase == _PREPARING and needs_preparing(transfer):
             changed.manager_node_id = choose_manager(draft, transfer)
+        if is_by_copy and later[0] == _COPYING and dataset.standby_node_id != transfer.to_node_id:
+            standbys.set_standby(dataset := copy_with(dataset), transfer.to_node_id)
+            draft.replace(dataset)
         draft.replace(changed)
     elif is_backup(transfer):
         outcomes.record_backup(draft, transfer, next(_results(draft, transfer))[1], ctx.now_ns)
     else:
-        outcomes.record_generation(ctx, transfer)
+        copied_at_ns = max((one.copied_at_ns for _, one in _results(draft, transfer)), default=0)
+        outcomes.record_generation(ctx, transfer, copied_at_ns)

@@ -8,17 +8,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm import api
-from swarm.manager.core.datasets import generations, rows
+from swarm.manager.core.datasets import generations, rows, standbys
 from swarm.manager.core.datasets.coverage import advise_on_loss
 from swarm.manager.core.datasets.policy import list_saved
+from swarm.manager.core.scheduler.destinations import Destinations, dataset_of
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.transfers import imports
 from swarm.manager.core.transfers.concurrency_limits import find_waiting_restores
-from swarm.manager.core.transfers.destinations import Destinations, dataset_of
+from swarm.model.failover import AUTO
 from swarm.model.limits import DATASET_VOLUMES_MAX
-from swarm.model.services.settings import SHARED_VOLUMES
+from swarm.model.nodes.conditions import is_shutting_down
 from swarm.model.transfers import is_backup, is_in_place, is_running
 from swarm.model.volumes import describe_volume, is_folder
 
@@ -42,7 +43,8 @@ def _list_unmet_preconditions(view: View, nodes: NodeSet, transfer: api.Transfer
         return
     dataset = dataset_of(view, transfer)
     yield from _check_unchanged(transfer, dataset)
-    if transfer.kind in _READING_KINDS and dataset.node_id:
+    is_reading = transfer.kind in _READING_KINDS and transfer.phase < api.TRANSFER_PHASE_TAKEOVER
+    if is_reading and dataset.node_id:
         for reason in _check_node(view, dataset.node_id, "has the data"):
             is_move = transfer.kind == api.TRANSFER_KIND_MOVE
             yield f"{reason} {_advise_on_move(view, dataset)}" if is_move else reason
@@ -55,6 +57,8 @@ def _list_unmet_preconditions(view: View, nodes: NodeSet, transfer: api.Transfer
     yield from _as_sentence(generations.describe_awaited(view))
     if transfer.kind == api.TRANSFER_KIND_MOVE:
         yield from _check_movable(view, transfer, dataset)
+    elif transfer.kind == api.TRANSFER_KIND_FAILOVER:
+        yield from _check_failover(view, transfer, dataset)
     else:
         yield from _check_replaced(view, transfer, dataset)
     if transfer.kind == api.TRANSFER_KIND_IMPORT:
@@ -105,6 +109,8 @@ def _check_names_free(view: View, transfer: api.Transfer) -> Iterator[str]:
 
 
 def _check_saved(view: View, backup: api.Transfer, dataset: api.Dataset) -> Iterator[str]:
+    if is_shutting_down(view.node(dataset.node_id) or api.Node()):
+        yield f"Node {rows.node_name(view, dataset)}, which has the data, is shutting down."
     if not is_running(backup) and not list_saved(view, dataset):
         yield "There is nothing to back up. Labels leave out the volumes, or no task has run."
     for volume in backup.volumes if is_running(backup) else ():
@@ -149,19 +155,30 @@ def _check_target(view: View, transfer: api.Transfer, node_id: str) -> Iterator[
 
 def _check_movable(view: View, move: api.Transfer, dataset: api.Dataset) -> Iterator[str]:
     node = view.node(move.node_id) or api.Node()
-    if move.by_drain and not node.spec.drain.move_volumes:
+    is_copied = move.phase == api.TRANSFER_PHASE_TAKEOVER
+    is_asked = node.spec.drain.move_volumes or standbys.goes_to_standby(view, dataset)
+    if move.by_drain and not (is_asked or is_copied):
         yield f"The drain of {hostname_of(node)} has ended."
+    if is_in_place(move):
+        if move.to_pool == dataset.generation.is_in_pool:
+            yield f"The {rows.describe_dataset(dataset)} is on that node already."
+        return
     if rows.is_per_node_dataset(dataset):
         yield f"The global service {dataset.owner.service} has its own data on each node."
-    for volume in dataset.volumes:
-        if volume.device and not is_folder(volume.name):
-            yield f"Volume {volume.name} has driver options, which don't move with it."
-        for _, replica in rows.list_users(view, volume) if volume.device else ():
-            yield (
-                f"Service {replica.service.name} also writes to the folder {volume.name}, and bind "
-                "mounts aren't copied. Copy it into a volume with `swarmctl volume create --from`. "
-                f"If its files don't matter, add the label {SHARED_VOLUMES.label}={volume.name}."
-            )
+    yield from rows.list_fixed(view, dataset)
+
+
+def _check_failover(view: View, failover: api.Transfer, dataset: api.Dataset) -> Iterator[str]:
+    if not is_down(view.node(dataset.node_id)):
+        yield f"Node {rows.node_name(view, dataset)} has returned, so nothing is lost."
+    if failover.to_node_id != dataset.standby_node_id:
+        yield f"Only the standby {view.node_name(dataset.standby_node_id)} has a copy."
+    is_automatic = failover.lease_id == dataset.lease_id and standbys.mode_of(view, dataset) == AUTO
+    if failover.lease_id and not is_automatic:
+        yield "The data no longer fails over by itself."
+    if dataset.forks:
+        yield from _as_sentence(generations.describe_doubt(view, dataset))
+    yield from rows.list_fixed(view, dataset)
 
 
 def _check_destination(destinations: Destinations, transfer: api.Transfer) -> Iterator[str]:

@@ -9,18 +9,18 @@ from functools import cached_property
 from typing import Any
 
 from swarm import api
-from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets import rows, standbys
 from swarm.manager.core.datasets.coverage import is_current, target_of_last
 from swarm.manager.core.datasets.generations import is_confirmed
 from swarm.manager.core.datasets.policy import policy_of, specs_of_owner, specs_of_volume
 from swarm.manager.core.datasets.reports import list_obsolete
+from swarm.manager.core.scheduler.destinations import dataset_of
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_involved_node
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.transfers.destinations import dataset_of
 from swarm.manager.core.transfers.outcomes import find_status
 from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE, SNAPSHOT_MAX_PAUSE
-from swarm.model.transfers import ARCHIVE_SOURCE, find_result
+from swarm.model.transfers import ARCHIVE_SOURCE, find_result, is_move, moves_by_copy
 from swarm.model.units import NS_PER_HOUR
 from swarm.model.volumes import is_folder
 
@@ -42,14 +42,41 @@ def assignments_of_node(view: View, node_id: str) -> api.DataAssignments:
     for dataset in sorted(rows.on_node(view, node_id), key=lambda row: row.id):
         if is_confirmed(view, dataset):
             assigned.datasets.append(dataset)
-            assigned.datasets[-1].ClearField("backup")
-            assigned.datasets[-1].ClearField("forks")
+            for field in ("backup", "forks", "standby_node_id", "lease_id", "failovers"):
+                assigned.datasets[-1].ClearField(field)
+    guarded = standbys.on_standby(view, node_id)
+    for dataset in sorted((*rows.on_node(view, node_id), *guarded), key=lambda row: row.id):
+        if dataset.standby_node_id and is_confirmed(view, dataset):
+            assigned.pairs.append(_build_pair(view, dataset))
+    for dataset in guarded:
+        assigned.standby_images.MergeFrom(_fetch_images(view, dataset))
+    assigned.obsolete_copy_ids.extend(standbys.list_obsolete_copies(view, node_id))
     for row in sorted(view.find(api.Transfer, by_involved_node, node_id), key=lambda row: row.id):
         assigned.steps.extend(step for at, step in steps_of(view, row) if at == node_id)
         assigned.working_ids.extend(
             [row.id, row.next_id] if row.to_node_id == node_id else [row.id]
         )
     return assigned
+
+
+def _build_pair(view: View, dataset: api.Dataset) -> api.StandbyPair:
+    transfer = standbys.find_replacement(view, dataset) or api.Transfer()
+    return api.StandbyPair(
+        dataset_id=dataset.id,
+        generation_id=dataset.generation.id,
+        owner=dataset.owner,
+        node_id=dataset.node_id,
+        standby=_address_of(view, dataset.standby_node_id),
+        lease_id=dataset.lease_id,
+        is_failing_over=standbys.is_failing_over(view, dataset),
+        is_moving=transfer.kind == api.TRANSFER_KIND_MOVE,
+    )
+
+
+def _fetch_images(view: View, dataset: api.Dataset) -> api.FetchImagesStep:
+    replicas = rows.list_replicas(view, dataset)
+    images = {one.spec.task.container.image: one.service.registry_auth for one in replicas}
+    return api.FetchImagesStep(images=images)
 
 
 def is_standing(step: api.VolumeStep) -> bool:
@@ -97,9 +124,18 @@ class _Steps:
             target = self.view.get(api.BackupTarget, transfer.target_id)
             yield from self._use_repository(target) if target is not None else ()
         elif is_preparing:
-            yield self._step(transfer.to_node_id, fetch_images=self._fetch_images())
+            yield self._step(
+                transfer.to_node_id, fetch_images=_fetch_images(self.view, self._dataset)
+            )
+        elif transfer.phase == api.TRANSFER_PHASE_TAKEOVER:
+            take_over = api.TakeOverStep(label=self._label, awaits_lease=transfer.replaces_silent)
+            yield self._step(transfer.to_node_id, take_over=take_over)
         elif not (is_copying and transfer.to_node_id):
             return
+        elif moves_by_copy(transfer, self._dataset):
+            to = _address_of(self.view, transfer.to_node_id)
+            copy = api.CopyStep(label=self._label, to=to, is_last=is_last)
+            yield self._step(transfer.node_id, copy=copy)
         elif kind == api.TRANSFER_KIND_MOVE:
             send = api.SendStep(to=_address_of(self.view, transfer.to_node_id), is_last=is_last)
             receive = api.ReceiveStep(peer_node_id=transfer.node_id, is_last=is_last)
@@ -118,8 +154,8 @@ class _Steps:
         if node_id == transfer.node_id == dataset.node_id and is_confirmed(self.view, dataset):
             step.generation_id = transfer.generation_id
         if node_id == transfer.to_node_id:
-            step.next_id = transfer.next_id
-        if transfer.kind == api.TRANSFER_KIND_MOVE:
+            step.next_id, step.to_pool = transfer.next_id, transfer.to_pool
+        if is_move(transfer):
             # A new volume may join the dataset until its tasks are stopped.
             moved = (volume for volume in dataset.volumes if not volume.device)
             step.volumes.extend(api.DatasetVolume(name=v.name, created=v.created) for v in moved)
@@ -142,10 +178,12 @@ class _Steps:
             return api.ImportStep(source=volume.device, is_last=is_last)
         return api.ImportStep(source=source, is_in_dataset=volume is not None, is_last=is_last)
 
-    def _fetch_images(self) -> api.FetchImagesStep:
-        replicas = rows.list_replicas(self.view, self._dataset)
-        images = {one.spec.task.container.image: one.service.registry_auth for one in replicas}
-        return api.FetchImagesStep(images=images)
+    @property
+    def _label(self) -> api.CopyLabel:
+        row = self.transfer
+        return api.CopyLabel(
+            dataset_id=row.dataset_id, generation_id=row.generation_id, lease_id=row.lease_id
+        )
 
     def _use_repository(self, target: api.BackupTarget) -> Iterator[NodeStep]:
         transfer = self.transfer

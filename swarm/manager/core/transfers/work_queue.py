@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from itertools import chain, islice
 
 from swarm import api
-from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets import rows, standbys
 from swarm.manager.core.datasets.generations import transfers_of
 from swarm.manager.core.datasets.policy import is_reconfigured
 from swarm.manager.core.orchestrator.context import PassContext
@@ -60,6 +60,8 @@ class TransferQueue(Controller):
                 self._track_node(row.node_id, view)
             case api.Node():
                 self._track_node(row.id, view)
+                for dataset in standbys.on_standby(view, row.id):
+                    self._track_node(dataset.node_id, view)
                 if any(member.node_id == row.id for member in view.voters()):
                     self._mark_waiting(view)
             case api.Member():
@@ -112,7 +114,7 @@ class TransferQueue(Controller):
 
     def _track_node(self, node_id: str, view: View) -> None:
         self._mark_transfers(view.find(api.Transfer, by_involved_node, node_id))
-        if (node := view.node(node_id)) is not None and node.spec.drain.move_volumes:
+        if (node := view.node(node_id)) is not None and drains.is_leaving(node):
             self._mark_rows(api.TABLE_NODE, [node])
 
     def _mark_waiting(self, view: View) -> None:

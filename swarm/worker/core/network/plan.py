@@ -99,9 +99,10 @@ class Plan:
         host_ports: Iterable[api.PortConfig] = (),
         *,
         is_build: bool = False,
+        is_leased: bool = False,
     ) -> None:
         """Register a local task. Call this before its network interfaces are created."""
-        task = LocalTask(tuple(addresses), tuple(host_ports), is_build)
+        task = LocalTask(tuple(addresses), tuple(host_ports), is_build, is_leased)
         self._store_row(self.topology.tasks, task_id, task, self.topology.plan_task)
 
     def remove_task(self, task_id: str) -> None:

@@ -37,7 +37,7 @@ class RouterSync:
         # The changes that are being applied to the router, or None if none are in flight.
         self._changes: Changes | None = None
         self._is_repair = False
-        # Routes and other entries that are not yet confirmed to exist in the kernel.
+        # Routes and other entries whose addition or removal the kernel hasn't confirmed yet.
         self._doubtful: set[Fact] = set()
         self._is_plan_trusted = False
         self._has_postponed_repair = False
@@ -50,7 +50,7 @@ class RouterSync:
         return self._started_round + 1
 
     def is_doubtful(self, fact: Fact) -> bool:
-        """Return True if we haven't yet confirmed that this entry exists in the kernel."""
+        """Return True if we haven't yet confirmed that the kernel has made this entry's change."""
         return not self._has_read or fact in self._doubtful
 
     def next_wakeup(self) -> float | None:
@@ -107,7 +107,7 @@ class RouterSync:
                 return [*_report_repairs([*repairs, *damage]), *self._start_repair(facts)]
             case events.RouterChanged():
                 assert self._changes is not None
-                self._doubtful -= self._changes.added
+                self._doubtful -= self._changes.added | self._changes.removed
                 return self._end_round()
             case events.RouterFailed(error):
                 self._is_repair = self._is_in_sync = False
@@ -141,7 +141,7 @@ class RouterSync:
 
     def _skip_changes(self, changes: Changes) -> None:
         """Postpone a batch of changes until the next full resync of the router."""
-        self._doubtful |= changes.added
+        self._doubtful |= changes.added | changes.removed
         self.ended_round = self._started_round = self.next_round
 
     def _send_changes(self, changes: Changes, *, is_repair: bool) -> list[effects.Effect]:
@@ -150,7 +150,7 @@ class RouterSync:
         if not any(changes):
             return self._end_round()
         self._changes = changes
-        self._doubtful |= changes.added
+        self._doubtful |= changes.added | changes.removed
         return [effects.ChangeRouter(steps(*changes))]
 
     def _end_round(self) -> list[effects.Effect]:

@@ -6,7 +6,7 @@ connection doesn't grow with the number of services.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from swarm import api
@@ -76,6 +76,8 @@ table ip swarm {
   map nodes { type ether_addr : mark; }
   # Each link of a task on this node is listed with the address that it may send from.
   set own { type ifname . ipv4_addr; }
+  # If the task's data has a standby, its links are listed here instead, until their lease ends.
+  set leased { type ifname . ipv4_addr; flags timeout; }
   # Each address of a task on this node leads to the chain that knows its subnet.
   map homes { type ipv4_addr : verdict; }
   # Each address of a task on this node is paired with itself, as nft can't compare two fields.
@@ -128,7 +130,7 @@ table ip swarm {
   # A task can't use another task's address, not even to ask the router's DNS server.
   chain check_sender {
     type filter hook prerouting priority raw;
-    iifname "t-*" iifname . ip saddr != @own drop
+    iifname "t-*" iifname . ip saddr != @own iifname . ip saddr != @leased drop
   }
   chain forward {
     type filter hook forward priority filter; policy drop;
@@ -430,6 +432,24 @@ def format_step(step: Step, table: str) -> str:
         if isinstance(fact, Chain):
             lines += [f"{verb} chain {table} {fact.name}" for verb in ("add", "flush")]
             lines += [f"add rule {table} {fact.name} {rule}" for rule in chain_rules(fact.name)]
+    return "\n".join(lines)
+
+
+def format_renewal(seconds_by_element: Mapping[Element, float], table: str) -> str:
+    """Return the `nft` commands that give elements new timeouts, or delete them if none is left.
+
+    Kernels before 6.12 can't change a timeout, and no kernel deletes a missing element.
+    """
+    lines = [
+        line
+        for verb in ("add", "delete")
+        for line in _format_elements(verb, seconds_by_element, table)
+    ]
+    for element, seconds in seconds_by_element.items():
+        # A timeout of 0 would never end.
+        if (left_ms := int(seconds * 1000)) > 0:
+            text = f"{_format_fields(element.key)} timeout {left_ms}ms"
+            lines.append(f"add element {table} {element.map} {{ {text} }}")
     return "\n".join(lines)
 
 

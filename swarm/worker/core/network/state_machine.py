@@ -25,6 +25,7 @@ from swarm.model.time.timers import Wakeups
 from swarm.worker.core import effects, events
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.network.facts import Element, link_device, overlay_mtu
+from swarm.worker.core.network.leased_links import LeasedLinks
 from swarm.worker.core.network.names import Asker
 from swarm.worker.core.network.plan import Plan
 from swarm.worker.core.network.router_sync import RouterSync
@@ -57,6 +58,8 @@ class NetworkCore:
         self._data_path = api.DataPath()
         self._stored = StoredNetwork(node_id, journal)
         self._sync = RouterSync(self.plan)
+        self.leased = LeasedLinks(self._sync)
+        self._renewal_error = ""
         self._links_by_task: dict[str, _Links] = {}
         # The sequence number of the router update that each task is waiting for, keyed by task ID.
         self._round_by_waiting_task: dict[str, int] = {}
@@ -80,7 +83,8 @@ class NetworkCore:
     def fault(self) -> str:
         """The reason why the node's router is missing or out of date, if it should have one."""
         is_broken = self._data_path.fallback in FAULTY_FALLBACKS
-        return self._sync.last_error or (self._data_path.lacks if is_broken else "")
+        lacks = self._data_path.lacks if is_broken else ""
+        return self._sync.last_error or self._renewal_error or lacks
 
     @property
     def unreached_peers(self) -> list[str]:
@@ -136,6 +140,8 @@ class NetworkCore:
             case events.RouterDisturbed():
                 self._trust_stored_rows()
                 self._sync.request_repair()
+            case events.LinksRenewed(error):
+                self._renewal_error = error
             case events.PortsReserved(ports, unrouted):
                 self._stored.store_machine_ports(ports)
                 self.plan.set_machine_ports(unrouted)
@@ -165,7 +171,9 @@ class NetworkCore:
             # Don't redirect host-mode ports until the task is RUNNING and the agent has bound them.
             # Before that, we could steal traffic from another program that uses the same port.
             is_running = machine.status.state == api.TASK_STATE_RUNNING
-            self.plan.set_task(machine.id, links.addresses, links.host_ports if is_running else ())
+            host_ports = links.host_ports if is_running else ()
+            is_leased = self.leased.track_task(machine.task, links.addresses)
+            self.plan.set_task(machine.id, links.addresses, host_ports, is_leased=is_leased)
 
     def drain_task(self, task: api.Task, timeout_s: float) -> None:
         """Stop routing new connections to a task, and wait until existing ones are idle."""
@@ -183,6 +191,8 @@ class NetworkCore:
                 self._leaving_addresses.discard(address)
             if frozenset(self._leaving_addresses) != self.plan.topology.leaving_addresses:
                 self.plan.set_leaving(self._leaving_addresses)
+            # A task that gets its first lease must be listed with it before it leaves `own`.
+            self._out += self.leased.take_renewals(now)
             self._out += self._sync.start_round(*self._get_router_settings(), now)
             while self._deferred and self._deferred[0][0] <= self._sync.ended_round:
                 self._out.append(self._deferred.popleft()[1])
@@ -270,6 +280,7 @@ class NetworkCore:
         self._round_by_waiting_task.pop(task_id, None)
         self._early_task_ids.discard(task_id)
         self.plan.remove_task(task_id)
+        self.leased.remove_task(task_id)
         in_use = {ip_of(link) for each in self._links_by_task.values() for link in each.addresses}
         for address in map(ip_of, links.addresses):
             if address in in_use:
@@ -297,8 +308,9 @@ class NetworkCore:
 
     def _is_link_doubtful(self, task_id: str, link: api.NetworkAddress) -> bool:
         """Return True if the nftables entry that allows a task's traffic may still be missing."""
-        device = link_device(task_id, link.network_id)
-        return self._sync.is_doubtful(Element("own", (device, ip_of(link))))
+        own = Element("own", (link_device(task_id, link.network_id), ip_of(link)))
+        # A task with a lease has no element in `own`.
+        return any(map(self._sync.is_doubtful, (own, Element("selves", (ip_of(link),) * 2))))
 
     def _describe_link(self, link: api.NetworkAddress) -> TaskNetwork:
         # Fall back to defaults for the built-in `local` network and for recently removed networks.

@@ -37,6 +37,7 @@ class LocalTask:
     addresses: Sequence[api.NetworkAddress]
     host_ports: Sequence[api.PortConfig] = ()
     is_build: bool = False
+    is_leased: bool = False
 
 
 class Topology:
@@ -118,7 +119,8 @@ class Topology:
             device, address = facts.link_device(task_id, link.network_id), ip_of(link)
             yield Port(device)
             yield Route(f"{address}/32", "", device)
-            yield Element("own", (device, address))
+            if not task.is_leased:
+                yield Element("own", (device, address))
             yield Element("selves", (address, address))
             if task.is_build:
                 yield Element("builds", (address,))

@@ -5,11 +5,12 @@ from __future__ import annotations
 import ctypes
 import functools
 import re
+import time
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from swarm.worker.core.network.facts import Chain, Element, Fact, Fields, Step
-from swarm.worker.core.network.rules import chain_rules, format_step
+from swarm.worker.core.network.rules import chain_rules, format_renewal, format_step
 from swarm.worker.network.kernel.namespace import Namespace
 
 # This flag makes nftables print protocols as numbers, so parsing doesn't depend on /etc/protocols.
@@ -19,11 +20,14 @@ _PROTOCOL_BY_NUMBER: dict[str | int, str] = {6: "tcp", 17: "udp"}
 # This nftables set stores a checksum of the static rules, so that a restarted agent can skip
 # reloading them if they haven't changed.
 _CHECKSUM_SET = "checksum"
+# A renewal that takes longer is repeated. It normally needs a millisecond.
+_RENEWAL_S_MAX = 0.25
 
 _CHAIN = re.compile(r"^\tchain (\S+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
 # Dynamic sets don't match, because the kernel manages their elements.
+# Neither do sets with timeouts, which a repair must not renew.
 _SET = re.compile(
-    r"^\t(?:set|map) (\S+) \{\s+type (\S+)(?![^{}]*flags dynamic)[^{}]*elements = \{([^}]*)\}",
+    r"^\t(?:set|map) (\S+) \{\s+type (\S+)(?![^{}]*(?:dynamic|timeout))[^{}]*elements = \{([^}]*)\}",
     re.MULTILINE,
 )
 _COUNTER = re.compile(r"(\S+) counter packets (\d+) bytes \d+")
@@ -121,6 +125,16 @@ class Table:
         self._run_commands(*commands, format_step(Step(removed, step.added), self._name))
         self._elements.difference_update(removed)
         self._elements.update(fact for fact in step.added if isinstance(fact, Element))
+
+    def renew_elements(self, end_by_element: Mapping[Element, float]) -> None:
+        """Give elements of a set a timeout that ends at a time on the monotonic clock."""
+        while True:
+            began = time.monotonic()
+            left_s = {element: end - began for element, end in end_by_element.items()}
+            self._run_commands(format_renewal(left_s, self._name))
+            # If this process was stopped meanwhile, the timeouts have started too late.
+            if time.monotonic() - began < _RENEWAL_S_MAX:
+                return
 
     def count_packets(self, set_name: str) -> dict[str, int]:
         """Return the packet counters of an nftables set, keyed by element."""

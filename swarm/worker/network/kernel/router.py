@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
@@ -188,6 +188,10 @@ class KernelRouter:
 
     def delete_link(self, device: str) -> None:
         self._router.delete_device(device)
+
+    def renew_links(self, end_by_link: Mapping[tuple[str, str], float]) -> None:
+        ends = {facts.Element("leased", link): end for link, end in end_by_link.items()}
+        self._table.renew_elements(ends)
 
     def count_packets(self, address: str) -> int:
         return self._table.count_packets("leaving").get(address, 0)

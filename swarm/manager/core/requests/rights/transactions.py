@@ -28,17 +28,17 @@ from swarm.manager.core.requests.rights.refusals import (
     require_stack,
 )
 from swarm.manager.core.requests.rights.specs import Subject, find_violation
+from swarm.manager.core.scheduler.destinations import dataset_of
 from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
 from swarm.manager.core.store.image_names import without_address
 from swarm.manager.core.store.kinds import by_image
 from swarm.manager.core.store.objects import replacement_of
-from swarm.manager.core.transfers.destinations import dataset_of
 from swarm.model.images.reference import image_key
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 from swarm.model.services.tasks import is_terminal
 from swarm.model.stacks.stacks import owns_stack, stack_of_annotations, stack_of_name
-from swarm.model.transfers import ARCHIVE_SOURCE
+from swarm.model.transfers import ARCHIVE_SOURCE, is_move
 from swarm.model.units import truncate_id
 from swarm.model.volumes import describe_owner, describe_volume, is_anonymous_name, is_folder
 
@@ -201,9 +201,7 @@ def _check_transfer(view: View, user: api.User, transfer: api.Transfer) -> None:
     if transfer.kind == api.TRANSFER_KIND_IMPORT:
         names += (name for name in transfer.sources if name != ARCHIVE_SOURCE)
     # A backup and a move change no files.
-    for name in (
-        () if transfer.kind in (api.TRANSFER_KIND_BACKUP, api.TRANSFER_KIND_MOVE) else names
-    ):
+    for name in () if transfer.kind == api.TRANSFER_KIND_BACKUP or is_move(transfer) else names:
         is_restored = transfer.kind == api.TRANSFER_KIND_RESTORE
         # Only the stack's own services and backups bring such a name into a restore.
         if not (

@@ -29,7 +29,8 @@ IMPORTED = {"name": "data"}
 def assign(draft: Draft, node_id: str = "a", **fields) -> api.Task:
     """Give a task on node a its volumes on `node_id`, and return the task."""
     assigned = task(**fields)
-    members.Assignment(draft, locate_data(draft, assigned), assigned, node_id, 0).add_volumes()
+    location = locate_data(draft, assigned)
+    members.Assignment(draft, location, assigned, node_id, 0, lambda _: False).add_volumes()
     return assigned
 
 

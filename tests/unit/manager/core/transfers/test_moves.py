@@ -6,11 +6,11 @@ from swarm import api
 from swarm.manager.core.controlapi import node, objects, service, transfers
 from swarm.manager.core.datasets.generations import may_return
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.scheduler.destinations import Destinations, dataset_of
 from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes
 from swarm.manager.core.store import Draft
 from swarm.manager.core.transfers import steps
 from swarm.manager.core.transfers.concurrency_limits import waits_for
-from swarm.manager.core.transfers.destinations import Destinations, dataset_of
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.stacks.stacks import RUN_LABEL

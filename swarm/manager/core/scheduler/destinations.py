@@ -1,16 +1,17 @@
-"""Choose the node that gets a dataset's next generation, and say why a node can't have it."""
+"""Choose the node that gets a dataset's next generation or its copies, and say why one can't."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
 from swarm import api
-from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets import rows, standbys
 from swarm.manager.core.datasets.generations import transfers_of
-from swarm.manager.core.datasets.policy import find_target_node, specs_of_owner
+from swarm.manager.core.datasets.policy import data_folders, find_target_node, specs_of_owner
 from swarm.manager.core.datasets.rows import Replica
+from swarm.manager.core.scheduler.colocation import has_common_data
 from swarm.manager.core.scheduler.demand import NO_DEMAND
 from swarm.manager.core.scheduler.explain import explain_rejection
 from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet
@@ -18,6 +19,7 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_involved_node
 from swarm.manager.core.store.objects import hostname_of
 from swarm.model.docker.access import find_socket
+from swarm.model.nodes.conditions import conditions_of
 from swarm.model.transfers import has_ended
 from swarm.model.volumes import describe_volume, is_folder
 
@@ -41,6 +43,11 @@ def find_linked(view: View, dataset: api.Dataset) -> Iterator[api.Dataset]:
                 yield other
 
 
+def wants_pool(view: View, nodes: NodeSet, dataset: api.Dataset) -> bool:
+    """Return True if a new dataset can get a standby, which is worth the pool's slower writes."""
+    return Destinations(view, nodes, dataset).wants_pool()
+
+
 @dataclass(frozen=True)
 class Destinations:
     """The nodes as places for a dataset and its replicas."""
@@ -55,29 +62,76 @@ class Destinations:
 
     def choose_node(self, hostname: str = "") -> str:
         """Return the id of the best other node that fits, or "". `hostname` is a preference."""
-        view, replicas = self.view, self._replicas
+        others = self._sort_nodes(self._list_others(), hostname)
+        return next((info.node.id for info in others if not self.why_unfit(info)), "")
+
+    def choose_standby(self) -> str:
+        """Return the id of the best node that can be the standby now, or ""."""
+        pooled = (info for info in self._list_others() if info.node.description.pool.is_supported)
+        ids = (info.node.id for info in self._sort_nodes(pooled, ""))
+        spare = (key for key in ids if not standbys.holds_quorum(self.view, key))
+        return next((key for key in spare if not self.why_not_standby(key)), "")
+
+    def _sort_nodes(self, infos: Iterable[NodeInfo], hostname: str) -> list[NodeInfo]:
+        view, dataset, replicas = self.view, self.dataset, self._replicas
         # A node can't be the target of its own backups.
-        target_node_id = find_target_node(view, specs_of_owner(view, self.dataset))
+        target_node_id = find_target_node(view, specs_of_owner(view, dataset))
         has_socket = any(find_socket(replica.spec) for replica in replicas)
-        partner_ids = {self._next_node_of(row) for row in find_linked(view, self.dataset)}
+        partner_ids = {self._next_node_of(row) for row in find_linked(view, dataset)}
 
         def rank(info: NodeInfo) -> tuple[bool | int, ...]:
             node = info.node
-            wishes = node.id not in partner_ids, node.description.hostname != hostname
-            drawbacks = node.id == target_node_id, has_socket and not info.is_manager
-            siblings = sum(info.tasks_of.get(replica.service.id, 0) for replica in replicas)
             return (
-                wishes[0],
-                *drawbacks,
-                wishes[1],
+                node.id not in partner_ids,
+                node.id == target_node_id,
+                has_socket and not info.is_manager,
+                node.id != dataset.standby_node_id,
+                dataset.generation.is_in_pool and not node.description.pool.is_supported,
+                node.description.hostname != hostname,
                 info.is_avoided,
-                siblings,
+                sum(info.tasks_of.get(replica.service.id, 0) for replica in replicas),
+                len(standbys.on_standby(view, node.id)),
                 info.total,
                 info.number,
             )
 
-        others = sorted(self._list_others(), key=rank)
-        return next((info.node.id for info in others if not self.why_unfit(info)), "")
+        return sorted(infos, key=rank)
+
+    def why_not_standby(self, node_id: str) -> str:
+        """Return a sentence that says why the node couldn't take over now, or ""."""
+        if (info := self.nodes.get(node_id)) is None:
+            return f"Node {self.view.node_name(node_id)} was removed, or is in quarantine."
+        faults = (one for one in conditions_of(info.node) if one.kind == api.CONDITION_KIND_POOL)
+        fault = next((f"{hostname_of(info.node)} {one.message}." for one in faults), "")
+        return standbys.why_no_pool(info.node) or fault or self.why_unfit(info)
+
+    def wants_pool(self) -> bool:
+        """Return True if another node could be the standby, as soon as it takes tasks."""
+        return (
+            not standbys.why_no_standby(self.view, self.dataset) and not self.describe_no_standby()
+        )
+
+    def describe_no_standby(self) -> str:
+        """Say why no node could ever be the standby, or return "". Services to come count too."""
+        view = self.view
+        services = [replica.service for replica in self._replicas if replica.slot]
+        for service in standbys.list_unplaced(view, self.dataset):
+            spec = view.current_spec(service.id)
+            services += [service] if has_common_data(spec) else []
+        for service in services:
+            spec = view.current_spec(service.id)
+            if standbys.is_unrouted(spec) or data_folders(spec):
+                return f"Service {service.name} uses the network or a folder of its node."
+        demands = [self.nodes.demand(view, one.id, one.task_revision) for one in services]
+        lack = "Add a node."
+        for node in (info.node for info in self._list_others()):
+            if standbys.holds_quorum(view, node.id, if_all_are_up=True):
+                lack = f"The quorum needs {hostname_of(node)}. Use three managers."
+            elif not all(one.allows_node(node) and one.runs_on_platform(node) for one in demands):
+                lack = f"{hostname_of(node)} can't run all services."
+            elif not (lack := standbys.why_no_pool(node)):
+                return ""
+        return f"No other node can be a standby. {lack}"
 
     def describe_lack(self) -> str:
         others = sorted(self._list_others(), key=lambda info: not info.available)

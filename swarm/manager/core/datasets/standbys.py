@@ -1,0 +1,163 @@
+"""What the store says about a dataset's standby, copy and lease (docs/design/failover.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from swarm import api
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.generations import (
+    describe_awaited,
+    find_reported,
+    is_confirmed,
+    transfers_of,
+)
+from swarm.manager.core.store import View, is_down
+from swarm.manager.core.store.kinds import by_standby
+from swarm.manager.core.store.objects import hostname_of
+from swarm.model.failover import AUTO, MODES, OFF
+from swarm.model.networks.networks import HOST, has_networks, predefined_network_of
+from swarm.model.nodes.conditions import is_shutting_down
+from swarm.model.services.containers import is_container
+from swarm.model.services.settings import FAILOVER
+from swarm.model.transfers import has_ended, is_backup
+
+
+def on_standby(view: View, node_id: str) -> list[api.Dataset]:
+    """Return the datasets that the node is the standby of."""
+    return list(view.find(api.Dataset, by_standby, node_id))
+
+
+def list_unplaced(view: View, dataset: api.Dataset) -> list[api.Service]:
+    """Return the stack's services that use no dataset yet, and so may still join this one."""
+    services = view.services_of_stack(dataset.owner.name) if dataset.owner.is_stack else ()
+    return [service for service in services if not rows.of_service(view, service)]
+
+
+def mode_of(view: View, dataset: api.Dataset) -> str:
+    """Return the most cautious of the services' labels. Without one, the cluster decides."""
+    specs = [replica.spec for replica in rows.list_replicas(view, dataset)]
+    specs += (view.current_spec(service.id) for service in list_unplaced(view, dataset))
+    modes = (spec.annotations.labels.get(FAILOVER.label, "") for spec in specs)
+    default = (view.cluster() or api.Cluster()).spec.failover or AUTO
+    return max(filter(MODES.__contains__, modes), key=MODES.index, default=default)
+
+
+def why_no_pool(node: api.Node) -> str:
+    """Return a sentence that says why the node can't have a standby or be one, or ""."""
+    pool, name = node.description.pool, hostname_of(node)
+    if not pool.is_supported:
+        return f"{name} has no btrfs pool{pool.lacks and f' ({pool.lacks})'}."
+    return "" if has_networks(node.description.data_path) else f"{name} has no router."
+
+
+def why_no_standby(view: View, dataset: api.Dataset) -> str:
+    """Return a sentence that says why no node should be the dataset's standby, or ""."""
+    return next(_list_exclusions(view, dataset), "")
+
+
+def _list_exclusions(view: View, dataset: api.Dataset) -> Iterator[str]:
+    replicas = rows.list_replicas(view, dataset)
+    if dataset.owner.service:
+        # Programs such as Patroni and etcd must never go back in time.
+        yield f"Each replica of {dataset.owner.service} has its own data."
+    if not dataset.owner.is_stack and replicas and all(is_container(one.spec) for one in replicas):
+        yield "Only containers use the data."
+    if mode_of(view, dataset) == OFF:
+        yield "Failover is switched off."
+    yield from rows.list_fixed(view, dataset)
+    for service, spec, _ in replicas:
+        if is_unrouted(spec):
+            yield f"Service {service.name} uses the host's network, so no lease can silence it."
+    if (node := view.node(dataset.node_id)) is not None:
+        yield from filter(None, [why_no_pool(node)])
+
+
+def is_unrouted(spec: api.ServiceSpec) -> bool:
+    return predefined_network_of(spec.task) == HOST
+
+
+def is_absent(node: api.Node | None) -> bool:
+    return node is None or is_down(node) or is_shutting_down(node)
+
+
+def holds_quorum(view: View, node_id: str, *, if_all_are_up: bool = False) -> bool:
+    """Return True if the node's loss would end the quorum.
+
+    Such a standby would be a single point of failure, because nobody else could grant a lease.
+    """
+    voter_ids = [member.node_id for member in view.voters()]
+    others = (key for key in voter_ids if key != node_id)
+    left = sum(if_all_are_up or not is_absent(view.node(key)) for key in others)
+    return node_id in voter_ids and 2 * left <= len(voter_ids)
+
+
+def set_standby(dataset: api.Dataset, node_id: str) -> None:
+    """Change a row's standby. The former one may still grant its lease, so that ends."""
+    if node_id != dataset.standby_node_id:
+        dataset.standby_node_id, dataset.lease_id = node_id, ""
+
+
+def find_copy(view: View, dataset: api.Dataset) -> api.StandbyCopy | None:
+    """Return the complete copy of the present generation that the standby has reported."""
+    copies = (view.node(dataset.standby_node_id) or api.Node()).description.data.copies
+    wanted = (dataset.id, dataset.generation.id)
+    return next((c for c in copies if (c.label.dataset_id, c.label.generation_id) == wanted), None)
+
+
+def find_replacement(view: View, dataset: api.Dataset) -> api.Transfer | None:
+    """Return the transfer that builds the dataset's next generation, if there is one."""
+    unended = (row for row in transfers_of(view, dataset.id) if not has_ended(row))
+    return next((row for row in unended if not is_backup(row)), None)
+
+
+def is_failing_over(view: View, dataset: api.Dataset) -> bool:
+    transfer = find_replacement(view, dataset)
+    return transfer is not None and transfer.kind == api.TRANSFER_KIND_FAILOVER
+
+
+def grant_leases(view: View, node_id: str, request: api.Leases) -> api.Leases:
+    """Answer a node as a manager. The view must be from a read that began after the request."""
+    allowed = {
+        row.generation.id
+        for row in rows.on_node(view, node_id)
+        if is_confirmed(view, row) and not is_failing_over(view, row)
+    }
+    keys = [key for key in request.generation_ids if key in allowed]
+    return api.Leases(request_number=request.request_number, generation_ids=keys)
+
+
+def goes_to_standby(view: View, dataset: api.Dataset) -> bool:
+    """Return True if its node's drain or shutdown moves the dataset without being asked to."""
+    node, standby = view.node(dataset.node_id), view.node(dataset.standby_node_id)
+    if node is None or standby is None or is_absent(standby):
+        return False
+    is_drained = node.spec.availability == api.NODE_AVAILABILITY_DRAIN
+    is_leaving = is_shutting_down(node) or (is_drained and not node.spec.drain.stop_stateful)
+    is_active = standby.spec.availability == api.NODE_AVAILABILITY_ACTIVE
+    return is_leaving and is_active and mode_of(view, dataset) == AUTO
+
+
+def list_obsolete_copies(view: View, node_id: str) -> Iterator[str]:
+    """Yield the ids of the datasets whose snapshots the node no longer needs."""
+    for copy in (view.node(node_id) or api.Node()).description.data.copies:
+        dataset = view.get(api.Dataset, copy.label.dataset_id)
+        if dataset is None:
+            yield from () if describe_awaited(view) else [copy.label.dataset_id]
+        elif is_confirmed(view, dataset) and not is_down(view.node(dataset.node_id)):
+            is_paired = node_id in (dataset.node_id, dataset.standby_node_id)
+            if not dataset.standby_node_id or (not is_paired and find_copy(view, dataset)):
+                yield dataset.id
+
+
+def list_unmerged(view: View, failovers: Iterable[api.Failover]) -> list[api.Failover]:
+    """Return the failovers whose lost writes may still be in an old generation."""
+    return [one for one in failovers if _may_have(view, one.old_node_id, one.old_generation_id)]
+
+
+def _may_have(view: View, node_id: str, generation_id: str) -> bool:
+    if (node := view.node(node_id)) is None:
+        return False
+    is_unknown = is_down(node) or not node.description.HasField("data")
+    is_in_force = generation_id in node.description.data.pooled_ids
+    return is_unknown or is_in_force or find_reported(view, node_id, generation_id) is not None

@@ -1,0 +1,157 @@
+"""Give each dataset in a pool a standby and a lease, and start its failover.
+
+See docs/design/failover.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import islice
+
+from swarm import api
+from swarm.manager.core.datasets import rows, standbys
+from swarm.manager.core.datasets.generations import is_confirmed, transfers_of
+from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.controller import Controller
+from swarm.manager.core.scheduler.destinations import Destinations
+from swarm.manager.core.store import StoreChange, StoreObject, View, is_down
+from swarm.manager.core.transfers.failovers import why_no_failover
+from swarm.manager.core.transfers.new_rows import new_failover
+from swarm.manager.core.transfers.preconditions import find_unmet_precondition
+from swarm.model.messages import copy_with
+from swarm.model.stacks.stacks import project_of
+from swarm.model.time.timers import Wakeups
+from swarm.model.units import NS_PER_SECOND
+
+# A new standby needs a whole copy, so a reboot or a short drain doesn't replace the old one.
+ABSENCE_MAX_S = 600.0
+# Whether a node fits depends on all of its tasks. Looking again is cheaper than tracking those.
+_SOON_S, _LATER_S = 5.0, 60.0
+_RETRY_NS = 10 * NS_PER_SECOND
+_DECISIONS_PER_PASS = 20
+
+
+class StandbyKeeper(Controller):
+    def __init__(self) -> None:
+        self._due = Wakeups[str, float]()
+        # Maps a dataset's id to its standby, and to the time since which that doesn't fit.
+        self._absence_by_id: dict[str, tuple[str, float]] = {}
+
+    def start(self, view: View) -> None:
+        self._mark_datasets(view.rows(api.Dataset))
+
+    def ingest_change(self, change: StoreChange, view: View, _now: float) -> None:
+        match row := change.row:
+            case api.Node():
+                self._mark_datasets(
+                    [*rows.on_node(view, row.id), *standbys.on_standby(view, row.id)]
+                )
+            case api.ServiceRevision():
+                self._mark_datasets(rows.of_owner(view, project_of(row.spec)))
+            case api.Service():
+                self._mark_datasets(rows.of_service(view, row))
+            case api.Cluster():
+                self.start(view)
+            case _:
+                self.retry_row(row, view)
+
+    def retry_row(self, row: StoreObject, view: View) -> None:
+        if isinstance(row, api.Dataset):
+            self._mark_datasets([row])
+        elif isinstance(row, api.Transfer):
+            self._mark_datasets(filter(None, [view.get(api.Dataset, row.dataset_id)]))
+
+    def _mark_datasets(self, datasets: Iterable[api.Dataset]) -> None:
+        for dataset in datasets:
+            if dataset.generation.is_in_pool:
+                self._due.set(dataset.id, 0.0)
+
+    def next_wakeup(self, ctx: PassContext) -> float | None:
+        at = self._due.earliest()
+        return None if at is None else max(at, ctx.now)
+
+    def run_pass(self, ctx: PassContext) -> None:
+        for key in list(islice(self._due.pop_due(ctx.now), _DECISIONS_PER_PASS)):
+            dataset = ctx.draft.get(api.Dataset, key)
+            if dataset is None or not dataset.generation.is_in_pool:
+                self._absence_by_id.pop(key, None)
+            elif not ctx.quarantine.contains(api.TABLE_DATASET, key):
+                with ctx.quarantine.guard(api.TABLE_DATASET, key):
+                    is_settled = not ctx.draft.has_changed(dataset) and self._reconcile(
+                        ctx, dataset
+                    )
+                    self._due.set(key, ctx.now + (_LATER_S if is_settled else _SOON_S))
+
+    def _reconcile(self, ctx: PassContext, dataset: api.Dataset) -> bool:
+        """Write the dataset's next change. Return True if it has a standby that fits."""
+        draft = ctx.draft
+        if is_down(draft.node(dataset.node_id)):
+            # The standby may have the only copy, so it stays whatever happens.
+            _start_failover(ctx, dataset)
+            return False
+        transfer = standbys.find_replacement(draft, dataset)
+        if standbys.is_failing_over(draft, dataset) or not is_confirmed(draft, dataset):
+            return False
+        places = Destinations(draft, ctx.scheduler.nodes, dataset)
+        absent_s = self._measure_absence(places, ctx.now)
+        changed = copy_with(dataset)
+        # A move has made its destination the standby.
+        if transfer is None or transfer.to_node_id != dataset.standby_node_id:
+            standbys.set_standby(changed, _choose_standby(places, absent_s))
+        changed.lease_id = _choose_lease(ctx, changed, absent_s or 0.0)
+        if changed != dataset:
+            draft.replace(changed)
+        return absent_s is None and changed == dataset
+
+    def _measure_absence(self, places: Destinations, now: float) -> float | None:
+        """Return for how many seconds the standby hasn't fitted, or None if it fits."""
+        key, standby_id = places.dataset.id, places.dataset.standby_node_id
+        if standby_id and not places.why_not_standby(standby_id):
+            self._absence_by_id.pop(key, None)
+            return None
+        if self._absence_by_id.get(key, (None, now))[0] != standby_id:
+            self._absence_by_id[key] = (standby_id, now)
+        return now - self._absence_by_id[key][1]
+
+
+def _choose_standby(places: Destinations, absent_s: float | None) -> str:
+    """Return the id of the dataset's standby, or "". An unfit one stays until another fits."""
+    view, dataset = places.view, places.dataset
+    present = view.node(dataset.standby_node_id)
+    if standbys.why_no_standby(view, dataset):
+        return ""
+    if present is None or standbys.why_no_pool(present):
+        return places.choose_standby()
+    # A standby without a copy has nothing that would be worth waiting for.
+    has_copy = standbys.find_copy(view, dataset) is not None
+    is_gone = absent_s is not None and (absent_s >= ABSENCE_MAX_S or not has_copy)
+    is_replaced = is_gone or standbys.holds_quorum(view, present.id, if_all_are_up=has_copy)
+    return (places.choose_standby() if is_replaced else "") or present.id
+
+
+def _choose_lease(ctx: PassContext, dataset: api.Dataset, absent_s: float) -> str:
+    """Return the id of the dataset's lease, or "" if that would silence tasks for nothing."""
+    view = ctx.draft
+    node, standby = view.node(dataset.node_id) or api.Node(), view.node(dataset.standby_node_id)
+    if standby is None or node.spec.availability == api.NODE_AVAILABILITY_PAUSE:
+        return ""
+    if standbys.is_absent(standby):
+        return dataset.lease_id if absent_s < ABSENCE_MAX_S else ""
+    if standbys.holds_quorum(view, standby.id, if_all_are_up=bool(dataset.lease_id)):
+        return ""
+    return dataset.lease_id or ctx.ids.new()
+
+
+def _start_failover(ctx: PassContext, dataset: api.Dataset) -> None:
+    draft, nodes = ctx.draft, ctx.scheduler.nodes
+    down_at_ns = (draft.node(dataset.node_id) or api.Node()).status.changed_at_ns
+    for row in transfers_of(draft, dataset.id):
+        is_retry = row.kind == api.TRANSFER_KIND_FAILOVER and row.ended_at_ns > down_at_ns
+        if is_retry and (row.cancelled or 0 <= ctx.now_ns - row.ended_at_ns < _RETRY_NS):
+            return
+    if standbys.find_replacement(draft, dataset) or why_no_failover(draft, nodes, dataset):
+        return
+    failover = new_failover(dataset, ctx.ids.new(), ctx.ids.new())
+    failover.lease_id = dataset.lease_id
+    if not find_unmet_precondition(draft, nodes, failover):
+        draft.create(failover)

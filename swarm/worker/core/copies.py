@@ -1,0 +1,195 @@
+"""Decide when this node sends copies, and track those that it has (docs/design/failover.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from swarm import api
+from swarm.model.failover import COPY_AGE_MAX_S, COPY_PERIOD_S
+from swarm.model.limits import TRANSFER_ERROR_MAX
+from swarm.model.messages import copy_with
+from swarm.model.units import NS_PER_SECOND, human_duration
+from swarm.model.volumes import describe_volume
+from swarm.worker.core import effects, events
+from swarm.worker.core.leases import Leases
+from swarm.worker.core.retries import Retries
+
+# The managers store an error, so the node reports none that a standby's restart explains.
+_ERROR_AFTER_S = 30.0
+
+
+@dataclass(slots=True)
+class _Sender:
+    """The copies of one generation to one standby."""
+
+    generation_id: str
+    standby_id: str
+    due_at: float = 0.0
+    # The latest copy had this lease and these volumes. A failover needs the present ones.
+    lease_id: str = ""
+    created_count: int = 0
+    failing_since: float | None = None
+    error: str = ""
+
+
+class Copies:
+    """`changed` becomes True when the report may have changed, and the caller resets it."""
+
+    def __init__(self, leases: Leases, retries: Retries) -> None:
+        self.changed = False
+        # Maps a dataset's id to its copy. If the node has only sent snapshots, it has only that id.
+        self.stored: dict[str, api.StandbyCopy] = {}
+        self._leases = leases
+        self._retries = retries
+        self._sender_by_dataset: dict[str, _Sender] = {}
+        # Maps a dataset's id to the sender whose SendCopy hasn't ended.
+        self._running: dict[str, _Sender] = {}
+        self._obsolete_ids: list[str] = []
+        self._deleting_ids: set[str] = set()
+        self._old_ids: set[str] = set()
+        self._next_old_at: float | None = None
+        self._images: dict[str, str] = {}
+
+    @property
+    def busy_ids(self) -> set[str]:
+        """The generations that a running copy reads."""
+        return {sender.generation_id for sender in self._running.values()}
+
+    def next_wakeup(self) -> float | None:
+        busy_ids = {*self._running, *self._deleting_ids}
+        idle = (one for key, one in self._sender_by_dataset.items() if key not in busy_ids)
+        times = (*(one.due_at for one in idle), self._next_old_at, self._retries.next_wakeup())
+        return min((at for at in times if at is not None), default=None)
+
+    def assign(self, assigned: api.DataAssignments) -> list[effects.Effect]:
+        self._obsolete_ids = list(assigned.obsolete_copy_ids)
+        known, self._images = self._images, dict(assigned.standby_images.images)
+        return [effects.KeepStandbyImages(self._images)] if known != self._images else []
+
+    def handle(self, event: events.Event, now: float) -> list[effects.Effect]:
+        self._retries.end_pauses(now)
+        match event:
+            case events.CopySent(dataset_id, error):
+                return self._end_copy(dataset_id, error, now)
+            case events.CopyStored(copy):
+                self.stored[copy.label.dataset_id], self.changed = copy, True
+            case events.CopiesDeleted(dataset_id, error):
+                self._deleting_ids.remove(dataset_id)
+                if error:
+                    self._retries.note_failure(dataset_id, now)
+                    return [effects.Warn(f"The node can't delete a standby's copy: {error}")]
+                self._retries.note_success(dataset_id)
+                del self.stored[dataset_id]
+                self.changed = True
+            case _:
+                pass
+        return []
+
+    def _end_copy(self, dataset_id: str, error: str, now: float) -> list[effects.Effect]:
+        sender = self._running.pop(dataset_id)
+        if not error:
+            self.changed |= bool(sender.error)
+            sender.failing_since, sender.error = None, ""
+        elif sender.failing_since is None:
+            sender.failing_since = now
+        elif now >= sender.failing_since + _ERROR_AFTER_S and not sender.error:
+            sender.error, self.changed = error[:TRANSFER_ERROR_MAX], True
+            return [effects.Warn(f"Copies don't reach the standby: {error}")]
+        return []
+
+    def reconcile(
+        self, active: Mapping[str, api.Dataset], now: float, now_ns: int
+    ) -> list[effects.Effect]:
+        """Start the copies and deletions that are due. `active` has the complete generations."""
+        self._find_old_copies(now, now_ns)
+        pairs = self._leases.pairs
+        own = {key: pair for key, pair in pairs.items() if pair.generation_id in active}
+        out = self._end_senders(own)
+        for key, pair in own.items():
+            if key not in self._running and key not in self._deleting_ids:
+                out += self._send_if_due(pair, active[pair.generation_id], now)
+        for key in self._obsolete_ids:
+            is_busy = key in (*self._running, *self._deleting_ids) or self._retries.is_paused(key)
+            if key in self.stored and not is_busy:
+                self._deleting_ids.add(key)
+                out.append(effects.DeleteCopies(key))
+        return out
+
+    def _end_senders(self, own: Mapping[str, api.StandbyPair]) -> list[effects.Effect]:
+        out: list[effects.Effect] = []
+        for key, sender in list(self._sender_by_dataset.items()):
+            pair = own.get(key, api.StandbyPair())
+            if (pair.generation_id, pair.standby.node_id) != (
+                sender.generation_id,
+                sender.standby_id,
+            ):
+                del self._sender_by_dataset[key]
+                self.changed |= bool(sender.error)
+                out += [effects.CancelCopy(key)] if key in self._running else []
+        return out
+
+    def _send_if_due(
+        self, pair: api.StandbyPair, dataset: api.Dataset, now: float
+    ) -> list[effects.Effect]:
+        key, fresh = pair.dataset_id, _Sender(pair.generation_id, pair.standby.node_id)
+        sender = self._sender_by_dataset.setdefault(key, fresh)
+        label = self._leases.label_copy(key, pair.generation_id)
+        created_count = sum(volume.created for volume in dataset.volumes)
+        is_new = label.lease_id not in ("", sender.lease_id) or created_count > sender.created_count
+        if now < sender.due_at and not is_new:
+            return []
+        sender.due_at = now + COPY_PERIOD_S
+        sender.lease_id, sender.created_count = label.lease_id, created_count
+        self._running[key] = sender
+        if key not in self.stored:
+            self.stored[key] = api.StandbyCopy(label=api.CopyLabel(dataset_id=key))
+            self.changed = True
+        return [effects.SendCopy(api.CopyStep(label=label, to=pair.standby))]
+
+    def send_all_again(self) -> None:
+        """Make a new copy of each dataset due, also of those that are being copied."""
+        for sender in self._sender_by_dataset.values():
+            sender.due_at = 0.0
+
+    @property
+    def is_handing_over(self) -> bool:
+        """True during a move, and until the copies after `send_all_again` have ended."""
+        pairs, senders = self._leases.pairs, self._sender_by_dataset.items()
+        return any(
+            pairs[key].is_moving or key in self._running or not one.due_at for key, one in senders
+        )
+
+    def _find_old_copies(self, now: float, now_ns: int) -> None:
+        received = ((key, one) for key, one in self.stored.items() if one.taken_at_ns)
+        left_s = {key: COPY_AGE_MAX_S - _age_s(copy, now_ns) for key, copy in received}
+        old_ids = {key for key, seconds in left_s.items() if seconds <= 0}
+        self.changed |= old_ids != self._old_ids
+        self._old_ids = old_ids
+        # The extra second ensures that the copy is old by then, although the clocks differ.
+        self._next_old_at = min((now + one + 1 for one in left_s.values() if one > 0), default=None)
+
+    def add_to_report(self, report: api.DataReport) -> None:
+        for key, copy in sorted(self.stored.items()):
+            report.copies.append(copy if key in self._old_ids else copy_with(copy, taken_at_ns=0))
+        senders = self._sender_by_dataset.items()
+        report.copy_errors.update({key: one.error for key, one in senders if one.error})
+
+    def why_no_takeover(self, step: api.VolumeStep, now_ns: int) -> str:
+        """Return why the node's copy must not become the step's generation, or "" (rule 5)."""
+        wanted = step.take_over.label
+        copy = self.stored.get(wanted.dataset_id, api.StandbyCopy())
+        if copy.label.generation_id != wanted.generation_id:
+            return "The standby has no complete copy."
+        if not wanted.lease_id:
+            return ""
+        if copy.label.lease_id != wanted.lease_id:
+            return "The old node hasn't confirmed its lease, so its tasks may still answer."
+        if _age_s(copy, now_ns) >= COPY_AGE_MAX_S:
+            return f"The standby's copy is {human_duration(now_ns - copy.taken_at_ns).lower()} old."
+        missing = (one.name for one in step.volumes if one.created and one.name not in copy.volumes)
+        return next((f"The standby's copy lacks {describe_volume(name)}." for name in missing), "")
+
+
+def _age_s(copy: api.StandbyCopy, now_ns: int) -> float:
+    return (now_ns - copy.taken_at_ns) / NS_PER_SECOND
