@@ -82,6 +82,10 @@ async def _compare(
     folder: Path, nodes: StepNodes, arguments: argparse.Namespace, report: Report
 ) -> None:
     node, store = await nodes.add("node", Role.MANAGER), await nodes.add("store")
+    if arguments.pool:
+        await node.use_pool()
+        node.store.pool.free_bytes_max = 2 * arguments.mb * 10**6
+        await node.store.pool.adjust_size()
     volume = node.create_volume("data")
     await node.prepare_task("writer", "sleep 86400", mount_volume())
     await node.runtime.start("writer")
@@ -123,6 +127,7 @@ def main() -> None:
     parser.add_argument("--mb", type=int, default=2000)
     parser.add_argument("--files", type=int, default=50_000)
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--pool", action="store_true", help="keep the volume in a btrfs pool")
     run_benchmark("The next backup of a volume", parser, measure)
 
 

@@ -47,6 +47,8 @@ if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
 # The tests start about a thousand Python processes. Without cached bytecode, each would compile the
 # whole package again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+# All nodes of the tests share one disk, so their btrfs pools must stay small.
+os.environ.setdefault("SWARMD_POOL_FREE_BYTES", str(256 << 20))
 sys.dont_write_bytecode = False
 
 

@@ -28,6 +28,7 @@ from swarm.worker.runtime.processes import (
 )
 
 _GONE_TIMEOUT_S = 10.0
+_POOL_FREE_BYTES = str(1 << 30)  # All nodes share one disk.
 _PID_FILE = "swarmd.pid"
 _LAST_LINES = 3
 _RELAY = b"swarm/worker/socket_relay.py"
@@ -72,6 +73,7 @@ def start(node: LocalNode, cluster: LocalCluster) -> None:
                 *("--allow", cluster.allow),
                 # The disk is the user's own, so its other files say nothing about this cluster.
                 *("--clean-disk-above", "100"),
+                *("--pool-free-bytes", os.environ.get("SWARMD_POOL_FREE_BYTES", _POOL_FREE_BYTES)),
                 *("--localhost-lock", str(cluster.folder / LOCALHOST_LOCK)),
             ],
             stdin=subprocess.DEVNULL,

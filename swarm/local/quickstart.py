@@ -23,7 +23,7 @@ from swarm.model.images.reference import DEMO_NAME
 from swarm.model.nodes.runtimes import DEMO_RUNTIME, RUNTIME_HELP
 from swarm.node.state import StateFolder
 from swarm.worker.runtime.builtin_images.demo import has_static_busybox
-from swarm.worker.volumes.store import DATA
+from swarm.worker.volumes.store import DATA, POOLED
 
 SERVICE = "web"
 _WITHOUT_CONTAINERS = f"""\
@@ -74,7 +74,8 @@ def _run_quickstart(folder: Path, runtime: str) -> None:
 def _check_no_volumes(cluster: LocalCluster) -> None:
     """Raise LocalError if a node has a volume. This reads the disks, because nodes may be off."""
     stores = (StateFolder(node.state_dir).generations for node in cluster.nodes)
-    if any(path for store in stores for path in store.glob(f"*/*/{DATA}")):
+    patterns = (f"*/*/{DATA}", f"*/{POOLED}")
+    if any(path for store in stores for pattern in patterns for path in store.glob(pattern)):
         raise LocalError(
             f"The earlier cluster in {cluster.folder} has volumes. To delete it with their data, "
             f"run `swarmctl local down --dir {_display_path(cluster.folder)}`. Then start again."

@@ -26,6 +26,8 @@ from swarm.worker.runtime.driver import (
 )
 from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.select import driver_class
+from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.pool_file import PoolFile
 from swarm.worker.volumes.store import STORE_FOLDER
 
 
@@ -51,7 +53,7 @@ async def _kill_containers(runtime: Runtime) -> None:
 
 
 def remove_all(places: Mapping[Path, Identity | None], docker_host: str) -> list[str]:
-    """Remove all tasks in these runtime folders, including their mounts and the nodes' routers.
+    """Remove all tasks in these runtime folders, and the nodes' mounts and routers.
 
     Return an error message for each removal that failed.
     """
@@ -110,6 +112,10 @@ async def _remove_in(folder: Path, identity: Identity | None, docker_host: str) 
             await runtime.close()
     for place in list_sandboxes(folder.parent):
         await remove_sandbox(place)
+    try:
+        await asyncio.to_thread(PoolFile(folder.with_name(STORE_FOLDER)).release)
+    except StepFailed as error:
+        problems.append(f"cannot unmount the node's btrfs pool: {error}")
     return problems + await asyncio.to_thread(_remove_router, identity)
 
 

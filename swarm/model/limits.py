@@ -63,6 +63,7 @@ SPARE_ATTACH_STREAMS_PER_NODE_MAX = 4
 PIPES_PER_NODE_MAX = 8
 # The agent keeps at most this much free space in its btrfs pool, unless a setting says otherwise.
 POOL_FREE_BYTES_DEFAULT = 20 << 30
+POOL_FREE_BYTES_MIN = 128 << 20  # With less, a writer would fill the pool before it grows.
 # The receiving agent handles a chunk of a pipe in well under a millisecond.
 PIPE_CHUNK_BYTES_MAX = 256 << 10
 # A node whose disk is full still takes this much through a pipe, which suffices for restic's locks.

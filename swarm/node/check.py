@@ -36,6 +36,7 @@ from swarm.worker.runtime.driver import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.oci.runtime import PROGRAMS as OCI_PROGRAMS
 from swarm.worker.runtime.select import choose_runtime, driver_class, find_kept_runtime
 from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.pool import Pool
 from swarm.worker.volumes.programs import PACKAGE_BY_PROGRAM, locate_program
 from swarm.worker.volumes.sandbox import Sandbox
 
@@ -103,6 +104,7 @@ def run_checks(config: NodeConfig) -> Iterator[Finding]:
         yield _warning("runc", escapes)
     if os.geteuid() == 0:
         yield check_volume_programs()
+        yield check_pool(config)
 
 
 def _check_user() -> Finding:
@@ -339,6 +341,15 @@ def check_volume_programs() -> Finding:
     return _ok(
         "volumes", "the programs for backups and moves are installed, and their sandbox works"
     )
+
+
+def check_pool(config: NodeConfig) -> Finding:
+    pool = Pool(StateFolder(config.state_dir).generations, config.pool_free_bytes)
+    if not config.pool_free_bytes:
+        return _ok("failover", "off, because the setting pool-free-bytes is 0")
+    if lacks := pool.describe_support().lacks:
+        return _warning("failover", f"Data on this node can't have a standby, because {lacks}.")
+    return _ok("failover", "the node can have a btrfs pool, which data with a standby needs")
 
 
 def has_module(name: str, root: Path = Path("/")) -> bool:

@@ -17,6 +17,7 @@ from typing import Any, cast
 from swarm.host.sockets.unix_path import docker_socket_of
 from swarm.images.insecure import parse_entry
 from swarm.model.docker.access import Access
+from swarm.model.limits import POOL_FREE_BYTES_DEFAULT, POOL_FREE_BYTES_MIN
 from swarm.model.networks.networks import JOIN_PORT
 from swarm.model.nodes.generic_resources import parse_generic_resources
 from swarm.model.nodes.host_access import parse_allowed
@@ -37,6 +38,7 @@ _CHANGEABLE = (
     "memory_bytes",
     "node_generic_resource",
     "clean_disk_above",
+    "pool_free_bytes",
     "insecure_registry",
 )
 # Cleaning starts early enough that most disks never get full.
@@ -85,6 +87,8 @@ class NodeConfig:
     allow: tuple[str, ...] = ()
     # If more than this percentage of the disk is used, the node removes what nothing needs.
     clean_disk_above: int = _CLEAN_DISK_ABOVE
+    # The node keeps at most this much free space in its btrfs pool. With 0, it creates no pool.
+    pool_free_bytes: int = POOL_FREE_BYTES_DEFAULT
     # These registries may use plain HTTP or an unverified certificate.
     insecure_registry: tuple[str, ...] = ()
     # The nodes of a `swarmctl local` cluster share this file. The node that locks it serves the
@@ -163,6 +167,9 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
     clean_above = _read_int(values, "clean_disk_above", _CLEAN_DISK_ABOVE)
     if not 0 <= clean_above <= 100:
         raise ConfigError("clean-disk-above must be a percentage from 0 to 100")
+    pool_free_bytes = _read_int(values, "pool_free_bytes", POOL_FREE_BYTES_DEFAULT)
+    if pool_free_bytes and pool_free_bytes < POOL_FREE_BYTES_MIN:
+        raise ConfigError(f"pool-free-bytes must be 0, or at least {POOL_FREE_BYTES_MIN}")
     hostname = str(values.get("hostname") or "")
     if hostname and not _HOSTNAME.fullmatch(hostname):
         raise ConfigError(
@@ -203,6 +210,7 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         node_generic_resource=generic,
         allow=_read_allowed(values),
         clean_disk_above=clean_above,
+        pool_free_bytes=pool_free_bytes,
         insecure_registry=_read_insecure(values),
         localhost_lock=str(values.get("localhost_lock") or ""),
     )

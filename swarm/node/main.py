@@ -118,6 +118,12 @@ _EXAMPLE = "\b\nExample:\n  # Check if this machine can run swarm\n  swarmd chec
     help="Remove unneeded files if the disk is fuller than this (default 80)",
 )
 @click.option(
+    "--pool-free-bytes",
+    type=int,
+    metavar="N",
+    help="Keep up to this much free in the btrfs pool, or 0 for no pool (default 20 GiB)",
+)
+@click.option(
     "--insecure-registry",
     multiple=True,
     metavar="HOST:PORT",

@@ -690,6 +690,7 @@ def _settings_of_agent(config: NodeConfig) -> dict[str, Any]:
         "generic_resources": list(config.node_generic_resource),
         "allowed": list(config.allow),
         "clean_disk_above": config.clean_disk_above,
+        "pool_free_bytes": config.pool_free_bytes,
         "insecure_registries": list(config.insecure_registry),
     }
 

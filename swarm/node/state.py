@@ -112,6 +112,7 @@ class StateFolder:
         # `cluster restore` links to a target's folder, and the next cluster must not write there.
         for link in filter(Path.is_symlink, self.backups.glob("*")):
             link.unlink()
+        self._release_pool()
         # Other files go first, because the images' index needs room on the disk.
         data = [self.generations, self.volumes, self.backups]
         _remove_except([*data, self.images], self.worker)
@@ -123,6 +124,14 @@ class StateFolder:
             _remove_except(data, self.worker)
         self.lock.remove_lock()
         self._forgotten.unlink(missing_ok=True)
+
+    def _release_pool(self) -> None:
+        """Unmount the btrfs pool. Its file stays, and the node mounts it again after a join."""
+        from swarm.worker.volumes.outcome import StepFailed
+        from swarm.worker.volumes.pool_file import PoolFile
+
+        with suppress(StepFailed):  # A mount that stays doesn't keep the node from leaving.
+            PoolFile(self.generations).release()
 
     @property
     def is_half_forgotten(self) -> bool:

@@ -97,7 +97,8 @@ class DiskSpace:
         return api.NodeDiskUsage(disks=disks, items=items[: FROM_NODE.items])
 
     async def _read_disks(self) -> list[api.Disk]:
-        return await asyncio.to_thread(read_disks, [self._state_dir, *self._runtime.data_folders])
+        folders, pool = [self._state_dir, *self._runtime.data_folders], self._inventory.store.pool
+        return await asyncio.to_thread(lambda: read_disks(folders, pool.file.measure_spare()))
 
     async def _list_images(self) -> list[LocalImage]:
         stored = await self._images.store.list_images()

@@ -78,12 +78,15 @@ from swarm.worker.runtime.select import (
 )
 from swarm.worker.usage import UsageRecorder
 from swarm.worker.volumes.inventory import Inventory
+from swarm.worker.volumes.pool import Pool
 from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import StepDependencies, Steps
 from swarm.worker.volumes.store import STORE_FOLDER, Store
 
 log = logging.getLogger(__name__)
 
+# An admin may install btrfs-progs or free some space while the agent runs.
+_POOL_SUPPORT_S = 60.0
 _PR_SET_PDEATHSIG = 1
 # Lift gRPC's message size limit, because the list of endpoints exceeds it in large clusters.
 CHANNEL_OPTIONS = (("grpc.max_receive_message_length", -1),)
@@ -129,6 +132,7 @@ class Config:
     generic_resources: list[str] = field(default_factory=list[str])
     allowed: list[str] = field(default_factory=list[str])
     clean_disk_above: int = 100
+    pool_free_bytes: int = 0
     insecure_registries: list[str] = field(default_factory=list[str])
     localhost_lock: str = ""
     serves_metrics: bool = False
@@ -206,6 +210,8 @@ class Process:
         self._end = asyncio.Event()
         self._agent: Agent | None = None
         self._images: NodeImages | None = None
+        self._pool: Pool | None = None
+        self._pool_support = api.PoolSupport()
         self._server_address = ""
         self._identity = Identity(config.cluster_id, config.node_id, config.is_local)
         self._router: Router | None = None
@@ -274,6 +280,9 @@ class Process:
         reason = _runtime_reason(config.runtime, choice)
         self._events.write_event(event="runtime", name=runtime.name, reason=reason)
         store = Store(state / STORE_FOLDER, self._identity, runtime.volumes)
+        self._pool = store.pool
+        self._update_pool_support()
+        await store.pool.check()  # After a reboot, this mounts the pool.
         outside = await runtime.volumes.list_outside()
         core = AgentCore(
             config.node_id, random.Random(), AgentConfig(parallel_prepares=IMAGES_AWAITED)
@@ -369,6 +378,8 @@ class Process:
                 )
             )
             agent.watch_conditions()
+            background.spawn(store.pool.watch(self._report_pool))
+            background.spawn(self._watch_pool_support())
             gc.freeze()
             await self._end.wait()
         finally:
@@ -393,6 +404,26 @@ class Process:
         )
         return Steps(dependencies)
 
+    def _update_pool_support(self) -> bool:
+        """Apply the pool's setting, and return True if the node's description has changed."""
+        assert self._pool is not None
+        self._pool.free_bytes_max = self._config.pool_free_bytes
+        before, self._pool_support = self._pool_support, self._pool.describe_support()
+        if self._pool_support.lacks not in ("", before.lacks):
+            log.info("data on this node can't have a standby, because %s", self._pool_support.lacks)
+        return self._pool_support != before
+
+    async def _watch_pool_support(self) -> None:
+        while True:
+            await asyncio.sleep(_POOL_SUPPORT_S)
+            if self._update_pool_support():
+                self._report_description()
+
+    def _report_pool(self, error: str) -> None:
+        self._deliver_event(events.PoolChecked(error))
+        if error:  # The next listing shows which generations are out of reach.
+            self._deliver_event(events.VolumesRemoved())
+
     def _report_description(self) -> None:
         self._deliver_event(events.Described(self._describe_node()))
 
@@ -404,6 +435,7 @@ class Process:
         assert self._choice is not None
         description = describe(self._config, self._choice)
         description.root_ids.extend(self._bundle.root_ids)
+        description.pool.CopyFrom(self._pool_support)
         if self._images is not None:
             description.images.address = self._server_address
             description.images.digests.extend(self._images.store.newest_digests())
@@ -467,6 +499,7 @@ class Process:
         self._config = replace(self._config, **settings)
         self._images.insecure.entries = self._config.insecure_registries
         logging.getLogger().setLevel(self._config.log_level.upper())
+        self._update_pool_support()
         self._report_description()
 
 

@@ -18,7 +18,9 @@ from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.core.usage import Point, Reading, TaskReading, UsageHistory
 from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused, Started, Stats
 from swarm.worker.vitals import measure_memory
+from swarm.worker.volumes.pool_file import PoolFile
 from swarm.worker.volumes.sizes import VolumeSizes
+from swarm.worker.volumes.store import STORE_FOLDER
 
 # A new service gets its first point within this time.
 _CHECK_INTERVAL_S = 3.0
@@ -100,7 +102,8 @@ def _read_machine(state_dir: Path) -> Reading:
     ticks = Path("/proc/stat").read_text().split(maxsplit=8)[1:8]
     user, nice, system, _idle, _iowait, irq, softirq = map(int, ticks)
     memory = measure_memory()
-    disk = next(iter(read_disks([state_dir])), None)
+    spare = PoolFile(state_dir / STORE_FOLDER).measure_spare()
+    disk = next(iter(read_disks([state_dir], spare)), None)
     return Reading(
         at_s=_now_s(),
         cpu_total_s=(user + nice + system + irq + softirq) / os.sysconf("SC_CLK_TCK"),

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 
 from swarm.images.room import is_disk_full_error
 from swarm.worker.core import events
 from swarm.worker.core.conditions import has_full_disk
 from swarm.worker.runtime.driver import Runtime
+from swarm.worker.volumes.pool_file import PoolFile
+from swarm.worker.volumes.store import STORE_FOLDER
 
 # A measurement takes well under a millisecond, and a disk can fill within seconds.
 MEASURE_PERIOD_S = 1.0
@@ -48,7 +50,8 @@ class Vitals:
         return has_full_disk(measured.disks) or bool(await self._check_runtime())
 
     def _measure_machine(self) -> events.MachineMeasured:
-        disks = list(_measure_disks([self._folder, *self._runtime.data_folders]))
+        spare = PoolFile(self._folder / STORE_FOLDER).measure_spare()
+        disks = list(_measure_disks([self._folder, *self._runtime.data_folders], spare))
         return events.MachineMeasured(disks, measure_memory())
 
     async def _check_runtime(self) -> str:
@@ -62,15 +65,20 @@ class Vitals:
         return ""
 
 
-def _measure_disks(folders: Iterable[Path]) -> Iterator[events.DiskUse]:
+def _measure_disks(
+    folders: Iterable[Path], spare_bytes_by_device: Mapping[int, int]
+) -> Iterator[events.DiskUse]:
     for folder in folders:
         try:
             disk = os.statvfs(folder)
+            spare_bytes = spare_bytes_by_device.get(folder.stat().st_dev, 0)
         except OSError:
             continue  # An agent in a container doesn't see the engine's folder.
         yield events.DiskUse(
             str(folder),
-            events.Supply(disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize),
+            events.Supply(
+                disk.f_bavail * disk.f_frsize + spare_bytes, disk.f_blocks * disk.f_frsize
+            ),
             events.Supply(disk.f_favail, disk.f_files),
             is_read_only=bool(disk.f_flag & os.ST_RDONLY),
         )

@@ -40,6 +40,12 @@ def _has_ipv6() -> bool:
     return True
 
 
+def _can_mount_btrfs() -> bool:
+    command = "grep -qw btrfs /proc/filesystems || modprobe btrfs"
+    has_btrfs = subprocess.run(command, shell=True, capture_output=True).returncode == 0
+    return has_btrfs and os.access("/dev/loop-control", os.W_OK)
+
+
 def _system_python_has(module: str) -> Callable[[], bool]:
     command = f"/usr/bin/python3 -c 'import {module}'"
     return lambda: subprocess.run(command, shell=True, capture_output=True).returncode == 0
@@ -55,9 +61,11 @@ VM_NEEDS = {
 NEEDS = {
     **VM_NEEDS,
     "root": Need(is_met=lambda: os.geteuid() == 0),
+    "btrfs-kernel": Need(is_met=_can_mount_btrfs),
     "ipv6": Need(is_met=_has_ipv6),
     "x86-or-arm": Need(is_met=lambda: platform.machine() in ("x86_64", "aarch64")),
     "arping": Need("iputils-arping"),
+    "btrfs": Need("btrfs-progs"),
     "busybox": Need("busybox-static"),
     "bwrap": Need("bubblewrap"),
     "chromium": Need("chromium"),
@@ -134,6 +142,8 @@ DOCKER = (*OCI, "dockerd", "docker")
 BY_RUNTIME = {"process": (), "oci": OCI, "docker": DOCKER}
 # The needs of a node that backs up and moves volumes.
 TRANSFERS = ("root", "bwrap", "restic", "rsync", "sftp-server")
+# The needs of a node with a btrfs pool.
+POOL = ("root", "bwrap", "btrfs", "btrfs-kernel", "losetup")
 
 
 def needs(*names: str) -> pytest.MarkDecorator:

@@ -22,7 +22,8 @@ from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.passes import RSYNC_FLAGS
 from swarm.worker.volumes.programs import find_program
 from swarm.worker.volumes.sandbox import Sandbox
-from swarm.worker.volumes.store import Store
+from swarm.worker.volumes.scratch import temporary_path
+from swarm.worker.volumes.store import DATA, Store
 
 # This file of a generation has the id of the older one that gets the replaced folders.
 _KEEPER = ".keeper"
@@ -35,10 +36,15 @@ _CLEAR_FIRST = (
 async def store_manifest(store: Store, manifest: api.Dataset) -> None:
     """Perform the effect StoreManifest."""
     key = manifest.generation.id
+    if manifest.generation.is_in_pool and not store.is_marked_complete(key):
+        await store.put_in_pool(key)
     await finish_in_thread(store.write_manifest, manifest)
-    if (await asyncio.to_thread(store.read_generation, key)).is_complete:
+    if store.is_pooled(key):
+        await store.pool.open()
+    if store.is_marked_complete(key):
         return
-    await finish_in_thread(_take_folders, store, manifest)
+    for name in manifest.generation.takes:
+        await _take_folder(store, manifest, name)
     if copies := await asyncio.to_thread(_list_copies, store, manifest):
         keeper_id = await finish_in_thread(_choose_keeper, store, manifest, copies)
         for volume in copies:
@@ -46,11 +52,42 @@ async def store_manifest(store: Store, manifest: api.Dataset) -> None:
     await finish_in_thread(store.mark_complete, key)
 
 
-def _take_folders(store: Store, manifest: api.Dataset) -> None:
-    for name, source_id in manifest.generation.takes.items():
-        source = store.data_of(source_id, name).parent
-        if os.path.lexists(source):
-            _rename(source, store.data_of(manifest.generation.id, name).parent)
+async def _take_folder(store: Store, manifest: api.Dataset, name: str) -> None:
+    key, source_id = manifest.generation.id, manifest.generation.takes[name]
+    if store.is_pooled(source_id):
+        await store.pool.open()
+    source, target = (store.data_of(one, name).parent for one in (source_id, key))
+    if not await asyncio.to_thread(os.path.lexists, source):
+        return
+    if any(volume.name == name and places.path_of(volume) for volume in manifest.volumes):
+        target = store.plain_entry_of(key, name)
+    if not any(path.is_relative_to(store.pool.root) for path in (source, target)):
+        await finish_in_thread(_rename, source, target)
+        return
+    # Nothing can be renamed into a subvolume, or out of it.
+    if not await asyncio.to_thread((target / DATA).exists):
+        async with temporary_path(target.with_name(".taking")) as partial:
+            await _clone_folder(store, source, partial)
+            await finish_in_thread(_rename, partial, target)
+    await asyncio.to_thread(sync_file_system, target)
+    store.remove(source_id, name)
+
+
+async def _clone_folder(store: Store, source: Path, target: Path) -> None:
+    """Durably copy a folder of the store. Within the pool, the copy shares the files' blocks."""
+    is_clone = all(path.is_relative_to(store.pool.root) for path in (source, target))
+    # Before Linux 5.18, a clone needs both folders in one mount.
+    sandbox = Sandbox(
+        writable={str(store.root): store.root},
+        fills=[] if is_clone else [target.parent],
+        is_urgent=True,
+        may_idle=True,
+    )
+    command = ["cp", "--archive", "--reflink=auto", "-T", str(source), str(target)]
+    exit_code, errors = await sandbox.run(command)
+    if exit_code:
+        raise StepFailed(f"Can't copy {source}: {errors[0]}")
+    await asyncio.to_thread(sync_file_system, target)
 
 
 def _list_copies(store: Store, manifest: api.Dataset) -> list[api.DatasetVolume]:

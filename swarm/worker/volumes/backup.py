@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Collection
+from collections.abc import AsyncGenerator, Collection, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -21,7 +21,7 @@ from swarm.worker.volumes.live import LiveUploads, upload_snapshot
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.restic import Restic
 from swarm.worker.volumes.sandbox import printable
-from swarm.worker.volumes.snapshot import CopyDriver, Snapshot
+from swarm.worker.volumes.snapshot import CopyDriver, PoolDriver, Snapshot
 
 _OUTPUT_BYTES_MAX = 300
 
@@ -39,7 +39,11 @@ class Backup:
         """Take a snapshot below `work`, upload it, and expire old backups. Raise StepFailed."""
         step, restic, progress = self.step.back_up, self.restic, self.progress
         folders = await self._find_folders()
-        live = {n: f for n, f in folders.items() if n in step.live_volumes or not step.max_pause_ns}
+        pool = self.inventory.store.pool
+        subvolume = pool.live_of(self.step.generation_id)
+        pooled = {n: f for n, f in folders.items() if f.is_relative_to(subvolume)}
+        unpaused = step.live_volumes if step.max_pause_ns else folders
+        live = {n: f for n, f in folders.items() if n in unpaused and n not in pooled}
         copied = {name: folder for name, folder in folders.items() if name not in live}
         # No task is paused for a backup that can't be uploaded.
         stored_ids = {stored.backup.id for stored in await restic.list_stored()}
@@ -52,6 +56,9 @@ class Backup:
             snapshot = Snapshot({}, time.time_ns())
             if copied:
                 driver = CopyDriver(work, self.runtime.pauses, progress)
+                if pooled:
+                    driver = PoolDriver(pool, subvolume, driver)
+                    self._warn_of_nested(await pool.list_nested(subvolume), pooled)
                 opening = driver.open_snapshot(copied, step.max_pause_ns / NS_PER_SECOND)
                 snapshot = await until_upload.enter_async_context(opening)
             await until_snapshot.aclose()
@@ -59,7 +66,7 @@ class Backup:
             # With each check, all files are read again.
             parent_ids = () if step.check or step.check_all else stored_ids
             backup = await upload_snapshot(
-                restic, snapshot.folder_by_volume, live, backup, uploads, parent_ids, progress
+                restic, snapshot, live, folders, backup, uploads, parent_ids, progress
             )
         result = await expire_and_check(step, restic, backup, progress)
         result.paused_ns = snapshot.paused_ns
@@ -80,6 +87,15 @@ class Backup:
         if not (folders := await self.inventory.find_data(self.step.generation_id, volumes)):
             raise StepFailed(" ".join(self.warnings) or "No task has created the volumes yet.")
         return folders
+
+    def _warn_of_nested(self, nested: Collection[Path], folders: Mapping[str, Path]) -> None:
+        for name, folder in folders.items():
+            if inner := next((path for path in nested if path.is_relative_to(folder)), None):
+                self.warnings.append(
+                    f"The backup lacks the files in {printable(bytes(inner.relative_to(folder)))} "
+                    f"of {describe_volume(name)}, because that is a btrfs subvolume. Replace it "
+                    "with a folder."
+                )
 
     def _writes_to(self, task_id: str, names: Collection[str]) -> bool:
         machine = self.inventory.agent.tasks.get(task_id)

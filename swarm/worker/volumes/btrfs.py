@@ -18,7 +18,6 @@ _SNAP_CREATE_V2, _SUBVOL_SETFLAGS = 0x50009417, 0x4008941A
 _GET_SUBVOL_ROOTREF, _INO_LOOKUP_USER = 0xD000943D, 0xD000943E
 _SUBVOL_RDONLY = 2
 _ARGUMENT_BYTES = 4096
-_SUBVOLUME_INODE = 256
 
 
 def create_subvolume(path: Path) -> None:
@@ -45,10 +44,6 @@ def delete_subvolume(path: Path) -> None:
             inner.lstat()  # A wrong path must not cause an endless loop.
             delete_subvolume(inner)
     _call_with_name(path.parent, _SNAP_DESTROY, path.name)
-
-
-def is_subvolume(path: Path) -> bool:
-    return not path.is_symlink() and path.is_dir() and path.stat().st_ino == _SUBVOLUME_INODE
 
 
 def list_nested(subvolume: Path) -> list[Path]:

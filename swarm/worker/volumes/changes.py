@@ -17,6 +17,7 @@ import sys
 import time
 from _blake2 import blake2b
 from collections.abc import Iterator
+from contextlib import suppress
 
 # These are the paths in the sandbox.
 VOLUME, COPY, WORK = "/.swarm/volume", "/.swarm/copy", "/.swarm/work"
@@ -45,16 +46,22 @@ def main() -> None:
     sys.stdout.writelines(f"{number}\n" for number in numbers)
 
 
-def _measure(from_ns: int, to_ns: int) -> list[int]:
+def _measure(from_ns: int, to_ns: int, touches: int = 0) -> list[int]:
     """Return the total size of the files, the disk space that they use, and a number of files.
 
-    These files were last changed in about this period, or are on another file system.
+    These files were last changed in about this period, or are on another file system. With
+    `touches`, they get a new ctime. No task may write to the volume then.
     """
     size_bytes = used_bytes = unsettled = 0
     counted_inodes: set[tuple[int, int]] = set()
     device = os.stat(VOLUME).st_dev
-    for _, found in _walk_files(is_live=True):
-        unsettled += from_ns - _RECENT_NS <= found.st_ctime_ns <= to_ns or found.st_dev != device
+    for path, found in _walk_files(is_live=True):
+        if from_ns - _RECENT_NS <= found.st_ctime_ns <= to_ns or found.st_dev != device:
+            unsettled += 1
+            if touches:
+                times = (found.st_atime_ns, found.st_mtime_ns)
+                with suppress(PermissionError):  # An immutable file can't change.
+                    os.utime(os.fsencode(VOLUME) + b"/" + path, ns=times)
         # A file counts once, even if some of its hard links are outside the volume.
         if found.st_nlink > 1:
             if (inode := (found.st_dev, found.st_ino)) in counted_inodes:

@@ -11,7 +11,6 @@ from pathlib import Path
 from swarm import api
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread
-from swarm.images.room import room_bytes
 from swarm.model.transfers import name_volumes
 from swarm.model.units import human_size
 from swarm.model.volumes import describe_volume
@@ -20,6 +19,7 @@ from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.passes import VolumeSize
 from swarm.worker.volumes.places import find_top
+from swarm.worker.volumes.pool_file import room_bytes
 from swarm.worker.volumes.restic import Restic, stored_path
 from swarm.worker.volumes.scratch import report_growth, temporary_path
 

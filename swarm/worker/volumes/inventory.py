@@ -17,7 +17,13 @@ from swarm.model.units import truncate_id
 from swarm.model.volumes import binds_folder, describe_volume, is_folder
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.core.volumes import check_missing
-from swarm.worker.runtime.driver import NODE_LABEL, RuntimeRefused, RunVolume, TaskRun
+from swarm.worker.runtime.driver import (
+    NODE_LABEL,
+    RuntimeFailed,
+    RuntimeRefused,
+    RunVolume,
+    TaskRun,
+)
 from swarm.worker.runtime.mounts import is_on_local_disk
 from swarm.worker.runtime.volumes import Volumes
 from swarm.worker.volumes import places
@@ -57,12 +63,17 @@ class Inventory:
         """Add the volumes' paths to a task. Raise RuntimeRefused if one must not start empty."""
         volumes = tuple(map(self._add_folder, run.volumes))
         stored = [volume for volume in volumes if volume.folder]
+        pooled_ids = set(filter(self.store.is_pooled, (one.generation_id for one in stored)))
+        if pooled_ids and (error := await self.store.pool.check()):
+            raise RuntimeFailed(error)
         if missing := await asyncio.to_thread(
             lambda: [volume for volume in stored if not Path(volume.folder).is_dir()]
         ):
             outside = await self._volumes.list_outside()
             for volume in missing:
                 check_missing(volume, outside, run.container.labels.get(NODE_LABEL, "NODE"))
+            for key in pooled_ids:  # The subvolume is missing if the pool was lost.
+                await self.store.put_in_pool(key)
         return replace(run, volumes=volumes)
 
     def _add_folder(self, volume: RunVolume) -> RunVolume:

@@ -18,6 +18,7 @@ from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.volumes.outcome import ReportProgress
 from swarm.worker.volumes.passes import Survey, measure_volume, survey_volume
 from swarm.worker.volumes.restic import Restic
+from swarm.worker.volumes.snapshot import Snapshot
 
 
 class LiveUpload(NamedTuple):
@@ -33,18 +34,22 @@ LiveUploads = dict[frozenset[tuple[str, Path]], LiveUpload]
 
 async def upload_snapshot(
     restic: Restic,
-    copies: Mapping[str, Path],
+    snapshot: Snapshot,
     live: Mapping[str, Path],
+    originals: Mapping[str, Path],
     backup: api.VolumeBackup,
     uploads: LiveUploads,
     parent_ids: Collection[str],
     progress: ReportProgress,
 ) -> api.VolumeBackup:
-    """Upload copies and live folders, and record that in `uploads`.
+    """Upload a snapshot and live folders, and record that in `uploads`.
 
     Only one of `parent_ids` can be trusted. All files of a copy are new, so they are always read.
+    `originals` maps each volume to the folder that its tasks use.
     """
-    key, began_ns = frozenset(live.items()), time.time_ns()
+    copies, stable = snapshot.folder_by_volume, snapshot.size_by_stable_volume
+    key = frozenset((name, originals[name]) for name in (*live, *stable))
+    began_ns = time.time_ns()
     previous = uploads.get(key, LiveUpload())
     surveys: dict[str, Survey] = {}
     for name, folder in live.items():
@@ -52,8 +57,9 @@ async def upload_snapshot(
         surveys[name] = await survey_volume(folder, previous.began_ns, previous.ended_ns)
     is_safe = previous.backup_id in parent_ids and all(one.is_settled for one in surveys.values())
     size_by_volume = {name: survey.size for name, survey in surveys.items()}
-    size_by_volume |= {name: await measure_volume(folder) for name, folder in copies.items()}
-    reading = f"--parent={previous.backup_id}" if is_safe and live else "--force"
+    for name, folder in copies.items():
+        size_by_volume[name] = stable.get(name) or await measure_volume(folder)
+    reading = f"--parent={previous.backup_id}" if is_safe and key else "--force"
     backup = await restic.upload(
         {**copies, **live}, size_by_volume, backup, progress, reading=reading
     )

@@ -58,6 +58,17 @@ async def survey_volume(volume: Path, from_ns: int, to_ns: int) -> Survey:
     return Survey(VolumeSize(*size), is_exact and not unsettled)
 
 
+async def unsettle_volume(snapshot: Path, taken_at_ns: int) -> VolumeSize:
+    """Measure a writable snapshot, and give its recently changed files a new ctime.
+
+    A write just after the snapshot may have left the original's ctime as it was. Now the two
+    differ, so restic reads that file again in the next backup.
+    """
+    sandbox = Sandbox(writable={changes.VOLUME: snapshot})
+    *size, _ = await _run_changes(sandbox, "measure", str(taken_at_ns), str(1 << 63), "1")
+    return VolumeSize(*size)
+
+
 def _has_exact_ctime(volume: Path) -> bool:
     return file_system_type(volume.resolve()) in _EXACT_CTIME
 

@@ -11,14 +11,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import secrets
-import shutil
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
+from swarm import api
 from swarm.host.disk import FatalDiskError, NoSpaceError, make_folder, write_durably
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.room import room_bytes
@@ -28,18 +30,23 @@ from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.volumes import btrfs
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
 from swarm.worker.volumes.places import check_name
-from swarm.worker.volumes.pool_file import POOL_FOLDER, SIZE_BYTES_MIN, PoolFile
+from swarm.worker.volumes.pool_file import POOL_FOLDER, SIZE_BYTES_MIN, PoolFile, run_program
+from swarm.worker.volumes.programs import PACKAGE_BY_POOL_PROGRAM, locate_program
 
 log = logging.getLogger(__name__)
 
 _ERRORS = (StepFailed, OSError, NoSpaceError, FatalDiskError)
 _CHECK_S = 10.0
-# The free space is read more often while it falls quickly.
-_IDLE_POLL_S, _BUSY_POLL_S = 0.5, 0.05
+# The free space is read again before a writer of this speed could use it up.
+_POLL_BYTES_PER_S = 4 << 30
+_POLL_S_MIN, _POLL_S_MAX = 0.05, 2.0
 _STEP_BYTES = 16 << 20  # Sizes are multiples of this.
 # Shrinking moves data, and the pool can't grow meanwhile.
 _SHRINK_BYTES_MAX = 1 << 30
-_SHRINK_DELAY_S = 60.0
+_SHRINK_DELAY_S = 15.0
+_FAILED_SHRINK_DELAYS = 8  # A failed attempt may have moved much data.
+_ROOM_BYTES_MIN = 2 * SIZE_BYTES_MIN  # A new pool takes at most half of the room.
+_ALL_USERS = ["0", "0", "4294967295"]
 
 
 class Pool:
@@ -55,7 +62,7 @@ class Pool:
         self._store = store
         # With this record, a missing file or mount is never replaced by an empty pool.
         self._record = store / f"{POOL_FOLDER}.made"
-        self._is_prepared = False
+        self._prepared = asyncio.Event()
         self._lock = asyncio.Lock()
         self._shrink_at = 0.0
         self._resize_error = ""
@@ -71,13 +78,13 @@ class Pool:
     def copies_of(self, dataset_id: str) -> Path:
         return self.root / "copies" / check_name(dataset_id)
 
-    def name_temporary(self) -> Path:
-        """Return a new path for a subvolume, which the next agent deletes if it still exists."""
-        return self.root / "tmp" / secrets.token_hex(8)
+    def name_temporary(self, name: str = "") -> Path:
+        """Return a path for a subvolume, which the next agent deletes if it still exists."""
+        return self.root / "tmp" / (name or secrets.token_hex(8))
 
     async def open(self) -> None:
         """Create and mount the pool, unless that is done."""
-        if self._is_prepared and self.file.is_mounted:
+        if self._prepared.is_set() and self.file.is_mounted:
             return
         async with self._lock:
             try:
@@ -85,6 +92,7 @@ class Pool:
             except _ERRORS as error:
                 reason = describe_failure(error)
                 raise StepFailed(f"The node can't mount its btrfs pool. {reason}") from None
+            self._prepared.set()
         await self.adjust_size()
 
     def _mount(self) -> None:
@@ -98,11 +106,10 @@ class Pool:
             make_folder(self.root / name)
         if not self.exists:
             write_durably(self._record, b"")
-        if not self._is_prepared:
+        if not self._prepared.is_set():
             for leftover in (self.root / "tmp").iterdir():
                 with suppress(OSError):  # The pool may be read-only.
                     btrfs.delete_subvolume(leftover)
-        self._is_prepared = True
 
     def _create(self) -> None:
         if self.exists:
@@ -111,7 +118,7 @@ class Pool:
                 f"data is lost, delete {self._record} to get an empty pool."
             )
         if not self.free_bytes_max:
-            raise StepFailed("Its setting pool-free-space is 0.")
+            raise StepFailed("Its setting pool-free-bytes is 0.")
         self.file.create()
 
     async def make_copies_folder(self, dataset_id: str) -> Path:
@@ -140,63 +147,99 @@ class Pool:
             return ""
         try:
             await self.open()
-            if os.statvfs(self.root).f_flag & os.ST_RDONLY:
+            if self._is_read_only():
                 return "The node's btrfs pool is read-only. See why with `dmesg`, and reboot."
         except _ERRORS as error:
             return describe_failure(error)
         return ""
 
     async def watch(self, report: Callable[[str], None]) -> None:
-        """Keep free space in the pool forever, and report the result of each `check`."""
-        check_at, free_bytes = 0.0, 0
+        """Once the pool exists, keep free space in it, and report the result of each `check`."""
+        if not self.exists:
+            await self._prepared.wait()
+        check_at = 0.0
         while True:
-            if time.monotonic() >= check_at and self.exists:
+            if time.monotonic() >= check_at:
                 check_at = time.monotonic() + _CHECK_S
                 report(await self.check())
-            before_bytes, free_bytes = free_bytes, await self.adjust_size()
-            is_busy = before_bytes - free_bytes > _STEP_BYTES // 16
-            await asyncio.sleep(_BUSY_POLL_S if is_busy else _IDLE_POLL_S)
+            await self.adjust_size()
+            free_bytes = self.file.measure_free_bytes() if self.file.is_in_use else math.inf
+            fill_s = free_bytes / _POLL_BYTES_PER_S
+            await asyncio.sleep(max(_POLL_S_MIN, min(fill_s, _POLL_S_MAX)))
 
-    async def adjust_size(self, needed_bytes: int = 0) -> int:
-        """Grow or shrink the pool if that is due, and return its free bytes from before.
-
-        The caller is about to write `needed_bytes`. An admin's own mount keeps its size.
-        """
-        if not self._is_prepared:
-            return 0
+    async def adjust_size(self) -> None:
+        """Grow or shrink the pool if that is due."""
         async with self._lock:
-            return await finish_in_thread(self._adjust_size, needed_bytes)
+            try:
+                await finish_in_thread(self._adjust_size)
+            except _ERRORS as error:
+                if (reason := describe_failure(error)) != self._resize_error:
+                    log.warning("The btrfs pool can't be resized: %s", reason)
+                self._resize_error = reason
+                self._shrink_at = time.monotonic() + _FAILED_SHRINK_DELAYS * _SHRINK_DELAY_S
 
-    def _adjust_size(self, needed_bytes: int) -> int:
-        if not self.file.is_mounted or not self.file.path.exists():
-            return 0
-        free_bytes, now = shutil.disk_usage(self.root).free, time.monotonic()
+    def _adjust_size(self) -> None:
+        if not self.file.is_in_use or self._is_read_only():
+            return
+        self.file.fill_holes()
+        size_bytes, room = self.file.path.stat().st_size, room_bytes(self._store)
+        limit = self.free_bytes_max or SIZE_BYTES_MIN
+        change = plan_change(self.file.measure_free_bytes(), room, limit)
+        new_bytes = max(SIZE_BYTES_MIN, size_bytes + change)
+        if new_bytes >= size_bytes:
+            self._shrink_at = time.monotonic() + _SHRINK_DELAY_S
+        if new_bytes > size_bytes or time.monotonic() >= self._shrink_at:
+            self.file.resize(new_bytes)
+
+    def _is_read_only(self) -> bool:
+        return bool(os.statvfs(self.root).f_flag & os.ST_RDONLY)
+
+    def describe_support(self) -> api.PoolSupport:
+        """Say whether the node can have a pool, without creating one. This call blocks."""
+        lacks = self._find_lack()
+        return api.PoolSupport(is_supported=not lacks, lacks=lacks)
+
+    def _find_lack(self) -> str:
+        if not self.free_bytes_max:
+            return "the setting pool-free-bytes is 0"
+        # In a user namespace, root can't mount a disk.
+        if os.geteuid() or Path("/proc/self/uid_map").read_text().split() != _ALL_USERS:
+            return "swarmd doesn't run as root"
+        if not _has_btrfs():
+            return "the kernel has no btrfs"
+        for program, package in PACKAGE_BY_POOL_PROGRAM.items():
+            if not locate_program(program):
+                return f"{package} is not installed"
+        if self.file.is_mounted:
+            return ""
         try:
-            self.file.fill_holes()
-            size_bytes, room = self.file.path.stat().st_size, room_bytes(self._store)
-            limit = self.free_bytes_max or POOL_FREE_BYTES_DEFAULT
-            change = plan_change(free_bytes, room, limit, needed_bytes)
-            new_bytes = max(SIZE_BYTES_MIN, size_bytes + change)
-            if new_bytes >= size_bytes:
-                self._shrink_at = now + _SHRINK_DELAY_S
-            is_due = new_bytes > size_bytes or now >= self._shrink_at
-            if is_due and not os.statvfs(self.root).f_flag & os.ST_RDONLY:
-                self.file.resize(new_bytes)
-        except _ERRORS as error:
-            if (reason := describe_failure(error)) != self._resize_error:
-                log.warning("The btrfs pool can't be resized: %s", reason)
-            self._resize_error = reason
-            self._shrink_at = now + _SHRINK_DELAY_S
-        return free_bytes
+            os.close(os.open("/dev/loop-control", os.O_RDWR))
+        except OSError:
+            return "the machine has no loop devices"
+        disk = next(filter(Path.exists, (self._store, *self._store.parents)))
+        if not self.exists and room_bytes(disk) < _ROOM_BYTES_MIN:
+            return "the disk has too little free space"
+        return ""
 
 
-def plan_change(free_bytes: int, room_bytes: int, limit_bytes: int, needed_bytes: int = 0) -> int:
+@cache
+def _has_btrfs() -> bool:
+    """Return True if the kernel has btrfs, or would load its module at the first mount."""
+    if "btrfs" in Path("/proc/filesystems").read_text().split():
+        return True
+    try:
+        return "insmod" in run_program("modprobe", "--dry-run", "--verbose", "btrfs")
+    except StepFailed:
+        return False
+
+
+def plan_change(free_bytes: int, room_bytes: int, limit_bytes: int) -> int:
     """Return the bytes by which a pool should grow, or a negative number if it should shrink.
 
     `free_bytes` are free in the pool, and `room_bytes` on the disk outside of it.
     """
-    wanted_bytes = needed_bytes + min(limit_bytes, (free_bytes + room_bytes - needed_bytes) // 2)
-    if free_bytes < max(needed_bytes, wanted_bytes * 3 // 4):
+    wanted_bytes = min(limit_bytes, (free_bytes + room_bytes) // 2)
+    if free_bytes < wanted_bytes * 3 // 4:
         return min(room_bytes, wanted_bytes - free_bytes + _STEP_BYTES) // _STEP_BYTES * _STEP_BYTES
     if free_bytes > wanted_bytes * 3 // 2 + _STEP_BYTES:
         return -(min(_SHRINK_BYTES_MAX, free_bytes - wanted_bytes) // _STEP_BYTES * _STEP_BYTES)

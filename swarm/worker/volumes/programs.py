@@ -9,13 +9,17 @@ from swarm.worker.volumes.outcome import StepFailed
 
 # The packages have these names on Debian and Ubuntu.
 PACKAGE_BY_PROGRAM = {
+    "bwrap": "bubblewrap",
+    "restic": "restic",
+    "rsync": "rsync",
+    "sftp-server": "openssh-sftp-server",
+}
+# Only a node with a btrfs pool needs these.
+PACKAGE_BY_POOL_PROGRAM = {
     "btrfs": "btrfs-progs",
     "bwrap": "bubblewrap",
     "losetup": "mount",
     "mkfs.btrfs": "btrfs-progs",
-    "restic": "restic",
-    "rsync": "rsync",
-    "sftp-server": "openssh-sftp-server",
 }
 # Distributions keep sftp-server outside the PATH, and only root's PATH has sbin.
 _OTHER_FOLDERS = ("/usr/lib/openssh", "/usr/libexec/openssh", "/usr/lib/ssh", "/usr/sbin", "/sbin")
@@ -34,5 +38,5 @@ def find_program(name: str) -> str:
         return path
     raise StepFailed(
         f"{name} is not installed on the node. Install it there, for example with "
-        f"`sudo apt-get install {PACKAGE_BY_PROGRAM.get(name, name)}`."
+        f"`sudo apt-get install {(PACKAGE_BY_PROGRAM | PACKAGE_BY_POOL_PROGRAM).get(name, name)}`."
     )

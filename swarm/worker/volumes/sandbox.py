@@ -30,13 +30,13 @@ from typing import NamedTuple
 
 from swarm.host.background import cancel_and_wait
 from swarm.host.uninterrupted import uninterrupted
-from swarm.images.room import is_disk_full
 from swarm.model.containers.oom_scores import HELPER_OOM_SCORE
 from swarm.model.limits import PIPE_CHUNK_BYTES_MAX
 from swarm.model.units import blank_unprintable
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.pool_file import is_disk_full
 from swarm.worker.volumes.programs import find_program
 from swarm.worker.volumes.stalls import watch_session
 

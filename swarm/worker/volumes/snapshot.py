@@ -1,4 +1,4 @@
-"""Copies volumes as they are at one instant, with a short pause of their tasks.
+"""Freezes volumes at one instant, with btrfs or with a copy and a short pause of their tasks.
 
 See docs/design/backups.md.
 """
@@ -10,9 +10,10 @@ import errno
 import math
 import os
 import time
-from collections.abc import AsyncGenerator, Collection, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import dataclass
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -24,7 +25,15 @@ from swarm.worker.runtime.mounts import file_system_type
 from swarm.worker.runtime.pauses import PauseFailed, Pauses
 from swarm.worker.volumes.changes import COPY, VOLUME
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
-from swarm.worker.volumes.passes import RSYNC_FLAGS, finish_pass, list_changes, measure_volume
+from swarm.worker.volumes.passes import (
+    RSYNC_FLAGS,
+    VolumeSize,
+    finish_pass,
+    list_changes,
+    measure_volume,
+    unsettle_volume,
+)
+from swarm.worker.volumes.pool import Pool
 from swarm.worker.volumes.rsync import PARTIAL_CODES
 from swarm.worker.volumes.sandbox import DiskFull, Sandbox, disk_full
 from swarm.worker.volumes.scratch import report_growth, temporary_path
@@ -41,6 +50,8 @@ class Snapshot(NamedTuple):
     folder_by_volume: Mapping[str, Path]
     taken_at_ns: int
     paused_ns: int = 0
+    # The sizes of the folders whose files keep their inodes and ctimes from snapshot to snapshot.
+    size_by_stable_volume: Mapping[str, VolumeSize] = {}
 
 
 class SnapshotDriver(Protocol):
@@ -63,6 +74,8 @@ class CopyDriver(SnapshotDriver):
     work: Path
     pauses: Pauses
     progress: ReportProgress
+    # This runs while the tasks are paused.
+    while_paused: Callable[[], Awaitable[None]] | None = None
 
     @asynccontextmanager
     async def open_snapshot(
@@ -70,7 +83,9 @@ class CopyDriver(SnapshotDriver):
     ) -> AsyncGenerator[Snapshot]:
         async with temporary_path(self.work / "snapshot") as into:
             async with self._watch_room(folder_by_volume.values()):
-                snapshot = await take_snapshot(folder_by_volume, into, self.pauses, max_pause_s)
+                snapshot = await take_snapshot(
+                    folder_by_volume, into, self.pauses, max_pause_s, self.while_paused
+                )
             yield snapshot
 
     @asynccontextmanager
@@ -90,6 +105,44 @@ class CopyDriver(SnapshotDriver):
                 text = f"The node's disk is too full for a copy. {_NO_COPY_HINT}"
                 raise StepFailed(text) from None
             raise
+
+
+@dataclass(frozen=True, slots=True)
+class PoolDriver(SnapshotDriver):
+    """Takes a btrfs snapshot of the subvolume `live`. `copier` gets the folders outside of it."""
+
+    pool: Pool
+    live: Path
+    copier: CopyDriver
+
+    @asynccontextmanager
+    async def open_snapshot(
+        self, folder_by_volume: Mapping[str, Path], max_pause_s: float
+    ) -> AsyncGenerator[Snapshot]:
+        outside = {n: f for n, f in folder_by_volume.items() if not f.is_relative_to(self.live)}
+        frozen = self.pool.name_temporary()
+        freeze = partial(self.pool.take_snapshot, self.live, frozen, read_only=False)
+        async with AsyncExitStack() as held:
+            held.push_async_callback(self.pool.delete_subvolume, frozen)
+            snapshot = Snapshot({}, time.time_ns())
+            if outside:
+                # The other folders stand still during the pause, so all are from one instant.
+                copier = replace(self.copier, while_paused=freeze)
+                snapshot = await held.enter_async_context(
+                    copier.open_snapshot(outside, max_pause_s)
+                )
+            else:
+                await freeze()
+            folders = {
+                name: frozen / folder.relative_to(self.live)
+                for name, folder in folder_by_volume.items()
+                if name not in outside
+            }
+            sizes = {n: await unsettle_volume(f, snapshot.taken_at_ns) for n, f in folders.items()}
+            yield snapshot._replace(
+                folder_by_volume={**snapshot.folder_by_volume, **folders},
+                size_by_stable_volume=sizes,
+            )
 
 
 def _may_clone(folders: Iterable[Path], work: Path) -> bool:
@@ -129,6 +182,7 @@ async def take_snapshot(
     into: Path,
     pauses: Pauses,
     max_pause_s: float,
+    while_paused: Callable[[], Awaitable[None]] | None = None,
 ) -> Snapshot:
     """Copy the volumes into the new folder `into`, which the caller must delete in any case.
 
@@ -148,6 +202,8 @@ async def take_snapshot(
     try:
         async with pauses.pause_writers(folder_by_volume, max_pause_s) as pause:
             taken_at_ns = time.time_ns()
+            if while_paused:
+                await while_paused()
             # The pass continues after the pause has expired, to find out how long it takes.
             failure = await _make_last_passes(copies)
             is_late = not pause.remaining_s

@@ -16,12 +16,13 @@ from typing import TYPE_CHECKING
 from swarm import api
 from swarm.host.background import Background
 from swarm.host.disk import NoSpaceError, make_folder, write_durably
+from swarm.host.trees import tree_bytes
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.model.limits import ERROR_LENGTH_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import join_host_port, partition_host_port
 from swarm.model.transfers import writes_generation
-from swarm.model.units import truncate_id
+from swarm.model.units import human_size, truncate_id
 from swarm.model.volumes import describe_volume
 from swarm.security.node_keys import NodeBundle
 from swarm.worker.core import effects, events
@@ -34,6 +35,7 @@ from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed, describe_failure
 from swarm.worker.volumes.pipe import open_pipes
 from swarm.worker.volumes.places import check_name
+from swarm.worker.volumes.pool_file import room_bytes
 from swarm.worker.volumes.receiving import Receiver
 
 if TYPE_CHECKING:
@@ -176,7 +178,10 @@ class Steps:
     async def _perform_action(
         self, step: api.VolumeStep, progress: ReportProgress
     ) -> api.StepResult | None:
-        match step.WhichOneof("action"):
+        action = step.WhichOneof("action")
+        if step.to_pool and action in ("download", "receive", "import_files", "check"):
+            await self._store.put_in_pool(step.next_id)
+        match action:
             case "prepare_repository":
                 async with self._open_restic(step.prepare_repository.repository) as restic:
                     return await restic.prepare_repository(step.prepare_repository)
@@ -240,6 +245,21 @@ class Steps:
                 v for v in step.volumes if v.name in source.volumes
             )
         await finish_in_thread(make_folder, self._store.folder_of(step.next_id))
+        for key in filter(None, {source_id, step.generation_id}):
+            if self._store.is_pooled(key) != step.to_pool:
+                await asyncio.to_thread(self._check_room, key, step.to_pool)
+
+    def _check_room(self, generation_id: str, to_pool: bool) -> None:
+        """Raise StepFailed unless a generation's volumes can be copied into or out of the pool."""
+        store = self._store
+        names = store.read_generation(generation_id).volumes
+        # Each volume is deleted once it is copied, but the pool needs time to give space back.
+        needed_bytes = sum(tree_bytes(store.data_of(generation_id, name)) for name in names)
+        if needed_bytes > (room := room_bytes(store.pool.root if to_pool else store.root)):
+            raise StepFailed(
+                f"A copy of the volumes needs {human_size(needed_bytes)}, but the node's disk has "
+                f"room for only {human_size(room)}. Free some space there, and try again."
+            )
 
     @asynccontextmanager
     async def _open_restic(

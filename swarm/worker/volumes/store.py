@@ -4,7 +4,7 @@ The store's folder has these paths:
 
     GENERATION/.manifest      the dataset's row, once the managers have put the generation in force
     GENERATION/.complete      exists once the generation has taken over its folders
-    GENERATION/.pooled        exists if the volumes are in the pool
+    GENERATION/.pooled        exists if the volumes are in the pool, and has the generation's id
     GENERATION/NAME/_data     a volume's files, if they aren't
     .pool, .pool.*            the btrfs pool, and its file
     TRANSFER/                 a transfer's snapshot, and restic's own files
@@ -23,7 +23,7 @@ import logging
 import os
 import secrets
 import shutil
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from urllib.parse import quote, unquote
@@ -39,11 +39,13 @@ from swarm.model.volumes import is_folder
 from swarm.worker.core.events import StoredGeneration
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.driver import Identity, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.runtime.volumes import Volumes
 from swarm.worker.volumes import btrfs, places
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.pool import Pool
+from swarm.worker.volumes.pool_file import POOL_FOLDER
 from swarm.worker.volumes.sandbox import check_root
 
 log = logging.getLogger(__name__)
@@ -53,7 +55,7 @@ STORE_FOLDER = "generations"
 # Tasks own this folder. Its parent is swarmd's, so that swarmd can rename it without being root.
 DATA = "_data"
 _MANIFEST, _COMPLETE, _TEMPORARY = ".manifest", ".complete", ".tmp-"
-_POOLED = ".pooled"
+POOLED = ".pooled"
 _FILE_NAME_LENGTH_MAX = 255
 
 
@@ -72,8 +74,9 @@ class Store:
 
     def start(self) -> None:
         """Finish the deletions that an earlier agent has begun."""
-        for folder in self.root.glob(f"{_TEMPORARY}*"):
-            self._deleting.spawn(self._delete_quietly(folder))
+        for pattern in (f"{_TEMPORARY}*", f"{POOL_FOLDER}/live/*/{_TEMPORARY}*"):
+            for folder in self.root.glob(pattern):
+                self._start_deletion(folder)
 
     async def close(self) -> None:
         await self._deleting.cancel()
@@ -85,14 +88,20 @@ class Store:
 
     def data_of(self, generation_id: str, name: str) -> Path:
         """Return where a generation stores the files of a volume or folder."""
-        entry = self.folder_of(generation_id) / entry_name(name)
+        entry = self.plain_entry_of(generation_id, name)
         # Copies of the node's own folders stay outside the pool.
         if self.is_pooled(generation_id) and not is_folder(name) and not os.path.lexists(entry):
             return self.pool.live_of(generation_id) / entry.name / DATA
         return entry / DATA
 
+    def plain_entry_of(self, generation_id: str, name: str) -> Path:
+        return self.folder_of(generation_id) / entry_name(name)
+
+    def is_marked_complete(self, generation_id: str) -> bool:
+        return (self.folder_of(generation_id) / _COMPLETE).exists()
+
     def is_pooled(self, generation_id: str) -> bool:
-        return (self.folder_of(generation_id) / _POOLED).exists()
+        return (self.folder_of(generation_id) / POOLED).exists()
 
     async def put_in_pool(self, generation_id: str) -> None:
         """Durably give a generation an empty subvolume, unless it has one."""
@@ -108,12 +117,14 @@ class Store:
         await self._mark_pooled(generation_id)
         await self.pool.delete_subvolume(live := self.pool.live_of(generation_id))
         await self.pool.take_snapshot(snapshot, live, read_only=False)
+        for trash in live.glob(f"{_TEMPORARY}*"):  # The sender was deleting a volume.
+            self._start_deletion(trash)
 
     async def _mark_pooled(self, generation_id: str) -> None:
         await self.pool.open()
         if not self.is_pooled(generation_id):
             await finish_in_thread(make_folder, folder := self.folder_of(generation_id))
-            await finish_in_thread(write_durably, folder / _POOLED, b"")
+            await finish_in_thread(write_durably, folder / POOLED, generation_id.encode())
 
     def list_generations(self) -> dict[str, StoredGeneration]:
         """Map the id of each generation and transfer to what its folder has. This call blocks."""
@@ -137,10 +148,17 @@ class Store:
             manifest = api.Dataset.FromString((folder / _MANIFEST).read_bytes())
         except FileNotFoundError:
             return StoredGeneration()
-        # A link counts even if its disk isn't mounted now.
-        entries = (one for one in _list_folder(folder) if one.is_symlink() or (one / DATA).exists())
-        names = frozenset(unquote(entry.name) for entry in entries)
-        return StoredGeneration(manifest, names, (folder / _COMPLETE).exists())
+        names = _name_entries(_list_folder(folder))
+        is_complete = self.is_marked_complete(generation_id)
+        if self.is_pooled(generation_id):
+            try:
+                names |= _name_entries(self.pool.live_of(generation_id).iterdir())
+            except OSError:
+                # A generation that looked empty would be deleted.
+                names |= {one.name for one in manifest.volumes if not places.path_of(one)}
+            # Tasks then wait, and the core repeats StoreManifest until that has mounted the pool.
+            is_complete &= self.pool.file.is_mounted
+        return StoredGeneration(manifest, names, is_complete)
 
     def write_manifest(self, manifest: api.Dataset) -> None:
         """Store a manifest durably. An unchanged one needs no room on the disk."""
@@ -159,8 +177,11 @@ class Store:
 
         With `near`, the path can be renamed to that folder, unless that is a mount point.
         """
-        data = self.data_of(generation_id, name)
-        entry = data.parent
+        entry = self.plain_entry_of(generation_id, name)
+        data = entry / DATA if near else self.data_of(generation_id, name)
+        if data.parent != entry:
+            data.parent.mkdir(mode=0o700, exist_ok=True)  # This fails if the pool isn't mounted.
+            return data
         make_folder(entry.parent)
         top = places.find_top(near or entry)
         # Tasks can reach every other place on the disk of a mount point.
@@ -221,22 +242,51 @@ class Store:
         The rename ensures that nobody uses a half-deleted folder, even after a crash.
         """
         folder = self.data_of(key, name).parent if name else self.folder_of(key)
-        trash = self.root / _name_temporary()
+        is_in_pool = folder.is_relative_to(self.pool.root)
+        trash = (folder.parent if is_in_pool else self.root) / _name_temporary()
+        if is_in_pool:
+            self._check_mounted()
         if not name:
             self._delete_from_memory(key)
         if os.path.lexists(folder):
             folder.rename(trash)
             fsync_folder(folder.parent)
+        return self._start_deletion(trash)
+
+    def _check_mounted(self) -> None:
+        if not self.pool.file.is_mounted:
+            raise StepFailed("The node's btrfs pool isn't mounted. See why in its log.")
+
+    def _start_deletion(self, trash: Path) -> asyncio.Task[int | None]:
+        # The subvolume gives up its name immediately, because a transfer may use the id again.
+        with suppress(OSError):
+            if not self.is_pooled(key := (trash / POOLED).read_text()):
+                self.pool.live_of(key).rename(self.pool.name_temporary(trash.name))
         return self._deleting.spawn(self._delete_quietly(trash))
+
+    def _delete_subvolumes(self, trash: Path) -> int:
+        """Delete the subvolumes of a removed generation or volume. Return the bytes freed."""
+        if trash.is_relative_to(self.pool.root) and trash.exists():
+            for nested in btrfs.list_nested(trash.parent):
+                if nested.is_relative_to(trash):
+                    btrfs.delete_subvolume(nested)
+        if not (trash / POOLED).exists():
+            return 0
+        self._check_mounted()
+        freed_bytes = tree_bytes(subvolume := self.pool.name_temporary(trash.name))
+        btrfs.delete_subvolume(subvolume)
+        sync_file_system(self.pool.root)
+        return freed_bytes
 
     async def _delete_quietly(self, trash: Path) -> int | None:
         try:
             async with self._delete_lock:
-                freed_bytes = await asyncio.to_thread(_delete_with_spares, trash)
+                freed_bytes = await finish_in_thread(self._delete_subvolumes, trash)
+                freed_bytes += await asyncio.to_thread(_delete_with_spares, trash)
                 if await asyncio.to_thread(os.path.lexists, trash):
                     await self._volumes.delete_folder(trash)
                     return None
-        except (OSError, RuntimeFailed, RuntimeRefused) as error:
+        except (OSError, StepFailed, RuntimeFailed, RuntimeRefused) as error:
             log.warning("%s can't be deleted: %s", trash, error)
             return None
         return freed_bytes
@@ -264,6 +314,14 @@ def _delete_with_spares(trash: Path) -> int:
         freed_bytes += tree_bytes(folder)
         remove_tree(folder)
     return freed_bytes
+
+
+def _name_entries(entries: Iterable[Path]) -> frozenset[str]:
+    """Return the volumes that these entries store. A link counts even if its disk is missing."""
+    visible = (one for one in entries if not one.name.startswith("."))
+    return frozenset(
+        unquote(one.name) for one in visible if one.is_symlink() or (one / DATA).exists()
+    )
 
 
 def _list_folder(folder: Path) -> list[Path]:

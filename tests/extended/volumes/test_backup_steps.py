@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import mmap
 import shutil
+import subprocess
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,8 +15,9 @@ import pytest
 
 from swarm import api
 from swarm.security.certificates import Role
+from swarm.worker.volumes import restic
 from tests.support.linux.disks import mount_image, mount_tmpfs
-from tests.support.needs import OCI, TRANSFERS, needs
+from tests.support.needs import OCI, POOL, TRANSFERS, needs
 from tests.support.volumes.nodes import StepNode, StepNodes, mount_volume
 from tests.support.volumes.odd_files import describe_tree
 from tests.support.waiting import until
@@ -165,3 +168,72 @@ async def test_unsafe_folders_are_refused(disk: Path, site: BackupSite):
     assert "has files of" in await site.node.run(["/"], download=step)
     with mount_tmpfs(disk / "in", "1m"):
         assert "is mounted in it" in await site.node.run([str(disk)], download=step)
+
+
+@needs(*POOL)
+@pytest.mark.parametrize("site", ["oci", "docker"], indirect=True)
+async def test_pooled_volume_is_backed_up_without_a_pause(site: BackupSite):
+    node = site.node
+    await node.use_pool()
+    await site.start_task(WRITER, mount_volume())
+    await await_write(node.folder_of("data") / "log")
+    subvolume = node.create_volume("other", "old") / "inner"
+    await asyncio.to_thread(subprocess.check_call, ["btrfs", "subvolume", "create", subvolume])
+    result = await node.wait(site.start_backup(["data", "other"]))
+    assert (result.error, result.paused_ns) == ("", 0)
+    assert result.warning.startswith("The backup lacks the files in inner of volume other")
+    assert not list(node.store.pool.name_temporary().parent.iterdir())
+
+    await node.runtime.remove("task")
+    (node.folder_of("other") / "file").write_text("new")
+    assert await site.download(result.backup) == ""
+    await node.activate_next(["data", "other"])
+    assert node.folder_of("other").is_relative_to(node.store.pool.live_of("g2"))
+    assert (node.folder_of("other") / "file").read_text() == "old"
+
+
+@needs(*POOL)
+async def test_next_backup_of_pool_reads_only_changed_files(
+    site: BackupSite, monkeypatch: pytest.MonkeyPatch
+):
+    node, summaries = site.node, list[dict[str, Any]]()
+    parse = restic._parse_object
+
+    def record_summary(line: bytes) -> dict[str, Any]:
+        if "files_changed" in (status := parse(line)):
+            summaries.append(status)
+        return status
+
+    monkeypatch.setattr(restic, "_parse_object", record_summary)
+    await node.use_pool()
+    folder = node.create_volume("data", "unchanged")
+    (folder / "mapped").write_bytes(b"0")
+    with (folder / "mapped").open("r+b") as file, mmap.mmap(file.fileno(), 1) as mapped:
+        mapped[:] = b"1"
+        await asyncio.sleep(2.1)  # Only an older ctime is trusted.
+        (folder / "recent").write_text("x")
+        await node.wait(site.start_backup(["data"]))
+        mapped[:] = b"2"
+        backup = (await node.wait(site.start_backup(["data"]))).backup
+    assert summaries[1]["files_changed"] >= 1
+    assert summaries[1]["files_unmodified"] >= 1
+    assert await site.download(backup) == ""
+    assert (node.store.data_of("g2", "data") / "mapped").read_bytes() == b"2"
+
+
+@needs(*POOL)
+async def test_nodes_folder_is_restored_with_pooled_volume(site: BackupSite, tmp_path: Path):
+    node, folder = site.node, tmp_path / "photos"
+    await node.use_pool()
+    folder.mkdir()
+    node.dataset.volumes.add(name=str(folder), created=True)
+    names = ["data", str(folder)]
+    for one in (node.create_volume("data"), folder):
+        (one / "file").write_text("old")
+    backup = (await node.wait(site.start_backup(names))).backup
+    for one in (node.folder_of("data"), folder):
+        (one / "file").write_text("new")
+    assert await site.download(backup) == ""
+    await node.activate_next(names)
+    assert [(one / "file").read_text() for one in (node.folder_of("data"), folder)] == ["old"] * 2
+    assert node.store.read_generation("g1").volumes == set(names)

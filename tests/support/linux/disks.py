@@ -21,13 +21,13 @@ def mount_tmpfs(folder: Path, size: str) -> Iterator[Path]:
 
 
 @contextmanager
-def mount_image(folder: Path, kind: str) -> Iterator[Path]:
-    """Create the folder, and mount a new file system such as "xfs" with 400 MB on it."""
+def mount_image(folder: Path, kind: str, size_mib: int = 400) -> Iterator[Path]:
+    """Create the folder, and mount a new file system such as "xfs" on it."""
     require("root", "mount", f"mkfs.{kind}")
     folder.mkdir()
     image = folder.with_suffix(".img")
     with image.open("wb") as file:
-        file.truncate(400 << 20)
+        file.truncate(size_mib << 20)
     subprocess.run([f"mkfs.{kind}", "-q", image], check=True)
     subprocess.run(["mount", "-o", "loop", image, folder], check=True)
     try:

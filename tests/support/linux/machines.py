@@ -31,6 +31,7 @@ from swarm.worker.runtime.oci import cgroup
 from tests.support.needs import OCI, require
 from tests.support.paths import EXAMPLES, ROOT
 from tests.support.plugin import count_daemons
+from tests.support.volumes.pools import POOL_FREE_BYTES
 
 _NEEDED = shlex.join(sorted({str(ROOT), sys.prefix, sys.base_prefix}))
 _TEMPORARY = shlex.join(sorted({"/tmp", "/var/tmp", os.path.realpath(tempfile.gettempdir())}))
@@ -129,7 +130,8 @@ class Machine:
 
     def shell(self, script: str) -> str:
         """Run a script in a clean environment, and return its output. No command may fail."""
-        return self.run("env", "-i", "HOME=/root", f"PATH={_PATH}", "bash", "-ec", script)
+        env = ("HOME=/root", f"PATH={_PATH}", f"SWARMD_POOL_FREE_BYTES={POOL_FREE_BYTES}")
+        return self.run("env", "-i", *env, "bash", "-ec", script)
 
     def path(self, path: str) -> Path:
         """Return the path at which this process sees a file of the host."""

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm import api
+from swarm.host.background import cancel_and_wait
 from swarm.images.layout import Layout
 from swarm.security.certificates import KeyPair, Role, create_root
 from swarm.worker.api.guard import Guard
@@ -53,6 +54,7 @@ class StepNode:
         self.store.pool.free_bytes_max = POOL_FREE_BYTES
         self.inventory = Inventory(self.store, self.runtime.volumes, self, folder)
         self.dataset = api.Dataset(id="d", generation={"id": "g1"})
+        self.to_pool = False  # If True, the next generation is in the pool.
         self.tasks: dict[str, TaskStateMachine] = {}
         self.backups = folder / "backups"
         self.images = NodeImages(layout, self.id, self.runtime, lambda: self.bundle, lambda: None)
@@ -67,6 +69,7 @@ class StepNode:
         service = VolumeNode(self.steps, sizes, lambda: None, self.guard)
         self.server = AgentServer(self.guard, lambda: self.bundle, service)
         self.address = api.VolumePeerAddress(node_id=self.id, hostname=folder.name)
+        self._watching: asyncio.Task[None] | None = None
         self._result_by_step_id: dict[str, asyncio.Future[api.StepResult]] = {}
 
     @property
@@ -104,6 +107,7 @@ class StepNode:
             id=step_id, transfer_id=transfer_id, volumes=self.list_rows(volumes), **action
         )
         step.generation_id, step.next_id = self.generation_id, self.next_id
+        step.to_pool |= self.to_pool
         self.steps.perform_effect(effects.RunStep(step))
         return step_id
 
@@ -125,6 +129,7 @@ class StepNode:
         names = dict.fromkeys([*(row.name for row in self.dataset.volumes), *replaced])
         takes = {name: source_id if name in replaced else self.generation_id for name in names}
         generation = api.Generation(id=self.next_id, ancestors=[f"{self.generation_id}.0"])
+        generation.is_in_pool = self.to_pool
         generation.takes.update({name: key for name, key in takes.items() if key})
         return api.Dataset(id="d", generation=generation, volumes=self.list_rows([*names]))
 
@@ -132,6 +137,12 @@ class StepNode:
         await store_manifest(self.store, self.dataset)
         await store_manifest(self.store, dataset := self.plan_next(replaced, source_id))
         self.dataset = dataset
+
+    async def use_pool(self) -> None:
+        """Put the dataset, which has no volumes yet, and its later generations into the pool."""
+        self.to_pool = self.dataset.generation.is_in_pool = True
+        await store_manifest(self.store, self.dataset)
+        self._watching = asyncio.create_task(self.store.pool.watch(lambda _: None))
 
     def folder_of(self, name: str) -> Path:
         return self.store.data_of(self.generation_id, name)
@@ -160,6 +171,7 @@ class StepNode:
         return b"".join([line.data async for line in self.runtime.logs(task_id, LogQuery())])
 
     async def close(self) -> None:
+        await cancel_and_wait(self._watching)
         await self.steps.close()
         await self.server.stop()
         for found in await self.runtime.list():
