@@ -11,10 +11,10 @@ from swarm.manager.api.request_metrics import API_REQUESTS
 from swarm.manager.leader_metrics import LEADER_ONLY
 from swarm.manager.metrics import EVERY_MANAGER
 from swarm.node.metrics import EVERY_NODE
-from swarm.worker.metrics import ACTIONS, CONTAINERS
+from swarm.worker.metrics import ACTIONS, CONTAINERS, STANDBYS
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "reference" / "metrics.md"
-_GROUPS = (EVERY_NODE, CONTAINERS, ACTIONS, EVERY_MANAGER, API_REQUESTS, LEADER_ONLY)
+_GROUPS = (EVERY_NODE, CONTAINERS, STANDBYS, ACTIONS, EVERY_MANAGER, API_REQUESTS, LEADER_ONLY)
 _INTRODUCTION = """\
 # Metrics
 

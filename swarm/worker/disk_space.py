@@ -173,10 +173,10 @@ class DiskSpace:
     async def _remove_images(
         self, chosen: Sequence[LocalImage], images: Sequence[LocalImage]
     ) -> tuple[list[LocalImage], int]:
-        """Remove the chosen images unless a task uses them. Return those removed, and the bytes."""
+        """Remove the chosen images that no task or failover needs. Return them, and the bytes."""
         keys = {key for image in chosen for key in cleanup.keys_of(image, images)}
         async with self._images.pause_tasks(keys), self._images.builder.pause_builds() as is_idle:
-            held = cleanup.held_keys(self._machine_by_id.values())
+            held = cleanup.held_keys(self._machine_by_id.values()) | self._images.standby_keys
             free = [
                 image
                 for image in chosen

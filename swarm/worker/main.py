@@ -358,11 +358,12 @@ class Process:
         background.spawn(disk.watch(lambda: self._config.clean_disk_above))
         background.spawn(usage.run())
         store.start()
+        steps.start()
         background.spawn(control.serve(state))
         if config.serves_metrics:
             from swarm.worker.metrics import AgentMetrics
 
-            background.spawn(AgentMetrics(core.tasks, runtime).serve(state))
+            background.spawn(AgentMetrics(core, config.node_id, runtime).serve(state))
         commands = asyncio.create_task(self._read_commands(stdin))
         try:
             agent.deliver(

@@ -42,9 +42,9 @@ from swarm.worker.actions import (
     NETWORK_ACTIONS,
     Durations,
 )
-from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.runtime.driver import Runtime, Stats, Traffic
 from swarm.worker.runtime.measured import measure_node_traffic
+from swarm.worker.volumes.inventory import AgentView, measure_copy_ages
 
 # The agent drops a request after this time. swarmd stops waiting for the answer much earlier.
 _ANSWER_TIMEOUT_S = 10.0
@@ -141,6 +141,15 @@ _STATE = CONTAINERS.define(
     (*_LABELS, "state"),
 )
 
+STANDBYS = MetricGroup("Standbys")
+_COPY_AGE = STANDBYS.define(
+    "swarm_standby_copy_age_seconds",
+    "gauge",
+    "Age of the copy that this node has as a standby. A failover would lose the later writes. "
+    "`owner` is the stack or the service that has the data.",
+    ("owner", "dataset_id"),
+)
+
 ACTIONS = MetricGroup("Actions of a node")
 _CONTAINER_ACTIONS = ACTIONS.define(
     "engine_daemon_container_actions_seconds",
@@ -177,10 +186,11 @@ class _Container:
 
 
 class AgentMetrics:
-    """Measures the running containers whenever swarmd asks. `tasks` is the agent's live table."""
+    """Measures the running containers whenever swarmd asks."""
 
-    def __init__(self, tasks: Mapping[str, TaskStateMachine], runtime: Runtime) -> None:
-        self._tasks = tasks
+    def __init__(self, agent: AgentView, node_id: str, runtime: Runtime) -> None:
+        self._agent = agent
+        self._node_id = node_id
         self._runtime = runtime
         self._answers = Background()
 
@@ -210,12 +220,20 @@ class AgentMetrics:
         containers = await self._measure_containers()
         node_traffic = await asyncio.to_thread(measure_node_traffic)
         metrics = chain(_container_metrics(containers, node_traffic), _action_metrics())
-        return await encode_metrics(metrics, text_format)
+        return await encode_metrics(chain(metrics, [self._measure_copies()]), text_format)
+
+    def _measure_copies(self) -> Metric:
+        ages_ns = measure_copy_ages(self._agent)
+        return _COPY_AGE.with_series(
+            ((pair.owner.name, key), ages_ns[key] / NS_PER_SECOND)
+            for key, pair in self._agent.pairs.items()
+            if pair.standby.node_id == self._node_id and key in ages_ns
+        )
 
     async def _measure_containers(self) -> list[_Container]:
         running = {
             task_id: (_label_values(machine.task, machine.spec), machine.running.started_at_ns)
-            for task_id, machine in self._tasks.items()
+            for task_id, machine in self._agent.tasks.items()
             if machine.spec is not None and machine.running is not None
         }
         measured = await self._runtime.stats(list(running))

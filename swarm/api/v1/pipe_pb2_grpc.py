@@ -51,8 +51,8 @@ class VolumePeerServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Pipe(self, request_iterator, context):
-        """A worker may call this only while the node runs a step that names it. Otherwise the call fails
-        with NOT_FOUND.
+        """A worker may call this only while the node runs a step that names it, or is the standby of
+        its dataset. Otherwise the call fails with NOT_FOUND.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

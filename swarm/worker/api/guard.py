@@ -66,6 +66,7 @@ _RULE_BY_METHOD: Final = {
     "/swarm.api.v1.VolumeNode/Remove": _ANY_MANAGER,
     "/swarm.api.v1.VolumeNode/WriteArchive": _ANY_MANAGER,
     "/swarm.api.v1.VolumePeer/Pipe": _ANY_NODE,  # The node's steps say who may open a pipe.
+    "/swarm.api.v1.VolumePeer/RenewLeases": _ANY_NODE,
 }
 _ROLES_BY_METHOD: Final = {method: rule.roles for method, rule in _RULE_BY_METHOD.items()}
 

@@ -10,8 +10,11 @@ from swarm import api
 from swarm.api.v1.pipe_pb2_grpc import VolumePeerServicer, add_VolumePeerServicer_to_server
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeServicer, add_VolumeNodeServicer_to_server
 from swarm.host.disk import FatalDiskError
+from swarm.model.calls.message_limits import clamp_message
+from swarm.model.limits import FROM_NODE
 from swarm.worker.api.guard import Context, Guard
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
+from swarm.worker.volumes.inventory import measure_copy_ages
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
 from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import Steps
@@ -43,7 +46,8 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
         self._rescan()
         volumes = await self._steps.inventory.list_volumes()
         self._sizes.fill_sizes(volumes)
-        return api.NodeVolumesResponse(volumes=volumes)
+        ages_ns = measure_copy_ages(self._steps.inventory.agent)
+        return api.NodeVolumesResponse(volumes=volumes, copy_ages_ns=ages_ns)
 
     async def Measure(  # type: ignore[override]
         self, request: api.NodeGenerationsRequest, context: Context
@@ -109,3 +113,10 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
         self, request_iterator: AsyncIterator[api.PipeRequest], context: Context
     ) -> None:
         await self._steps.receiver.serve_pipe(self._guard.identify_caller(context), context)
+
+    async def RenewLeases(  # type: ignore[override]
+        self, request: api.Leases, context: Context
+    ) -> api.Leases:
+        clamp_message(request, FROM_NODE)
+        node_id = self._guard.identify_caller(context).node_id
+        return self._steps.inventory.agent.grant_leases(node_id, request)

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import random
 from collections import Counter
-from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
@@ -88,6 +88,8 @@ class NodeImages:
         )
         self.builder = NodeBuilder(runtime, self.store, self.fetcher, self.insecure, connect_build)
         self._keeping: dict[str, asyncio.Task[None]] = {}
+        # Maps an image and its credentials to the task that fetches it for a failover.
+        self._standby_fetches: dict[tuple[str, str], asyncio.Task[None]] = {}
         self._fetch_limit = asyncio.Semaphore(_REPLICA_FETCHES_MAX)
         self._removing = asyncio.Lock()
         self._removing_keys: Collection[str] = ()
@@ -126,15 +128,34 @@ class NodeImages:
         if self._keeping.get(digest) is task:
             del self._keeping[digest]
 
+    def keep_for_standby(self, auth_by_image: Mapping[str, str]) -> None:
+        """Fetch these images, and keep them in place of the previous ones."""
+        for key in self._standby_fetches.keys() - auth_by_image.items():
+            self._standby_fetches.pop(key).cancel()
+        for key in auth_by_image.items() - self._standby_fetches.keys():
+            fetching = self._retry_fetch(partial(self.fetch_image, *key))
+            self._standby_fetches[key] = self._background.spawn(fetching)
+
+    @property
+    def standby_keys(self) -> set[str]:
+        """The keys of the images that no cleanup may remove, because a failover needs them."""
+        return {image_key(image) for image, _ in self._standby_fetches}
+
     async def _fetch_replica(self, digest: str) -> None:
+        # The image may have been removed from the cluster in the meantime.
+        async def fetch() -> None:
+            with suppress(UnknownImage):
+                await self.fetcher.ensure_image(digest)
+
+        await self._retry_fetch(fetch)
+
+    async def _retry_fetch(self, fetch: Callable[[], Awaitable[None]]) -> None:
         pause_s = _RETRY_S
         while True:
             async with self._fetch_limit:
                 try:
-                    return await self.fetcher.ensure_image(digest)
-                except UnknownImage:
-                    return None  # The image was removed from the cluster in the meantime.
-                except RuntimeFailed as error:
+                    return await fetch()
+                except (RuntimeFailed, RuntimeRefused, OSError) as error:
                     log.warning("%s. Trying again.", str(error).rstrip("."))
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _RETRY_MAX_S)

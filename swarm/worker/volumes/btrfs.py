@@ -12,19 +12,65 @@ import struct
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 _RESIZE, _SUBVOL_CREATE, _SNAP_DESTROY = 0x50009403, 0x5000940E, 0x5000940F
 _SNAP_CREATE_V2, _SUBVOL_SETFLAGS = 0x50009417, 0x4008941A
 _GET_SUBVOL_ROOTREF, _INO_LOOKUP_USER = 0xD000943D, 0xD000943E
+_GET_SUBVOL_INFO, _SUBVOL_GETFLAGS, _FS_INFO = 0x81F8943C, 0x80089419, 0x8400941F
+_TREE_SEARCH, _TREE_SEARCH_V2, _INO_LOOKUP = 0xD0009411, 0xC0709411, 0xD0009412
+_SEND, _SET_RECEIVED_SUBVOL, _CLONE_RANGE = 0x40489426, 0xC0C89425, 0x4020940D
+_READING = (
+    _GET_SUBVOL_INFO, _SUBVOL_GETFLAGS, _FS_INFO, _TREE_SEARCH, _TREE_SEARCH_V2, _INO_LOOKUP,
+)  # fmt: skip
+# `btrfs send` and `btrfs receive` need these ioctls.
+SEND_IOCTLS = (*_READING, _SEND)
+RECEIVE_IOCTLS = (
+    *_READING, _SUBVOL_CREATE, _SNAP_CREATE_V2, _CLONE_RANGE, _SET_RECEIVED_SUBVOL,
+    _SUBVOL_SETFLAGS,
+)  # fmt: skip
 _SUBVOL_RDONLY = 2
 _ARGUMENT_BYTES = 4096
+_SUBVOLUME_INODE = 256
+
+
+class Subvolume(NamedTuple):
+    uuid: bytes
+    # A snapshot has the `uuid` of its source here.
+    parent_uuid: bytes
+    # These two are numbers of the file system's transactions. Only committed changes count.
+    created_in: int
+    changed_in: int
+    is_read_only: bool
+    is_received: bool
+
+
+def is_subvolume(path: Path) -> bool:
+    return not path.is_symlink() and path.is_dir() and path.stat().st_ino == _SUBVOLUME_INODE
+
+
+def describe_subvolume(path: Path) -> Subvolume:
+    answer = _call(path, _GET_SUBVOL_INFO, b"")
+    # The field ctransid would miss the writes that the kernel has replayed after a power cut.
+    fields = struct.unpack_from("280xQ8x16s16s24xQ8xQ", answer)
+    generation, uuid, parent_uuid, otransid, rtransid = fields
+    (flags,) = struct.unpack_from("Q", _call(path, _SUBVOL_GETFLAGS, b""))
+    is_read_only = bool(flags & _SUBVOL_RDONLY)
+    return Subvolume(uuid, parent_uuid, otransid, generation, is_read_only, bool(rtransid))
+
+
+def has_same_commit(source: Path, snapshot: Path) -> bool:
+    """Return True if the snapshot was taken of `source`, which has no committed change since."""
+    live, taken = describe_subvolume(source), describe_subvolume(snapshot)
+    return taken.parent_uuid == live.uuid and live.changed_in <= taken.created_in
 
 
 def create_subvolume(path: Path) -> None:
     """Create a subvolume that only root can enter, unless it exists."""
     with suppress(FileExistsError):
         _call_with_name(path.parent, _SUBVOL_CREATE, path.name)
-    path.chmod(0o700)
+    if path.stat().st_mode & 0o7777 != 0o700:  # Otherwise each call would write to the disk.
+        path.chmod(0o700)
 
 
 def take_snapshot(source: Path, target: Path, *, read_only: bool) -> None:
@@ -76,8 +122,10 @@ def _call(folder: Path, request: int, argument: bytes, tolerated: int = 0) -> by
     buffer = bytearray(argument.ljust(_ARGUMENT_BYTES, b"\0"))
     with _open_folder(folder) as descriptor:
         try:
-            # A positive result means that another operation, such as a balance, is running.
-            code = errno.EBUSY if fcntl.ioctl(descriptor, request, buffer) else 0
+            # A positive result of a resize means that another operation, such as a balance, is
+            # running. A search has such a result when it has reached the end of its tree.
+            is_positive = fcntl.ioctl(descriptor, request, buffer) > 0
+            code = errno.EBUSY if is_positive and request == _RESIZE else 0
         except OSError as error:
             code = error.errno or errno.EIO
     if code not in (0, tolerated):

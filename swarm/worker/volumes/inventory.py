@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -47,7 +48,23 @@ class AgentView(Protocol):
     @property
     def pending_generations(self) -> dict[str, str]: ...
 
+    @property
+    def pairs(self) -> Mapping[str, api.StandbyPair]: ...
+
+    @property
+    def copies(self) -> Mapping[str, api.StandbyCopy]: ...
+
     def is_removable(self, generation_id: str) -> bool: ...
+
+    def accepts_copy(self, node_id: str, label: api.CopyLabel) -> bool: ...
+
+    def grant_leases(self, node_id: str, request: api.Leases) -> api.Leases: ...
+
+
+def measure_copy_ages(agent: AgentView) -> dict[str, int]:
+    """Map a dataset's id to the age of the copy that the node has received, in nanoseconds."""
+    now_ns = time.time_ns()
+    return {key: max(0, now_ns - copy.taken_at_ns) for key, copy in agent.copies.items()}
 
 
 class Inventory:

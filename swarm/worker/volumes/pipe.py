@@ -44,7 +44,7 @@ _RETRY_CODES = (
 )
 SOCKETS = "/.swarm/pipes"
 
-_Call = grpc.aio.StreamStreamCall[api.PipeRequest, api.PipeResponse]
+Call = grpc.aio.StreamStreamCall[api.PipeRequest, api.PipeResponse]
 
 
 class Pipes:
@@ -133,7 +133,6 @@ class _Caller:
 
     def __init__(self, settings: Mapping[str, Any]) -> None:
         self._peer = api.VolumePeerAddress.FromString(bytes.fromhex(settings["peer"]))
-        self._name = self._peer.hostname or self._peer.node_id
         bundle = NodeBundle.from_texts(settings["bundle"])
         self._channel = node_channel(self._peer.address, self._peer.node_id, bundle)
         self._accept_timeout_s: float = settings["accept_timeout_s"]
@@ -155,46 +154,57 @@ class _Caller:
     async def _run_pipe(
         self, request: api.PipeRequest, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        end = api.PipeEnd(
-            error=f"The connection to node {self._name} has broken. Check that node, and try again."
-        )
+        end = api.PipeEnd(error=describe_end(self._peer, None))
         self._ends.append(end)
         try:
-            call = await self._open_call(request)
+            call = await open_call(self._channel, self._peer, request, self._accept_timeout_s)
             with suppress(grpc.aio.AioRpcError):
                 if (sent := await _carry(call, reader, writer)) is not None:
                     end.is_partial = sent.is_partial
-                    end.error = (
-                        sent.error and f"Node {self._name}: {printable(sent.error.encode())}"
-                    )
+                    end.error = describe_end(self._peer, sent)
         except StepFailed as error:
             end.error = str(error)
         finally:
             writer.close()
 
-    async def _open_call(self, request: api.PipeRequest) -> _Call:
-        """Return a call that the peer has accepted, or raise StepFailed."""
-        code, details = grpc.StatusCode.UNAVAILABLE, ""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(self._accept_timeout_s):
-                while code in _RETRY_CODES:
-                    call = VolumePeerStub(self._channel).Pipe()
-                    with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
-                        await call.write(request)
-                        if await call.read() is not grpc.aio.EOF:
-                            return call
-                    code, details = await call.code(), await call.details()
-                    await asyncio.sleep(_RETRY_S)
-        if code == grpc.StatusCode.UNAVAILABLE:
-            raise StepFailed(
-                f"Node {self._name} can't be reached at {self._peer.address}. Check that it is up, "
-                "and that no firewall blocks this port."
-            )
-        raise StepFailed(f"Node {self._name} refuses: {printable(details.encode())}")
+
+async def open_call(
+    channel: grpc.aio.Channel, peer: api.VolumePeerAddress, first: api.PipeRequest, timeout_s: float
+) -> Call:
+    """Return a call that the peer has accepted, or raise StepFailed."""
+    code, details = grpc.StatusCode.UNAVAILABLE, ""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            while code in _RETRY_CODES:
+                call = VolumePeerStub(channel).Pipe()
+                with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
+                    await call.write(first)
+                    if await call.read() is not grpc.aio.EOF:
+                        return call
+                code, details = await call.code(), await call.details()
+                await asyncio.sleep(_RETRY_S)
+    if code == grpc.StatusCode.UNAVAILABLE:
+        raise StepFailed(
+            f"Node {_name_peer(peer)} can't be reached at {peer.address}. Check that it is up, "
+            "and that no firewall blocks this port."
+        )
+    raise StepFailed(f"Node {_name_peer(peer)} refuses: {printable(details.encode())}")
+
+
+def describe_end(peer: api.VolumePeerAddress, end: api.PipeEnd | None) -> str:
+    """Return a pipe's error, or "" if it has none. `end` is None if the peer has sent no result."""
+    name = _name_peer(peer)
+    if end is None:
+        return f"The connection to node {name} has broken. Check that node, and try again."
+    return end.error and f"Node {name}: {printable(end.error.encode())}"
+
+
+def _name_peer(peer: api.VolumePeerAddress) -> str:
+    return peer.hostname or peer.node_id
 
 
 async def _carry(
-    call: _Call, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    call: Call, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> api.PipeEnd | None:
     """Copy bytes in both directions, and return the peer's result if it sends one."""
     sending = asyncio.create_task(_send(reader, call))
@@ -212,7 +222,7 @@ async def _carry(
         await cancel_and_wait(sending)
 
 
-async def _send(reader: asyncio.StreamReader, call: _Call) -> None:
+async def _send(reader: asyncio.StreamReader, call: Call) -> None:
     with suppress(ConnectionError):
         while data := await reader.read(PIPE_CHUNK_BYTES_MAX):
             await call.write(api.PipeRequest(data=data))

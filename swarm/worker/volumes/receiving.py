@@ -1,4 +1,4 @@
-"""The receiving end of pipes, which runs rsync or sftp-server for another node.
+"""The receiving end of pipes, which runs rsync, sftp-server or btrfs for another node.
 
 See docs/design/data.md.
 """
@@ -27,11 +27,13 @@ from swarm.security.certificates import Role
 from swarm.security.roles import Peer
 from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.volumes import rsync
+from swarm.worker.volumes.copies import Copies
+from swarm.worker.volumes.copy_receiver import CopyReceiver
+from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
 from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.sandbox import Sandbox, check_root, disk_full, feed, printable
 from swarm.worker.volumes.sftp import SFTP_SERVER, SftpWatcher
-from swarm.worker.volumes.store import Store
 
 # A caller has this long to name its program, and to hang up after the program's end.
 _CALLER_TIMEOUT_S = 10.0
@@ -61,8 +63,10 @@ class _Permit:
 class Receiver:
     """Accepts pipes. It stores each repository in `backups`/TARGET/REPOSITORY."""
 
-    def __init__(self, store: Store, backups: Path) -> None:
-        self._store = store
+    def __init__(self, inventory: Inventory, copies: Copies, backups: Path) -> None:
+        self._store = inventory.store
+        self._agent = inventory.agent
+        self._copy_receiver = CopyReceiver(copies, inventory.agent)
         self._backups = backups
         self._permit_by_step_id: dict[str, _Permit] = {}
         self._pipes_by_node_id = Counter[str]()
@@ -77,7 +81,9 @@ class Receiver:
             await uninterrupted(cancel_and_wait(*permit.programs))
 
     async def serve_pipe(self, caller: Peer, context: _Context) -> None:
-        if self._pipes_by_node_id[caller.node_id] >= PIPES_PER_NODE_MAX:
+        # Each dataset's copies have a pipe of their own.
+        datasets = sum(pair.node_id == caller.node_id for pair in self._agent.pairs.values())
+        if self._pipes_by_node_id[caller.node_id] >= PIPES_PER_NODE_MAX + datasets:
             await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "Too many pipes are open.")
         self._pipes_by_node_id[caller.node_id] += 1
         try:
@@ -94,12 +100,16 @@ class Receiver:
         permit = next((one for one in permits if one.allows(caller.node_id, first)), None)
         if first.HasField("repository") and caller.role is Role.MANAGER:
             permit = _Permit(api.VolumeStep())
+        if first.HasField("copy"):
+            if not self._agent.accepts_copy(caller.node_id, first.copy.label):
+                await context.abort(grpc.StatusCode.NOT_FOUND, "It isn't this dataset's standby.")
+            permit = _Permit(api.VolumeStep())
         if permit is None:
             await context.abort(
                 grpc.StatusCode.NOT_FOUND, "It has no such transfer with this node."
             )
         stream = _Stream(context)
-        program = asyncio.create_task(self._run_program(permit, first, stream))
+        program = asyncio.create_task(self._run_program(caller, permit, first, stream))
         permit.programs.add(program)
         try:
             await asyncio.wait([program])
@@ -110,10 +120,13 @@ class Receiver:
         await stream.finish(withdrawn if program.cancelled() else program.result())
 
     async def _run_program(
-        self, permit: _Permit, first: api.PipeRequest, stream: _Stream
+        self, caller: Peer, permit: _Permit, first: api.PipeRequest, stream: _Stream
     ) -> api.PipeEnd:
         try:
             await stream.write(api.PipeResponse())
+            if first.HasField("copy"):
+                await self._copy_receiver.receive_copy(caller.node_id, first.copy, stream)
+                return api.PipeEnd()
             if first.HasField("repository"):
                 return await self._serve_repository(first.repository, stream)
             async with permit.lock:
@@ -171,13 +184,14 @@ class Receiver:
 class _Stream:
     """One call of `VolumePeer.Pipe`.
 
-    gRPC forbids a new write while a cancelled one is pending. So each write is a task that survives
-    the cancellation of its caller.
+    gRPC forbids a new write or read while a cancelled one is pending. So each is a task that
+    survives the cancellation of its caller.
     """
 
     def __init__(self, context: _Context) -> None:
         self._context = context
         self._writing: asyncio.Future[None] | None = None
+        self._reading: asyncio.Future[api.PipeRequest | None] | None = None
 
     async def write(self, response: api.PipeResponse) -> None:
         if self._writing is not None:
@@ -189,6 +203,17 @@ class _Stream:
         # If the caller is gone, gRPC cancels the whole call.
         with suppress(grpc.aio.BaseError, grpc.aio.InternalError):
             await self._context.write(response)
+
+    async def read_message(self) -> api.PipeRequest | None:
+        """Return the next message, or None at the end. A cancelled call loses no message."""
+        self._reading = self._reading or asyncio.ensure_future(self._read_quietly())
+        message = await asyncio.shield(self._reading)
+        self._reading = None
+        return message
+
+    async def _read_quietly(self) -> api.PipeRequest | None:
+        with suppress(grpc.aio.BaseError, grpc.aio.InternalError):
+            return await self._context.read() or None
 
     async def read(self) -> AsyncIterator[bytes]:
         while request := await self._context.read():

@@ -23,7 +23,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
@@ -38,6 +38,7 @@ from swarm.worker.runtime.processes import ProcessId, wait_gone
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.pool_file import is_disk_full
 from swarm.worker.volumes.programs import find_program
+from swarm.worker.volumes.seccomp import compile_filter
 from swarm.worker.volumes.stalls import watch_session
 
 _PACKAGE = Path(__file__).resolve().parents[2]
@@ -94,6 +95,10 @@ class Sandbox:
     is_urgent: bool = False
     # If True, `run` doesn't end a program that makes no progress.
     may_idle: bool = False
+    # With any of these, the program has CAP_SYS_ADMIN, and a seccomp filter forbids other ioctls.
+    admin_ioctls: tuple[int, ...] = ()
+    # Only a program that follows no links may have /proc.
+    has_proc: bool = False
 
     async def run(
         self,
@@ -178,17 +183,22 @@ class Sandbox:
         prefix = (*_OOM_SCORE, *(() if self.is_urgent else _LOW_PRIORITY))
         reader, writer = os.pipe()
         with os.fdopen(reader, "rb") as info:
-            try:
-                # bubblewrap writes to this pipe once it is tied to its parent. If the agent has
+            with ExitStack() as passed:
+                passed.callback(os.close, writer)
+                fd_by_flag = {"--info-fd": writer}
+                if self.admin_ioctls:
+                    fd_by_flag["--seccomp"] = program = os.memfd_create("seccomp")
+                    passed.callback(os.close, program)
+                    os.pwrite(program, compile_filter(self.admin_ioctls), 0)
+                flags = [word for flag, fd in fd_by_flag.items() for word in (flag, str(fd))]
+                # bubblewrap writes to the pipe once it is tied to its parent. If the agent has
                 # died before that, the write fails and the program never starts.
                 process = await asyncio.create_subprocess_exec(
-                    *prefix, command[0], "--info-fd", str(writer), *command[1:],
+                    *prefix, command[0], *flags, *command[1:],
                     env={**self.env, "PATH": "/usr/bin:/bin", "HOME": "/", "LC_ALL": "C"},
-                    stdin=stdin, stdout=stdout, stderr=PIPE, pass_fds=[writer],
+                    stdin=stdin, stdout=stdout, stderr=PIPE, pass_fds=[*fd_by_flag.values()],
                     start_new_session=True, limit=_LINE_BYTES_MAX,
                 )  # fmt: skip
-            finally:
-                os.close(writer)
             try:
                 pid: int = (await asyncio.to_thread(json.load, info))["child-pid"]
                 return process, ProcessId(pid, start_time(pid))
@@ -201,6 +211,8 @@ class Sandbox:
             "--unshare-uts", "--hostname", self.hostname,
             *(() if self.has_network else ["--unshare-net"]), "--cap-drop", "ALL",
             *(word for name in _CAPABILITIES for word in ("--cap-add", f"CAP_{name}")),
+            *(["--cap-add", "CAP_SYS_ADMIN"] if self.admin_ioctls else ()),
+            *(["--proc", "/proc", "--remount-ro", "/proc"] if self.has_proc else ()),
             *(word for mount in self._list_mounts(program) for word in mount),
             "--remount-ro", "/", "--chdir", "/", "--", program, *arguments,
         ]  # fmt: skip
@@ -292,7 +304,10 @@ async def _end(
     if first is not None:
         await wait_gone(first)
     # asyncio waits for the end of the pipes, and misses it while their buffers are full.
-    process._transport.close()  # pyright: ignore  # noqa: SLF001 - no other way
+    # Closing the whole transport would reap the process behind asyncio's back.
+    transport: asyncio.SubprocessTransport = vars(process)["_transport"]
+    for pipe in filter(None, map(transport.get_pipe_transport, (0, 1, 2))):
+        pipe.close()
     await process.wait()
     if watcher is not None and not watcher.cancelled():
         watcher.result()

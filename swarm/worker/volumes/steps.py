@@ -28,10 +28,12 @@ from swarm.security.node_keys import NodeBundle
 from swarm.worker.core import effects, events
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.driver import Runtime
-from swarm.worker.volumes import places, rsync
+from swarm.worker.volumes import copy_sender, places, rsync
 from swarm.worker.volumes.activation import store_manifest
+from swarm.worker.volumes.copies import Copies
 from swarm.worker.volumes.imports import Importer
 from swarm.worker.volumes.inventory import Inventory
+from swarm.worker.volumes.leases import LeaseCaller
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed, describe_failure
 from swarm.worker.volumes.pipe import open_pipes
 from swarm.worker.volumes.places import check_name
@@ -59,18 +61,26 @@ class StepDependencies:
 
 
 class Steps:
-    """Performs the agent's effects for generations and transfers."""
+    """Performs the agent's effects for generations, transfers and standbys."""
 
     def __init__(self, dependencies: StepDependencies) -> None:
         self._node = dependencies
         self.inventory = dependencies.inventory
         self._store = self.inventory.store
-        self.receiver = Receiver(self._store, dependencies.backups)
+        self._copies = Copies(self._store, dependencies.deliver)
+        self._sender = copy_sender.CopySender(self._copies, dependencies.bundle)
+        self._leases = LeaseCaller(dependencies.bundle, dependencies.deliver)
+        self.receiver = Receiver(self.inventory, self._copies, dependencies.backups)
         self.importer = Importer(self.inventory)
         self._background = Background()
         self._task_by_step_id: dict[str, asyncio.Task[None]] = {}
+        self._dataset_id_by_copy: dict[asyncio.Task[str], str] = {}
         self._progress_by_step_id: dict[str, api.TransferProgress] = {}
         self._live_uploads: LiveUploads = {}
+
+    def start(self) -> None:
+        """Begin to report the copies that the node has."""
+        self._background.spawn(self._copies.report_all())
 
     def perform_effect(self, effect: effects.DataEffect) -> None:
         match effect:
@@ -88,6 +98,44 @@ class Steps:
                 task = self._task_by_step_id.get(step_id)
                 if task is not None and not task.cancelling():
                     task.cancel()
+            case _:
+                self._perform_for_standby(effect)
+
+    def _perform_for_standby(self, effect: effects.StandbyEffect) -> None:
+        match effect:
+            case effects.SendCopy(copy):
+                task = self._background.spawn(self._send_copy(copy))
+                self._dataset_id_by_copy[task] = copy.label.dataset_id
+                task.add_done_callback(self._report_copy_end)
+            case effects.CancelCopy(dataset_id):
+                for task, key in self._dataset_id_by_copy.items():
+                    if key == dataset_id and not task.cancelling():
+                        task.cancel()
+            case effects.DeleteCopies(dataset_id):
+                self._background.spawn(self._delete_copies(dataset_id))
+            case effects.KeepStandbyImages(images):
+                self._node.images.keep_for_standby(images)
+            case effects.AskStandby(standby, request):
+                self._background.spawn(self._leases.ask_standby(standby, request))
+
+    async def _send_copy(self, copy: api.CopyStep) -> str:
+        try:
+            await self._sender.send_copy(copy, copy_sender.ACCEPT_TIMEOUT_S)
+        except Exception as error:
+            return describe_failure(error)[:ERROR_LENGTH_MAX]
+        return ""
+
+    def _report_copy_end(self, task: asyncio.Task[str]) -> None:
+        error = "The copy was cancelled." if task.cancelled() else task.result()
+        self._node.deliver(events.CopySent(self._dataset_id_by_copy.pop(task), error))
+
+    async def _delete_copies(self, dataset_id: str) -> None:
+        try:
+            await self._copies.delete_all(dataset_id)
+        except Exception as error:
+            self._node.deliver(events.CopiesDeleted(dataset_id, describe_failure(error)))
+        else:
+            self._node.deliver(events.CopiesDeleted(dataset_id))
 
     async def _list_generations(self) -> None:
         try:
@@ -133,6 +181,8 @@ class Steps:
     async def close(self) -> None:
         """End all steps. The agent must ignore their results, because the next one takes over."""
         await self._background.cancel()
+        await self._copies.close()
+        await self._leases.close()
         await self._store.close()
 
     async def _run_step(self, step: api.VolumeStep, result: api.StepResult) -> None:
@@ -199,6 +249,10 @@ class Steps:
                     await self._node.images.fetch_image(image, registry_auth)
             case "send":
                 await rsync.send(step, self.inventory, self._node.bundle(), progress)
+            case "copy":
+                await self._copy(step, progress)
+            case "take_over":
+                return await self._copies.take_over(step.take_over.label, step.next_id)
             case "import_files":
                 await self.importer.import_files(step, progress)
             case "check":
@@ -206,6 +260,13 @@ class Steps:
             case _:
                 raise StepFailed("The node's swarmd is too old for this transfer. Upgrade it.")
         return None
+
+    async def _copy(self, step: api.VolumeStep, progress: ReportProgress) -> None:
+        await self._store.pool.open()
+        volumes = [volume for volume in step.volumes if not places.path_of(volume)]
+        folders = await self.inventory.find_data(step.copy.label.generation_id, volumes)
+        await self.inventory.check_no_outside_writer(folders)
+        await self._sender.send_for_step(step.copy, progress)
 
     async def _back_up(self, step: api.VolumeStep, progress: ReportProgress) -> api.StepResult:
         from swarm.worker.volumes.backup import Backup

@@ -56,21 +56,38 @@ class StepNode:
         self.dataset = api.Dataset(id="d", generation={"id": "g1"})
         self.to_pool = False  # If True, the next generation is in the pool.
         self.tasks: dict[str, TaskStateMachine] = {}
+        self.pairs: dict[str, api.StandbyPair] = {}
+        self.copies: dict[str, api.StandbyCopy] = {}
+        self.events = asyncio.Queue[events.Event]()
         self.backups = folder / "backups"
         self.images = NodeImages(layout, self.id, self.runtime, lambda: self.bundle, lambda: None)
+        self.guard = Guard("cluster", lambda: self.bundle)
+        self.address = api.VolumePeerAddress(node_id=self.id, hostname=folder.name)
+        self._result_by_step_id: dict[str, asyncio.Future[api.StepResult]] = {}
+        self._watching: asyncio.Task[None] | None = None
+        self._create_agent()
+
+    def _create_agent(self) -> None:
         self.steps = Steps(
             StepDependencies(
-                self.runtime, self.inventory, self.backups, self.id, folder.name,
+                self.runtime, self.inventory, self.backups, self.id, self.address.hostname,
                 lambda: self.bundle, self.images, self._on_event,
             )
         )  # fmt: skip
-        self.guard = Guard("cluster", lambda: self.bundle)
         sizes = VolumeSizes(self.inventory.list_volumes)
         service = VolumeNode(self.steps, sizes, lambda: None, self.guard)
         self.server = AgentServer(self.guard, lambda: self.bundle, service)
-        self.address = api.VolumePeerAddress(node_id=self.id, hostname=folder.name)
-        self._watching: asyncio.Task[None] | None = None
-        self._result_by_step_id: dict[str, asyncio.Future[api.StepResult]] = {}
+
+    async def stop_agent(self) -> None:
+        await self.server.stop()
+        await self.steps.close()
+
+    async def start_agent(self) -> None:
+        """Start a new agent at the same address. It knows only what is on the disk."""
+        self.copies.clear()
+        self._create_agent()
+        await self.server.start("127.0.0.1", int(self.address.address.rpartition(":")[2]))
+        self.steps.start()
 
     @property
     def datasets(self) -> dict[str, api.Dataset]:
@@ -91,6 +108,14 @@ class StepNode:
     def is_removable(self, generation_id: str) -> bool:
         return generation_id != self.generation_id
 
+    def accepts_copy(self, node_id: str, label: api.CopyLabel) -> bool:
+        return self.pairs.get(label.dataset_id, api.StandbyPair()).node_id == node_id
+
+    def grant_leases(self, node_id: str, request: api.Leases) -> api.Leases:
+        own = {pair.generation_id for pair in self.pairs.values() if pair.node_id == node_id}
+        granted = [key for key in request.generation_ids if key in own]
+        return api.Leases(request_number=request.request_number, generation_ids=granted)
+
     def list_rows(self, names: Sequence[str]) -> list[api.DatasetVolume]:
         known = {row.name: row for row in self.dataset.volumes}
         return [known.get(name) or api.DatasetVolume(name=name, created=True) for name in names]
@@ -98,6 +123,10 @@ class StepNode:
     def _on_event(self, event: events.Event) -> None:
         if isinstance(event, events.StepEnded):
             self._result_by_step_id[event.result.step_id].set_result(event.result)
+        elif isinstance(event, events.CopyStored):
+            self.copies[event.copy.label.dataset_id] = event.copy
+        else:
+            self.events.put_nowait(event)
 
     def start(self, volumes: Sequence[str] = (), transfer_id: str = TRANSFER, **action: Any) -> str:
         """Start a step such as `check={}`, and return its id."""

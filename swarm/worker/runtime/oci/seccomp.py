@@ -25,7 +25,7 @@ ARCHITECTURES: Mapping[str, Sequence[str]] = {
     "aarch64": ("SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"),
 }
 # These are the CLONE_NEW* flags of clone(2), which create namespaces.
-_NAMESPACE_FLAGS = 0x7E020000
+NAMESPACE_FLAGS = 0x7E020000
 # A container can open sockets of all families except AF_ALG (38), which exposes the kernel's crypto
 # code, and AF_VSOCK (40), which reaches the hypervisor. The kernel ignores the upper half of the
 # argument, so a rule such as "not 40" could be bypassed.
@@ -56,7 +56,7 @@ def default_profile(capabilities: Collection[str], program: str = "runc") -> dic
     if "clone" not in allowed:
         index = 1 if platform.machine() == "s390x" else 0
         rules += [
-            _allow_if("clone", op="SCMP_CMP_MASKED_EQ", value=_NAMESPACE_FLAGS, index=index),
+            _allow_if("clone", op="SCMP_CMP_MASKED_EQ", value=NAMESPACE_FLAGS, index=index),
             # Seccomp can't inspect clone3's flags, so return ENOSYS to make programs use clone
             # instead.
             {"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": errno.ENOSYS},

@@ -1,0 +1,168 @@
+"""Receives a copy as a standby. The stream is hostile (SECURITY.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shutil
+import time
+from collections import Counter
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Protocol
+
+from swarm import api
+from swarm.host.uninterrupted import finish_in_thread, uninterrupted
+from swarm.images.room import is_disk_full_error
+from swarm.model.limits import FROM_NODE
+from swarm.worker.volumes import btrfs, stalls
+from swarm.worker.volumes.copies import RECEIVE_FAILED, RECEIVE_FAILURES_MAX, SNAPSHOTS, Copies
+from swarm.worker.volumes.inventory import AgentView
+from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.places import check_name
+from swarm.worker.volumes.pool_file import room_bytes
+from swarm.worker.volumes.sandbox import Sandbox, disk_full
+from swarm.worker.volumes.store import DATA
+
+_SNAPSHOT_NAME = re.compile("[0-9a-f]{16}")
+_PINS = "/.swarm/pins"
+# btrfs counts unsynced data as free space, and the snapshots of other datasets wait for that data.
+_UNSYNCED_BYTES_MAX = 128 << 20
+# Several streams may be using the same free space.
+_ROOM_PARTS = 4
+_ROOM_BYTES_MIN = 4 << 20
+_INCOMPLETE = "The copy's stream is incomplete or out of order."
+
+
+class CopyStream(Protocol):
+    async def read_message(self) -> api.PipeRequest | None: ...
+
+    async def write(self, response: api.PipeResponse) -> None: ...
+
+
+class CopyReceiver:
+    def __init__(self, copies: Copies, agent: AgentView) -> None:
+        self._copies = copies
+        self._pool = copies.pool
+        self._agent = agent
+        self._failures_by_dataset_id = Counter[str]()
+
+    async def receive_copy(self, node_id: str, pipe: api.CopyPipe, stream: CopyStream) -> None:
+        """Return once the copy is durable. A newer stream of the dataset cancels this call."""
+        dataset_id = pipe.label.dataset_id
+        async with self._copies.hold(dataset_id, is_stream=True):
+            self._check_caller(node_id, pipe.label)
+            folder = await self._pool.make_copies_folder(dataset_id)
+            try:
+                await self._copies.delete_leftovers(dataset_id)
+                record = await self._receive_snapshot(pipe, folder, stream)
+                self._check_caller(node_id, pipe.label)
+                await self._copies.store_record(record)
+                del self._failures_by_dataset_id[dataset_id]
+            finally:
+                await uninterrupted(self._copies.delete_leftovers(dataset_id))
+
+    def _check_caller(self, node_id: str, label: api.CopyLabel) -> None:
+        if not self._agent.accepts_copy(node_id, label):
+            raise StepFailed("It no longer accepts copies of this dataset from this node.")
+
+    async def _receive_snapshot(
+        self, pipe: api.CopyPipe, folder: Path, stream: CopyStream
+    ) -> api.CopyRecord:
+        kept = await self._copies.list_snapshots(folder.name)
+        offered = kept if self._failures_by_dataset_id[folder.name] < RECEIVE_FAILURES_MAX else []
+        # The caller takes its snapshot only after the offer, so the copy is at least this recent.
+        copy = api.StandbyCopy(label=pipe.label, taken_at_ns=time.time_ns())
+        copy.DiscardUnknownFields()
+        await stream.write(api.PipeResponse(copy_offer=api.CopyOffer(snapshots=offered)))
+        name = (await _read_in_time(stream)).copy_header.snapshot
+        if name not in offered:
+            if not _SNAPSHOT_NAME.fullmatch(name) or name in kept:
+                raise StepFailed(_INCOMPLETE)
+            await self._run_receive(folder, kept, stream, is_urgent=pipe.is_urgent)
+            await finish_in_thread(_check_received, folder / name)
+            # Without this, a power cut can leave wrong files in a snapshot that looks complete.
+            await self._pool.sync()
+        copy.volumes.extend(await finish_in_thread(_list_volumes, folder / name))
+        return api.CopyRecord(copy=copy, snapshot=name)
+
+    async def _run_receive(
+        self, folder: Path, kept: list[str], stream: CopyStream, *, is_urgent: bool
+    ) -> None:
+        allowed_bytes, is_complete = await self._find_allowance(folder), False
+
+        async def read_chunks() -> AsyncIterator[bytes]:
+            nonlocal allowed_bytes, is_complete
+            while not (is_complete := (message := await _read_in_time(stream)).is_copy_complete):
+                allowed_bytes -= len(message.data)
+                if allowed_bytes < 0:
+                    await self._pool.sync()
+                    allowed_bytes = await self._find_allowance(folder)
+                yield message.data
+
+        # A stream can't write to a read-only snapshot, but could rename it. The kernel refuses that
+        # for a mount point. The mounts are elsewhere, because Linux 5.15 can't clone across them.
+        pins = {_PINS: folder} | {f"{_PINS}/{name}": folder / name for name in kept}
+        sandbox = Sandbox(
+            read_only=pins,
+            writable={SNAPSHOTS: folder},
+            fills=[folder],
+            is_urgent=is_urgent,
+            admin_ioctls=btrfs.RECEIVE_IOCTLS,
+        )
+        command = ["btrfs", "-q", "receive", "-e", "-m", SNAPSHOTS, SNAPSHOTS]
+        exit_code, errors = await sandbox.run(command, stdin=read_chunks())
+        if exit_code and is_disk_full_error(errors[-1]):
+            raise disk_full(folder)
+        if exit_code:
+            self._failures_by_dataset_id[folder.name] += 1
+            raise StepFailed(f"{RECEIVE_FAILED}: {errors[-1]}")
+        if not is_complete and not (await _read_in_time(stream)).is_copy_complete:
+            raise StepFailed(_INCOMPLETE)
+
+    async def _find_allowance(self, folder: Path) -> int:
+        """Return the bytes that a stream may write before the next sync, or raise DiskFull."""
+        if await asyncio.to_thread(_measure_room, folder) < _ROOM_PARTS * _UNSYNCED_BYTES_MAX:
+            await self._pool.adjust_size()
+        if (room := await asyncio.to_thread(_measure_room, folder)) < _ROOM_BYTES_MIN:
+            await self._pool.sync()  # This frees the space of deleted snapshots for the next copy.
+            raise disk_full(folder)
+        return min(room // _ROOM_PARTS, _UNSYNCED_BYTES_MAX)
+
+
+def _measure_room(folder: Path) -> int:
+    """Return the bytes that fit into the pool before it grows, and that leave its reserve."""
+    return min(shutil.disk_usage(folder).free, room_bytes(folder))
+
+
+async def _read_in_time(stream: CopyStream) -> api.PipeRequest:
+    try:
+        async with asyncio.timeout(stalls.STALL_S):
+            message = await stream.read_message()
+    except TimeoutError:
+        raise stalls.stalled("The copy's sender") from None
+    if message is None:
+        raise StepFailed(_INCOMPLETE)
+    return message
+
+
+def _check_received(snapshot: Path) -> None:
+    found = btrfs.describe_subvolume(snapshot) if btrfs.is_subvolume(snapshot) else None
+    if not (found and found.is_read_only and found.is_received) or btrfs.list_nested(snapshot):
+        raise StepFailed("The stream has not made the snapshot that it has announced.")
+
+
+def _list_volumes(snapshot: Path) -> list[str]:
+    """Return the volumes of a copy. Raise StepFailed if a link could mislead a task or a tool."""
+    names: list[str] = []
+    for entry in snapshot.iterdir():
+        data = snapshot / check_name(entry.name) / DATA
+        # A volume's entry has no `_data` while its folder is being created.
+        for path in (entry, data):
+            if path.is_symlink() or (path.exists() and not path.is_dir()):
+                raise StepFailed(f"The copy's volume {entry.name} is not a plain folder.")
+        if data.exists():
+            names.append(entry.name)
+    if len(names) > FROM_NODE.items:
+        raise StepFailed("The copy has too many volumes.")
+    return sorted(names)
