@@ -98,6 +98,8 @@ async def _compare(
         _LIVE: partial(_back_up, node, store, 0),
         _RESTIC: partial(_run_restic, folder, "backup", volume),
     }
+    if arguments.pool:
+        del systems[_LIVE]  # The label has no effect in the pool.
     for back_up in systems.values():
         await back_up()
     units = {_TIME: "s", _PAUSE: "s", _SPACE: "MB"}
@@ -109,7 +111,7 @@ async def _compare(
                 rows[what, name].values.append(value)
     for row in rows.values():
         report.add(row)
-    for name in (_PAUSED, _LIVE):
+    for name in sorted(systems.keys() - {_RESTIC}):
         report.compare(_TIME, name, _RESTIC)
 
 
