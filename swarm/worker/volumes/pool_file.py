@@ -24,6 +24,7 @@ from swarm.worker.volumes.programs import find_program
 # The pool is mounted at this name in the store's folder.
 POOL_FOLDER = ".pool"
 SIZE_BYTES_MIN = 256 << 20  # btrfs can't be resized to less.
+_ALLOCATION_BYTES = 16 << 20  # This is less than a disk's reserve.
 # Discarding would make the file sparse. With flushoncommit, a snapshot has every earlier write.
 _MOUNT_OPTIONS = "noatime,nodiscard,flushoncommit"
 # A snapshot waits for the unsynced writes of the whole pool, and commits wait for the snapshot.
@@ -165,7 +166,11 @@ def _allocate(path: Path, size_bytes: int) -> None:
     with path.open("r+b") as file:
         old_bytes = os.fstat(file.fileno()).st_size
         try:
-            os.posix_fallocate(file.fileno(), 0, size_bytes)
+            # XFS needs free space for a whole range, even if the file has its blocks already.
+            first = old_bytes if size_bytes > old_bytes else 0
+            for offset in range(first, size_bytes, _ALLOCATION_BYTES):
+                length = min(_ALLOCATION_BYTES, size_bytes - offset)
+                os.posix_fallocate(file.fileno(), offset, length)
         except OSError:
             file.truncate(old_bytes)
             raise
