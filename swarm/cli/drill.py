@@ -48,7 +48,7 @@ _TEXT_WIDTH_MIN = 40
 @flags.format_option()
 @flags.list_option("--lose", help="Try only the loss of these nodes together, such as n1,n2")
 @flags.docker_bool_option(
-    "--strict", help="Also exit with 2 if a service would have a gap or need a restore"
+    "--strict", help="Also exit with 2 if a service would have a gap, lose writes or need a restore"
 )
 @click.option("--timeout", type=flags.DURATION, default="1m", help="Give up after this time")
 @click.pass_obj
@@ -80,8 +80,8 @@ def drill(
             f"The drill tried only {len(losses)} of {overview.losses_planned} losses within "
             f"{format_duration(timeout)}. Raise --timeout."
         )
-    interruptions = (api.DRILL_RESULT_GAP, api.DRILL_RESULT_NEEDS_RESTORE) if strict else ()
-    if any(loss.result in (api.DRILL_RESULT_STAYS_DOWN, *interruptions) for loss in losses):
+    faults = (one for loss in losses for one in loss.findings if not one.accepted)
+    if any(strict or one.result == api.DRILL_RESULT_STAYS_DOWN for one in faults):
         raise click.exceptions.Exit(EXIT_NOT_SURVIVED)
 
 
@@ -124,7 +124,7 @@ def _merge_findings(findings: Sequence[api.DrillFinding]) -> list[tuple[str, str
         word = _WORD_BY_RESULT[finding.result]
         key = (
             word.upper() if finding.result == api.DRILL_RESULT_STAYS_DOWN else word,
-            f"{finding.problem} {finding.remedy}",
+            f"{finding.problem} {finding.remedy}".rstrip(),
         )
         if finding.accepted:
             key = ("accepted", finding.problem)

@@ -26,25 +26,27 @@ class _DrillResult:
 class _DrillResultEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_DrillResult.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     DRILL_RESULT_SURVIVES: _DrillResult.ValueType  # 0
+    """A finding with this result says what a failover of data costs."""
     DRILL_RESULT_ACCEPTED: _DrillResult.ValueType  # 1
     """All findings belong to services with the label swarm.drill=accept. Only a loss has this result."""
     DRILL_RESULT_GAP: _DrillResult.ValueType  # 2
     """A service is interrupted, and comes back by itself."""
     DRILL_RESULT_STAYS_DOWN: _DrillResult.ValueType  # 3
     DRILL_RESULT_NEEDS_RESTORE: _DrillResult.ValueType  # 4
-    """A service waits until a user restores its recent backup. This is better than STAYS_DOWN."""
+    """A service waits until a user takes its backup or its copy. This is better than STAYS_DOWN."""
 
 class DrillResult(_DrillResult, metaclass=_DrillResultEnumTypeWrapper):
     """The results are ordered from best to worst, except for the last one."""
 
 DRILL_RESULT_SURVIVES: DrillResult.ValueType  # 0
+"""A finding with this result says what a failover of data costs."""
 DRILL_RESULT_ACCEPTED: DrillResult.ValueType  # 1
 """All findings belong to services with the label swarm.drill=accept. Only a loss has this result."""
 DRILL_RESULT_GAP: DrillResult.ValueType  # 2
 """A service is interrupted, and comes back by itself."""
 DRILL_RESULT_STAYS_DOWN: DrillResult.ValueType  # 3
 DRILL_RESULT_NEEDS_RESTORE: DrillResult.ValueType  # 4
-"""A service waits until a user restores its recent backup. This is better than STAYS_DOWN."""
+"""A service waits until a user takes its backup or its copy. This is better than STAYS_DOWN."""
 Global___DrillResult: _TypeAlias = DrillResult  # noqa: Y015
 
 @_typing.final

@@ -215,3 +215,42 @@ class Failover(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Failover: _TypeAlias = Failover  # noqa: Y015
+
+@_typing.final
+class StandbyView(_message.Message):
+    """What a user sees of a dataset in a pool."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HOSTNAME_FIELD_NUMBER: _builtins.int
+    COPY_AGE_NS_FIELD_NUMBER: _builtins.int
+    MODE_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    IS_FAILING_OVER_FIELD_NUMBER: _builtins.int
+    hostname: _builtins.str
+    """The standby's name. It is empty if there is none."""
+    copy_age_ns: _builtins.int
+    """Unset if the standby has no complete copy, or doesn't answer."""
+    mode: _builtins.str
+    """"auto", "manual" or "off"."""
+    problem: _builtins.str
+    """Sentences that say why a failover would be impossible now. They are empty if nobody must act."""
+    is_failing_over: _builtins.bool
+    def __init__(
+        self,
+        *,
+        hostname: _builtins.str = ...,
+        copy_age_ns: _builtins.int | None = ...,
+        mode: _builtins.str = ...,
+        problem: _builtins.str = ...,
+        is_failing_over: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns", "copy_age_ns", b"copy_age_ns"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns", "copy_age_ns", b"copy_age_ns", "hostname", b"hostname", "is_failing_over", b"is_failing_over", "mode", b"mode", "problem", b"problem"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__copy_age_ns: _TypeAlias = _typing.Literal["copy_age_ns"]  # noqa: Y015
+    _WhichOneofArgType__copy_age_ns: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__copy_age_ns) -> _WhichOneofReturnType__copy_age_ns | None: ...
+
+Global___StandbyView: _TypeAlias = StandbyView  # noqa: Y015

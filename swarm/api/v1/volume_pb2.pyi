@@ -9,6 +9,7 @@ from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from swarm.api.v1 import backup_pb2 as _backup_pb2
 from swarm.api.v1 import dataset_pb2 as _dataset_pb2
+from swarm.api.v1 import standby_pb2 as _standby_pb2
 from swarm.api.v1 import transfer_pb2 as _transfer_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
@@ -91,6 +92,7 @@ class Volume(_message.Message):
     NODE_REMOVED_FIELD_NUMBER: _builtins.int
     SERVICE_NAME_FIELD_NUMBER: _builtins.int
     COVERAGE_FIELD_NUMBER: _builtins.int
+    STANDBY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     node_id: _builtins.str
     driver: _builtins.str
@@ -131,6 +133,10 @@ class Volume(_message.Message):
     def owner(self) -> _backup_pb2.DatasetOwner: ...
     @_builtins.property
     def coverage(self) -> _backup_pb2.Coverage: ...
+    @_builtins.property
+    def standby(self) -> _standby_pb2.StandbyView:
+        """Unset if the volume is a plain folder."""
+
     def __init__(
         self,
         *,
@@ -155,10 +161,11 @@ class Volume(_message.Message):
         node_removed: _builtins.bool = ...,
         service_name: _builtins.str = ...,
         coverage: _backup_pb2.Coverage | None = ...,
+        standby: _standby_pb2.StandbyView | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "coverage", b"coverage", "meta", b"meta", "owner", b"owner", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "coverage", b"coverage", "meta", b"meta", "owner", b"owner", "size_bytes", b"size_bytes", "standby", b"standby"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "coverage", b"coverage", "created_at_ns", b"created_at_ns", "dangling", b"dangling", "dataset_id", b"dataset_id", "driver", b"driver", "generation_id", b"generation_id", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "is_lost", b"is_lost", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "node_removed", b"node_removed", "options", b"options", "owner", b"owner", "service_name", b"service_name", "size_bytes", b"size_bytes", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "coverage", b"coverage", "created_at_ns", b"created_at_ns", "dangling", b"dangling", "dataset_id", b"dataset_id", "driver", b"driver", "generation_id", b"generation_id", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "is_lost", b"is_lost", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "node_removed", b"node_removed", "options", b"options", "owner", b"owner", "service_name", b"service_name", "size_bytes", b"size_bytes", "standby", b"standby", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015

@@ -34,6 +34,7 @@ SETTINGS = {
     "autolock": "auto_lock",
     "cert_expiry": "certificate_expiry_ns",
     "dispatcher_heartbeat": "heartbeat_period_ns",
+    "failover": "failover",
     "max_snapshots": "max_snapshots",
     "rebalance_after": "rebalance_after_ns",
     "snapshot_interval": "snapshot_interval",

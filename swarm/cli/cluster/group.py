@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 
 import click
 
@@ -244,12 +245,17 @@ def leave(session: Session, force: bool) -> None:
 @swarm.command("update", help="Update the swarm", unsupported=_UNSUPPORTED_SETTINGS)
 @_setting_flags
 @click.option(
+    "--failover",
+    type=STRING,
+    help='Let data fail over to a standby ("auto", "manual", "off") (default "auto")',
+)
+@click.option(
     "--rebalance-after",
     type=DURATION,
     help="Move tasks to a node once it has been ready this long, 0 for never (default 2m0s)",
 )
 @click.pass_context
-def update(ctx: click.Context, **settings: int | None) -> None:
+def update(ctx: click.Context, **settings: int | str | None) -> None:
     if all(settings[name] is None for name in SETTINGS):
         click.echo(ctx.get_help())
         return
@@ -260,7 +266,7 @@ def update(ctx: click.Context, **settings: int | None) -> None:
         print_unlock_key(session.client.cluster.unlock_key())
 
 
-def _update_cluster(client: Client, settings: dict[str, int | None]) -> None:
+def _update_cluster(client: Client, settings: Mapping[str, int | str | None]) -> None:
     cluster = client.cluster.get().cluster
     for name, field in SETTINGS.items():
         if settings[name] is not None:

@@ -31,18 +31,19 @@ def wait_for_drain(
     client: Client,
     node_id: str,
     name: str,
-    moves: DrainMoves | None,
+    moves: DrainMoves,
     *,
     quiet: bool,
     timeout_ns: int | None,
 ) -> None:
-    """Wait until the node has no tasks left. With `moves`, also wait for its volumes.
+    """Wait until the node has no tasks left, and no volumes that will move.
 
     Ctrl-C stops the wait but not the drain. Raise SwarmError on timeout, if the drain is cancelled,
     or if a move fails.
     """
     # A large volume takes hours, so moves have no default limit.
-    timeout_s = None if moves and timeout_ns is None else wait_limit_s(timeout_ns)
+    has_moves = timeout_ns is None and client.nodes.get(node_id).volumes_to_move
+    timeout_s = None if has_moves else wait_limit_s(timeout_ns)
     with explain_interrupt(f"node ps {name}"):
         moved = _poll_drain(client, node_id, name, moves, quiet, timeout_s)
     show_restart(client, moved, quiet=quiet)
@@ -53,7 +54,7 @@ def _poll_drain(
     client: Client,
     node_id: str,
     name: str,
-    moves: DrainMoves | None,
+    moves: DrainMoves,
     quiet: bool,
     timeout_s: float | None,
 ) -> list[api.TransferView]:
@@ -66,7 +67,7 @@ def _poll_drain(
         if text != shown:
             display.finish(text)
             shown = text
-        for view in moves.poll(node_id) if moves else ():
+        for view in moves.poll(node_id):
             _show_move(display, view)
             moved += [view] if view.transfer.ended_at_ns else []
         if not (left or volumes):

@@ -90,15 +90,16 @@ def update(
     if plan:
         request = _update_request(session.client, node_reference, change, check_index)
         return show_plan(session.client, [api.PlannedChange(update_node=request)], format)
-    moves = DrainMoves(session.client) if move_volumes else None
-    node_id = change_node(session.client, node_reference, change, check_index)
-    click.echo(node_reference)
     # As in Docker, a plain drain isn't awaited unless the user asks for it.
     asks_to_wait = wait_timeout is not None or was_given(click.get_current_context(), "detach")
+    waits = availability == "drain" and (max_unavailable or asks_to_wait) and not detach
+    moves = DrainMoves(session.client) if waits else None
+    node_id = change_node(session.client, node_reference, change, check_index)
+    click.echo(node_reference)
     warn_of_unused_timeout(wait_timeout, detach=detach)
     if asks_to_wait and not detach and availability != "drain":
         print_warnings(["This command waits only with --availability drain."])
-    elif (max_unavailable or asks_to_wait) and not detach:
+    elif moves is not None:
         wait_for_drain(
             session.client, node_id, node_reference, moves, quiet=quiet, timeout_ns=wait_timeout
         )

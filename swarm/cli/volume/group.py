@@ -27,12 +27,14 @@ from swarm.client.operations.volumes import (
     select_volumes,
 )
 from swarm.model.docker.volume import volume_to_json
+from swarm.model.failover import describe_standby
 from swarm.model.units import human_size
 
 _COLUMNS = (
     Column("Driver", "DRIVER"),
     Column("Name", "VOLUME NAME"),
     Column("Node", "NODE"),
+    Column("Standby", "STANDBY"),
     Column("LastBackup", "LAST BACKUP"),
     Column("Status", "STATUS"),
     Column("Mountpoint", "MOUNTPOINT", default=False),
@@ -120,7 +122,8 @@ def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: boo
         rows = list({row["Name"]: row for row in rows}.values())
     print_list(rows, _COLUMNS, format=format, quiet=quiet, quiet_field="Name")
     if not (quiet or format):
-        print_warnings(dict.fromkeys(v.coverage.problem for v in volumes if v.coverage.problem))
+        problems = (text for one in volumes for text in (one.standby.problem, one.coverage.problem))
+        print_warnings(dict.fromkeys(text for text in problems if text))
 
 
 @volume.command("inspect", help="Display detailed information on one or more volumes")
@@ -249,6 +252,7 @@ def _to_row(found: api.Volume) -> dict[str, object]:
         "Driver": found.driver,
         "Name": found.name,
         "Node": found.hostname,
+        "Standby": describe_standby(found),
         "LastBackup": _describe_last_backup(found.coverage),
         "Status": found.status,
         "Mountpoint": found.mountpoint,

@@ -18,11 +18,13 @@ from swarm.model.transfers import describe_transfer
 @docker_command(
     "move",
     help="Move a stack's volumes and their tasks to another node",
-    epilog="The data is copied while the tasks run. They stop only for the last changes. You can "
-    "also name a service that has no stack, or one of the volumes.",
+    epilog="The data is copied while the tasks run. They stop only for the last changes. If their "
+    "node is down, they continue with the standby's copy. You can also name a service that has no "
+    "stack, or one of the volumes.",
 )
+@transfers.force_flag
 @click.option(
-    "--to", type=flags.NODE, default="", help="Move to this node (default: the scheduler chooses)"
+    "--to", type=flags.NODE, default="", help="Move to this node (default: the standby, if any)"
 )
 @transfers.transfer_flags
 @click.argument("name", metavar="STACK")
@@ -30,6 +32,7 @@ from swarm.model.transfers import describe_transfer
 def move(
     session: Session,
     name: str,
+    force: bool,
     to: str,
     node: str,
     detach: bool,
@@ -38,10 +41,15 @@ def move(
 ) -> int | None:
     client, kind = session.client, api.TRANSFER_KIND_MOVE
     request = api.CreateTransferRequest(kind=kind, name=name, node=node, to_node=to)
+    preview = preview_transfers(client, request)
     if plan:
-        preview = preview_transfers(client, request)
         return transfers.print_transfer_plan(preview.lines, preview.warnings)
-    return transfers.run_transfers(client, request, detach=detach, quiet=quiet)
+    shown = preview.warnings if preview.request.replace_silent else []
+    if preview.request.replace_silent:
+        transfers.confirm_preview(preview, force=force, quiet=quiet)
+    return transfers.run_transfers(
+        client, preview.request, detach=detach, quiet=quiet, shown_warnings=shown
+    )
 
 
 @docker_command(

@@ -23,7 +23,7 @@ from swarm.client.operations.transfers import (
     wait_for_restart,
     wait_for_transfers,
 )
-from swarm.model.transfers import describe_transfer, is_backup
+from swarm.model.transfers import describe_transfer, is_backup, is_in_place, is_move
 from swarm.model.units import NS_PER_MS, format_duration, human_size, truncate_id
 
 node_flag = click.option(
@@ -148,7 +148,10 @@ def describe_result(view: api.TransferView) -> str:
     transfer, data = view.transfer, describe_data(view.transfer)
     if is_backup(transfer):
         return _describe_backup(view)
-    if transfer.kind == api.TRANSFER_KIND_MOVE:
+    if is_in_place(transfer) and is_move(transfer):
+        place = "into the pool" if transfer.to_pool else "into a plain folder"
+        return f"Moved {data} {place} on {view.hostname}."
+    if is_move(transfer):
         return f"Moved {data} from {view.hostname} to {view.to_hostname}."
     text = f"Restored {data} on {view.to_hostname}."
     if transfer.kind == api.TRANSFER_KIND_RESET:

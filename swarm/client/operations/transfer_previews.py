@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.client import Client, NotFoundError
+from swarm.model.failover import describe_copy_age
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP_FOLDERS
 from swarm.model.transfers import describe_backup, is_backup, name_volumes
@@ -58,6 +59,14 @@ def _describe_plan(view: api.TransferView) -> Iterator[str]:
     elif transfer.kind == api.TRANSFER_KIND_MOVE:
         effect = "stop while the last changes are copied"
         yield f"Move {data} from {view.hostname} to {to}."
+    elif transfer.kind == api.TRANSFER_KIND_FAILOVER:
+        age = (
+            describe_copy_age(view.copy_age_ns)
+            if view.HasField("copy_age_ns")
+            else "of unknown age"
+        )
+        yield f"Continue {data} with the copy on {to}, which is {age}."
+        yield f"Later writes stay on {view.hostname}, but the services won't see them."
     else:
         yield _describe_replacement(view)
         if transfer.generation_id:

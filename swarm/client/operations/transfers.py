@@ -15,7 +15,7 @@ from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job
 from swarm.model.services.updates import awaited_to_complete
 from swarm.model.stacks.stacks import stack_of
-from swarm.model.transfers import describe_transfer, has_ended, is_backup
+from swarm.model.transfers import describe_transfer, has_ended, is_backup, is_move
 from swarm.model.volumes import is_named_by
 
 # Progress is never stored, so no watch reports it.
@@ -24,6 +24,7 @@ _ACTIVITY_BY_PHASE = {
     api.TRANSFER_PHASE_PREPARING: "preparing",
     api.TRANSFER_PHASE_STOPPING: "stopping the tasks",
     api.TRANSFER_PHASE_LAST_PASS: "copying the last changes",
+    api.TRANSFER_PHASE_TAKEOVER: "the standby takes over",
 }
 
 
@@ -109,8 +110,7 @@ def _list_restarting(view: api.TransferView, services: Sequence[api.ServiceView]
     """Return the services that must run or complete after a transfer."""
     owner, names = view.transfer.owner, set[str]()
     # On a stack's replaced data, the jobs run again that its services wait for.
-    is_move = view.transfer.kind == api.TRANSFER_KIND_MOVE
-    is_replaced = owner.is_stack and not (owner.service or is_move)
+    is_replaced = owner.is_stack and not (owner.service or is_move(view.transfer))
     for one in services:
         name, spec = one.service.name, one.spec
         if name in view.services and not is_job(spec):
@@ -156,4 +156,6 @@ def describe_activity(view: api.TransferView) -> str:
     """Return what a running transfer does now, such as "uploading". Between two steps it is ""."""
     if view.waits_for:
         return f"waits for {view.waits_for}"
+    if view.transfer.kind == api.TRANSFER_KIND_FAILOVER and not has_ended(view.transfer):
+        return f"waits until the lease of {view.hostname} has ended"
     return _ACTIVITY_BY_PHASE.get(view.transfer.phase, view.progress.activity)

@@ -9,6 +9,7 @@ from swarm.manager.api.backup_targets import BackupTargetMethods
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, on_leader, slow_on_leader
 from swarm.manager.core.controlapi import objects, restores, transfers
+from swarm.manager.core.controlapi.volumes import find_copy_age_ns
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.policy import left_out_folders, specs_of_owner
 from swarm.manager.core.requests.requests import RequestIds
@@ -50,6 +51,7 @@ class TransferMethods(BackupTargetMethods):
                 self.check_dry_run(caller, transaction := build())
                 planned = (change.create.transfer for change in transaction.changes)
                 answer.transfers.extend(_view_of(self.store, row) for row in planned)
+                await self._add_copy_ages(answer.transfers)
                 return answer
             await self.commit(caller, request.request_id, build)
         created = _find_created(self.store, request.request_id)
@@ -83,7 +85,8 @@ class TransferMethods(BackupTargetMethods):
         rows = sorted(named if request.ids else store.rows(api.Transfer), key=_age_order)
         views = [_view_of(store, row) for row in rows]
         if request.with_progress:
-            await self._add_progress([view for view in views if _keeps_nodes_busy(view.transfer)])
+            busy = [view for view in views if _keeps_nodes_busy(view.transfer)]
+            await self._add_progress(busy, is_awaited=bool(request.ids))
         return api.ListTransfersResponse(transfers=views)
 
     @on_leader
@@ -95,7 +98,15 @@ class TransferMethods(BackupTargetMethods):
         )
         return api.CancelTransferResponse()
 
-    async def _add_progress(self, views: list[api.TransferView]) -> None:
+    async def _add_copy_ages(self, views: Sequence[api.TransferView]) -> None:
+        failovers = [view for view in views if view.transfer.kind == api.TRANSFER_KIND_FAILOVER]
+        answers = await self.node_volumes.list() if failovers else {}
+        for view in failovers:
+            dataset = dataset_of(self.store, view.transfer)
+            if (age_ns := find_copy_age_ns(self.store, dataset, answers)) is not None:
+                view.copy_age_ns = age_ns
+
+    async def _add_progress(self, views: list[api.TransferView], *, is_awaited: bool) -> None:
         node_ids = {node_id for view in views for node_id in used_node_ids(view.transfer)}
         by_node = await self.node_volumes.ask_progress(node_ids)
         for view in views:
@@ -103,6 +114,16 @@ class TransferMethods(BackupTargetMethods):
             for node_id in reversed(used_node_ids(view.transfer)):
                 if node_id in by_node:
                     _copy_progress(view, by_node[node_id])
+            if is_awaited and has_ended(view.transfer) and view.transfer.to_node_id not in by_node:
+                _note_silence(self.store, view)
+
+
+def _note_silence(store: View, view: api.TransferView) -> None:
+    """Keep a command from reporting success before the node has put the new data in place."""
+    if is_down(store.node(view.transfer.to_node_id)):
+        view.transfer.error = f"{view.to_hostname} is down. It finishes the work when it returns."
+    else:
+        view.progress.activity = f"waiting for {view.to_hostname}"
 
 
 def _copy_progress(view: api.TransferView, answer: api.NodeProgressResponse) -> None:

@@ -51,8 +51,7 @@ class VolumeMethods(ControlRequests):
         store = self.store
         needed = volumes.NeededVolumes(store)
         hostnames = {node.id: hostname_of(node) for node in store.nodes()}
-        listed = {node_id: answer.volumes for node_id, answer in found.items()}
-        recorded = volumes.with_datasets(store, listed, time.time_ns())
+        recorded = volumes.with_datasets(store, found, time.time_ns())
         answer = api.ListVolumesResponse(
             volumes=volumes.with_definitions(store, recorded),
             missing_nodes=[hostnames[key] for key in hostnames if key not in found],

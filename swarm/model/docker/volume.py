@@ -10,16 +10,21 @@ def volume_to_json(volume: api.Volume) -> Json:
     coverage = volume.coverage
     has_backups = coverage.last_target or coverage.planned_target or coverage.problem
     backup = {"Backup": _backup_to_json(coverage)} if has_backups else {}
-    return backup | {
-        "CreatedAt": _time_to_json(volume.created_at_ns),
-        "Driver": volume.driver,
-        "Labels": map_to_json(volume.labels) or None,
-        "Mountpoint": volume.mountpoint,
-        "Name": volume.name,
-        "Node": volume.hostname,
-        "Options": map_to_json(volume.options) or None,
-        "Scope": "local",
-    }
+    standby = {"Standby": _standby_to_json(volume.standby)} if volume.HasField("standby") else {}
+    return (
+        backup
+        | standby
+        | {
+            "CreatedAt": _time_to_json(volume.created_at_ns),
+            "Driver": volume.driver,
+            "Labels": map_to_json(volume.labels) or None,
+            "Mountpoint": volume.mountpoint,
+            "Name": volume.name,
+            "Node": volume.hostname,
+            "Options": map_to_json(volume.options) or None,
+            "Scope": "local",
+        }
+    )
 
 
 def _backup_to_json(coverage: api.Coverage) -> Json:
@@ -33,6 +38,16 @@ def _backup_to_json(coverage: api.Coverage) -> Json:
         "PlannedTarget": coverage.planned_target,
         "Error": "" if coverage.is_warning else coverage.problem,
         "Warning": coverage.problem if coverage.is_warning else "",
+    }
+
+
+def _standby_to_json(standby: api.StandbyView) -> Json:
+    return {
+        "Node": standby.hostname,
+        "CopyAge": standby.copy_age_ns if standby.HasField("copy_age_ns") else None,
+        "Failover": standby.mode,
+        "IsFailingOver": standby.is_failing_over,
+        "Warning": standby.problem,
     }
 
 

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.model.failover import COPY_AGE_MAX_S, COPY_PERIOD_S
+from swarm.model.failover import COPY_AGE_MAX_S, COPY_PERIOD_S, describe_copy_age
 from swarm.model.limits import TRANSFER_ERROR_MAX
 from swarm.model.messages import copy_with
-from swarm.model.units import NS_PER_SECOND, human_duration
+from swarm.model.units import NS_PER_SECOND
 from swarm.model.volumes import describe_volume
 from swarm.worker.core import effects, events
 from swarm.worker.core.leases import Leases
@@ -186,7 +186,7 @@ class Copies:
         if copy.label.lease_id != wanted.lease_id:
             return "The old node hasn't confirmed its lease, so its tasks may still answer."
         if _age_s(copy, now_ns) >= COPY_AGE_MAX_S:
-            return f"The standby's copy is {human_duration(now_ns - copy.taken_at_ns).lower()} old."
+            return f"The standby's copy is {describe_copy_age(now_ns - copy.taken_at_ns)}."
         missing = (one.name for one in step.volumes if one.created and one.name not in copy.volumes)
         return next((f"The standby's copy lacks {describe_volume(name)}." for name in missing), "")
 

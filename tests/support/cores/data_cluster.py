@@ -294,6 +294,7 @@ class DataCluster(SmallCluster):
                 del self.manifests[at, key], self.disks[at, key]
             elif key not in in_force:
                 report.generations.extend(self._withdraw(node_id, key))
+        self._add_copies(node_id, report)
         node = self.store.node(node_id)
         description = copy_with(node.description)
         description.data.CopyFrom(report)
@@ -306,6 +307,9 @@ class DataCluster(SmallCluster):
             writer.record_heartbeat(api.NodeHeartbeat(node_id=node_id, description=description))
             self.propose(lambda draft: writer.write_rows(draft, (), self.now_ns))
         return description != node.description or before != self.manifests
+
+    def _add_copies(self, node_id: str, report: api.DataReport) -> None:
+        """Report what the node has as a standby. These nodes have no pools."""
 
     def _activate(self, node_id: str, key: str, row: api.Dataset) -> None:
         files, old = self.disks.setdefault((node_id, key), {}), self.manifests.get((node_id, key))

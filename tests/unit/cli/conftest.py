@@ -285,6 +285,9 @@ class Manager(ControlServicer, DaemonServicer):
         self._enter("ListNodes", request, context)
         return api.ListNodesResponse(nodes=self.cluster.nodes.values())
 
+    def ListTransfers(self, request: Any, context: Any) -> Any:
+        return api.ListTransfersResponse()
+
     def UpdateNode(self, request: Any, context: Any) -> Any:
         self._enter("UpdateNode", request, context)
         view = self.cluster.nodes[request.node_id]

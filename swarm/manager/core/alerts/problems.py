@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from swarm import api
 from swarm.manager.core.cluster.ca_rotation import find_awaited
 from swarm.manager.core.cluster.quorum import advise_on_managers, count_voters
-from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets import rows, standbys
 from swarm.manager.core.datasets.coverage import judge_coverage, judge_state_coverage
 from swarm.manager.core.datasets.generations import describe_doubt
 from swarm.manager.core.datasets.policy import (
@@ -25,6 +25,8 @@ from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_owner_name
 from swarm.manager.core.store.objects import hostname_of
+from swarm.manager.core.transfers.drains import find_unmoved
+from swarm.manager.core.transfers.failovers import judge_standby
 from swarm.model.cluster import features
 from swarm.model.cluster.ca import is_rotating
 from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
@@ -108,6 +110,7 @@ def problems_of_data(view: View, owner_name: str, now_ns: int) -> list[api.Probl
     found += (
         _problem("data", f"T{describe_doubt(view, row)[1:]}") for row in datasets if row.forks
     )
+    found += (problem for row in datasets for problem in _examine_standby(view, row))
     transfers = view.find(api.Transfer, by_owner_name, owner_name)
     # Only the latest result counts, and a retry that is under way doesn't resolve it.
     by_age = sorted(transfers, key=lambda row: row.meta.version)  # A clock may have been wrong.
@@ -317,6 +320,20 @@ def _describe_worst(judged: Iterable[api.Coverage]) -> Iterator[api.Problem]:
         yield (_warning if worst.is_warning else _problem)("backup", worst.problem, delay_ns)
 
 
+def _examine_standby(view: View, dataset: api.Dataset) -> Iterator[api.Problem]:
+    if unmerged := standbys.list_unmerged(view, dataset.failovers):
+        problem = _problem("failed-over", standbys.describe_failover(view, dataset, unmerged[-1]))
+        # The removal of the latest old generation must not repeat the message of an earlier one.
+        problem.episode = dataset.failovers[-1].copied_at_ns
+        yield problem
+    shown = judge_standby(view, dataset) if dataset.generation.is_in_pool else api.StandbyView()
+    if shown.is_failing_over:
+        text = f"The {rows.describe_dataset(dataset)} is failing over to {shown.hostname}"
+        yield _warning("standby", text, SERVICE_ALERT_DELAY_NS)
+    elif shown.problem:
+        yield _warning("standby", shown.problem, SERVICE_ALERT_DELAY_NS)
+
+
 def _examine_transfer(view: View, transfer: api.Transfer, now_ns: int) -> Iterator[api.Problem]:
     kind, what = kind_name(transfer), describe_transfer(transfer)
     if not has_ended(transfer):
@@ -334,8 +351,11 @@ def _is_news(view: View, failed: api.Transfer) -> bool:
         dataset = view.get(api.Dataset, failed.dataset_id)
         # Data with planned backups has its own problem, which lasts until a backup succeeds.
         return policy_of(view, specs_of_owner(view, dataset) if dataset else ()) is None
+    node = view.node(failed.node_id) or api.Node()
     if failed.by_drain:
-        return (view.node(failed.node_id) or api.Node()).spec.drain.move_volumes
+        return any(row.id == failed.dataset_id for row in find_unmoved(view, node))
+    if failed.kind == api.TRANSFER_KIND_FAILOVER:
+        return is_down(node)
     # A user waits for each import, and a mistyped folder must not alarm anybody else.
     return failed.kind != api.TRANSFER_KIND_IMPORT
 

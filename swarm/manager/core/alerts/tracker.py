@@ -8,6 +8,7 @@ from swarm import api
 from swarm.manager.core.alerts import problems
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.policy import is_reconfigured
+from swarm.manager.core.datasets.standbys import on_standby
 from swarm.manager.core.orchestrator.health_criteria import is_global_without_tasks
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.store import Store, StoreChange, View, is_down
@@ -96,6 +97,10 @@ def _affected_by(change: StoreChange, view: View) -> Iterator[_Subject]:
             yield from ((api.TABLE_NODE, row.id), _CLUSTER)
             if not isinstance(change.old, api.Node) or is_down(change.old) != is_down(row):
                 yield from ((api.TABLE_SERVICE, t.service_id) for t in view.tasks_of_node(row.id))
+            paired = (*rows.on_node(view, row.id), *on_standby(view, row.id))
+            yield from (
+                (api.TABLE_DATASET, d.owner.name) for d in paired if d.generation.is_in_pool
+            )
             if change.new is None and any(t.node_id == row.id for t in view.rows(api.BackupTarget)):
                 yield from _list_owners(view)
         case api.Dataset() | api.Transfer():

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm import api
+from swarm.manager.core.controlapi.failover_warnings import warn_of_failovers
 from swarm.manager.core.controlapi.visible_data import new_revisions
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.policy import (
@@ -29,6 +30,7 @@ def warn_of_data(view: View, transaction: api.Transaction) -> list[str]:
     return [
         *(text for row in revisions for text in _describe_inherited(view, row)),
         *_describe_split(view, revisions),
+        *warn_of_failovers(view, revisions),
         *_describe_missing_external(view, revisions),
         *(text for row in revisions for text in _describe_older_secrets(view, row)),
         *(text for row in revisions for text in _describe_lost_backups(view, row)),

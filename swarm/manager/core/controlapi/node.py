@@ -9,10 +9,11 @@ from swarm.manager.core.cluster.ca_rotation import manager_ids
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.annotations import check_labels
 from swarm.manager.core.controlapi.docker_socket import warn_of_worker_socket
-from swarm.manager.core.datasets import generations, rows
+from swarm.manager.core.datasets import generations, rows, standbys
 from swarm.manager.core.datasets.coverage import advise_on_loss, has_backup
 from swarm.manager.core.store import View, precondition
 from swarm.manager.core.store.objects import deletion_of, hostname_of, replacement_of
+from swarm.manager.core.transfers.drains import find_unmoved
 from swarm.model.calls.rejections import NODE_TOO_OLD
 from swarm.model.cluster.features import is_too_old
 from swarm.model.messages import copy_with
@@ -99,6 +100,7 @@ def drain_warnings(view: View, node: api.Node) -> list[str]:
     outcome = "It keeps running." if stays else f"It stops until {name} is active again."
     remedy = " To take the volume along, add --move-volumes."
     stop = f" To stop the service until {name} is back, add --stop-stateful." if stays else ""
+    moving_ids = {row.id for row in find_unmoved(view, node)}
     warnings = {
         task.service_id: f"Service {task.service_name} can't move, because its "
         f"{describe_volume(volume.name)} is on {name}. {outcome}"
@@ -107,7 +109,7 @@ def drain_warnings(view: View, node: api.Node) -> list[str]:
         for task in view.tasks_of_node(node.id)
         if not is_terminal(task) and view.service(task.service_id) is not None
         for volume in rows.list_ties(view, task)
-        if is_folder(volume.name) or not node.spec.drain.move_volumes
+        if is_folder(volume.name) or volume.dataset_id not in moving_ids
     }
     backups = (
         f"The backups in the target {target} stay on {name}. Add another target before you remove "
@@ -166,7 +168,7 @@ def remove(
     if not abandon_volumes and (data := find_data(view, node_id)):
         names = join_names([rows.list_volumes(row) for row in data], _DATASETS_SHOWN)
         advice = "If the machine will join again, remove the node afterwards."
-        if saved := [row for row in data if has_backup(view, row)]:
+        if saved := [row for row in data if has_backup(view, row) or standbys.find_copy(view, row)]:
             _, command = advise_on_loss(view, saved[0])
             advice = f"If the machine is lost, switch it off and first run {command}"
         if targets := find_targets(view, node_id):

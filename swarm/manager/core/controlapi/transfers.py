@@ -13,7 +13,7 @@ from swarm.manager.core.datasets.generations import find_reported, is_confirmed,
 from swarm.manager.core.datasets.policy import list_saved, policy_of, specs_of_owner
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.scheduler.destinations import Destinations, dataset_of, find_linked
-from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes
+from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes, list_nodes
 from swarm.manager.core.store import Draft, Ids, View, is_down
 from swarm.manager.core.store.kinds import by_outside_volume
 from swarm.manager.core.transfers import backups, imports
@@ -29,6 +29,7 @@ from swarm.model.transfers import (
     has_ended,
     is_backup,
     is_in_place,
+    is_move,
     kind_name,
     name_volumes,
 )
@@ -232,6 +233,11 @@ class _Plan:
                 f"Node {dataset.hostname} is down, and may have newer data. Bring it back, or "
                 "switch it off and add --force."
             )
+        if is_silent and not is_move(row) and standbys.find_copy(self.view, dataset):
+            self.warnings.append(
+                f"This gives up the copy on {self.view.node_name(dataset.standby_node_id)}, which "
+                f"may be newer. To use it, run `swarmctl volume move {dataset.owner.name}` instead."
+            )
         if lacking := _list_lacking(dataset, row):
             is_kept = is_in_place(row)
             fate = (
@@ -260,7 +266,7 @@ class _Plan:
         elif not (is_backup(row) or row.kind == api.TRANSFER_KIND_RESET):
             row.to_node_id, nodes = _find_destination(view, dataset_of(view, row), hostname)
         if row.next_id and row.kind != api.TRANSFER_KIND_FAILOVER:
-            row.to_pool = goes_to_pool(view, _list_nodes(view), row)
+            row.to_pool = goes_to_pool(view, list_nodes(view), row)
         if is_checked and (unmet := find_unmet_precondition(view, nodes, row)):
             raise FailedPrecondition(unmet)
         self.rows.append(row)
@@ -285,14 +291,6 @@ def _find_destination(view: View, dataset: api.Dataset, hostname: str) -> tuple[
         if node_id := Destinations(view, nodes, dataset).choose_node(hostname):
             break
     return node_id, nodes
-
-
-def _list_nodes(view: View) -> NodeSet:
-    """Return all nodes without their tasks, which would take long to count."""
-    nodes = NodeSet()
-    for node in view.nodes():
-        nodes.put_node(node, (), view)
-    return nodes
 
 
 def _excludes(other: api.Transfer, new: api.Transfer) -> bool:

@@ -1,7 +1,7 @@
 """Define and list volumes, and check whether a service or a task still uses one."""
 
 from collections import defaultdict
-from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from itertools import chain
 
 from swarm import api
@@ -11,9 +11,11 @@ from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.coverage import judge_volumes
 from swarm.manager.core.datasets.generations import describe_doubt, transfers_of
 from swarm.manager.core.datasets.mounts import User, list_needs
+from swarm.manager.core.datasets.standbys import find_copy
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Draft, Ids, View, is_down
 from swarm.manager.core.store.claims import Resource
+from swarm.manager.core.transfers.failovers import judge_standby
 from swarm.model.calls.rejections import volume_in_use_message
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
 from swarm.model.messages import copy_with
@@ -91,18 +93,22 @@ def with_definitions(view: View, on_nodes: Iterable[api.Volume]) -> list[api.Vol
 
 
 def with_datasets(
-    view: View, listed: Mapping[str, Sequence[api.Volume]], now_ns: int
+    view: View, answers: Mapping[str, api.NodeVolumesResponse], now_ns: int
 ) -> Iterator[api.Volume]:
     """Yield the volumes of the nodes' runtimes, and those of the datasets.
 
-    `listed` maps the id of each node that has answered to its volumes.
+    `answers` has the nodes that have answered, by id.
     """
+    listed = {node_id: answer.volumes for node_id, answer in answers.items()}
     found = {(one.node_id, one.generation_id, one.name): one for one in chain(*listed.values())}
     for (node_id, generation_id, name), volume in found.items():
         if not (generation_id or _find_device(view, name, node_id)):
             yield _as_reported(volume)
     for dataset in (row for row in view.rows(api.Dataset) if row.node_id):
         node, coverage_by_name = view.node(dataset.node_id), judge_volumes(view, dataset, now_ns)
+        standby = judge_standby(view, dataset) if dataset.generation.is_in_pool else None
+        if standby and (age_ns := find_copy_age_ns(view, dataset, answers)) is not None:
+            standby.copy_age_ns = age_ns
         for volume in (one for one in dataset.volumes if not is_folder(one.name)):
             place = (dataset.node_id, "" if volume.device else dataset.generation.id, volume.name)
             seen = found.get(place) or api.Volume(in_use=dataset.node_id not in listed)
@@ -119,6 +125,8 @@ def with_datasets(
             shown.dataset_id = dataset.id
             shown.owner.CopyFrom(dataset.owner)
             shown.coverage.CopyFrom(coverage_by_name[volume.name])
+            if standby is not None:
+                shown.standby.CopyFrom(standby)
             shown.is_lost, shown.node_removed = is_down(node), node is None
             shown.status = _describe_state(view, dataset, listed) or (
                 "missing" if is_missing else ""
@@ -128,6 +136,16 @@ def with_datasets(
                 shown.service_name = creator.name or volume.users[0].service
                 shown.labels[ANONYMOUS_LABEL], shown.labels[SERVICE_LABEL] = "", creator.id
             yield shown
+
+
+def find_copy_age_ns(
+    view: View, dataset: api.Dataset, answers: Mapping[str, api.NodeVolumesResponse]
+) -> int | None:
+    """Return the age of the standby's copy, or None if it has none or hasn't answered."""
+    ages_ns = answers.get(dataset.standby_node_id, api.NodeVolumesResponse()).copy_ages_ns
+    return (
+        max(0, ages_ns[dataset.id]) if dataset.id in ages_ns and find_copy(view, dataset) else None
+    )
 
 
 def _find_device(view: View, name: str, node_id: str) -> str:

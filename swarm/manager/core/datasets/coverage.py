@@ -18,7 +18,9 @@ from swarm.manager.core.datasets.policy import (
     specs_of_owner,
     specs_of_volume,
 )
+from swarm.manager.core.datasets.standbys import find_copy
 from swarm.manager.core.store import View, is_down
+from swarm.manager.core.store.objects import hostname_of
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP, NO_BACKUP
 from swarm.model.time.cron import second_time_ns
@@ -122,6 +124,9 @@ def advise_on_loss(view: View, dataset: api.Dataset) -> tuple[str, str]:
     abandon = (
         f"volume abandon {reference.removesuffix(dataset.owner.name)}{dataset.volumes[0].name}"
     )
+    standby = view.node(dataset.standby_node_id)
+    if standby is not None and not is_down(standby) and find_copy(view, dataset):
+        return f"from the copy on {hostname_of(standby)}", f"`swarmctl volume move {reference}`."
     if not has_backup(view, dataset):
         return "without this data", f"`swarmctl {abandon}`."
     command = f"`swarmctl backup restore {reference}`."

@@ -20,7 +20,9 @@ from swarm.model.networks.networks import HOST, has_networks, predefined_network
 from swarm.model.nodes.conditions import is_shutting_down
 from swarm.model.services.containers import is_container
 from swarm.model.services.settings import FAILOVER
+from swarm.model.time.cron import format_time
 from swarm.model.transfers import has_ended, is_backup
+from swarm.model.units import truncate_id
 
 
 def on_standby(view: View, node_id: str) -> list[api.Dataset]:
@@ -35,9 +37,13 @@ def list_unplaced(view: View, dataset: api.Dataset) -> list[api.Service]:
 
 
 def mode_of(view: View, dataset: api.Dataset) -> str:
-    """Return the most cautious of the services' labels. Without one, the cluster decides."""
     specs = [replica.spec for replica in rows.list_replicas(view, dataset)]
     specs += (view.current_spec(service.id) for service in list_unplaced(view, dataset))
+    return choose_mode(view, specs)
+
+
+def choose_mode(view: View, specs: Iterable[api.ServiceSpec]) -> str:
+    """Return the most cautious of the services' labels. Without one, the cluster decides."""
     modes = (spec.annotations.labels.get(FAILOVER.label, "") for spec in specs)
     default = (view.cluster() or api.Cluster()).spec.failover or AUTO
     return max(filter(MODES.__contains__, modes), key=MODES.index, default=default)
@@ -66,15 +72,14 @@ def _list_exclusions(view: View, dataset: api.Dataset) -> Iterator[str]:
     if mode_of(view, dataset) == OFF:
         yield "Failover is switched off."
     yield from rows.list_fixed(view, dataset)
-    for service, spec, _ in replicas:
-        if is_unrouted(spec):
-            yield f"Service {service.name} uses the host's network, so no lease can silence it."
+    yield from filter(None, (why_unrouted(replica.spec) for replica in replicas))
     if (node := view.node(dataset.node_id)) is not None:
         yield from filter(None, [why_no_pool(node)])
 
 
-def is_unrouted(spec: api.ServiceSpec) -> bool:
-    return predefined_network_of(spec.task) == HOST
+def why_unrouted(spec: api.ServiceSpec) -> str:
+    text = f"Service {spec.annotations.name} uses the host's network, so no lease can silence it."
+    return text if predefined_network_of(spec.task) == HOST else ""
 
 
 def is_absent(node: api.Node | None) -> bool:
@@ -127,10 +132,10 @@ def grant_leases(view: View, node_id: str, request: api.Leases) -> api.Leases:
     return api.Leases(request_number=request.request_number, generation_ids=keys)
 
 
-def goes_to_standby(view: View, dataset: api.Dataset) -> bool:
+def goes_to_standby(view: View, dataset: api.Dataset, node: api.Node) -> bool:
     """Return True if its node's drain or shutdown moves the dataset without being asked to."""
-    node, standby = view.node(dataset.node_id), view.node(dataset.standby_node_id)
-    if node is None or standby is None or is_absent(standby):
+    standby = view.node(dataset.standby_node_id)
+    if standby is None or is_absent(standby):
         return False
     is_drained = node.spec.availability == api.NODE_AVAILABILITY_DRAIN
     is_leaving = is_shutting_down(node) or (is_drained and not node.spec.drain.stop_stateful)
@@ -148,6 +153,20 @@ def list_obsolete_copies(view: View, node_id: str) -> Iterator[str]:
             is_paired = node_id in (dataset.node_id, dataset.standby_node_id)
             if not dataset.standby_node_id or (not is_paired and find_copy(view, dataset)):
                 yield dataset.id
+
+
+def describe_failover(view: View, dataset: api.Dataset, failover: api.Failover) -> str:
+    """Say which writes a failover has lost, and where they are."""
+    old, name = view.node_name(failover.old_node_id), dataset.owner.name
+    text = f"{name} has failed over from {old} to {failover.to_hostname}, with its data of "
+    text += f"{format_time(failover.copied_at_ns, 'UTC')}."
+    if view.node(failover.old_node_id) is None:
+        return f"{text} Later writes are only on the removed node."
+    return (
+        f"{text} {old} was found down at {format_time(failover.down_at_ns, 'UTC')}. Later writes "
+        f"are only on {old}. Once you have saved what you need, run `swarmctl volume generation rm "
+        f"{truncate_id(failover.old_generation_id)}`."
+    )
 
 
 def list_unmerged(view: View, failovers: Iterable[api.Failover]) -> list[api.Failover]:

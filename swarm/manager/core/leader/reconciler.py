@@ -382,8 +382,8 @@ class Reconciler:
             self._image_changed(change, view)
         elif isinstance(row, api.Dataset):
             self._dataset_changed(change, view)
-        elif isinstance(row, api.Transfer) and isinstance(old, api.Transfer):
-            self._transfer_changed(old, row, view)
+        elif isinstance(row, api.Transfer):
+            self._transfer_changed(old if isinstance(old, api.Transfer) else row, row, view)
         elif isinstance(row, api.ServiceRevision) and removed:
             self._scheduler.forget_revision(row.service_id, row.revision)
         elif isinstance(row, api.Release) and removed:

@@ -6,19 +6,21 @@ Ganeti's N+1 check (hcheck) answers the same question for virtual machines.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from difflib import get_close_matches
 
 from swarm import api
 from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.datasets.coverage import judge_volumes
-from swarm.manager.core.datasets.rows import unique_name
+from swarm.manager.core.datasets.rows import on_node, unique_name
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.dry_run import DryRun
 from swarm.manager.core.planning.findings import Aftermath, running_tasks
 from swarm.manager.core.scheduler.constraint import label_key, value_of
+from swarm.manager.core.scheduler.nodes import count_nodes
 from swarm.manager.core.store import Ids, Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of, replacement_of
+from swarm.manager.core.transfers.failovers import why_no_failover
 from swarm.model.messages import copy_with
 from swarm.model.transfers import describe_backup
 from swarm.model.units import ellipsis, join_names
@@ -68,7 +70,10 @@ class Drill:
         if tasks:
             after = Store.from_image(self._image)
             _mark_down(after, loss.node_ids, self._now_ns)
-            _run_to_rest(after, self._ids, self._now_ns, is_awaited)
+            now_ns = _run_to_rest(after, self._ids, self._now_ns, is_awaited)
+            # The other services have been placed by the time that a standby takes over.
+            if _fail_over(after, loss.node_ids, now_ns):
+                _run_to_rest(after, self._ids, now_ns, is_awaited)
         aftermath = Aftermath(self._store, after, frozenset(loss.node_ids), self._started_at_ns)
         findings = aftermath.list_findings({task.service_id for task in tasks})
         findings.sort(key=lambda finding: (-_rank_finding(finding), finding.service_name))
@@ -101,12 +106,29 @@ def _run_to_rest(store: Store, ids: Ids, now_ns: int, is_awaited: Callable[[], b
 
 
 def _mark_down(store: Store, node_ids: Collection[str], now_ns: int) -> None:
-    transaction = api.Transaction()
+    changes: list[api.Change] = []
     for node in filter(None, map(store.node, node_ids)):
         lost = copy_with(node)
         lost.status.state, lost.status.changed_at_ns = api.NODE_STATE_DOWN, now_ns
-        transaction.changes.append(replacement_of(lost))
-    payload = api.LogPayload(proposed_at_ns=now_ns, transactions=[transaction])
+        changes.append(replacement_of(lost))
+    _apply_changes(store, changes, now_ns)
+
+
+def _fail_over(store: Store, node_ids: Collection[str], now_ns: int) -> bool:
+    """Give the nodes' datasets to their standbys if the leader would. Return True if it would."""
+    datasets = [row for key in node_ids for row in on_node(store, key) if row.standby_node_id]
+    nodes = count_nodes(store, filter(None, (store.node(row.standby_node_id) for row in datasets)))
+    changes = [
+        replacement_of(copy_with(row, node_id=row.standby_node_id, standby_node_id=""))
+        for row in datasets
+        if not why_no_failover(store, nodes, row)
+    ]
+    _apply_changes(store, changes, now_ns)
+    return bool(changes)
+
+
+def _apply_changes(store: Store, changes: Sequence[api.Change], now_ns: int) -> None:
+    payload = api.LogPayload(proposed_at_ns=now_ns, transactions=[api.Transaction(changes=changes)])
     store.apply(store.applied_index + 1, 0, payload)
 
 

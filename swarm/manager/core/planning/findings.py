@@ -10,6 +10,7 @@ from swarm import api
 from swarm.manager.core.cluster.quorum import advise_on_managers, count_voters
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.coverage import judge_volumes
+from swarm.manager.core.datasets.standbys import find_copy
 from swarm.manager.core.orchestrator.image_placement import find_holders, serves_images
 from swarm.manager.core.scheduler import explain
 from swarm.manager.core.scheduler.demand import Demand
@@ -20,6 +21,8 @@ from swarm.manager.core.scheduler.volume_affinity import VolumeAffinity, affinit
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.objects import hostname_of
+from swarm.manager.core.transfers.failovers import why_no_failover
+from swarm.model.failover import COPY_PERIOD_S
 from swarm.model.images.reference import display_image
 from swarm.model.networks.networks import fixed_addresses_of
 from swarm.model.services.containers import is_container
@@ -66,7 +69,8 @@ class Aftermath:
         if voters.spare >= 0:
             return findings
         # The other findings would remain after the user has added managers, so they are kept.
-        findings = [each for each in findings if each.result != api.DRILL_RESULT_GAP]
+        passing = (api.DRILL_RESULT_SURVIVES, api.DRILL_RESULT_GAP)
+        findings = [each for each in findings if each.result not in passing]
         replicated = (s.name for s in services if not is_per_node(self._spec_of(s)))
         names = join_names(sorted(replicated))
         quorum = _stays_down(
@@ -91,7 +95,8 @@ class Aftermath:
             finding = self._examine_replicas(spec, old, new)
         if finding is not None:
             finding.service_id, finding.service_name = service.id, service.name
-            finding.accepted = DRILL.value_in(spec) == "accept"
+            is_fault = finding.result != api.DRILL_RESULT_SURVIVES
+            finding.accepted = is_fault and DRILL.value_in(spec) == "accept"
         return finding
 
     def _examine_replicas(
@@ -108,9 +113,20 @@ class Aftermath:
             return None
         kept = [task for task in old if task.node_id not in self.lost_ids]
         finding = self._check_image(moved[0], kept)
+        if finding is None and (failover := self._describe_failover(moved)):
+            return self._check_folders(moved, old) or failover
         if finding is None and not kept and not is_job(spec):
             finding = self._describe_gap(spec, moved)
         return finding or self._check_folders(moved, old)
+
+    def _describe_failover(self, moved: Iterable[api.Task]) -> api.DrillFinding | None:
+        for task in moved:
+            if any(row.node_id in self.lost_ids for row in rows.of_task(self.before, task)):
+                return api.DrillFinding(
+                    problem=f"its data fails over to {self.after.node_name(task.node_id)}. That "
+                    f"takes under a minute, and loses about the last {COPY_PERIOD_S:g} s of writes."
+                )
+        return None
 
     def _explain_missing(self, old: Sequence[api.Task], slot: int) -> api.DrillFinding:
         """Say why the replica has no running task after the loss. `old` ran before the loss."""
@@ -152,7 +168,23 @@ class Aftermath:
         return _stays_down("its data ties it to the lost node.", advice)
 
     def _explain_lost_data(self, name: str, dataset: api.Dataset) -> api.DrillFinding:
-        problem = f"its {describe_volume(name)} is only on {dataset.hostname}."
+        view, what = self.after, describe_volume(name)
+        obstacle = why_no_failover(view, self._nodes, dataset)
+        standby = view.node(dataset.standby_node_id)
+        if standby is not None and not is_down(standby) and find_copy(view, dataset):
+            return api.DrillFinding(
+                result=api.DRILL_RESULT_NEEDS_RESTORE,
+                problem=f"its {what} doesn't fail over by itself. {obstacle}",
+                remedy=f"`swarmctl volume move {rows.reference_to(view, dataset)}` would continue "
+                f"with the copy on {hostname_of(standby)}.",
+            )
+        finding = self._explain_backup(name, dataset, f"its {what} is only on {dataset.hostname}.")
+        # A replica's own data and a folder are expected to stay on their node.
+        if not (dataset.owner.service or is_folder(name)):
+            finding.remedy += f" It can't fail over. {obstacle}"
+        return finding
+
+    def _explain_backup(self, name: str, dataset: api.Dataset, problem: str) -> api.DrillFinding:
         coverage = judge_volumes(self.before, dataset, self.now_ns)[name]
         if not coverage.last_target:
             return _stays_down(problem, _advise_on_backup(coverage))

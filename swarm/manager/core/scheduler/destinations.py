@@ -12,7 +12,7 @@ from swarm.manager.core.datasets.generations import transfers_of
 from swarm.manager.core.datasets.policy import data_folders, find_target_node, specs_of_owner
 from swarm.manager.core.datasets.rows import Replica
 from swarm.manager.core.scheduler.colocation import has_common_data
-from swarm.manager.core.scheduler.demand import NO_DEMAND
+from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand
 from swarm.manager.core.scheduler.explain import explain_rejection
 from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet
 from swarm.manager.core.store import View
@@ -20,6 +20,9 @@ from swarm.manager.core.store.kinds import by_involved_node
 from swarm.manager.core.store.objects import hostname_of
 from swarm.model.docker.access import find_socket
 from swarm.model.nodes.conditions import conditions_of
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.transfers import has_ended
 from swarm.model.volumes import describe_volume, is_folder
 
@@ -41,6 +44,35 @@ def find_linked(view: View, dataset: api.Dataset) -> Iterator[api.Dataset]:
             theirs = ((one.service.id, one.slot) for one in rows.list_replicas(view, other))
             if other.id != dataset.id and (service.id, slot) in theirs:
                 yield other
+
+
+def joins_dataset(spec: api.ServiceSpec) -> bool:
+    """Return True if the service will need the node of its stack's dataset."""
+    is_single = most_replicas(spec) <= 1 and not is_per_node(spec)
+    return has_common_data(spec) or (is_single and bool(data_folders(spec)))
+
+
+def describe_tie(spec: api.ServiceSpec) -> str:
+    """Say why the service's data can't have a standby on any node, or return ""."""
+    for path in data_folders(spec):
+        return (
+            f"Service {spec.annotations.name} writes to the folder {path} of its node. Use a "
+            f"volume, or add the label {SHARED_VOLUMES.label}={path} if its files don't matter."
+        )
+    return standbys.why_unrouted(spec)
+
+
+def describe_no_standby(view: View, demands: Sequence[Demand], node_id: str) -> str:
+    """Say why no other node could be a standby even if all took tasks, or return ""."""
+    lack = "Add a node."
+    for node in (one for one in view.nodes() if one.id != node_id):
+        if standbys.holds_quorum(view, node.id, if_all_are_up=True):
+            lack = f"The quorum needs {hostname_of(node)}. Use three managers."
+        elif not all(one.allows_node(node) and one.runs_on_platform(node) for one in demands):
+            lack = f"{hostname_of(node)} can't run all services."
+        elif not (lack := standbys.why_no_pool(node)):
+            return ""
+    return f"No other node can be a standby. {lack}"
 
 
 def wants_pool(view: View, nodes: NodeSet, dataset: api.Dataset) -> bool:
@@ -107,31 +139,19 @@ class Destinations:
 
     def wants_pool(self) -> bool:
         """Return True if another node could be the standby, as soon as it takes tasks."""
-        return (
-            not standbys.why_no_standby(self.view, self.dataset) and not self.describe_no_standby()
-        )
+        return not standbys.why_no_standby(self.view, self.dataset) and not self.why_no_candidate()
 
-    def describe_no_standby(self) -> str:
+    def why_no_candidate(self) -> str:
         """Say why no node could ever be the standby, or return "". Services to come count too."""
         view = self.view
         services = [replica.service for replica in self._replicas if replica.slot]
-        for service in standbys.list_unplaced(view, self.dataset):
-            spec = view.current_spec(service.id)
-            services += [service] if has_common_data(spec) else []
-        for service in services:
-            spec = view.current_spec(service.id)
-            if standbys.is_unrouted(spec) or data_folders(spec):
-                return f"Service {service.name} uses the network or a folder of its node."
+        unplaced = standbys.list_unplaced(view, self.dataset)
+        services += (one for one in unplaced if joins_dataset(view.current_spec(one.id)))
+        ties = (describe_tie(view.current_spec(service.id)) for service in services)
         demands = [self.nodes.demand(view, one.id, one.task_revision) for one in services]
-        lack = "Add a node."
-        for node in (info.node for info in self._list_others()):
-            if standbys.holds_quorum(view, node.id, if_all_are_up=True):
-                lack = f"The quorum needs {hostname_of(node)}. Use three managers."
-            elif not all(one.allows_node(node) and one.runs_on_platform(node) for one in demands):
-                lack = f"{hostname_of(node)} can't run all services."
-            elif not (lack := standbys.why_no_pool(node)):
-                return ""
-        return f"No other node can be a standby. {lack}"
+        return next(filter(None, ties), "") or describe_no_standby(
+            view, demands, self.dataset.node_id
+        )
 
     def describe_lack(self) -> str:
         others = sorted(self._list_others(), key=lambda info: not info.available)

@@ -8,12 +8,13 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from itertools import islice
+from itertools import chain, islice
 
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.coverage import advise_on_loss
+from swarm.manager.core.datasets.standbys import is_failing_over
 from swarm.manager.core.scheduler import volume_affinity
 from swarm.manager.core.scheduler.colocation import find_sharing, suits_all
 from swarm.manager.core.scheduler.constraint import Constraint, value_of
@@ -85,11 +86,14 @@ def _reason_kinds(message: str) -> tuple[list[str], str]:
 
 def advice_for(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[Reason]) -> str:
     """Return a hint on how to get a pending task scheduled, or "" if there is none."""
+    affinity = volume_affinity.affinity_of(view, nodes, task)
     if Reason.TRANSFER in reasons:
+        for row in chain(*affinity.required) if affinity else ():
+            if is_failing_over(view, row):
+                return f"The data is failing over to {view.node_name(row.standby_node_id)}."
         return "The task starts when that has ended."
     if Reason.UNHEALTHY in reasons and (advice := _condition_advice(view, nodes, task)):
         return advice
-    affinity = volume_affinity.affinity_of(view, nodes, task)
     if affinity is not None and affinity.obstacle:
         return affinity.obstacle
     if affinity is not None and (advice := _sharing_advice(view, nodes, task, affinity)):

@@ -414,6 +414,14 @@ class NodeSet:
         return self.claim_for(view, task.service_id, task.revision, active=active)
 
 
+def list_nodes(view: View) -> NodeSet:
+    """Return all nodes without their tasks, which would take long to count."""
+    nodes = NodeSet()
+    for node in view.nodes():
+        nodes.put_node(node, (), view)
+    return nodes
+
+
 def count_nodes(view: View, only: Iterable[api.Node] | None = None) -> NodeSet:
     """Build the scheduler's view of all nodes or `only` some, skipping quarantined nodes."""
     nodes = NodeSet()

@@ -57,7 +57,8 @@ def find_unmoved(view: View, node: api.Node) -> list[api.Dataset]:
     return [
         row
         for row in (rows.on_node(view, node.id) if is_leaving(node) else ())
-        if standbys.goes_to_standby(view, row) or (node.spec.drain.move_volumes and _has_files(row))
+        if standbys.goes_to_standby(view, row, node)
+        or (node.spec.drain.move_volumes and _has_files(row))
     ]
 
 

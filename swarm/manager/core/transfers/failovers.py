@@ -1,6 +1,6 @@
 """Say whether a dataset can fail over (docs/design/failover.md).
 
-The leader's trigger, the drill and the problems all use `why_no_failover`.
+The leader's trigger, the drill and the problems all use the same list of obstacles.
 """
 
 from __future__ import annotations
@@ -10,30 +10,43 @@ from collections.abc import Iterator
 from swarm import api
 from swarm.manager.core.datasets import generations, rows, standbys
 from swarm.manager.core.scheduler.destinations import Destinations, find_linked
-from swarm.manager.core.scheduler.nodes import NodeSet
+from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes, list_nodes
 from swarm.manager.core.store import View
-from swarm.model.failover import AUTO
+from swarm.manager.core.transfers.outcomes import as_text
+from swarm.model.failover import AUTO, OFF
 from swarm.model.volumes import describe_volume
 
 
 def why_no_failover(view: View, nodes: NodeSet, dataset: api.Dataset) -> str:
     """Return sentences that say why the dataset wouldn't fail over by itself now, or ""."""
-    return next(filter(None, _list_obstacles(Destinations(view, nodes, dataset))), "")
+    obstacle = next(filter(None, _list_obstacles(Destinations(view, nodes, dataset))), "")
+    if obstacle or standbys.mode_of(view, dataset) == AUTO:
+        return obstacle
+    return "Failover is manual."
+
+
+def judge_standby(view: View, dataset: api.Dataset) -> api.StandbyView:
+    """Return what a user sees of a dataset in a pool, without its copy's age."""
+    standby, mode = view.node(dataset.standby_node_id), standbys.mode_of(view, dataset)
+    shown = api.StandbyView(mode=mode, is_failing_over=standbys.is_failing_over(view, dataset))
+    shown.hostname = rows.unique_name(view, standby) if standby else ""
+    if mode != OFF and not shown.is_failing_over:
+        nodes = count_nodes(view, [standby]) if standby else list_nodes(view)
+        if obstacle := next(filter(None, _list_obstacles(Destinations(view, nodes, dataset))), ""):
+            shown.problem = f"The {rows.describe_dataset(dataset)} can't fail over. {obstacle}"
+    return shown
 
 
 def _list_obstacles(places: Destinations) -> Iterator[str]:
     view, dataset = places.view, places.dataset
-    move = f"`swarmctl volume move {rows.reference_to(view, dataset)}`"
     yield standbys.why_no_standby(view, dataset)
     if not dataset.standby_node_id:
-        if not places.wants_pool():
-            yield places.describe_no_standby()
-        elif not dataset.generation.is_in_pool:
+        yield places.why_no_candidate()
+        if not dataset.generation.is_in_pool:
+            move = f"`swarmctl volume move {rows.reference_to(view, dataset)}`"
             yield f"The data is in a plain folder. Give it a standby with {move}."
         yield "No node can be the standby now."
     standby = view.node_name(dataset.standby_node_id)
-    if standbys.mode_of(view, dataset) != AUTO:
-        yield f"Failover is manual. Continue on {standby} with {move}."
     if dataset.forks or not generations.is_confirmed(view, dataset):
         yield "The cluster was recovered, so the standby's copy may not be the newest."
     yield places.why_not_standby(dataset.standby_node_id)
@@ -45,6 +58,7 @@ def _list_obstacles(places: Destinations) -> Iterator[str]:
 def _judge_copy(view: View, dataset: api.Dataset, standby: str) -> str:
     copy, node = standbys.find_copy(view, dataset), view.node(dataset.node_id) or api.Node()
     error = node.description.data.copy_errors.get(dataset.id, "")
+    error = as_text(error)
     if copy is None:
         return f"{standby} has no complete copy yet. {error}".rstrip()
     if copy.taken_at_ns:

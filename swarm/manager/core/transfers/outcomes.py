@@ -108,6 +108,7 @@ def record_generation(ctx: PassContext, transfer: api.Transfer, copied_at_ns: in
     elif transfer.kind == api.TRANSFER_KIND_FAILOVER:
         new.generation.copied_ids[:] = old.generation.copied_ids
         _record_failover(draft, new, transfer, min(max(copied_at_ns, 0), ctx.now_ns))
+        ended.warning = standbys.describe_failover(draft, new, new.failovers[-1])
     else:
         _record_replacement(draft, new.backup, transfer)
     draft.replace(ended)

@@ -156,7 +156,7 @@ def _check_target(view: View, transfer: api.Transfer, node_id: str) -> Iterator[
 def _check_movable(view: View, move: api.Transfer, dataset: api.Dataset) -> Iterator[str]:
     node = view.node(move.node_id) or api.Node()
     is_copied = move.phase == api.TRANSFER_PHASE_TAKEOVER
-    is_asked = node.spec.drain.move_volumes or standbys.goes_to_standby(view, dataset)
+    is_asked = node.spec.drain.move_volumes or standbys.goes_to_standby(view, dataset, node)
     if move.by_drain and not (is_asked or is_copied):
         yield f"The drain of {hostname_of(node)} has ended."
     if is_in_place(move):

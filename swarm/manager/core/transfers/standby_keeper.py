@@ -146,8 +146,9 @@ def _start_failover(ctx: PassContext, dataset: api.Dataset) -> None:
     draft, nodes = ctx.draft, ctx.scheduler.nodes
     down_at_ns = (draft.node(dataset.node_id) or api.Node()).status.changed_at_ns
     for row in transfers_of(draft, dataset.id):
-        is_retry = row.kind == api.TRANSFER_KIND_FAILOVER and row.ended_at_ns > down_at_ns
-        if is_retry and (row.cancelled or 0 <= ctx.now_ns - row.ended_at_ns < _RETRY_NS):
+        is_declined = row.cancelled and row.meta.created_at_ns >= down_at_ns
+        is_recent = row.error and 0 <= ctx.now_ns - row.ended_at_ns < _RETRY_NS
+        if row.kind == api.TRANSFER_KIND_FAILOVER and (is_declined or is_recent):
             return
     if standbys.find_replacement(draft, dataset) or why_no_failover(draft, nodes, dataset):
         return

@@ -53,7 +53,7 @@ MISSING = "This list may be incomplete, because these nodes can't be reached: ga
 def test_volumes_of_all_nodes_are_listed(removed, manager, swarmctl):
     shown = swarmctl("volume", "ls")
     assert [line.rstrip() for line in shown.out.splitlines()] == [
-        "DRIVER    VOLUME NAME   NODE      LAST BACKUP   STATUS",
+        "DRIVER    VOLUME NAME   NODE      STANDBY   LAST BACKUP   STATUS",
         "local     cafe          alpha",
         "local     data          alpha",
         "local     data          beta",

@@ -68,6 +68,7 @@ class FakeNode:
         self.manager = ManagerSide()
         self.manager_up = True
         self.boot = "first"
+        self.engine: api.EngineDescription | None = None
         self.health: dict[str, HealthStatus] = {}
         self.prepare_fails: dict[str, tuple[str, bool]] = {}
         self.start_fails: dict[str, tuple[object, ...]] = {}
@@ -100,7 +101,10 @@ class FakeNode:
                 managers=self.managers,
                 certificate_role=api.NODE_ROLE_WORKER,
                 description=api.NodeDescription(
-                    hostname="host1", outside_volumes=self.outside_volumes, data_path=self.data_path
+                    hostname="host1",
+                    outside_volumes=self.outside_volumes,
+                    data_path=self.data_path,
+                    engine=self.engine,
                 ),
                 address="10.0.0.1",
                 grpc_ports=[2382],

@@ -124,6 +124,7 @@ def _transfer_event(
         "to": transfer.to_node_id and view.node_name(transfer.to_node_id),
         "backup": transfer.backup.id,
         "error": transfer.error,
+        "warning": transfer.warning,
     }
     shown = {key: value for key, value in attributes.items() if value}
     return api.ClusterEvent(kind="transfer", action=action, id=transfer.id, attributes=shown)

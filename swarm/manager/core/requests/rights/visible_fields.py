@@ -46,7 +46,7 @@ PUBLIC_TYPES: frozenset[type[Message]] = frozenset({
     api.ClusterSpec, api.NetworkSettings, api.NodeSpec, api.NodeStatus, api.EngineDescription,
     api.NodeImages, api.NodeCondition, api.DataPath, api.PortFault, api.ResourceUse,
     api.ManagerView, api.ManagerHealth, api.NetworkFault, api.Disk, api.DiskItem, api.ImageBlob,
-    api.DatasetOwner, api.TransferProgress, api.FormerRoot, api.Usage,
+    api.DatasetOwner, api.TransferProgress, api.FormerRoot, api.Usage, api.PoolSupport,
     # The handlers of these answers return only what concerns the caller.
     api.GetCallerResponse, api.AuditResponse, api.ListCoverageResponse, api.GenerationView,
     # `check_call` has made sure that these parts are about the caller's own objects.
@@ -101,7 +101,7 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.NodeView: "node manager volumes_to_move",
     api.Node: "id meta spec description status role certificate_pem number",
     api.NodeDescription: "hostname platform resources engine images data_path port_faults "
-    "routes conditions root_ids",
+    "routes conditions root_ids pool",
     api.NodeUse: "node resources",
     api.ExplainResponse: "index name running wanted waiting failing placed node note problems",
     api.WaitingTasks: "service_id service_name tasks slots",

@@ -10,7 +10,11 @@ from tests.support.cores.data_cluster import DataCluster, cluster_with_rows, db,
 
 
 def listing(cluster: DataCluster, *reported: api.Volume) -> dict[str, api.Volume]:
-    listed = list(volumes.with_datasets(cluster.store, {"a": reported}, cluster.now_ns))
+    listed = list(
+        volumes.with_datasets(
+            cluster.store, {"a": api.NodeVolumesResponse(volumes=reported)}, cluster.now_ns
+        )
+    )
     assert len(listed) == len({one.name for one in listed})
     return {one.name: one for one in listed}
 

@@ -122,7 +122,7 @@ def test_late_descendant_is_a_fork_that_stops_the_service(forked: DataCluster) -
     assert any(
         text.startswith("The data of stack g has different") for text in forked.list_problems()
     )
-    listed = volumes.with_datasets(forked.store, {"a": []}, forked.now_ns)
+    listed = volumes.with_datasets(forked.store, {"a": api.NodeVolumesResponse()}, forked.now_ns)
     assert {volume.status for volume in listed} == {"has forked"}
     with pytest.raises(InvalidRequest, match="different writes"):
         forked.plan("move")

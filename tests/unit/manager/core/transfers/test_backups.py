@@ -414,7 +414,10 @@ def test_listing_shows_only_what_the_managers_know() -> None:
     seen = api.Volume(name="g_data", node_id="a", generation_id=cluster.dataset().generation.id)
     reported = [copy_with(seen, size_bytes=5), api.Volume(name="nfs", node_id="a", coverage=forged)]
     listed = {
-        v.name: v for v in volumes.with_datasets(cluster.store, {"a": reported}, cluster.now_ns)
+        v.name: v
+        for v in volumes.with_datasets(
+            cluster.store, {"a": api.NodeVolumesResponse(volumes=reported)}, cluster.now_ns
+        )
     }
     assert {name: (one.status, one.coverage.last_target) for name, one in listed.items()} == {
         "nfs": ("", ""),
@@ -487,7 +490,7 @@ def test_volume_that_no_task_has_created_isnt_backed_up() -> None:
 
 def test_listing_names_each_volumes_owner_and_dataset() -> None:
     cluster = shop()
-    listed = volumes.with_datasets(cluster.store, {"a": []}, cluster.now_ns)
+    listed = volumes.with_datasets(cluster.store, {"a": api.NodeVolumesResponse()}, cluster.now_ns)
     assert {(one.name, one.owner.name, one.dataset_id, one.hostname) for one in listed} == {
         (name, "g", cluster.dataset().id, "a") for name in ("g_data", "g_files")
     }

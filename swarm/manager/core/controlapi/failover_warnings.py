@@ -1,0 +1,86 @@
+"""Tell a user when a deployment gives data a standby, or keeps it from failing over."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+
+from swarm import api
+from swarm.manager.core.datasets import rows, standbys
+from swarm.manager.core.scheduler.colocation import has_common_data
+from swarm.manager.core.scheduler.demand import demand_of
+from swarm.manager.core.scheduler.destinations import (
+    describe_no_standby,
+    describe_tie,
+    joins_dataset,
+)
+from swarm.manager.core.store import View
+from swarm.model.failover import AUTO, COPY_PERIOD_S, OFF
+from swarm.model.services.containers import is_container
+from swarm.model.services.settings import FAILOVER
+from swarm.model.stacks.stacks import stack_of
+from swarm.model.volumes import is_local_volume
+
+
+def warn_of_failovers(view: View, revisions: Iterable[api.ServiceRevision]) -> Iterator[str]:
+    """Yield at most one line for each stack, and for each service without a stack."""
+    by_owner = defaultdict[str, list[api.ServiceRevision]](list)
+    for row in (row for row in revisions if not is_container(row.spec)):
+        by_owner[stack_of(row.spec.annotations.labels) or row.spec.annotations.name].append(row)
+    for name, changed in by_owner.items():
+        datasets = [row for row in rows.of_owner(view, name) if not row.owner.service]
+        if any(row.standby_node_id for row in datasets):
+            new = (row for row in changed if not _find_tie(view, name, _old_spec(view, row)))
+            if tie := _find_tie(view, name, *(row.spec for row in new)):
+                yield f"The data of {name} no longer fails over. {tie}"
+        elif not any(row.node_id for row in datasets):
+            yield from _describe_first(view, name, [row.spec for row in changed])
+
+
+def _old_spec(view: View, row: api.ServiceRevision) -> api.ServiceSpec:
+    return view.current_spec(row.service_id)
+
+
+def _describe_first(view: View, name: str, specs: Sequence[api.ServiceSpec]) -> Iterator[str]:
+    """Predict whether new data gets a standby. The scheduler hasn't chosen its node yet."""
+    mode = standbys.choose_mode(view, specs)
+    own = [spec for spec in specs if has_common_data(spec) and _has_new_volume(view, spec)]
+    demands = [demand_of(spec) for spec in specs if joins_dataset(spec)]
+    nodes = view.nodes() if own and mode != OFF else ()
+    verdicts = {
+        not (standbys.why_no_pool(node) or describe_no_standby(view, demands, node.id))
+        for node in nodes
+        if all(demand.allows_node(node) for demand in demands)
+    }
+    if True not in verdicts:
+        return
+    if tie := _find_tie(view, name, *specs):
+        yield f"The data of {name} can't fail over. {tie}"
+        return
+    start = f"The data of {name} {'gets' if all(verdicts) else 'may get'} a standby"
+    loss = f"loses about the last {COPY_PERIOD_S:g} s of writes"
+    if mode == AUTO:
+        yield (
+            f"{start}, which takes over if its node dies. That {loss}. To decide yourself, add the "
+            f"label {FAILOVER.label}=manual."
+        )
+    else:
+        yield f"{start}. If its node dies, `swarmctl volume move {name}` {loss}."
+
+
+def _has_new_volume(view: View, spec: api.ServiceSpec) -> bool:
+    mounts = (one for one in spec.task.container.mounts if one.type == api.MOUNT_TYPE_VOLUME)
+    return any(not rows.with_volume(view, mount.source) for mount in mounts)
+
+
+def _find_tie(view: View, name: str, *specs: api.ServiceSpec) -> str:
+    """Say why one of the services couldn't follow the data of `name` to a standby, or return ""."""
+    for spec in filter(joins_dataset, specs):
+        sources = [mount.source for mount in filter(is_local_volume, spec.task.container.mounts)]
+        owners = {row.owner.name for one in sources for row in rows.with_volume(view, one)}
+        is_own = name in owners or _has_new_volume(view, spec)
+        if is_own and (other := min(owners - {name}, default="")):
+            return f"Service {spec.annotations.name} also mounts the data of {other}."
+        if tie := describe_tie(spec):
+            return tie
+    return ""

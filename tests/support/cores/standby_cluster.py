@@ -1,0 +1,103 @@
+"""A small cluster whose nodes have pools, and whose standbys get copies without delay."""
+
+from copy import deepcopy
+
+from swarm import api
+from swarm.manager.core.datasets import standbys
+from swarm.manager.core.transfers import steps
+from swarm.manager.core.transfers.failovers import judge_standby
+from tests.support.cores.data_cluster import DataCluster, Files, db
+from tests.support.cores.routed_cluster import report_path
+
+
+class StandbyCluster(DataCluster):
+    """The workers a and b, and the paused manager m."""
+
+    def __init__(self) -> None:
+        # These map a node's id and a dataset's id to the node's copy.
+        self.copies: dict[tuple[str, str], api.StandbyCopy] = {}
+        self.copied_files: dict[tuple[str, str], Files] = {}
+        self.is_copying = True
+        super().__init__()
+
+    def add_node(self, name: str, *arguments, **labels) -> None:
+        super().add_node(name, *arguments, **labels)
+        report_path(self, name)
+        self.change_node(name, lambda row: row.description.engine.allowed.append("host-network"))
+        self.set_pool(name, is_supported=True)
+
+    def set_pool(self, name: str, **fields) -> None:
+        self.change_node(name, lambda row: row.description.pool.CopyFrom(api.PoolSupport(**fields)))
+
+    def set_managers(self, names: str) -> None:
+        def write(draft) -> None:
+            draft.replace(api.Member(id="1", raft_id=1, node_id=names[0], meta=first.meta))
+            for number, name in enumerate(names[1:], 2):
+                draft.create(api.Member(id=str(number), raft_id=number, node_id=name))
+
+        first = self.store.member(1)
+        self.propose(write)
+
+    def set_default(self, mode: str) -> None:
+        cluster = deepcopy(self.store.cluster())
+        cluster.spec.failover = mode
+        self.propose(lambda draft: draft.replace(cluster))
+        self.pass_time(1)
+
+    def pair(self) -> tuple[str, str]:
+        """Return the node and the standby of the volume g_data."""
+        return self.dataset().node_id, self.dataset().standby_node_id
+
+    def problem(self) -> str:
+        return judge_standby(self.store, self.dataset()).problem
+
+    def list_transfers(self) -> list[api.Transfer]:
+        return sorted(self.store.rows(api.Transfer), key=lambda row: row.meta.created_at_ns)
+
+    def list_grants(self, node_id: str = "a") -> list[str]:
+        asked = api.Leases(generation_ids=[self.dataset().generation.id, "unknown"])
+        return list(standbys.grant_leases(self.store, node_id, asked).generation_ids)
+
+    def _add_copies(self, node_id: str, report: api.DataReport) -> None:
+        assigned = steps.assignments_of_node(self.store, node_id)
+        for key in assigned.obsolete_copy_ids:
+            self.copies.pop((node_id, key), None)
+        for pair in assigned.pairs if self.is_copying else ():
+            if pair.standby.node_id == node_id and pair.node_id not in self.silent:
+                self._copy(pair.node_id, node_id, pair)
+        report.copies.extend(copy for (at, _), copy in self.copies.items() if at == node_id)
+        report.pooled_ids.extend(row.generation.id for row in assigned.datasets)
+
+    def _copy(self, node_id: str, to_id: str, named: api.StandbyPair | api.CopyLabel) -> None:
+        key, files = (to_id, named.dataset_id), self.disks.get((node_id, named.generation_id), {})
+        label = {name: getattr(named, name) for name in ("dataset_id", "generation_id", "lease_id")}
+        self.copies[key] = api.StandbyCopy(label=label, volumes=sorted(files))
+        self.copied_files[key] = deepcopy(files)
+
+    def _run(self, node_id: str, step: api.VolumeStep) -> api.StepResult | None:
+        is_new = step.id not in self._result_by_step
+        result = super()._run(node_id, step)
+        if is_new and result is not None and not result.error:
+            if step.HasField("copy"):
+                self._copy(node_id, step.copy.to.node_id, step.copy.label)
+            elif step.HasField("take_over"):
+                files = self.copied_files[node_id, step.take_over.label.dataset_id]
+                self.disks[node_id, step.next_id] = deepcopy(files)
+                result.copied_at_ns = result.copied_at_ns or self.now_ns
+        return result
+
+
+def labelled(mode: str, spec: api.ServiceSpec | None = None) -> api.ServiceSpec:
+    spec = spec or db("g_data:/d")
+    spec.annotations.labels["swarm.failover"] = mode
+    return spec
+
+
+def with_standby(*specs: api.ServiceSpec) -> StandbyCluster:
+    """Return a cluster whose volume g_data has a row on a, and a copy of it on b."""
+    cluster = StandbyCluster()
+    cluster.deploy(*specs or [db("g_data:/d")])
+    cluster.rows().append("row")
+    cluster.pass_time(1)
+    assert cluster.pair() == ("a", "b")
+    return cluster

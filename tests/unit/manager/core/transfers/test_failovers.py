@@ -1,0 +1,267 @@
+"""When data fails over or moves to its standby, and what users are told."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.planning.drill import Drill
+from swarm.manager.core.store import Store
+from swarm.manager.core.transfers.steps import assignments_of_node
+from tests.support.cores.data_cluster import add_target, as_job, db
+from tests.support.cores.small_cluster import CPU
+from tests.support.cores.standby_cluster import StandbyCluster, labelled, with_standby
+
+FAILOVER = api.TRANSFER_KIND_FAILOVER
+
+
+def drill(cluster: StandbyCluster) -> api.DrillFinding:
+    copy = Store.from_image(cluster.save_state())
+    started = Drill(copy, api.DrillRequest(lose=["a"]), cluster.ids, cluster.now_ns)
+    (finding,) = started.try_loss(started.losses[0]).findings
+    return finding
+
+
+def begin_failover() -> StandbyCluster:
+    cluster = with_standby()
+    cluster.held.add("take_over")
+    cluster.lose("a")
+    return cluster
+
+
+def test_standby_takes_over_and_the_loss_needs_attention() -> None:
+    cluster = with_standby()
+    old = cluster.dataset()
+    finding = drill(cluster)
+    assert finding.result == api.DRILL_RESULT_SURVIVES
+    assert "fails over to b" in finding.problem
+    cluster.is_copying = False
+    cluster.rows().append("late")
+    cluster.lose("a")
+    assert (cluster.task().node_id, cluster.rows(), cluster.pair()) == ("b", ["row"], ("b", "a"))
+    step = cluster.last_step("take_over").take_over
+    assert (step.awaits_lease, step.label.lease_id) == (True, old.lease_id)
+    cluster.is_copying = True
+    cluster.bring_back("a")
+    (message,) = cluster.list_problems()
+    assert message.startswith("g has failed over from a to b, with its data of ")
+    assert message.endswith(f"`swarmctl volume generation rm {old.generation.id[:12]}`.")
+    assert cluster.list_transfers()[0].warning == message
+    assert cluster.disks["a", old.generation.id] == {"g_data": ["row", "late"]}
+    del cluster.manifests["a", old.generation.id]
+    cluster.pass_time(1)
+    assert not cluster.list_problems()
+
+
+def test_nobody_grants_a_lease_during_a_failover() -> None:
+    cluster = with_standby()
+    assert (cluster.list_grants(), cluster.list_grants("b")) == (
+        [cluster.dataset().generation.id],
+        [],
+    )
+    cluster = begin_failover()
+    assert not cluster.list_grants()
+    assert assignments_of_node(cluster.store, "b").pairs[0].is_failing_over
+    assert cluster.why_pending().endswith("The data is failing over to b.")
+    assert "The volume g_data is failing over to b." in cluster.list_problems()
+
+
+def test_returning_node_cancels_the_failover() -> None:
+    cluster = begin_failover()
+    cluster.bring_back("a")
+    assert cluster.list_transfers()[0].error == "Node a has returned, so nothing is lost."
+    assert (cluster.task().node_id, cluster.list_problems()) == ("a", [])
+    assert cluster.list_grants()
+    cluster.held.clear()
+    cluster.lose("a")
+    assert cluster.task().node_id == "b"
+
+
+def test_cancelled_failover_isnt_started_again() -> None:
+    cluster = begin_failover()
+    cluster.cancel(cluster.list_transfers()[0])
+    cluster.release_steps()
+    assert (len(cluster.list_transfers()), cluster.pair()) == (1, ("a", "b"))
+
+
+def test_switch_to_manual_ends_a_failover() -> None:
+    cluster = begin_failover()
+    cluster.set_default("manual")
+    cluster.release_steps()
+    assert cluster.pair() == ("a", "b")
+
+
+def test_failed_failover_is_retried_after_a_pause() -> None:
+    cluster = with_standby()
+    cluster.result_by_action["take_over"] = {"error": "The pool is full."}
+    cluster.say_goodbye("a")
+    cluster.pass_time(9)
+    assert len(cluster.list_transfers()) == 1
+    assert "The failover of stack g failed. On b: The pool is full." in cluster.list_problems()
+    cluster.result_by_action.clear()
+    cluster.pass_time(7)
+    assert cluster.task().node_id == "b"
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        (lambda copy: setattr(copy, "taken_at_ns", 1), "The copy on b is over two minutes old."),
+        (lambda copy: copy.ClearField("volumes"), "The copy on b lacks volume g_data."),
+        (lambda copy: setattr(copy.label, "lease_id", "old"), "a hasn't confirmed its lease yet."),
+        (lambda copy: setattr(copy.label, "generation_id", "old"), "b has no complete copy yet."),
+    ],
+)
+def test_unfit_copy_prevents_the_failover(change, reason: str) -> None:
+    cluster = with_standby()
+    cluster.is_copying = False
+    change(*cluster.copies.values())
+    cluster.pass_time(1)
+    finding = drill(cluster)
+    assert reason in finding.problem + finding.remedy
+    assert cluster.list_problems() == [f"The volume g_data can't fail over. {reason}"]
+    cluster.lose("a")
+    assert (cluster.list_transfers(), cluster.is_running()) == ([], False)
+
+
+def test_failover_waits_until_the_standby_has_room() -> None:
+    big = db("g_data:/d")
+    big.task.resources.reservations.nano_cpus = 3 * CPU
+    cluster = with_standby(big)
+    other = cluster.spec()
+    other.task.resources.reservations.nano_cpus = 3 * CPU
+    cluster.create_service("other", other)
+    cluster.lose("a")
+    assert "b can't run g_db" in cluster.problem()
+    cluster.remove_service("other")
+    cluster.pass_time(10)
+    assert cluster.task().node_id == "b"
+
+
+def test_service_with_two_datasets_prevents_the_failover() -> None:
+    cluster = with_standby()
+    reader = db("g_data:/e", "h_own:/d", name="h_db")
+    reader.task.container.mounts[0].read_only = True
+    assert "h_db also mounts the data of g" in cluster.deploy(reader, name="h")
+    assert "so it can't follow" in cluster.problem()
+
+
+def test_manual_failover_needs_consent_and_still_waits() -> None:
+    cluster = with_standby(labelled("manual"))
+    assert drill(cluster).result == api.DRILL_RESULT_NEEDS_RESTORE
+    assert not cluster.list_problems()
+    cluster.add_node("c")
+    cluster.lose("a")
+    assert "from the copy on b instead" in cluster.why_pending()
+    with pytest.raises(InvalidRequest, match="add --force"):
+        cluster.plan("move")
+    with pytest.raises(InvalidRequest, match="Only the standby b has a copy"):
+        cluster.plan("move", to_node="c", replace_silent=True)
+    assert cluster.transfer("move", replace_silent=True).kind == FAILOVER
+    step = cluster.last_step("take_over").take_over
+    assert (step.awaits_lease, step.label.lease_id, cluster.rows()) == (True, "", ["row"])
+
+
+def test_restore_names_the_copy_that_it_gives_up() -> None:
+    cluster = with_standby(labelled("manual"))
+    add_target(cluster, schedule="manual")
+    cluster.transfer("backup")
+    cluster.lose("a")
+    assert cluster.plan("restore", replace_silent=True)[0].to_pool
+    assert cluster.warnings[0].startswith("This gives up the copy on b")
+
+
+def test_last_survivor_takes_its_copy_only_when_asked() -> None:
+    cluster = with_standby()
+    image = cluster.save_state()
+    cluster.silent.add("a")
+    cluster.recover(image, wait_s=70)
+    assert (cluster.list_transfers(), cluster.list_grants()) == ([], [])
+    cluster.transfer("move", replace_silent=True)
+    assert (cluster.task().node_id, cluster.rows()) == ("b", ["row"])
+
+
+@pytest.mark.parametrize(("age_s", "runs"), [(60, 1), (0, 2)])
+def test_only_migration_after_the_copy_runs_again(age_s: int, runs: int) -> None:
+    web = db("g_data:/d")
+    web.depends_on.add(service_name="g_migrate", condition=api.DEPENDENCY_CONDITION_COMPLETED)
+    job = as_job(StandbyCluster.spec())
+    job.annotations.name = "g_migrate"
+    cluster = StandbyCluster()
+    cluster.deploy(job, web)
+    key, began_ns = cluster.store.service_by_name("g_migrate").id, cluster.now_ns
+    cluster.report(cluster.tasks(key)[0], api.TASK_STATE_COMPLETE)
+    cluster.pass_time(age_s + 15)
+    cluster.result_by_action["take_over"] = {"copied_at_ns": began_ns + age_s * 10**9}
+    cluster.lose(cluster.pair()[0])
+    assert cluster.store.service(key).revision == runs
+
+
+def test_move_makes_its_destination_the_standby() -> None:
+    cluster = with_standby()
+    cluster.add_node("c")
+    cluster.is_copying = False
+    cluster.rows().append("late")
+    assert not cluster.transfer("move", to_node="c").error
+    actions = [step.WhichOneof("action") for _, step in cluster.done]
+    assert actions == ["fetch_images", "copy", "copy", "take_over"]
+    assert not cluster.last_step("take_over").take_over.awaits_lease
+    assert (cluster.pair(), cluster.rows()) == (("c", "a"), ["row", "late"])
+    assert not cluster.list_generations() + list(cluster.dataset().failovers)
+
+
+def test_move_survives_its_source_after_the_last_copy() -> None:
+    cluster = with_standby()
+    cluster.held.add("take_over")
+    move = cluster.transfer("move")
+    cluster.lose("a")
+    cluster.release_steps()
+    assert (cluster.row_of(move).error, cluster.rows()) == ("", ["row"])
+
+
+def test_move_takes_data_out_of_the_pool_and_back() -> None:
+    cluster = with_standby()
+    with pytest.raises(InvalidRequest, match="on that node already"):
+        cluster.plan("move", to_node="a")
+    for mode, standby in (("off", ""), ("auto", "b")):
+        cluster.set_default(mode)
+        assert "plain folder" in cluster.problem() or mode == "off"
+        cluster.transfer("move", to_node="a")
+        assert cluster.dataset().generation.is_in_pool == bool(standby)
+        assert (cluster.pair(), cluster.rows()) == (("a", standby), ["row"])
+
+
+@pytest.mark.parametrize("is_shutdown", [False, True])
+@pytest.mark.parametrize(("mode", "node_id"), [("auto", "b"), ("manual", "a")])
+def test_drain_and_shutdown_move_the_data(is_shutdown: bool, mode: str, node_id: str) -> None:
+    cluster = with_standby(labelled(mode))
+    if is_shutdown:
+        cluster.announce_shutdown("a")
+    else:
+        cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
+    cluster.pass_time(12)
+    assert (cluster.pair()[0], list(cluster.dataset().failovers)) == (node_id, [])
+
+
+def test_shutdown_moves_all_datasets_at_once() -> None:
+    cluster = with_standby()
+    cluster.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
+    for name in "hi":
+        cluster.deploy(db(f"{name}_data:/d", name=f"{name}_db"), name=name)
+    cluster.set_availability("b", api.NODE_AVAILABILITY_ACTIVE)
+    cluster.pass_time(6)
+    cluster.held.add("copy")
+    cluster.announce_shutdown("a")
+    cluster.pass_time(1)
+    assert [row.phase for row in cluster.list_transfers()] == [api.TRANSFER_PHASE_COPYING] * 3
+    assert all(pair.is_moving for pair in assignments_of_node(cluster.store, "a").pairs)
+
+
+def test_drain_that_stops_the_tasks_leaves_the_data() -> None:
+    def drain(row: api.Node) -> None:
+        row.spec.availability = api.NODE_AVAILABILITY_DRAIN
+        row.spec.drain.CopyFrom(api.DrainInTurn(max_unavailable=1, stop_stateful=True))
+
+    cluster = with_standby()
+    cluster.change_node("a", drain)
+    cluster.pass_time(12)
+    assert (cluster.pair(), cluster.is_running()) == (("a", "b"), False)

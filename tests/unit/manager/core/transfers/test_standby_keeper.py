@@ -1,0 +1,176 @@
+"""Which data gets a standby and a lease, and when they change."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.transfers.standby_keeper import ABSENCE_MAX_S
+from swarm.manager.core.transfers.steps import assignments_of_node
+from tests.support.cores.data_cluster import db
+from tests.support.cores.standby_cluster import StandbyCluster, labelled, with_standby
+
+ACTIVE, PAUSE = api.NODE_AVAILABILITY_ACTIVE, api.NODE_AVAILABILITY_PAUSE
+DRAIN = api.NODE_AVAILABILITY_DRAIN
+
+
+def pinned(spec: api.ServiceSpec) -> api.ServiceSpec:
+    spec.task.placement.constraints.append("node.hostname==a")
+    return spec
+
+
+def on_host(spec: api.ServiceSpec) -> api.ServiceSpec:
+    spec.task.networks.add(network_id="host")
+    return spec
+
+
+def test_first_deployment_gets_a_standby_and_says_so_once() -> None:
+    cluster = StandbyCluster()
+    assert "g gets a standby, which takes over" in cluster.deploy(db("g_data:/d"))
+    dataset = cluster.dataset()
+    assert (dataset.generation.is_in_pool, cluster.pair()) == (True, ("a", "b"))
+    assert "standby" not in cluster.problem() + cluster.deploy(db("g_data:/d", "g_more:/e"))
+    own, standby = (assignments_of_node(cluster.store, name) for name in "ab")
+    assert own.pairs == standby.pairs
+    assert own.pairs[0].lease_id == dataset.lease_id != ""
+    assert (own.datasets[0].lease_id, standby.datasets) == ("", [])
+    assert (list(own.standby_images.images), list(standby.standby_images.images)) == ([], ["db"])
+
+
+@pytest.mark.parametrize(
+    ("other", "warning"),
+    [
+        (labelled("off", db("g_files:/d", name="g_web")), ""),
+        (pinned(db("g_files:/d", name="g_web")), ""),
+        (on_host(db("g_files:/d", name="g_web")), "Service g_web uses the host's network"),
+        (db("/srv:/d", name="g_web"), "Service g_web writes to the folder /srv of its node"),
+    ],
+)
+def test_later_service_keeps_the_data_in_a_plain_folder(other, warning: str) -> None:
+    cluster = StandbyCluster()
+    said = cluster.deploy(db("g_data:/d"), other)
+    assert f"g can't fail over. {warning}" in said if warning else "The data" not in said
+    assert (cluster.dataset().generation.is_in_pool, cluster.pair()[1]) == (False, "")
+
+
+@pytest.mark.parametrize("name", "ab")
+def test_node_without_btrfs_keeps_plain_folders(name: str) -> None:
+    cluster = StandbyCluster()
+    cluster.set_pool(name, lacks="no btrfs")
+    assert "gets a" not in cluster.deploy(db("g_data:/d"))
+    assert not cluster.dataset().generation.is_in_pool
+    assert cluster.problem().endswith((f"{name} has no btrfs pool (no btrfs).", "three managers."))
+
+
+def test_replicas_with_their_own_data_get_no_standby() -> None:
+    cluster = StandbyCluster()
+    assert not cluster.deploy(db("g_{{.Task.Slot}}:/d", replicas=2))
+    assert [row.generation.is_in_pool for row in cluster.store.rows(api.Dataset)] == [False] * 2
+
+
+def test_most_cautious_label_wins_over_the_default() -> None:
+    cluster = StandbyCluster()
+    cluster.set_default("off")
+    said = cluster.deploy(labelled("auto"), labelled("manual", db("g_files:/d", name="g_web")))
+    assert "If its node dies, `swarmctl volume move g` loses about the last 10 s" in said
+    assert cluster.pair() == ("a", "b")
+
+
+def test_switching_off_ends_the_standby_and_deletes_its_copy() -> None:
+    cluster = with_standby()
+    cluster.set_default("off")
+    assert (cluster.pair(), cluster.dataset().lease_id, cluster.copies) == (("a", ""), "", {})
+    assert not cluster.list_problems()
+
+
+def test_change_that_ends_the_failover_says_so() -> None:
+    cluster = with_standby()
+    assert "g no longer fails over. Service g_db uses" in cluster.deploy(on_host(db("g_data:/d")))
+    assert cluster.pair() == ("a", "")
+    assert "no lease can silence it" in cluster.problem()
+
+
+def test_pause_ends_the_lease_and_keeps_the_standby() -> None:
+    cluster = with_standby()
+    first = cluster.dataset().lease_id
+    cluster.set_availability("a", PAUSE)
+    cluster.pass_time(1)
+    assert (cluster.pair(), cluster.dataset().lease_id) == (("a", "b"), "")
+    assert "a is paused" in cluster.problem()
+    cluster.set_availability("a", ACTIVE)
+    cluster.pass_time(1)
+    assert cluster.dataset().lease_id not in ("", first)
+
+
+@pytest.mark.parametrize("is_drained", [False, True])
+def test_absent_standby_is_replaced_after_ten_minutes(is_drained: bool) -> None:
+    cluster = with_standby()
+    first = cluster.dataset().lease_id
+    cluster.add_node("c")
+    cluster.set_availability("b", DRAIN) if is_drained else cluster.say_goodbye("b")
+    cluster.pass_time(1)
+    cluster.now += ABSENCE_MAX_S - 20
+    cluster.reconciler.extend_deadlines(ABSENCE_MAX_S - 20)
+    cluster.pass_time(10)
+    assert (cluster.pair(), cluster.dataset().lease_id) == (("a", "b"), first)
+    cluster.is_copying = False
+    cluster.pass_time(20)
+    assert cluster.pair() == ("a", "c")
+    assert cluster.dataset().lease_id not in ("", first)
+    cluster.bring_back("b")
+    assert [at for at, _ in cluster.copies] == ["b"]
+    cluster.is_copying = True
+    cluster.pass_time(1)
+    assert [at for at, _ in cluster.copies] == ["c"]
+
+
+def test_only_standby_stays_but_its_absence_ends_the_lease() -> None:
+    cluster = with_standby()
+    cluster.lose("b")
+    assert cluster.dataset().lease_id
+    cluster.now += ABSENCE_MAX_S
+    cluster.reconciler.extend_deadlines(ABSENCE_MAX_S)
+    cluster.pass_time(1)
+    assert (cluster.pair(), cluster.dataset().lease_id) == (("a", "b"), "")
+
+
+def test_removed_standby_is_replaced_immediately() -> None:
+    cluster = with_standby()
+    cluster.remove_node("b")
+    cluster.pass_time(1)
+    assert (cluster.pair(), cluster.dataset().lease_id) == (("a", ""), "")
+    cluster.add_node("c")
+    cluster.pass_time(6)
+    assert cluster.pair() == ("a", "c")
+
+
+def test_node_that_the_quorum_needs_is_no_standby() -> None:
+    cluster = StandbyCluster()
+    cluster.set_availability("m", ACTIVE)
+    cluster.set_managers("mab")
+    cluster.deploy(db("g_data:/d"))
+    first, second = cluster.pair()
+    cluster.lose(first)
+    assert (cluster.pair(), cluster.dataset().lease_id) == ((second, first), "")
+    cluster.bring_back(first)
+    assert (cluster.pair(), cluster.problem()) == ((second, first), "")
+
+
+def test_only_manager_keeps_a_copy_but_causes_no_lease() -> None:
+    cluster = with_standby()
+    cluster.set_availability("m", ACTIVE)
+    cluster.transfer("move", to_node="m")
+    cluster.remove_node("a")
+    cluster.transfer("move", to_node="b")
+    assert (cluster.pair(), cluster.dataset().lease_id) == (("b", "m"), "")
+    assert "The quorum needs the standby m" in cluster.problem()
+    cluster.add_node("c")
+    cluster.pass_time(61)
+    assert (cluster.pair(), cluster.problem()) == (("b", "c"), "")
+
+
+def test_recovery_keeps_the_standby_with_a_new_lease() -> None:
+    cluster = with_standby()
+    first = cluster.dataset().lease_id
+    cluster.recover(cluster.save_state(), wait_s=0)
+    cluster.pass_time(15)
+    assert cluster.pair() == ("a", "b")
+    assert cluster.dataset().lease_id not in ("", first)
