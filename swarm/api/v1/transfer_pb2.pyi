@@ -215,8 +215,8 @@ class Transfer(_message.Message):
 
     @_builtins.property
     def sources(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """A restore has the name in the backup of each of `volumes`. An import has a volume's name, a
-        folder's path, or "-" for an archive. A return has a generation's id.
+        """A restore has the name in the backup of each of `volumes`. An import has the source of its
+        ImportStep. A return has a generation's id.
         """
 
     @_builtins.property
@@ -670,6 +670,7 @@ class ImportStep(_message.Message):
     source: _builtins.str
     """"-" waits for a tar archive from VolumeNode.WriteArchive. A path is a folder of the node. A
     name is a volume of the present generation if `is_in_dataset`, and else one of the runtime.
+    GENERATION/VOLUME is a volume of an older generation.
     """
     is_in_dataset: _builtins.bool
     is_last: _builtins.bool
@@ -992,8 +993,8 @@ class CreateTransferRequest(_message.Message):
     name: _builtins.str
     """A backup, restore or move takes a stack, a service without a stack, or one of their volumes.
     A volume selects its dataset. A return takes the first digits of a generation's id. An import
-    takes VOLUME, SERVICE:/PATH, NODE:VOLUME, NODE:/FOLDER, or "-" for SendArchive. A reset takes
-    `volumes` instead.
+    takes VOLUME, GENERATION/VOLUME, SERVICE:/PATH, NODE:VOLUME, NODE:/FOLDER, or "-" for
+    SendArchive. A reset takes `volumes` instead.
     """
     node: _builtins.str
     """If set, only the datasets or the generation on this node are meant."""

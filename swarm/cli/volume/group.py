@@ -73,7 +73,7 @@ volume = DockerGroup(
     "--from",
     "source",
     type=flags.STRING,
-    help="Copy [NODE:]VOLUME, NODE:/FOLDER, or - for a tar archive",
+    help="Copy [NODE:]VOLUME, GENERATION/VOLUME, NODE:/FOLDER, or - for a tar archive",
 )
 @click.option("--node", type=flags.NODE, help="Store the data from --from on this node")
 @flags.list_option("--label", help="Set metadata for a volume")

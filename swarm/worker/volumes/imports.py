@@ -67,6 +67,10 @@ class Importer:
             if not (found := await inventory.find_data(step.generation_id, wanted)):
                 raise StepFailed(f"The {describe_volume(source)} has no files on the node yet.")
             folder = found[source]
+        elif "/" in source:
+            key, name = source.split("/", 1)
+            found = await inventory.find_data(key, [api.DatasetVolume(name=name, created=True)])
+            folder = found[name]
         else:
             folder = await inventory.find_outside_data(source)
         await inventory.check_no_outside_writer({source: folder})

@@ -359,6 +359,10 @@ class DataCluster(SmallCluster):
             self.disks[move.to_node_id, move.next_id] = sent
         elif action == "import_files":
             source = step.import_files.source
+            if (node_id, source.partition("/")[0]) in self.disks:
+                key, name = source.split("/")
+                self.disks[node_id, step.next_id] = {names[0]: [*self.disks[node_id, key][name]]}
+                return result
             is_outside = is_folder(source) or not step.import_files.is_in_dataset
             self.disks[node_id, step.next_id] = {
                 names[0]: [source] if is_outside else [*present[source]]

@@ -303,8 +303,8 @@ def _excludes(other: api.Transfer, new: api.Transfer) -> bool:
 def find_source(view: View, reference: str) -> tuple[str, str]:
     """Return the source of an import, and the id of its node. An archive has no node.
 
-    `reference` is VOLUME, SERVICE:/PATH, NODE:VOLUME, NODE:/FOLDER or "-". If it names a node, only
-    that node checks whether the files exist. Raise InvalidRequest if it is invalid or ambiguous.
+    `reference` is one of the forms in CreateTransferRequest.name. If it names a node, only that
+    node checks whether the files exist. Raise InvalidRequest if it is invalid or ambiguous.
     """
     if reference == ARCHIVE_SOURCE:
         return reference, ""
@@ -313,6 +313,8 @@ def find_source(view: View, reference: str) -> tuple[str, str]:
     if is_folder(reference):
         raise InvalidRequest(f"Name the folder's node too, as in --from NODE:{reference}.")
     place, colon, rest = reference.partition(":")
+    if not colon and "/" in reference:
+        return _find_in_generation(view, *reference.split("/", 1))
     name = data_references.full_name(view, reference)
     # A service's name, such as "db", must not be taken for the start of a node's id.
     if colon and (view.nodes_by_hostname(place) or view.node(place)):
@@ -334,6 +336,16 @@ def find_source(view: View, reference: str) -> tuple[str, str]:
     if len(node_ids) > 1:
         raise InvalidRequest(f"Several nodes have a volume {name}. Choose with --from NODE:{name}.")
     return name, node_ids[0]
+
+
+def _find_in_generation(view: View, prefix: str, name: str) -> tuple[str, str]:
+    theirs, shown = data_references.find_generation(view, prefix, "")
+    if shown.state == api.GENERATION_STATE_CURRENT:
+        raise FailedPrecondition("That generation is the current one. Name only the volume.")
+    if is_folder(name) or rows.find_volume(theirs, name) is None:
+        names = rows.list_volumes(theirs)
+        raise InvalidRequest(f"That generation has only {names}.", ErrorCode.NOT_FOUND)
+    return f"{shown.id}/{name}", shown.node_id
 
 
 def _parse_source(view: View, text: str) -> str:

@@ -288,7 +288,8 @@ def _check_generation(view: View, place: api.VolumePlace, *, is_current: bool) -
             "volume rm`."
         )
     for row in view.rows(api.Transfer):
-        if place.generation_id in row.sources and not has_ended(row):
+        is_source = any(one.partition("/")[0] == place.generation_id for one in row.sources)
+        if is_source and not has_ended(row):
             raise FailedPrecondition(describe_conflict(row))
 
 

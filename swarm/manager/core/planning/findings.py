@@ -114,7 +114,9 @@ class Aftermath:
         kept = [task for task in old if task.node_id not in self.lost_ids]
         finding = self._check_image(moved[0], kept)
         if finding is None and (failover := self._describe_failover(moved)):
-            return self._check_folders(moved, old) or failover
+            if finding := self._check_folders(moved, old):
+                finding.problem = f"{failover.problem} Also, {finding.problem}"
+            return finding or failover
         if finding is None and not kept and not is_job(spec):
             finding = self._describe_gap(spec, moved)
         return finding or self._check_folders(moved, old)

@@ -3,6 +3,7 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi.volumes import check_free
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store
@@ -50,6 +51,25 @@ def test_standby_takes_over_and_the_loss_needs_attention() -> None:
     del cluster.manifests["a", old.generation.id]
     cluster.pass_time(1)
     assert not cluster.list_problems()
+
+
+def test_lost_writes_can_be_copied_into_a_new_volume() -> None:
+    cluster = with_standby()
+    old_id, cluster.is_copying = cluster.dataset().generation.id, False
+    with pytest.raises(InvalidRequest, match="is the current one"):
+        cluster.plan("import", f"{old_id}/g_data", as_name="lost")
+    cluster.rows().append("late")
+    cluster.lose("a")
+    cluster.bring_back("a")
+    with pytest.raises(InvalidRequest, match="has only g_data"):
+        cluster.plan("import", f"{old_id}/other", as_name="lost")
+    task_id, cluster.held = cluster.task().id, {"import_files"}
+    cluster.transfer("import", f"{old_id[:8]}/g_data", as_name="lost")
+    with pytest.raises(InvalidRequest, match="hasn't ended"):
+        check_free(cluster.store, [api.VolumePlace(node_id="a", generation_id=old_id)])
+    cluster.release_steps()
+    assert cluster.disks["a", cluster.dataset("lost").generation.id] == {"lost": ["row", "late"]}
+    assert cluster.task().id == task_id
 
 
 def test_nobody_grants_a_lease_during_a_failover() -> None:
