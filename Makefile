@@ -138,6 +138,7 @@ bench:  ## compare our speed with Docker Swarm and etcd, as root: ROUNDS=N [OUT=
 	$(BIN)/python -m benchmarks.drill $(if $(OUT),--json $(OUT)/drill.json)
 	$(BIN)/python -m benchmarks.volume_pause --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/volume-pause.json)
 	$(BIN)/python -m benchmarks.backups --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/backups.json)
+	$(BIN)/python -m benchmarks.standby --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/standby.json)
 	$(BIN)/python -m benchmarks.moves --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/moves.json)
 	for part in speed delays scale; do \
 	  $(BIN)/python -m benchmarks.networks $$part --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/networks-$$part.json) || exit; \

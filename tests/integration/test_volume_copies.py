@@ -12,6 +12,7 @@ import pytest
 from swarm import api
 from swarm.worker.core import effects, events
 from swarm.worker.volumes import btrfs
+from swarm.worker.volumes.inventory import measure_copy_ages
 from tests.support.needs import OCI, POOL, TRANSFERS, needs
 from tests.support.volumes.nodes import StepNodes
 from tests.support.volumes.odd_files import describe_tree, odd_files
@@ -52,6 +53,7 @@ async def test_standby_takes_over_and_sends_changes_back(nodes: StepNodes):
     copy = new.copies["d"]
     assert (copy.label, copy.volumes) == (label_of(old), ["data"])
     assert before_ns < copy.taken_at_ns < time.time_ns()
+    assert 0 < measure_copy_ages(new)["d"] < time.time_ns() - before_ns
 
     for wrong in ({"generation_id": "g0"}, {"generation_id": "g1", "lease_id": "newer"}):
         assert "The standby" in await new.run(take_over={"label": {"dataset_id": "d", **wrong}})

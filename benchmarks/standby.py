@@ -1,0 +1,169 @@
+"""Measure copies to a standby, and pgbench in the pool and in a plain folder.
+
+Both nodes run in this process, and share one disk. This needs root, btrfs and PostgreSQL. Set
+TMPDIR to choose the file system.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import re
+import resource
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from benchmarks.report import OURS, Report, Row, run_benchmark
+from swarm.host.background import cancel_and_wait
+from swarm.worker.runtime.mounts import file_system_type
+from tests.support.volumes.nodes import StepNode, StepNodes
+from tests.support.volumes.standbys import pair_up, send_copy
+
+_FILES, _FILE_BYTES = 50_000, 40_000
+_SCALE = 20  # pgbench's tables then take 300 MB.
+_PERIOD_S = 10
+_POOL_FREE_BYTES = 1 << 30
+_AS_NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
+
+
+async def _time_copy(node: StepNode) -> float:
+    started = time.perf_counter()
+    if error := await send_copy(node):
+        raise RuntimeError(error)
+    return time.perf_counter() - started
+
+
+def _read_cpu_s() -> float:
+    usages = map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
+    return sum(usage.ru_utime + usage.ru_stime for usage in usages)
+
+
+def _read_loopback_bytes() -> int:
+    return int(Path("/sys/class/net/lo/statistics/rx_bytes").read_text())
+
+
+async def _measure_small(node: StepNode, data: Path, rounds: int, report: Report) -> None:
+    await _time_copy(node)
+    for what in ("an idle copy", "a small copy"):
+        row = Row(f"CPU time of both nodes for {what}", OURS, "ms", [])
+        for number in range(5 * rounds):
+            if what == "a small copy":
+                (data / "file").write_text(str(number))
+            before_s = _read_cpu_s()
+            await _time_copy(node)
+            row.values.append(1000 * (_read_cpu_s() - before_s))
+        report.add(row)
+
+
+async def _measure_files(node: StepNode, data: Path, rounds: int, report: Report) -> None:
+    def write_files(numbers: range) -> None:
+        for number in numbers:
+            (folder := data / str(number // 500)).mkdir(exist_ok=True)
+            (folder / str(number)).write_bytes(os.urandom(_FILE_BYTES))
+
+    await asyncio.to_thread(write_files, range(_FILES))
+    report.add(Row("first copy of 2 GB in 50,000 files", OURS, "s", [await _time_copy(node)]))
+    row = Row("copy after 1 % of them have changed", OURS, "s", [])
+    for number in range(rounds):
+        await asyncio.to_thread(write_files, range(number, _FILES, 100))
+        row.values.append(await _time_copy(node))
+    report.add(row)
+
+
+def _find_program(name: str) -> Path:
+    return max(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"))
+
+
+async def _run_program(home: Path, program: str, *arguments: str | Path) -> str:
+    command = [*_AS_NOBODY, _find_program(program), *arguments]
+    env = {**os.environ, "PGHOST": str(home), "PGDATA": "data/db", "PGDATABASE": "postgres"}
+    ended = await asyncio.to_thread(
+        subprocess.run, command, cwd=home, env=env, capture_output=True, text=True, check=True
+    )
+    return ended.stdout
+
+
+@asynccontextmanager
+async def _run_postgres(data: Path) -> AsyncGenerator[Path]:
+    """Yield a folder with the server's socket. A mount lets its user reach `data`."""
+    home = Path(tempfile.mkdtemp())
+    (home / "data").mkdir()
+    for folder in (home, data):
+        os.chown(folder, 65534, 65534)
+    await asyncio.to_thread(subprocess.run, ["mount", "--bind", data, home / "data"], check=True)
+    try:
+        await _run_program(home, "initdb", "--no-sync")
+        await _run_program(home, "pg_ctl", "start", "--log=log", f"--options=-h '' -k {home}")
+        try:
+            await _run_program(home, "pgbench", "--initialize", f"--scale={_SCALE}")
+            await _run_program(home, "psql", "--command=CHECKPOINT")
+            yield home
+        finally:
+            await _run_program(home, "pg_ctl", "stop", "--mode=immediate")
+    finally:
+        await asyncio.to_thread(subprocess.run, ["umount", home / "data"], check=True)
+        shutil.rmtree(home)
+
+
+async def _measure_database(node: StepNode, data: Path, rounds: int, report: Report) -> None:
+    (plain := node.store.root / "plain").mkdir()
+    async with _run_postgres(data) as pooled, _run_postgres(plain) as outside:
+        await _time_copy(node)
+        flags = ("--client=4", "--rate=200", f"--time={rounds * _PERIOD_S + 3}", "--log")
+        load = asyncio.create_task(_run_program(pooled, "pgbench", *flags))
+        times, sizes = Row("copy at 200 transactions a second", OURS, "s", []), list[int]()
+        for _ in range(rounds):
+            await asyncio.sleep(_PERIOD_S - sum(times.values[-1:]))
+            before_bytes = _read_loopback_bytes()
+            times.values.append(await _time_copy(node))
+            sizes.append(_read_loopback_bytes() - before_bytes)
+        await load
+        # A line has the microseconds since a transaction was due, and last those until it began.
+        lines = [
+            line.split() for line in next(pooled.glob("pgbench_log.*")).read_text().splitlines()
+        ]
+        worst_s = max(int(line[2]) - int(line[-1]) for line in lines) / 1e6
+        times.extra = {"MB": max(sizes) / 1e6, "slowest transaction in s": worst_s}
+        report.add(times)
+        for clients in (1, 8):
+            what, kind = f"pgbench with {clients} clients", file_system_type(plain)
+            for system, home in ((OURS, pooled), (kind, outside)):
+                output = await _run_program(home, "pgbench", f"--client={clients}", "--time=8")
+                rate = float(re.findall(r"tps = ([\d.]+)", output)[0])
+                report.add(Row(what, system, "transactions/s", [rate]))
+            report.compare(what, OURS, kind, more_is_better=True)
+
+
+_PARTS = {"small": _measure_small, "database": _measure_database, "files": _measure_files}
+
+
+async def measure(arguments: argparse.Namespace, report: Report) -> None:
+    for part in arguments.part or _PARTS:
+        with tempfile.TemporaryDirectory() as folder:
+            nodes, watchers = StepNodes(Path(folder)), list[asyncio.Task[None]]()
+            try:
+                node, standby = await nodes.add("node"), await nodes.add("standby")
+                for pool in (node.store.pool, standby.store.pool):
+                    pool.free_bytes_max = _POOL_FREE_BYTES
+                    watchers.append(asyncio.create_task(pool.watch(lambda _: None)))
+                await _PARTS[part](node, await pair_up(node, standby), arguments.rounds, report)
+            finally:
+                await cancel_and_wait(*watchers)
+                await nodes.close()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.standby", description=__doc__)
+    parser.add_argument("--part", action="append", choices=_PARTS)
+    parser.add_argument("--rounds", type=int, default=3)
+    run_benchmark("Copies to a standby", parser, measure)
+
+
+if __name__ == "__main__":
+    main()
