@@ -156,12 +156,14 @@ def _list_volumes(snapshot: Path) -> list[str]:
     """Return the volumes of a copy. Raise StepFailed if a link could mislead a task or a tool."""
     names: list[str] = []
     for entry in snapshot.iterdir():
-        data = snapshot / check_name(entry.name) / DATA
+        # A hidden folder is a volume that the sender is deleting.
+        is_hidden, data = entry.name.startswith("."), entry / DATA
+        check_name(entry.name.removeprefix("."))
         # A volume's entry has no `_data` while its folder is being created.
         for path in (entry, data):
             if path.is_symlink() or (path.exists() and not path.is_dir()):
                 raise StepFailed(f"The copy's volume {entry.name} is not a plain folder.")
-        if data.exists():
+        if data.exists() and not is_hidden:
             names.append(entry.name)
     if len(names) > FROM_NODE.items:
         raise StepFailed("The copy has too many volumes.")

@@ -258,6 +258,8 @@ class Store:
             raise StepFailed("The node's btrfs pool isn't mounted. See why in its log.")
 
     def _start_deletion(self, trash: Path) -> asyncio.Task[int | None]:
+        if trash.is_relative_to(self.pool.root):
+            return self._deleting.spawn(self._delete_quietly(trash))
         # The subvolume gives up its name immediately, because a transfer may use the id again.
         with suppress(OSError):
             if not self.is_pooled(key := (trash / POOLED).read_text()):
@@ -266,10 +268,14 @@ class Store:
 
     def _delete_subvolumes(self, trash: Path) -> int:
         """Delete the subvolumes of a removed generation or volume. Return the bytes freed."""
-        if trash.is_relative_to(self.pool.root) and trash.exists():
-            for nested in btrfs.list_nested(trash.parent):
+        if trash.is_relative_to(self.pool.root):
+            for nested in btrfs.list_nested(trash.parent) if trash.exists() else ():
                 if nested.is_relative_to(trash):
                     btrfs.delete_subvolume(nested)
+            # The folder may have come with a hostile copy, so its marks and links mean nothing.
+            freed_bytes = tree_bytes(trash)
+            remove_tree(trash)
+            return freed_bytes
         if not (trash / POOLED).exists():
             return 0
         self._check_mounted()

@@ -18,7 +18,7 @@ import pytest
 from swarm import api
 from swarm.images.room import reserve_bytes
 from swarm.worker.core import effects, events
-from swarm.worker.volumes import btrfs, copies, copy_sender, stalls
+from swarm.worker.volumes import btrfs, copies, copy_sender, places, stalls
 from swarm.worker.volumes.sandbox import Sandbox, python_command
 from tests.support.linux.disks import mount_image
 from tests.support.needs import OCI, POOL, TRANSFERS, needs
@@ -268,6 +268,19 @@ async def test_first_ask_after_the_standbys_return_is_granted(pair: Pair):
     assert pair.node.events.empty()
     pair.node.steps.perform_effect(effects.AskStandby(pair.standby.address, leases))
     assert await pair.node.events.get() == granted
+
+
+async def test_half_deleted_volume_is_only_deleted(pair: Pair, tmp_path: Path):
+    (trash := pair.data.parents[1] / ".tmp-1").mkdir()
+    (trash / "_data").mkdir()
+    (spare := tmp_path / f"{places.SPARE_PREFIX}1").mkdir(mode=0o700)
+    (trash / "link").symlink_to(spare)
+    os.mkfifo(trash / ".pooled")
+    assert await send_copy(pair.node) == ""
+    assert pair.standby.copies["d"].volumes == ["data"]
+    live = (await take_over(pair.standby)).parents[1]
+    await wait_until(lambda: not (live / trash.name).exists())
+    assert spare.exists()
 
 
 async def test_subvolume_of_a_task_fails_the_copy(pair: Pair):
