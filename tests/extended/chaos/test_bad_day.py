@@ -1,6 +1,6 @@
 """A stack takes uploads during releases, drains, backups, power cuts and broken cables.
 
-The seed chooses the commands, the faults and their pauses.
+The seed chooses the commands, the faults and their pauses. Some outages last until a failover.
 """
 
 from __future__ import annotations
@@ -8,16 +8,19 @@ from __future__ import annotations
 import itertools
 import json
 import random
+import re
 import threading
 import time
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
+from datetime import datetime
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
 from swarm import api
+from swarm.model.failover import TAKEOVER_WAIT_S
 from tests.support.networks.lab import AGENT, IMAGE, Lab, Node, start_lab
 from tests.support.networks.power import boot_on_disk, cut_power, expose_identity
 from tests.support.volumes.s3 import S3, serve_s3, target_command
@@ -27,6 +30,7 @@ from tests.support.waiting import until
 pytestmark = [needs_copy_programs, pytest.mark.timeout(2400)]
 
 DAY_S = 300
+_LONG_SHARE = 0.5
 # A drain whose moves keep failing late tries again only after 15 minutes.
 DRAIN_TIMEOUT_S = 1000
 # A failed backup is a problem until the next minute's backup has succeeded.
@@ -43,6 +47,7 @@ printf '\n%s\n' "$QUERY_STRING" >>/d/log && busybox sync /d/log /d &&
 class Ack(NamedTuple):
     key: str
     container: str
+    # The Unix time of the answer. All nodes have the same clock.
     at: float
 
 
@@ -77,12 +82,12 @@ class Uploads:
         with suppress(OSError), connecting as connection, connection.makefile() as answer:
             connection.sendall(f"GET /cgi-bin/append?{key} HTTP/1.0\r\n\r\n".encode())
             if (container := answer.read().partition("stored by ")[2]).endswith("."):
-                self.acks_by_volume[volume].append(Ack(key, container, time.monotonic()))
+                self.acks_by_volume[volume].append(Ack(key, container, time.time()))
                 return True
         return False
 
     def await_acks(self) -> None:
-        since = time.monotonic()
+        since = time.time()
         until(
             lambda: all(acks and acks[-1].at > since for acks in self.acks_by_volume.values()),
             saying="both services store uploads",
@@ -145,6 +150,11 @@ class Day:
 
     def _inflict_fault(self, victim: Node) -> None:
         lab, outage_s = self._lab, self._random.uniform(2, 14)
+        if self._random.random() < _LONG_SHARE:
+            # Some of these outages end just before the takeover, and the others after it.
+            outage_s = TAKEOVER_WAIT_S + self._random.uniform(2, 16)
+            holders = self._order(victim, "volume ls --format '{{.Node}}'").split()
+            victim = next((node for node in lab.nodes if node.name in holders), victim)
         weight_by_fault = {"power": 4, "cable": 3, "swarmd": 1, "agent": 1, "all power": 1}
         (fault,) = self._random.choices([*weight_by_fault], [*weight_by_fault.values()])
         _note(f"{victim.name} loses: {fault}")
@@ -155,7 +165,7 @@ class Day:
                 self._act(victim.name)
                 boot_on_disk(victim, lab.runtime)
             case "cable":
-                with victim.cut_off():
+                with victim.cut_off(*(node for node in lab.nodes if node is not victim)):
                     time.sleep(outage_s)
                     self._act(victim.name)
             case "swarmd":
@@ -172,7 +182,7 @@ def _note(text: str) -> None:
 
 
 def await_rest(lab: Lab) -> None:
-    """Wait until the drain has ended, the stack runs, and no problem is listed."""
+    """Wait until the drain has ended, the stack runs, and only failovers need attention."""
 
     def is_drained() -> bool:
         nodes = (view.node for view in lab.client.nodes.list())
@@ -180,7 +190,8 @@ def await_rest(lab: Lab) -> None:
         return drained.isdisjoint(one.node_id for one in lab.client.volumes.list().volumes)
 
     def list_problems() -> list[str]:
-        return [problem.text for problem in next(lab.client.cluster.watch_problems()).problems]
+        problems = next(lab.client.cluster.watch_problems()).problems
+        return [problem.text for problem in problems if not problem.id.startswith("failed-over")]
 
     until(is_drained, DRAIN_TIMEOUT_S, "the drained node has no volume")
     for service, count in (("shop_db", 1), ("shop_files", 1), ("shop_web", 2)):
@@ -190,12 +201,28 @@ def await_rest(lab: Lab) -> None:
     assert list_problems() == []
 
 
+def read_failovers(lab: Lab, volume: str) -> list[tuple[float, set[str]]]:
+    """Return the time that each failover has reported, and the keys in its old generation."""
+    found: list[tuple[float, set[str]]] = []
+    for row in (view.transfer for view in lab.client.transfers.list()):
+        if row.kind == api.TRANSFER_KIND_FAILOVER and not row.error:
+            (time_text,) = re.findall(r"with its data of (.{19}) UTC", row.warning)
+            copy = f"lost{len(found)}_{volume}"
+            lab.swarmctl(f"volume create --from {row.generation_id}/{volume} {copy}")
+            keys = set((find_folder(lab, copy) / "log").read_text().split())
+            found.append((datetime.fromisoformat(f"{time_text}Z").timestamp(), keys))
+    return found
+
+
 def check_acks(lab: Lab, volume: str, acks: list[Ack]) -> None:
     stored = set((find_folder(lab, volume) / "log").read_text().split())
+    failovers, lost = read_failovers(lab, volume), [ack for ack in acks if ack.key not in stored]
     turns = [container for container, _ in itertools.groupby(ack.container for ack in acks)]
     gap_s = max(later.at - earlier.at for earlier, later in itertools.pairwise(acks))
     _note(f"{volume}: {len(acks)} writes, {len(turns)} containers, longest gap {gap_s:.0f} s")
-    assert [ack.key for ack in acks if ack.key not in stored] == []
+    _note(f"{volume}: {len(failovers)} failovers have lost {len(lost)} writes")
+    for ack in lost:
+        assert any(ack.at > at and ack.key in keys for at, keys in failovers), ack
     assert len(turns) == len(set(turns)), "two containers took turns"
 
 
@@ -210,7 +237,7 @@ def check_backups(lab: Lab, s3: S3) -> None:
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_bad_day_loses_no_write_and_leaves_no_problem(tmp_path: Path, seed: int) -> None:
+def test_bad_day_loses_only_the_writes_that_it_reports(tmp_path: Path, seed: int) -> None:
     project, bucket = tmp_path / "shop", tmp_path / "s3"
     project.mkdir()
     bucket.mkdir()

@@ -36,10 +36,10 @@ SWARMD, AGENT = "swarm.node.main", "swarm.worker.main"
 _DOCKERD_STARTS = 3
 _SOCKET = "/run/swarm/swarmd.sock"
 _SWARMCTL = f"{sys.executable} -m swarm.cli"
-_CUT_OFF = """table ip cut {
-  chain in { type filter hook prerouting priority raw; iifname eth0 drop; }
-  chain out { type filter hook postrouting priority raw; oifname eth0 drop; }
-}"""
+_CUT_OFF = """table ip cut {{
+  chain in {{ type filter hook prerouting priority raw; iifname eth0 ip saddr {{ {0} }} drop; }}
+  chain out {{ type filter hook postrouting priority raw; oifname eth0 ip daddr {{ {0} }} drop; }}
+}}"""
 
 
 @dataclass(frozen=True)
@@ -117,9 +117,10 @@ class Node(Caller):
             self.signal_processes(SWARMD, "CONT")
 
     @contextmanager
-    def cut_off(self) -> Generator[None]:
-        """Silently drop all IP packets to and from other machines during the block."""
-        self.run(f"nft '{_CUT_OFF}'")
+    def cut_off(self, *peers: Node) -> Generator[None]:
+        """Silently drop all IP packets to and from these machines, or all, during the block."""
+        addresses = ", ".join(peer.address for peer in peers) or "0.0.0.0/0"
+        self.run(f"nft '{_CUT_OFF.format(addresses)}'")
         try:
             yield
         finally:
