@@ -41,6 +41,18 @@ _ROUTER_FAULTS = (
     "machine_ports",
     "builds",
 )
+# These faults happen only together with the workload "failovers", which needs "networks".
+FAILOVER_FAULTS = (
+    *("data_node_lost", "data_node_leaves", "data_node_returns", "stale_manager", "late_grants"),
+    *("managers_lost", "standby_restart", "standby_changed", "old_copy", "copy_accepted"),
+)
+# Maps a fault or workload to the workload that it needs.
+_NEEDS = {
+    **dict.fromkeys(FAILOVER_FAULTS, "failovers"),
+    **dict.fromkeys(("failovers", *_ROUTER_FAULTS), "networks"),
+}
+# With this drift, the fastest clock is just under 10 % faster than the slowest, as leases allow.
+_LEASE_DRIFT = 0.047
 
 # Seeds come in blocks of this size. Every fault and workload is on in some seeds of each block.
 _BLOCK = 10
@@ -96,6 +108,7 @@ FAULTS = {
     FLAPPING_HEALTH: 1,
     **dict.fromkeys(_HOSTILE, 1),
     **dict.fromkeys(_ROUTER_FAULTS, 1),
+    **dict.fromkeys(FAILOVER_FAULTS, 1),
 }
 # Maps each workload to the number of seeds in a block that switch it on. In every seed, clients
 # also create and list services.
@@ -114,6 +127,7 @@ WORKLOADS = {
     "volumes": 4,
     "databases": 3,
     "transfers": 4,
+    "failovers": 1,
     "secrets": 4,
     "ports": 4,
     "placement": 4,
@@ -160,6 +174,8 @@ class Scenario:
     clock_skew_s: float = 0.0
     # Every tick of a manager's timer is late by this many seconds.
     tick_late_s: float = 0.0
+    # Most machines have a btrfs pool, if they also have a router.
+    has_pools: bool = False
     check_mutation: bool = False
     # A manager batches incoming events for up to this many seconds.
     turn_s: float = 0.0
@@ -190,15 +206,23 @@ def draw_scenario(
     streams = Streams(seed)
     faults = _draw_names(seed, FAULTS) if faults is None else frozenset(faults)
     workloads = _draw_names(seed, WORKLOADS) if workloads is None else frozenset(workloads)
-    if faults.intersection(_ROUTER_FAULTS):
-        workloads |= {"networks"}
+    for name, needed in _NEEDS.items():
+        workloads |= {needed} if name in faults | workloads else set()
     rng = streams.of("scenario")
     managers = rng.choice((1, 2, 3, 3, 3, 3, 4, 5))
     workers = rng.choice((1, 2, 2, 3))
+    has_pools = "networks" in workloads and streams.of("pools").random() < 0.8
+    drift = 0.02 if "clock_skew" in faults else 0.0001
+    if "failovers" in workloads:
+        has_pools, managers, workers = True, 3, max(workers, 2)
+        drift = streams.of("drift").choice((drift, _LEASE_DRIFT))
     hostile = faults.intersection(_HOSTILE)
     skewed = "clock_skew" in faults
     fault_period_s, clients = rng.uniform(8.0, 20.0), rng.randint(1, 3)
     election_ticks = rng.choice((5, 7, 7, 10))
+    if "failovers" in workloads:
+        # Its own faults take long, so it saves time before them.
+        fault_period_s, clients = fault_period_s / 2, clients if len(workloads) > 2 else 0
     snapshot_interval = rng.choice((15, 40, 40, 200))
     scale = _draw_scale(streams.of("scale"), managers + workers)
     return Scenario(
@@ -216,7 +240,8 @@ def draw_scenario(
         snapshot_bytes=_FILLED_BYTES if hostile else LOG_BYTES_PER_SNAPSHOT,
         task_history_limit=rng.choice((1, 2, 5)),
         message_bytes=rng.choice((1, 300, 1 << 20)),
-        clock_drift=0.02 if skewed else 0.0001,
+        clock_drift=drift,
+        has_pools=has_pools,
         clock_skew_s=3600.0 if skewed else 0.05,
         check_mutation=rng.random() < 0.05,
         turn_s=rng.choice((0.0, 0.0005, 0.003, 0.02)),
@@ -241,7 +266,7 @@ def _draw_names(seed: int, names: Iterable[str]) -> frozenset[str]:
     block, position = divmod(seed, _BLOCK)
 
     def draw_positions(name: str) -> list[int]:
-        among = draw_positions("networks") if name in _ROUTER_FAULTS else range(_BLOCK)
+        among = draw_positions(_NEEDS[name]) if name in _NEEDS else range(_BLOCK)
         count = (FAULTS | WORKLOADS)[name]
         return Streams(block).of(f"use {name}").sample(among, count)
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
+from simulator.faults.failovers import strike_once
 from simulator.faults.nemesis import Nemesis
 from simulator.faults.poison import Poison
 from simulator.invariants import CheckedCluster, files, ingress
@@ -16,13 +17,14 @@ from simulator.invariants.access import check_audit_log
 from simulator.invariants.convergence import why_not_converged
 from simulator.invariants.refusals import check_indexes
 from simulator.patching import patched
-from simulator.scenario import Scenario
+from simulator.scenario import FAILOVER_FAULTS, Scenario
 from simulator.trace import Trace
 from simulator.violation import Violation
 from simulator.workloads.canaries import CanaryUser
 from simulator.workloads.client import Client
 from simulator.workloads.databases import DatabaseUser, follow_advice
 from simulator.workloads.drills import check_drill
+from simulator.workloads.failovers import FailoverUser
 from simulator.workloads.goal_clients import CLIENT_WORKLOADS, GoalClient
 from simulator.workloads.notices import Receiver
 from simulator.workloads.outcomes import Outcomes
@@ -118,7 +120,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         receiver = Receiver(cluster)
         cluster.checks_at_rest.append(receiver.find_fault)
         spawn(loop, receiver.run())
-    transfer_user = TransferUser(cluster)
+    transfer_user, failover_user = TransferUser(cluster), FailoverUser(cluster)
     user_by_workload = {
         "containers": container_user,
         "users": Team(cluster),
@@ -126,6 +128,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         "canaries": CanaryUser(cluster),
         "databases": DatabaseUser(cluster),
         "transfers": transfer_user,
+        "failovers": failover_user,
     }
     users = [user for name, user in user_by_workload.items() if name in scenario.workloads]
     goal_clients = [
@@ -134,16 +137,18 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in (*users, *goal_clients)]
     spawn(loop, ingress.watch_backends(cluster))
     spawn(loop, files.watch_usage(cluster))
+    if scenario.has_pools:
+        spawn(loop, cluster.invariants.failovers.write_rows())
     nemesis.start_faults()
     loop.run_until(scenario.fault_period_s)
     nemesis.stop_faults()
 
     def is_busy() -> bool:
-        drains = any(user.changes_nodes for user in (transfer_user, *goal_clients))
+        drains = any(user.changes_nodes for user in (transfer_user, failover_user, *goal_clients))
         return drains or any(client.busy for client in clients)
 
     awaited.append(spawn(loop, nemesis.make_satisfiable(is_busy)))
-    if scenario.workloads & {"volumes", "databases", "transfers"}:
+    if scenario.workloads & {"volumes", "databases", "transfers", "failovers"}:
         spawn(loop, follow_advice(cluster, awaited[-1].done))
     _await_convergence(cluster, lambda: all(process.done.is_set for process in awaited))
     if scenario.rebalance_after_ns:
@@ -152,6 +157,8 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     if scenario.has_networks:
         _restart_idle_agent(cluster)
     _remove_poisoned(cluster)
+    if "failovers" in scenario.workloads:
+        _strike_data_nodes(cluster, failover_user, nemesis)
     check_reports(cluster)
     cluster.invariants.history.check_linearizable()
     for host in cluster.managers():
@@ -173,6 +180,20 @@ def _await_convergence(cluster: CheckedCluster, asked: Callable[[], bool]) -> No
     raise Violation(
         "the cluster converges", f"{problem}, {CONVERGE_WITHIN_S:g} s after the last fault"
     )
+
+
+def _strike_data_nodes(cluster: CheckedCluster, user: FailoverUser, nemesis: Nemesis) -> None:
+    """Inject two of the faults that aim at a failover, and let the cluster recover from each."""
+    loop, names = cluster.loop, [one for one in FAILOVER_FAULTS if one in cluster.scenario.faults]
+    for name in cluster.streams.of("strikes").choices(names or FAILOVER_FAULTS[:1], k=2):
+        struck = spawn(loop, strike_once(cluster, user, name)).done
+        while not struck.is_set:
+            loop.run_until(loop.now + _POLL_S)
+        _await_convergence(cluster, lambda: True)
+        if not struck.value:
+            return
+        cluster.goals.reach("failovers", "struck")
+        nemesis.counts[name] = nemesis.counts.get(name, 0) + 1
 
 
 def _await_last_move(cluster: CheckedCluster) -> None:

@@ -14,6 +14,7 @@ from simulator.invariants.containers import ContainerInvariants
 from simulator.invariants.data import check_request
 from simulator.invariants.delays import DelayInvariants
 from simulator.invariants.drains import DrainInvariants
+from simulator.invariants.failovers import FailoverInvariants
 from simulator.invariants.features import check_feature_level
 from simulator.invariants.files import FileInvariants
 from simulator.invariants.history import History
@@ -73,7 +74,8 @@ class Invariants:
         def disk_of(name: str) -> Containers:
             return cluster.machine_of(name).containers
 
-        self.volumes = VolumeInvariants(mirror)
+        self.volumes = VolumeInvariants(mirror, disk_of)
+        self.failovers = FailoverInvariants(cluster)
         self.containers = ContainerInvariants(mirror, disk_of)
         self.causes = CauseInvariants(mirror)
         self.rollbacks = RollbackInvariants(mirror)
@@ -166,6 +168,7 @@ class Invariants:
                 self.mirror.apply_change(change)
             is_requested = made[0].store_version in requested
             self.causes.check_transaction(made, is_requested=is_requested)
+            self.failovers.check_transaction(made)
             self.volumes.check_transaction(made, is_requested=is_requested)
             self.transfers.check_transaction(made, is_requested=is_requested)
             self.rollbacks.check_transaction(made)

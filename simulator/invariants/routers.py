@@ -33,10 +33,11 @@ from swarm.worker.runtime.driver import TaskRun
 def check_start(router: Router, run: TaskRun, lost_node_ids: Collection[str]) -> None:
     """Check that a starting container can send packets and has a unique IP address."""
     cluster, name = router.machine.cluster, f"task {short_id(run.task_id)} on {router.machine.name}"
-    for network in run.networks:
+    for network, can_send in zip(run.networks, router.list_sending(run), strict=True):
         address = strip_prefix(network.address)
-        own = Element("own", (link_device(run.task_id, network.network_id), address))
-        if router.damaged_at is None and facts.identify_fact(own) not in router.facts_by_key:
+        # A lease may end while the task starts.
+        is_leased = (link_device(run.task_id, network.network_id), address) in router.end_by_link
+        if router.damaged_at is None and not (can_send or is_leased):
             raise Violation("a task starts after its router is ready", name)
         for other in _list_links(cluster):
             if other.address != address or other.task_id == run.task_id:
@@ -99,7 +100,7 @@ def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
         node = api.PeerNode(
             node_id=name, hostname=name, number=router.node_number, data_path=router.data_path
         )
-        routers[name] = RouterFacts(node, router.facts, router.machine_ports)
+        routers[name] = RouterFacts(node, router.facts | router.list_leased(), router.machine_ports)
     yield from _find_leftovers(routers, _list_links(cluster, with_unstarted=True), store)
     for link in links:
         yield from _walk_to_tasks(routers, link, links, store)

@@ -7,7 +7,7 @@ have stored that the task runs, because only then can clients reach it.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Hashable, Sequence
+from collections.abc import Callable, Collection, Hashable, Sequence
 
 from simulator.invariants.mirror import Mirror
 from simulator.trace import short_id
@@ -30,7 +30,8 @@ _Row = tuple[str, str]
 class VolumeInvariants:
     """Checks that a writer sees all of its acknowledged rows, and has its volume to itself."""
 
-    def __init__(self, mirror: Mirror) -> None:
+    def __init__(self, mirror: Mirror, disk_of: Callable[[str], Containers]) -> None:
+        self._disk_of = disk_of
         self._mirror = mirror
         self._written_by_task_id: defaultdict[str, list[str]] = defaultdict(list)
         self._acknowledged_by_owner: defaultdict[Hashable, list[str]] = defaultdict(list)
@@ -60,6 +61,8 @@ class VolumeInvariants:
                         names = {volume.name for volume in new.volumes}
                         is_lost = new.to_node_id != new.node_id
                         self._give_up(new.dataset_id, None if is_lost else names)
+                    elif new.kind == api.TRANSFER_KIND_FAILOVER:
+                        self._give_up_uncopied(new)
                 case api.Dataset() as old, new if is_requested:
                     after = new if isinstance(new, api.Dataset) else api.Dataset()
                     kept = {volume.name for volume in after.volumes if after.node_id}
@@ -72,6 +75,14 @@ class VolumeInvariants:
         for task in self._mirror.task_by_id.values():
             mounted = (one.name for one in task.volumes if one.dataset_id == dataset_id)
             self._given_up |= {(one, task.id) for one in mounted if names is None or one in names}
+
+    def _give_up_uncopied(self, failover: api.Transfer) -> None:
+        """Stop expecting the rows that a failover's copy lacks. FailoverInvariants checks those."""
+        copied = self._disk_of(failover.to_node_id).store.volumes_of(failover.next_id)
+        for task in self._mirror.task_by_id.values():
+            for name in (v.name for v in task.volumes if v.generation_id == failover.generation_id):
+                if task.id not in copied.get(name, Volume(name)).rows:
+                    self._given_up.add((name, task.id))
 
     def on_removal(self, volume: Volume) -> None:
         """Record that a user has deleted a volume."""

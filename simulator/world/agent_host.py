@@ -18,6 +18,7 @@ from simulator.world.agent_checks import (
 from simulator.world.ca import can_verify
 from simulator.world.containers import Containers
 from simulator.world.loop import Restartable
+from simulator.world.pools import Pool
 from simulator.world.volume_steps import StepRunner
 from swarm import api
 from swarm.model.networks.networks import ip_of
@@ -25,7 +26,7 @@ from swarm.model.services.containers import is_container
 from swarm.model.services.tasks import is_terminal
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.routes import RouteRows
-from swarm.worker.core.state_machine import AgentConfig, AgentCore
+from swarm.worker.core.state_machine import POSITION, AgentConfig, AgentCore
 
 if TYPE_CHECKING:
     from simulator.world.cluster import Cluster
@@ -98,7 +99,8 @@ class AgentStream:
                 self.broken = True
                 self._close_at_agent(0.002)
 
-        if not self._network.send_segment(self._agent.name, self.manager.name, deliver):
+        link = (self._agent.name, self.manager.name)
+        if self._agent.is_cut_from_managers or not self._network.send_segment(*link, deliver):
             self._break_stream()
 
     def _from_manager(self, arrive: Callable[[], None]) -> None:
@@ -146,13 +148,15 @@ class AgentHost(Restartable):
         # The tasks that exited with code 0 only because a shutdown sent them their stop signal.
         self._interrupted_ids: set[str] = set()
         self.is_disk_full = False
+        # A firewall blocks the agent's sessions, but not its traffic with other agents.
+        self.is_cut_from_managers = False
         # The space on the disk while it is too full to create a container, and otherwise None.
         self.free_bytes: int | None = None
         # The probability that a call to the container runtime fails and has no effect.
         self.runtime_error_rate = 0.0
         self._streams: dict[int, AgentStream] = {}
         self._wake_at: float | None = None
-        # The version of the most recent task assignments applied by this agent process.
+        # The version of the most recent task assignments that this process or the database has.
         self._position = (0, 0)
         # The `--allow` setting that the agent last received, such as "privileged".
         self._allowed: Sequence[str] = ()
@@ -164,12 +168,14 @@ class AgentHost(Restartable):
         self._ports_rng = cluster.streams.of(f"ports/{machine.name}")
         self._rng = cluster.streams.of(f"agent/{machine.name}")
         self.steps = StepRunner(self)
+        self.pool = Pool(self)
 
     def start(self, description: api.NodeDescription) -> None:
         self.epoch += 1
         rng = self.cluster.streams.of(f"agent/{self.name}/{self.epoch}")
         self.core = AgentCore(self.name, rng, AgentConfig(scale=self.cluster.scenario.scale))
-        self._position = (0, 0)
+        saved = api.Assignments.FromString(self.rows.get((POSITION, ""), b""))
+        self._position = (saved.incarnation, saved.store_version)
         self.cluster.note(self.name, "agent starts")
         self.submit(
             events.Loaded(
@@ -182,6 +188,8 @@ class AgentHost(Restartable):
                 generations=self.containers.store.list_generations(),
             )
         )
+        self.pool = Pool(self)
+        self.pool.report_copies()
         if self.is_shutting_down:
             self.submit(events.ShutDown())
         if self.machine.router.machine_ports:
@@ -221,6 +229,11 @@ class AgentHost(Restartable):
         for stream in self._streams.values():
             stream.agent_gone()
         self._streams.clear()
+
+    @property
+    def awake_core(self) -> AgentCore | None:
+        """The state machine, or None if the agent is dead or paused."""
+        return None if self._paused else self.core
 
     @property
     def connected(self) -> bool:
@@ -285,7 +298,7 @@ class AgentHost(Restartable):
         for effect in requested:
             self.cluster.note(self.name, "  agent <", effect)
             self._perform_effect(effect)
-        position = core.position
+        position = core.position if any(core.position) else self._position
         if position < self._position:
             raise Violation(
                 "an agent never takes older assignments",

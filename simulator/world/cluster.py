@@ -105,7 +105,7 @@ class Cluster:
         name = f"n{len(self.machines) + len(self.former_machines) + 1}"
         rng = self._clock_rng
         clock = Clock(
-            rate=1.0 + self.scenario.clock_drift * rng.uniform(-1, 1),
+            rate=1.0 + self.scenario.clock_drift * max(-1, min(1, rng.uniform(-2, 2))),
             offset_s=rng.uniform(0, 1000),
             skew_s=self.scenario.clock_skew_s * rng.uniform(-1, 1),
         )

@@ -121,6 +121,7 @@ class Containers:
     def power_cut(self) -> None:
         """Mark all running containers as exited with an unknown exit code."""
         self._waiting.clear()
+        self.store.cut_power()
         for container in self.by_task.values():
             if container.state is ContainerState.RUNNING:
                 container.state = ContainerState.EXITED

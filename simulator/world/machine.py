@@ -42,6 +42,8 @@ ZONES = ("a", "b")
 # Each node has enough GPUs for the services that remain at the end of a run.
 _GPUS = ("g0", "g1", "g2", "g3")
 _RETRY_S = 0.5
+# This share of the machines has no btrfs, even if the others have.
+_POOL_LACKS = 0.1
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +97,8 @@ class Machine:
             self.router,
             cluster.observer.on_container_start,
         )
+        is_lacking = cluster.streams.of(f"pools/{name}").random() < _POOL_LACKS
+        self.containers.store.has_pool = cluster.scenario.has_pools and not is_lacking
         self.agent = AgentHost(cluster, self, self.containers)
         # Neither the agent nor the manager can start while the power is off.
         self.powered = True
@@ -132,6 +136,7 @@ class Machine:
             description.resources.CopyFrom(self.resources)
             if self.cluster.scenario.has_networks:
                 description.data_path.CopyFrom(self.router.data_path)
+                description.pool.is_supported = self.containers.store.has_pool
             self.description = description
             self.agent.start(self.full_description())
 

@@ -25,6 +25,8 @@ class Network:
     def __init__(self, loop: Loop, rng: random.Random) -> None:
         self.network_faults = NetworkFaults()
         self.counts = {"dropped": 0, "duplicated": 0, "delayed": 0}
+        # A standby's answers to requests for leases are this many seconds late.
+        self.grant_delay_s = 0.0
         self._loop = loop
         self._rng = rng
         self._cut: set[tuple[str, str]] = set()
@@ -39,6 +41,9 @@ class Network:
 
     def is_cut(self, source: str, target: str) -> bool:
         return (source, target) in self._cut
+
+    def connects(self, one: str, other: str) -> bool:
+        return not (self.is_cut(one, other) or self.is_cut(other, one))
 
     def send_datagram(self, source: str, target: str, arrive: Callable[[], None]) -> None:
         """Send a message that may be lost, duplicated, delayed or reordered."""

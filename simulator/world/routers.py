@@ -6,7 +6,7 @@ crash can leave an update partly applied.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from simulator.trace import short_id
@@ -43,6 +43,8 @@ class Router:
         self.node_number = 0
         self.facts_by_key: dict[Hashable, Fact] = {}
         self.task_id_by_link: dict[str, str] = {}
+        # Maps a link's device and address to the end of its lease, on the machine's clock.
+        self.end_by_link: dict[tuple[str, str], float] = {}
         self.step_count = 0
         # The published ports that programs of the machine use.
         self.machine_ports: frozenset[Published] = frozenset()
@@ -76,6 +78,16 @@ class Router:
     def facts(self) -> set[Fact]:
         return set(self.facts_by_key.values())
 
+    def list_leased(self) -> set[Fact]:
+        """Return the elements of `own` that the links with an unexpired lease stand for."""
+        now = self.machine.clock.monotonic(self._cluster.loop.now)
+        return {Element("own", link) for link, end in self.end_by_link.items() if now < end}
+
+    def list_sending(self, run: TaskRun) -> list[bool]:
+        """Return for each link of a task whether it may send."""
+        leased = self.list_leased()
+        return [own in leased or identify_fact(own) in self.facts_by_key for own in list_own(run)]
+
     def perform_effect(self, effect: effects.RouterEffect) -> None:
         agent = self.machine.agent
         match effect:
@@ -84,6 +96,8 @@ class Router:
                 self._run_in_agent(self._read_facts())
             case effects.ChangeRouter(steps):
                 self._run_in_agent(self._perform_steps(steps))
+            case effects.RenewLinks(end_by_link):
+                self._renew_links(end_by_link)
             case effects.WatchPeers(numbers):
                 self._watched_numbers = numbers
                 if self._pinging_epoch != agent.epoch:
@@ -94,6 +108,14 @@ class Router:
                 agent.call_later(busy_s, agent.submit, events.TaskQuiet(task_id))
             case effects.ForgetConnections():
                 pass  # The simulator doesn't track connections, so there are none to flush.
+
+    def _renew_links(self, end_by_link: Mapping[tuple[str, str], float]) -> None:
+        agent, error = self.machine.agent, ""
+        if self._rng.random() < self.failure_rate:
+            self.damaged_at, error = self._cluster.loop.now, "no buffer space available"
+        else:
+            self.end_by_link.update(end_by_link)
+        agent.call_later(0.001, agent.submit, events.LinksRenewed(error))
 
     def create_links(self, run: TaskRun) -> None:
         """Create a starting container's network links and routes, as its runtime would."""
@@ -131,6 +153,7 @@ class Router:
         """Simulate a power cut, which loses all router entries and the WireGuard key."""
         self.facts_by_key.clear()
         self.task_id_by_link.clear()
+        self.end_by_link.clear()
         self.node_number = 0
         self.data_path.wireguard_key = self._rng.randbytes(32)
 
@@ -243,18 +266,26 @@ class Router:
                     del self.facts_by_key[key]
 
     def _ping_peers(self) -> Process:
-        name, is_cut = self.machine.name, self._cluster.network.is_cut
+        name, connects = self.machine.name, self._cluster.network.connects
         reported: set[int] = set()
         while True:
             yield _PING_PERIOD_S
             silent = set(self._watched_numbers) - {
                 other.router.node_number
                 for other in self._cluster.machines.values()
-                if not is_cut(name, other.name) and not is_cut(other.name, name)
+                if connects(name, other.name)
             }
             if silent != reported:
                 reported = silent
                 self.machine.agent.submit(events.PeersSilent(silent))
+
+
+def list_own(run: TaskRun) -> list[Element]:
+    """Return the elements that let a task's links send without a lease."""
+    return [
+        Element("own", (link_device(run.task_id, one.network_id), strip_prefix(one.address)))
+        for one in run.networks
+    ]
 
 
 def _find_targets(found: Iterable[Fact]) -> set[str]:

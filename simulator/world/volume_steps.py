@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
 from typing import TYPE_CHECKING
 
 from simulator.violation import Violation
 from simulator.world.repositories import Snapshot
-from simulator.world.volumes import Folder, Volume, VolumeStore
+from simulator.world.volumes import Folder, StepFailed, Volume, VolumeStore, Work
 from swarm import api
 from swarm.model.messages import copy_with
 from swarm.model.transfers import writes_generation
@@ -16,17 +15,11 @@ from swarm.worker.core import effects, events
 if TYPE_CHECKING:
     from simulator.world.agent_host import AgentHost
 
-# A step yields the seconds that its next part takes.
-_Work = Generator[float, None, None]
 # While faults are injected, a share of a step's parts meets a full disk or a failing target. Each
 # machine draws its share.
 _FAILURE_RATES = (0.0, 0.01, 0.03)
 _CONNECT_ATTEMPTS = 10
 _NO_SPACE = "no space left on device"
-
-
-class _StepFailed(Exception):  # noqa: N818
-    pass
 
 
 class StepRunner:
@@ -58,13 +51,15 @@ class StepRunner:
                 # The step keeps running for a moment, and may even reach its end.
                 cancelled = api.StepResult(step_id=step_id, error="cancelled")
                 agent.call_later(10 * delay_s, self._end, cancelled)
+            case _:
+                agent.pool.perform_effect(effect)
 
-    def _is_failing(self) -> bool:
+    def is_failing(self) -> bool:
         has_faults = self._cluster.loop.now < self._cluster.scenario.fault_period_s
         return has_faults and self._rng.random() < self._failure_rate
 
     def _write_manifest(self, manifest: api.Dataset) -> None:
-        if self._is_failing():
+        if self.is_failing():
             self._agent.submit(events.GenerationChanged(manifest.generation.id, _NO_SPACE))
             return
         self._disk.store.write_manifest(manifest)
@@ -86,27 +81,30 @@ class StepRunner:
         self._cluster.observer.on_deletion(generation_id, folder)
         self._agent.submit(events.GenerationChanged(generation_id))
 
-    def _continue(self, step: api.VolumeStep, work: _Work, result: api.StepResult) -> None:
+    def _continue(self, step: api.VolumeStep, work: Work, result: api.StepResult) -> None:
         if self.running.get(step.id) is not step:
+            work.close()
             return
         try:
-            if self._is_failing():
-                raise _StepFailed(_NO_SPACE)
+            if self.is_failing():
+                raise StepFailed(_NO_SPACE)
             self._agent.call_later(next(work), self._continue, step, work, result)
         except StopIteration:
             if step.WhichOneof("action") not in ("receive", "serve_repository"):
                 self._end(result)
-        except _StepFailed as error:
+        except StepFailed as error:
+            work.close()
             self._end(api.StepResult(step_id=step.id, error=str(error)))
 
     def _end(self, result: api.StepResult) -> None:
         if self.running.pop(result.step_id, None) is not None:
             self._agent.submit(events.StepEnded(result))
 
-    def _carry_out(self, step: api.VolumeStep, result: api.StepResult) -> _Work:
+    def _carry_out(self, step: api.VolumeStep, result: api.StepResult) -> Work:
         yield self._rng.uniform(0.01, 0.2)
         repositories, store = self._cluster.repositories, self._disk.store
         if step.id in store.folders.get(step.transfer_id, Folder()).done_step_ids:
+            self._add_copy_time(step, result)
             return
         match step.WhichOneof("action"):
             case "prepare_repository" if (prepare := step.prepare_repository).last_backup_id:
@@ -118,17 +116,22 @@ class StepRunner:
             case "download":
                 asked = step.download
                 if (found := repositories.find(asked.repository, asked.backup.id)) is None:
-                    raise _StepFailed("the repository has no such backup")
+                    raise StepFailed("the repository has no such backup")
                 pairs = zip(step.volumes, asked.sources, strict=True)
                 copies = [found.volume_by_name[old].copy_as(new.name) for new, old in pairs]
                 yield from self._build(store, step.next_id, copies)
             case "send":
                 yield from self._send(step)
+            case "copy":
+                yield from self._agent.pool.send_copy(step.copy)
+            case "take_over":
+                yield from self._agent.pool.take_over(step)
+                self._add_copy_time(step, result)
             case "import_files":
                 asked = step.import_files
                 volumes = store.volumes_of(step.generation_id if asked.is_in_dataset else "")
                 if (source := volumes.get(asked.source)) is None:
-                    raise _StepFailed(f"volume {asked.source} is missing")
+                    raise StepFailed(f"volume {asked.source} is missing")
                 is_torn = source in self._disk.written_now()
                 copy = source.copy_as(step.volumes[0].name, is_torn=is_torn)
                 yield from self._build(store, step.next_id, [copy])
@@ -138,18 +141,22 @@ class StepRunner:
                 store.folders.setdefault(step.next_id, Folder())
             case _:
                 pass
-        if writes_generation(step):
+        if writes_generation(step) or step.HasField("take_over"):
             store.folders.setdefault(step.transfer_id, Folder()).done_step_ids.add(step.id)
         yield self._rng.uniform(0.01, 0.1)
+
+    def _add_copy_time(self, step: api.VolumeStep, result: api.StepResult) -> None:
+        if source := self._disk.store.folders.get(step.next_id, Folder()).source:
+            result.copied_at_ns = source.record.taken_at_ns
 
     def _find_volumes(self, step: api.VolumeStep, generation_id: str) -> list[Volume]:
         found = self._disk.store.volumes_of(generation_id)
         for volume in step.volumes:
             if volume.created and volume.name not in found:
-                raise _StepFailed(f"volume {volume.name} is missing")
+                raise StepFailed(f"volume {volume.name} is missing")
         return [found[volume.name] for volume in step.volumes if volume.name in found]
 
-    def _back_up(self, step: api.VolumeStep, backup: api.VolumeBackup) -> _Work:
+    def _back_up(self, step: api.VolumeStep, backup: api.VolumeBackup) -> Work:
         volumes = self._find_volumes(step, step.generation_id)
         snapshot = Snapshot(backup, {one.name: one.copy_as(one.name) for one in volumes})
         backup.CopyFrom(step.back_up.backup)
@@ -158,7 +165,7 @@ class StepRunner:
         yield self._rng.uniform(0.05, 1.0)
         self._cluster.repositories.upload(step.back_up, snapshot)
 
-    def _send(self, step: api.VolumeStep) -> _Work:
+    def _send(self, step: api.VolumeStep) -> Work:
         for _ in range(_CONNECT_ATTEMPTS):
             if self._find_next_id(step):
                 break
@@ -170,7 +177,7 @@ class StepRunner:
         for seconds in self._build(store, next_id, copies):
             yield seconds
             if not next_id or self._find_next_id(step) != next_id:
-                raise _StepFailed("the receiver doesn't answer")
+                raise StepFailed("the receiver doesn't answer")
 
     def _find_next_id(self, step: api.VolumeStep) -> str:
         """Return the generation that the peer lets this node write to, or ""."""
@@ -180,7 +187,7 @@ class StepRunner:
                 return "" if self._cluster.network.is_cut(name, peer.name) else other.next_id
         return ""
 
-    def _build(self, store: VolumeStore, next_id: str, copies: list[Volume]) -> _Work:
+    def _build(self, store: VolumeStore, next_id: str, copies: list[Volume]) -> Work:
         """Write the copies to the next generation. They are torn until the last byte is there."""
         for is_torn, delay_s in ((True, 0.001), (False, self._rng.uniform(0.05, 0.6))):
             yield delay_s

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
 
 from simulator.violation import Violation
@@ -10,6 +10,12 @@ from swarm import api
 from swarm.worker.core.events import StoredGeneration
 
 RETIRED = "a retired generation is never used again"
+# A step yields the seconds that its next part takes.
+Work = Generator[float, None, None]
+
+
+class StepFailed(Exception):  # noqa: N818
+    pass
 
 
 @dataclass(slots=True, eq=False)
@@ -28,6 +34,16 @@ class Volume:
 
 
 @dataclass(slots=True)
+class Copy:
+    """A snapshot that a standby has received. `taken_at` is the true time of `taken_at_ns`."""
+
+    record: api.StandbyCopy
+    taken_at: float = 0.0
+    volumes: dict[str, Volume] = field(default_factory=dict[str, Volume])
+    is_synced: bool = False
+
+
+@dataclass(slots=True)
 class Folder:
     """A generation. Without a manifest, it is a transfer's unfinished work."""
 
@@ -36,6 +52,9 @@ class Folder:
     is_complete: bool = False
     # A transfer's folder records the steps that must not be repeated.
     done_step_ids: set[str] = field(default_factory=set[str])
+    # The copy that a takeover has made the generation from, and its age at that time.
+    source: Copy | None = None
+    source_age_s: float = 0.0
 
     @property
     def is_retired(self) -> bool:
@@ -48,6 +67,14 @@ class VolumeStore:
     folders: dict[str, Folder] = field(default_factory=dict[str, Folder])
     # The runtime's own volumes by name, such as those that Docker Compose has left.
     outside: dict[str, Volume] = field(default_factory=dict[str, Volume])
+    has_pool: bool = False
+    # Maps a dataset's id to its latest recorded copy.
+    copies: dict[str, Copy] = field(default_factory=dict[str, Copy])
+
+    def cut_power(self) -> None:
+        for copy in self.copies.values():
+            for volume in copy.volumes.values():
+                volume.is_torn |= not copy.is_synced
 
     def volumes_of(self, generation_id: str) -> dict[str, Volume]:
         """Return a generation's volumes by name, or the runtime's own for the id ""."""

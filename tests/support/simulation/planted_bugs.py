@@ -22,6 +22,7 @@ WITH_DATA = "a task sees all acknowledged writes"
 MOVED = "a move loses no write"
 IMPORTED = "an import loses no write"
 SAME_ANSWER = "a repeated request gets the same answer"
+TWO_ANSWER = "two copies of a dataset never answer at once"
 STARTED_ONCE = "a task's container is started once"
 # Committing an entry without a quorum can violate any of these invariants.
 LOST = (
@@ -160,5 +161,16 @@ BUGS = {
         "a backup expires only older backups of the same data", recipe="transfers"
     ),
     "migration-not-repeated": Bug(CONVERGES, recipe="transfers"),
+    "takeover-without-wait": Bug(TWO_ANSWER, recipe="late_grants"),
+    "cancelled-failover-counts": Bug(TWO_ANSWER, recipe="data_node_returns"),
+    "lease-after-stale-read": Bug(TWO_ANSWER, recipe="stale_manager"),
+    "lease-counts-from-answer": Bug(TWO_ANSWER, recipe="late_grants"),
+    "standby-keeps-granting": Bug(TWO_ANSWER, recipe="late_grants"),
+    "former-standby-asked": Bug(TWO_ANSWER, recipe="standby_changed"),
+    "assignments-go-back": Bug("an agent never takes older assignments", recipe="stale_manager"),
+    "any-copy-is-taken": Bug("only a user accepts a copy that isn't current", recipe="old_copy"),
+    "copy-counts-before-sync": Bug(
+        "a task starts only on a complete copy", recipe="standby_restart"
+    ),
     "vote-without-fsync": Bug(*LOST, recipe="election_crash manager_crash slow_disk"),
 }

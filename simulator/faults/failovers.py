@@ -1,0 +1,219 @@
+"""Faults that aim at a dataset's node and its standby, and last long enough for a failover.
+
+They strike one at a time after the other faults, because an idle cluster is cheap to simulate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import product
+
+from simulator.invariants import CheckedCluster
+from simulator.violation import Violation
+from simulator.workloads.failovers import DATABASE, VOLUME, FailoverUser, find_dataset
+from simulator.workloads.goal_steps import running_tasks, wait_for
+from simulator.world import control
+from simulator.world.loop import Wait, spawn
+from simulator.world.machine import Machine
+from swarm import api
+from swarm.manager.core.datasets.standbys import holds_quorum, is_failing_over
+from swarm.manager.core.scheduler.nodes import count_nodes
+from swarm.manager.core.store import View, is_down
+from swarm.manager.core.transfers.failovers import why_no_failover
+from swarm.model.failover import AUTO, COPY_AGE_MAX_S, MANUAL, TAKEOVER_WAIT_S
+
+# This leaves time for an election, the node's timeout, and the standby's wait.
+_FAILOVER_S = 75.0
+
+
+class FailoverFaults:
+    """One fault. If it ends early because the cluster can't take it, it has checked nothing."""
+
+    def __init__(self, cluster: CheckedCluster, user: FailoverUser, dataset: api.Dataset) -> None:
+        self._cluster, self._user, self._dataset = cluster, user, dataset
+        self._rng = cluster.streams.of(f"failover faults/{cluster.new_number()}")
+        self._node = cluster.machine_of(dataset.node_id)
+        self._standby = cluster.machine_of(dataset.standby_node_id)
+        self._is_disturbed = False
+        self.faults: dict[str, Callable[[], control.Steps]] = {
+            "data_node_lost": self._lose_node,
+            "data_node_leaves": self._let_node_leave,
+            "data_node_returns": self._let_node_return,
+            "stale_manager": self._isolate_with_manager,
+            "late_grants": self._delay_grants,
+            "managers_lost": self._lose_managers,
+            "standby_restart": self._restart_standby,
+            "standby_changed": self._change_standby,
+            "old_copy": self._let_copy_age,
+            "copy_accepted": self._accept_copy,
+        }
+
+    def _cut_off(self, machine: Machine, others: Iterable[str] = ()) -> None:
+        """Cut a machine off from these others, or from all."""
+        self._cluster.note("fault", f"cuts off {machine.name}", *others)
+        for name in set(others or self._cluster.machines) - {machine.name}:
+            self._cluster.network.cut_link(machine.name, name)
+            self._cluster.network.cut_link(name, machine.name)
+
+    def _fail_node(self) -> None:
+        node = self._node
+        self._rng.choice([node.power_off, node.agent.crash, lambda: self._cut_off(node)])()
+
+    def _wait_for(self, query: control.Query, timeout_s: float = _FAILOVER_S) -> control.Steps:
+        return wait_for(self._cluster, query, timeout_s)
+
+    def _has_moved(self, view: View) -> bool:
+        return any(task.node_id != self._node.name for task in running_tasks(view, DATABASE))
+
+    def _is_failing_over(self, view: View) -> bool:
+        return is_failing_over(view, self._dataset)
+
+    def _expect_failover(self) -> control.Steps:
+        has_moved = yield from self._wait_for(self._has_moved)
+        if not (has_moved or self._is_disturbed):
+            raise Violation("data fails over if its node stays down", self._node.name)
+        yield self._rng.uniform(0.0, 3.0)
+
+    def _lose_node(self) -> control.Steps:
+        """Fail the node, sometimes in the middle of a user's change."""
+        self._is_disturbed = self._rng.random() < 0.4
+        change = self._user.change_something() if self._is_disturbed else _do_nothing()
+        changed = spawn(self._cluster.loop, change)
+        yield self._rng.uniform(0.0, 3.0)
+        self._fail_node()
+        yield from self._expect_failover()
+        repair_all(self._cluster)
+        yield Wait(changed.done)
+
+    def _let_node_leave(self) -> control.Steps:
+        node, is_drained = self._node, self._rng.random() < 0.4
+        if is_drained:
+            yield from self._user.set_availability(node.name, api.NODE_AVAILABILITY_DRAIN)
+        else:
+            node.agent.shut_down()
+            yield from self._wait_for(lambda _: node.agent.has_shut_down, 2 * _FAILOVER_S)
+            node.power_off()
+        old = node.containers.store.volumes_of(self._dataset.generation.id)[VOLUME]
+        if not (yield from self._wait_for(self._has_moved, TAKEOVER_WAIT_S)):
+            raise Violation("a drain or a clean shutdown moves data to its standby", node.name)
+        volumes = (v for m in self._cluster.machines.values() for v in m.containers.written_now())
+        if not any(one.name == VOLUME and old.rows <= one.rows for one in volumes):
+            raise Violation("a drain or a clean shutdown loses no write", node.name)
+        if is_drained:
+            yield from self._user.set_availability(node.name, api.NODE_AVAILABILITY_ACTIVE)
+
+    def _let_node_return(self) -> control.Steps:
+        """Bring the node back at about the time of the takeover, and then cut it off again."""
+        self._fail_node()
+        yield from self._wait_for(self._is_failing_over)
+        yield TAKEOVER_WAIT_S / self._standby.clock.rate - self._rng.choice([0.3, 1.0, 3.0, 9.0])
+        repair_all(self._cluster)
+        yield self._rng.uniform(3.0, 12.0)
+        if not (yield from self._wait_for(self._has_moved, 0.1)):
+            self._cut_off(self._node)
+            yield from self._wait_for(self._has_moved)
+
+    def _isolate_with_manager(self) -> control.Steps:
+        """Leave the node only a manager that still hears its leader, but gets no new entries."""
+        cluster, standby = self._cluster, self._standby
+        others = [name for name in cluster.manager_names() if name != standby.name]
+        side = {self._node.name, self._node.name if self._node.manager else others[0]}
+        for name, other in product(side, cluster.machines.keys() - side):
+            cluster.network.cut_link(name, other)
+        yield from self._wait_for(self._is_failing_over, 20.0)
+        # The standby's new agents may connect to that manager too.
+        for _ in range(self._rng.choice([0, 5])):
+            yield 1.0
+            standby.agent.crash()
+            cluster.network.heal_links()
+            rest = cluster.machines.keys() - side - {standby.name}
+            for name, other in product(side, rest):
+                cluster.network.cut_link(name, other)
+            standby.start_agent()
+        yield from self._wait_for(self._has_moved, 45.0)
+        yield 1.0
+
+    def _delay_grants(self) -> control.Steps:
+        """Cut the node off from only the managers. Its standby's answers are often late."""
+        self._cluster.network.grant_delay_s = self._rng.choice([0.0, 10.0, 20.0])
+        yield self._cluster.network.grant_delay_s
+        self._node.agent.is_cut_from_managers = True
+        yield from self._expect_failover()
+
+    def _lose_managers(self) -> control.Steps:
+        for host in self._cluster.managers():
+            host.crash()
+        yield self._rng.uniform(0.0, 10.0)
+        self._rng.choice([self._node, self._standby]).agent.crash()
+        yield self._rng.uniform(0.0, 3.0)
+        self._node.start_agent()
+        self._standby.start_agent()
+        yield 40.0
+
+    def _restart_standby(self) -> control.Steps:
+        self._fail_node()
+        yield self._rng.choice([0.0, self._rng.uniform(0.0, 45.0)])
+        self._rng.choice([self._standby.stop_tasks, self._standby.agent.crash])()
+        yield self._rng.uniform(0.1, 8.0)
+        self._standby.start_agent()
+        yield from self._expect_failover()
+
+    def _change_standby(self) -> control.Steps:
+        """Replace a standby that doesn't learn of it, and then cut the node off from managers."""
+        self._standby.agent.is_cut_from_managers = True
+        yield from self._user.change_standby(self._dataset)
+        yield self._rng.uniform(0.0, 8.0)
+        self._node.agent.is_cut_from_managers = True
+        yield from self._wait_for(self._has_moved, 55.0)
+        yield 1.0
+
+    def _let_copy_age(self) -> control.Steps:
+        """Cut the node off from only its standby, and fail it when the copy is about too old."""
+        self._cut_off(self._node, [self._standby.name])
+        yield COPY_AGE_MAX_S + self._rng.uniform(-45.0, 5.0)
+        self._fail_node()
+        yield from self._wait_for(self._has_moved, 50.0)
+
+    def _accept_copy(self) -> control.Steps:
+        yield from self._user.set_default(MANUAL)
+        self._fail_node()
+        yield from self._wait_for(lambda view: is_down(view.node(self._node.name)))
+        self._is_disturbed = not isinstance((yield from self._user.move("")), control.Done)
+        yield from self._expect_failover()
+        yield from self._user.set_default(AUTO)
+
+
+def strike_once(cluster: CheckedCluster, user: FailoverUser, name: str) -> control.Steps:
+    """Inject one fault and repair it. Return False if the data has no failover to test."""
+    yield from user.set_default(AUTO)
+    dataset = yield from wait_for(cluster, find_dataset, 0.1)
+    if dataset and not dataset.generation.is_in_pool:
+        has_pool = cluster.machine_of(dataset.node_id).containers.store.has_pool
+        yield from user.move(dataset.node_id if has_pool else "")
+    yield cluster.streams.of(f"strike/{cluster.new_number()}").uniform(0.0, 10.0)
+    if not (dataset := (yield from wait_for(cluster, _find_protected, 15.0))):
+        return False
+    cluster.note("fault", name, "on", dataset.node_id, "with standby", dataset.standby_node_id)
+    yield from FailoverFaults(cluster, user, dataset).faults[name]()
+    repair_all(cluster)
+    return True
+
+
+def repair_all(cluster: CheckedCluster) -> None:
+    cluster.note("fault", "all repaired")
+    cluster.network.heal_links()
+    cluster.network.grant_delay_s = 0.0
+    for machine in cluster.machines.values():
+        machine.agent.is_cut_from_managers = False
+        machine.power_on()
+
+
+def _find_protected(view: View) -> api.Dataset | None:
+    dataset = find_dataset(view)
+    if dataset is None or holds_quorum(view, dataset.node_id) or not running_tasks(view, DATABASE):
+        return None
+    return None if why_no_failover(view, count_nodes(view), dataset) else dataset
+
+
+def _do_nothing() -> control.Steps:
+    yield 0.0
