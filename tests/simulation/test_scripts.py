@@ -185,7 +185,7 @@ def move_while_copies_fail(cluster: CheckedCluster, user: Client) -> Steps:
     leader = cluster.leader()
     assert leader is not None
     [dataset] = leader.store.rows(api.Dataset)
-    failure = volume_steps._StepFailed("connection reset")
+    failure = volume_steps.StepFailed("connection reset")
     with patch.object(volume_steps.StepRunner, "_send", side_effect=failure):
         yield from transfers.TransferUser(cluster)._start(dataset, api.TRANSFER_KIND_MOVE)
         yield 5.0
