@@ -160,6 +160,8 @@ class Scenario:
     # How long faults are injected, in virtual seconds.
     fault_period_s: float = 15.0
     clients: int = 2
+    # The number of faults that aim at a failover afterwards. Each takes about a minute.
+    aimed_faults: int = 1
     election_ticks: int = 7
     snapshot_interval: int = 40
     kept_entries: int = 10
@@ -207,7 +209,8 @@ def draw_scenario(
     faults = _draw_names(seed, FAULTS) if faults is None else frozenset(faults)
     workloads = _draw_names(seed, WORKLOADS) if workloads is None else frozenset(workloads)
     for name, needed in _NEEDS.items():
-        workloads |= {needed} if name in faults | workloads else set()
+        if name in faults | workloads:
+            workloads |= {needed}
     rng = streams.of("scenario")
     managers = rng.choice((1, 2, 3, 3, 3, 3, 4, 5))
     workers = rng.choice((1, 2, 2, 3))
@@ -220,9 +223,8 @@ def draw_scenario(
     skewed = "clock_skew" in faults
     fault_period_s, clients = rng.uniform(8.0, 20.0), rng.randint(1, 3)
     election_ticks = rng.choice((5, 7, 7, 10))
-    if "failovers" in workloads:
-        # Its own faults take long, so it saves time before them.
-        fault_period_s, clients = fault_period_s / 2, clients if len(workloads) > 2 else 0
+    # A run with only failovers has the time for two of them.
+    is_dedicated = workloads == {"failovers", "networks"}
     snapshot_interval = rng.choice((15, 40, 40, 200))
     scale = _draw_scale(streams.of("scale"), managers + workers)
     return Scenario(
@@ -232,8 +234,9 @@ def draw_scenario(
         faults=faults,
         workloads=workloads,
         fault_rate=streams.of("fault rate").choice((1.0, 1.0, 2.0, 3.0)),
-        fault_period_s=fault_period_s,
-        clients=clients,
+        fault_period_s=fault_period_s / 2 if "failovers" in workloads else fault_period_s,
+        clients=0 if is_dedicated else clients,
+        aimed_faults=2 if is_dedicated else 1,
         election_ticks=election_ticks,
         snapshot_interval=_NEVER if hostile else snapshot_interval,
         kept_entries=rng.choice((0, 5, 20)),

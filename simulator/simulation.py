@@ -183,9 +183,10 @@ def _await_convergence(cluster: CheckedCluster, asked: Callable[[], bool]) -> No
 
 
 def _strike_data_nodes(cluster: CheckedCluster, user: FailoverUser, nemesis: Nemesis) -> None:
-    """Inject two of the faults that aim at a failover, and let the cluster recover from each."""
+    """Inject faults that aim at a failover, and let the cluster recover from each."""
     loop, names = cluster.loop, [one for one in FAILOVER_FAULTS if one in cluster.scenario.faults]
-    for name in cluster.streams.of("strikes").choices(names or FAILOVER_FAULTS[:1], k=2):
+    rng = cluster.streams.of("strikes")
+    for name in rng.choices(names or FAILOVER_FAULTS[:1], k=cluster.scenario.aimed_faults):
         struck = spawn(loop, strike_once(cluster, user, name)).done
         while not struck.is_set:
             loop.run_until(loop.now + _POLL_S)

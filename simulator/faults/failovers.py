@@ -55,6 +55,12 @@ class FailoverFaults:
             self._cluster.network.cut_link(machine.name, name)
             self._cluster.network.cut_link(name, machine.name)
 
+    def _mute_side(self, side: set[str]) -> None:
+        """Cut only the links from these machines to all others."""
+        self._cluster.network.heal_links()
+        for name, other in product(side, self._cluster.machines.keys() - side):
+            self._cluster.network.cut_link(name, other)
+
     def _fail_node(self) -> None:
         node = self._node
         self._rng.choice([node.power_off, node.agent.crash, lambda: self._cut_off(node)])()
@@ -118,18 +124,16 @@ class FailoverFaults:
         cluster, standby = self._cluster, self._standby
         others = [name for name in cluster.manager_names() if name != standby.name]
         side = {self._node.name, self._node.name if self._node.manager else others[0]}
-        for name, other in product(side, cluster.machines.keys() - side):
-            cluster.network.cut_link(name, other)
+        self._mute_side(side)
         yield from self._wait_for(self._is_failing_over, 20.0)
-        # The standby's new agents may connect to that manager too.
-        for _ in range(self._rng.choice([0, 5])):
+        if standby.manager is None:
+            # The standby's next agent finds only that manager too.
             yield 1.0
             standby.agent.crash()
-            cluster.network.heal_links()
-            rest = cluster.machines.keys() - side - {standby.name}
-            for name, other in product(side, rest):
-                cluster.network.cut_link(name, other)
+            self._mute_side({*side, standby.name})
             standby.start_agent()
+            yield 5.0
+            self._mute_side(side)
         yield from self._wait_for(self._has_moved, 45.0)
         yield 1.0
 
