@@ -75,34 +75,6 @@ class RepositoryPipe(_message.Message):
 Global___RepositoryPipe: _TypeAlias = RepositoryPipe  # noqa: Y015
 
 @_typing.final
-class CopyPipe(_message.Message):
-    """Bring the standby's copy up to date. The standby answers with `CopyOffer`. The caller then sends
-    `CopyHeader`, the output of `btrfs send`, and `is_copy_complete`.
-    """
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    LABEL_FIELD_NUMBER: _builtins.int
-    IS_URGENT_FIELD_NUMBER: _builtins.int
-    is_urgent: _builtins.bool
-    """If true, stopped tasks wait for the copy."""
-    @_builtins.property
-    def label(self) -> _standby_pb2.CopyLabel: ...
-    def __init__(
-        self,
-        *,
-        label: _standby_pb2.CopyLabel | None = ...,
-        is_urgent: _builtins.bool = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["label", b"label"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_urgent", b"is_urgent", "label", b"label"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___CopyPipe: _TypeAlias = CopyPipe  # noqa: Y015
-
-@_typing.final
 class CopyOffer(_message.Message):
     """The standby has noted the copy's time. The caller must not take its snapshot before this message."""
 
@@ -193,7 +165,11 @@ class PipeRequest(_message.Message):
     @_builtins.property
     def repository(self) -> Global___RepositoryPipe: ...
     @_builtins.property
-    def copy(self) -> Global___CopyPipe: ...
+    def copy(self) -> _standby_pb2.CopyLabel:
+        """The standby answers with `CopyOffer`. The caller then sends `CopyHeader`, the output of
+        `btrfs send`, and `is_copy_complete`.
+        """
+
     @_builtins.property
     def copy_header(self) -> Global___CopyHeader: ...
     def __init__(
@@ -202,7 +178,7 @@ class PipeRequest(_message.Message):
         rsync: Global___RsyncPipe | None = ...,
         repository: Global___RepositoryPipe | None = ...,
         data: _builtins.bytes = ...,
-        copy: Global___CopyPipe | None = ...,
+        copy: _standby_pb2.CopyLabel | None = ...,
         copy_header: Global___CopyHeader | None = ...,
         is_copy_complete: _builtins.bool = ...,
     ) -> None: ...

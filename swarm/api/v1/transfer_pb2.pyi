@@ -606,7 +606,7 @@ class CopyStep(_message.Message):
     TO_FIELD_NUMBER: _builtins.int
     IS_LAST_FIELD_NUMBER: _builtins.int
     is_last: _builtins.bool
-    """If true, no task runs, and the programs don't run at low priority."""
+    """If true, the step waits until no task runs."""
     @_builtins.property
     def label(self) -> _standby_pb2.CopyLabel:
         """The agent's state machine sets the lease's id."""

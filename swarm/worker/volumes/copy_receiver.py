@@ -47,16 +47,16 @@ class CopyReceiver:
         self._agent = agent
         self._failures_by_dataset_id = Counter[str]()
 
-    async def receive_copy(self, node_id: str, pipe: api.CopyPipe, stream: CopyStream) -> None:
+    async def receive_copy(self, node_id: str, label: api.CopyLabel, stream: CopyStream) -> None:
         """Return once the copy is durable. A newer stream of the dataset cancels this call."""
-        dataset_id = pipe.label.dataset_id
+        dataset_id = label.dataset_id
         async with self._copies.hold(dataset_id, is_stream=True):
-            self._check_caller(node_id, pipe.label)
+            self._check_caller(node_id, label)
             folder = await self._pool.make_copies_folder(dataset_id)
             try:
                 await self._copies.delete_leftovers(dataset_id)
-                record = await self._receive_snapshot(pipe, folder, stream)
-                self._check_caller(node_id, pipe.label)
+                record = await self._receive_snapshot(label, folder, stream)
+                self._check_caller(node_id, label)
                 await self._copies.store_record(record)
                 del self._failures_by_dataset_id[dataset_id]
             finally:
@@ -67,28 +67,26 @@ class CopyReceiver:
             raise StepFailed("It no longer accepts copies of this dataset from this node.")
 
     async def _receive_snapshot(
-        self, pipe: api.CopyPipe, folder: Path, stream: CopyStream
+        self, label: api.CopyLabel, folder: Path, stream: CopyStream
     ) -> api.CopyRecord:
         kept = await self._copies.list_snapshots(folder.name)
         offered = kept if self._failures_by_dataset_id[folder.name] < RECEIVE_FAILURES_MAX else []
         # The caller takes its snapshot only after the offer, so the copy is at least this recent.
-        copy = api.StandbyCopy(label=pipe.label, taken_at_ns=time.time_ns())
+        copy = api.StandbyCopy(label=label, taken_at_ns=time.time_ns())
         copy.DiscardUnknownFields()
         await stream.write(api.PipeResponse(copy_offer=api.CopyOffer(snapshots=offered)))
         name = (await _read_in_time(stream)).copy_header.snapshot
         if name not in offered:
             if not _SNAPSHOT_NAME.fullmatch(name) or name in kept:
                 raise StepFailed(_INCOMPLETE)
-            await self._run_receive(folder, kept, stream, is_urgent=pipe.is_urgent)
+            await self._run_receive(folder, kept, stream)
             await finish_in_thread(_check_received, folder / name)
             # Without this, a power cut can leave wrong files in a snapshot that looks complete.
             await self._pool.sync()
         copy.volumes.extend(await finish_in_thread(_list_volumes, folder / name))
         return api.CopyRecord(copy=copy, snapshot=name)
 
-    async def _run_receive(
-        self, folder: Path, kept: list[str], stream: CopyStream, *, is_urgent: bool
-    ) -> None:
+    async def _run_receive(self, folder: Path, kept: list[str], stream: CopyStream) -> None:
         allowed_bytes, is_complete = await self._find_allowance(folder), False
 
         async def read_chunks() -> AsyncIterator[bytes]:
@@ -107,7 +105,7 @@ class CopyReceiver:
             read_only=pins,
             writable={SNAPSHOTS: folder},
             fills=[folder],
-            is_urgent=is_urgent,
+            is_urgent=bool(kept),
             admin_ioctls=btrfs.RECEIVE_IOCTLS,
         )
         command = ["btrfs", "-q", "receive", "-e", "-m", SNAPSHOTS, SNAPSHOTS]

@@ -70,7 +70,7 @@ class CopySender:
     async def send_copy(self, copy: api.CopyStep, accept_timeout_s: float) -> None:
         """Return once the standby durably has every write from before this call."""
         dataset_id = copy.label.dataset_id
-        first = api.PipeRequest(copy=api.CopyPipe(label=copy.label, is_urgent=copy.is_last))
+        first = api.PipeRequest(copy=copy.label)
         async with (
             self._copies.hold(dataset_id),
             node_channel(copy.to.address, copy.to.node_id, self._bundle()) as channel,
@@ -157,7 +157,8 @@ class CopySender:
 
         sandbox = Sandbox(
             read_only={SNAPSHOTS: self._pool.copies_of(dataset_id)},
-            is_urgent=copy.is_last,
+            # A busy node must not delay the changes, because a failover would lose more.
+            is_urgent=bool(parent),
             admin_ioctls=btrfs.SEND_IOCTLS,
             has_proc=True,
         )

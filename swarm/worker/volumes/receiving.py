@@ -101,7 +101,7 @@ class Receiver:
         if first.HasField("repository") and caller.role is Role.MANAGER:
             permit = _Permit(api.VolumeStep())
         if first.HasField("copy"):
-            if not self._agent.accepts_copy(caller.node_id, first.copy.label):
+            if not self._agent.accepts_copy(caller.node_id, first.copy):
                 await context.abort(grpc.StatusCode.NOT_FOUND, "It isn't this dataset's standby.")
             permit = _Permit(api.VolumeStep())
         if permit is None:

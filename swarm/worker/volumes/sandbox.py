@@ -91,7 +91,7 @@ class Sandbox:
     hostname: str = "swarm"
     # The program is ended if the disk of one of these folders has only its reserve left.
     fills: Sequence[Path] = ()
-    # If True, the program has normal priority, because paused or stopped tasks wait for it.
+    # If True, the program has normal priority, because tasks or their standby wait for it.
     is_urgent: bool = False
     # If True, `run` doesn't end a program that makes no progress.
     may_idle: bool = False

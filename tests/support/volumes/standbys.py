@@ -83,7 +83,7 @@ async def open_stream(node: StepNode, snapshot: str) -> AsyncGenerator[pipe.Call
     """Yield a call on which the standby waits for the snapshot's stream."""
     standby = node.pairs["d"].standby
     async with node_channel(standby.address, standby.node_id, node.bundle) as channel:
-        first = api.PipeRequest(copy=api.CopyPipe(label=label_of(node)))
+        first = api.PipeRequest(copy=label_of(node))
         call = await pipe.open_call(channel, standby, first, pipe.ACCEPT_TIMEOUT_S)
         await call.read()
         await call.write(api.PipeRequest(copy_header=api.CopyHeader(snapshot=snapshot)))
