@@ -218,3 +218,8 @@ def format_tmpfs_options(mount: api.Mount) -> str:
 def _setting_of(option: str) -> str:
     """Return the name of the setting that a tmpfs option changes: "exec", "uid" or "gid"."""
     return option.partition("=")[0].removeprefix("no")
+
+
+def list_created(dataset: api.Dataset) -> list[str]:
+    """Return the volumes that must have a folder in the dataset's generation."""
+    return [volume.name for volume in dataset.volumes if volume.created and not volume.device]

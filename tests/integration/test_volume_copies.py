@@ -86,3 +86,9 @@ async def test_only_an_unchanged_dataset_skips_its_copy(nodes: StepNodes):
     assert await send_copy(node) == ""
     assert find_copy(standby) == snapshot
     assert standby.copies["d"].taken_at_ns > taken_at_ns
+
+    # The standby may now have the only copy.
+    node.store.remove(node.generation_id, "data")
+    copy = {"label": label_of(node), "to": standby.address, "created_volumes": ["data"]}
+    assert "volume data is missing" in await node.run(copy=copy)
+    assert (find_copy(standby) / "file").exists()

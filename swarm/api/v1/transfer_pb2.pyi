@@ -605,6 +605,7 @@ class CopyStep(_message.Message):
     LABEL_FIELD_NUMBER: _builtins.int
     TO_FIELD_NUMBER: _builtins.int
     IS_LAST_FIELD_NUMBER: _builtins.int
+    CREATED_VOLUMES_FIELD_NUMBER: _builtins.int
     is_last: _builtins.bool
     """If true, the step waits until no task runs."""
     @_builtins.property
@@ -613,16 +614,21 @@ class CopyStep(_message.Message):
 
     @_builtins.property
     def to(self) -> _backup_pb2.VolumePeerAddress: ...
+    @_builtins.property
+    def created_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The copy fails if one of these is missing. It would replace the standby's, which may be the last."""
+
     def __init__(
         self,
         *,
         label: _standby_pb2.CopyLabel | None = ...,
         to: _backup_pb2.VolumePeerAddress | None = ...,
         is_last: _builtins.bool = ...,
+        created_volumes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["label", b"label", "to", b"to"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_last", b"is_last", "label", b"label", "to", b"to"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_volumes", b"created_volumes", "is_last", b"is_last", "label", b"label", "to", b"to"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

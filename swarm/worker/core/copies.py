@@ -10,7 +10,7 @@ from swarm.model.failover import COPY_AGE_MAX_S, COPY_PERIOD_S, describe_copy_ag
 from swarm.model.limits import TRANSFER_ERROR_MAX
 from swarm.model.messages import copy_with
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.volumes import describe_volume
+from swarm.model.volumes import describe_volume, list_created
 from swarm.worker.core import effects, events
 from swarm.worker.core.leases import Leases
 from swarm.worker.core.retries import Retries
@@ -135,17 +135,19 @@ class Copies:
         key, fresh = pair.dataset_id, _Sender(pair.generation_id, pair.standby.node_id)
         sender = self._sender_by_dataset.setdefault(key, fresh)
         label = self._leases.label_copy(key, pair.generation_id)
-        created_count = sum(volume.created for volume in dataset.volumes)
-        is_new = label.lease_id not in ("", sender.lease_id) or created_count > sender.created_count
+        created = list_created(dataset)
+        is_new = label.lease_id not in ("", sender.lease_id) or len(created) > sender.created_count
         if now < sender.due_at and not is_new:
             return []
         sender.due_at = now + COPY_PERIOD_S
-        sender.lease_id, sender.created_count = label.lease_id, created_count
+        sender.lease_id, sender.created_count = label.lease_id, len(created)
         self._running[key] = sender
         if key not in self.stored:
             self.stored[key] = api.StandbyCopy(label=api.CopyLabel(dataset_id=key))
             self.changed = True
-        return [effects.SendCopy(api.CopyStep(label=label, to=pair.standby))]
+        return [
+            effects.SendCopy(api.CopyStep(label=label, to=pair.standby, created_volumes=created))
+        ]
 
     def send_all_again(self) -> None:
         """Make a new copy of each dataset due, also of those that are being copied."""

@@ -12,12 +12,15 @@ import grpc.aio
 
 from swarm import api
 from swarm.host.background import cancel_and_wait
+from swarm.model.volumes import describe_volume
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
 from swarm.worker.volumes import btrfs, pipe, stalls
 from swarm.worker.volumes.copies import RECEIVE_FAILED, RECEIVE_FAILURES_MAX, SNAPSHOTS, Copies
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
+from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.sandbox import Sandbox, printable
+from swarm.worker.volumes.store import DATA
 
 # The standby may get its assignments a moment later. After this time, the next copy tries again.
 ACCEPT_TIMEOUT_S = 5.0
@@ -76,6 +79,7 @@ class CopySender:
             node_channel(copy.to.address, copy.to.node_id, self._bundle()) as channel,
         ):
             await self._pool.open()
+            await asyncio.to_thread(self._check_volumes, copy)
             call = await pipe.open_call(channel, copy.to, first, accept_timeout_s)
             answer = await _read_answer(call)
             if answer.HasField("copy_offer"):
@@ -87,6 +91,15 @@ class CopySender:
                     await self._copies.keep_only(dataset_id, [snapshot])
                     return
             raise StepFailed(pipe.describe_end(copy.to, answer.end if answer.end.error else None))
+
+    def _check_volumes(self, copy: api.CopyStep) -> None:
+        live = self._pool.live_of(copy.label.generation_id)
+        for name in copy.created_volumes:
+            if not (live / check_name(name) / DATA).is_dir():
+                raise StepFailed(
+                    f"The {describe_volume(name)} is missing on its node. To continue with the "
+                    "standby's copy, switch the node off and run `swarmctl volume move`."
+                )
 
     async def _take_snapshot(self, label: api.CopyLabel, offer: api.CopyOffer) -> tuple[str, str]:
         """Return the names of a current snapshot, and of the newest one that both nodes have."""

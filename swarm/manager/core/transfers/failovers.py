@@ -14,7 +14,7 @@ from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes, list_nodes
 from swarm.manager.core.store import View
 from swarm.manager.core.transfers.outcomes import as_text
 from swarm.model.failover import AUTO, OFF
-from swarm.model.volumes import describe_volume
+from swarm.model.volumes import describe_volume, list_created
 
 
 def why_no_failover(view: View, nodes: NodeSet, dataset: api.Dataset) -> str:
@@ -63,9 +63,9 @@ def _judge_copy(view: View, dataset: api.Dataset, standby: str) -> str:
         return f"{standby} has no complete copy yet. {error}".rstrip()
     if copy.taken_at_ns:
         return f"The copy on {standby} is over two minutes old. {error}".rstrip()
-    for volume in dataset.volumes:
-        if volume.created and not volume.device and volume.name not in copy.volumes:
-            return f"The copy on {standby} lacks {describe_volume(volume.name)}."
+    for name in list_created(dataset):
+        if name not in copy.volumes:
+            return f"The copy on {standby} lacks {describe_volume(name)}."
     if node.spec.availability == api.NODE_AVAILABILITY_PAUSE and not dataset.lease_id:
         return f"{rows.node_name(view, dataset)} is paused, so its tasks need no lease."
     if not dataset.lease_id:

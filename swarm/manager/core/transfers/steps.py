@@ -22,7 +22,7 @@ from swarm.manager.core.transfers.outcomes import find_status
 from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE, SNAPSHOT_MAX_PAUSE
 from swarm.model.transfers import ARCHIVE_SOURCE, find_result, is_move, moves_by_copy
 from swarm.model.units import NS_PER_HOUR
-from swarm.model.volumes import is_folder
+from swarm.model.volumes import is_folder, list_created
 
 _CHECK_PERIOD_NS = 7 * 24 * NS_PER_HOUR
 # These steps only let a peer connect. They end when they are withdrawn, so nobody waits for them.
@@ -135,6 +135,7 @@ class _Steps:
         elif moves_by_copy(transfer, self._dataset):
             to = _address_of(self.view, transfer.to_node_id)
             copy = api.CopyStep(label=self._label, to=to, is_last=is_last)
+            copy.created_volumes.extend(list_created(self._dataset))
             yield self._step(transfer.node_id, copy=copy)
         elif kind == api.TRANSFER_KIND_MOVE:
             send = api.SendStep(to=_address_of(self.view, transfer.to_node_id), is_last=is_last)

@@ -213,7 +213,7 @@ def test_copies_follow_the_period_and_new_volumes(holder) -> None:
     grown = copy_with(DATASET)
     grown.volumes.add(name="data", created=True)
     holder.send_data(datasets=[grown], pairs=[OWN])
-    assert len(holder.of(effects.SendCopy)) == 5
+    assert holder.of(effects.SendCopy)[4].copy.created_volumes == ["data"]
     holder.send_data(datasets=[grown], obsolete_copy_ids=["d"])
     assert (holder.of(effects.CancelCopy), holder.of(effects.DeleteCopies)) == (
         [effects.CancelCopy("d")],

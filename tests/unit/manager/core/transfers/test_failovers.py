@@ -224,6 +224,7 @@ def test_move_makes_its_destination_the_standby() -> None:
     assert not cluster.transfer("move", to_node="c").error
     actions = [step.WhichOneof("action") for _, step in cluster.done]
     assert actions == ["fetch_images", "copy", "copy", "take_over"]
+    assert cluster.last_step("copy").copy.created_volumes == ["g_data"]
     assert not cluster.last_step("take_over").take_over.awaits_lease
     assert (cluster.pair(), cluster.rows()) == (("c", "a"), ["row", "late"])
     assert not cluster.list_generations() + list(cluster.dataset().failovers)
