@@ -224,7 +224,7 @@ def draw_scenario(
     fault_period_s, clients = rng.uniform(8.0, 20.0), rng.randint(1, 3)
     election_ticks = rng.choice((5, 7, 7, 10))
     # A run with only failovers has the time for two of them.
-    is_dedicated = workloads == {"failovers", "networks"}
+    is_dedicated = sorted(workloads) == ["failovers", "networks"]
     snapshot_interval = rng.choice((15, 40, 40, 200))
     scale = _draw_scale(streams.of("scale"), managers + workers)
     return Scenario(

@@ -11,8 +11,8 @@ from swarm.model.services.modes import is_per_node
 from swarm.model.services.tasks import is_desired_running
 
 PREDICTED = "a drill predicts which services stay down"
-# This leaves time for an election, the node's timeout, and slow starts of the new tasks.
-_RECOVER_WITHIN_S = 40.0
+# This leaves time for an election, the node's timeout, a failover, and slow starts of new tasks.
+_RECOVER_WITHIN_S = 80.0
 _POLL_S = 1.0
 # The outcome must last this long, because a task that is about to be replaced looks lost too.
 _STEADY_S = 8.0

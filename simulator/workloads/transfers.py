@@ -213,7 +213,9 @@ def _find_old_problem(leader: ManagerHost) -> str | None:
     latest = {(row.dataset_id, row.kind): row for row in rows if row.owner.name == STACK}
     if any(row.error and not row.cancelled for row in latest.values()):
         return None
-    return next((one.text for one in problems_of_data(leader.store, STACK, leader.now_ns())), None)
+    found = problems_of_data(leader.store, STACK, leader.now_ns())
+    # No node may be fit to be the standby, and this user doesn't merge a failover's lost writes.
+    return next((one.text for one in found if one.id not in ("standby", "failed-over")), None)
 
 
 def _is_undisturbed(view: View, dataset: api.Dataset) -> bool:
