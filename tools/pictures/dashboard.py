@@ -92,7 +92,7 @@ def record_gif(page: Page, path: Path) -> Generator[None]:
             frames.append((at, base64.b64decode(frame["data"])))
         devtools.send("Page.screencastFrameAck", {"sessionId": frame["sessionId"]})
 
-    page.get_by_text("shop_db would be down until you restore a backup").wait_for()
+    page.get_by_text("shop_db would be down until you restore the data").wait_for()
     devtools.on("Page.screencastFrame", add_frame)
     devtools.send("Page.startScreencast", {"format": "png"})
     yield

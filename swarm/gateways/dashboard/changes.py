@@ -174,6 +174,13 @@ def _restore_stack(client: Client, asked: Json) -> Change:
     return _plan_transfers(client, request)
 
 
+def _move_data(client: Client, asked: Json) -> Change:
+    """Plan a move. If the data's node is down, it continues with the standby's copy."""
+    kind = api.TRANSFER_KIND_MOVE
+    request = api.CreateTransferRequest(kind=kind, name=asked["name"], node=asked["node"])
+    return _plan_transfers(client, request)
+
+
 def _plan_transfers(client: Client, request: api.CreateTransferRequest) -> Change:
     preview = preview_transfers(client, request)
     plan = _describe_in_words(*preview.lines, warnings=preview.warnings)
@@ -210,5 +217,6 @@ _PLANNERS: dict[str, Callable[[Client, Json], Change]] = {
     "edit": _edit_stack,
     "backup": _back_up,
     "restore": _restore_stack,
+    "move": _move_data,
     "availability": _set_availability,
 }

@@ -156,6 +156,7 @@ def loss_row(loss: api.Loss) -> Json:
             "text": finding.problem if finding.accepted else f"{finding.problem} {finding.remedy}",
             "staysDown": finding.result == api.DRILL_RESULT_STAYS_DOWN,
             "needsRestore": finding.result == api.DRILL_RESULT_NEEDS_RESTORE,
+            "failsOver": finding.result == api.DRILL_RESULT_SURVIVES,
             "isAccepted": finding.accepted,
         }
         for finding in loss.findings
@@ -205,6 +206,8 @@ def volume_row(volume: api.Volume) -> Json:
         "bytes": volume.size_bytes if volume.HasField("size_bytes") else None,
         "status": volume.status,
         "isLost": volume.is_lost,
+        "datasetId": volume.dataset_id,
+        "standby": _standby_row(volume.standby) if volume.HasField("standby") else None,
         "backupAt": coverage.last.taken_at_ns // NS_PER_MS,
         "backupBytes": coverage.last.size_bytes,
         "backupTarget": coverage.last_target,
@@ -213,6 +216,16 @@ def volume_row(volume: api.Volume) -> Json:
         "isBackupRecent": coverage.is_recent,
         "isBackupPlanned": bool(coverage.planned_target),
         "isLeftOut": coverage.is_excluded,
+    }
+
+
+def _standby_row(standby: api.StandbyView) -> Json:
+    return {
+        "hostname": standby.hostname,
+        "ageMs": standby.copy_age_ns // NS_PER_MS if standby.HasField("copy_age_ns") else None,
+        "mode": standby.mode,
+        "problem": standby.problem,
+        "isFailingOver": standby.is_failing_over,
     }
 
 

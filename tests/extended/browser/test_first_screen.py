@@ -30,7 +30,7 @@ def show(open_dashboard, tmp_path):
 def test_each_node_that_stops_the_blog_is_named(blog, show, has_backup):
     if has_backup:
         blog.back_up()
-    outcome = "be down until you restore a backup" if has_backup else "stay down"
+    outcome = "be down until you restore the data" if has_backup else "stay down"
     with show(blog.freeze()) as page:
         for name in ("blog_wordpress", "blog_database"):
             line = page.get_by_text(f"Without {blog.node_of(name)}, {name} would {outcome}.")

@@ -77,17 +77,23 @@ class MadeUpBlog(SmallCluster):
         self.pass_time(60)
 
     def freeze(self) -> MadeUpCluster:
-        """Return a manager that serves the present state."""
-        made_up, tracker = MadeUpCluster(nodes=0, tasks=0, changes_per_s=0), ProblemTracker()
-        list(tracker.refresh(self.store, self.now_ns))
-        made_up.add_rows(self.store, tracker.list_problems(), self._drill())
-        made_up.reachable_by_manager = {node.id: not is_down(node) for node in self.store.nodes()}
-        history = releases.history(self.store, "blog", self.now_ns)
-        made_up.answer_by_method["StackHistory"] = api.StackHistoryResponse(releases=history)
-        return made_up
+        return freeze_cluster(self, "blog")
 
-    def _drill(self) -> api.DrillResponse:
-        copy = Store.from_image(self.store.snapshot(1, 1, api.ConfState()))
-        drill = Drill(copy, api.DrillRequest(), self.ids, self.now_ns)
-        drill.overview.losses.extend(x for x in map(drill.try_loss, drill.losses) if x.findings)
-        return drill.overview
+
+def freeze_cluster(cluster: SmallCluster, stack_name: str) -> MadeUpCluster:
+    """Return a manager that serves the present state, and the releases of one stack."""
+    store = cluster.store
+    made_up, tracker = MadeUpCluster(nodes=0, tasks=0, changes_per_s=0), ProblemTracker()
+    list(tracker.refresh(store, cluster.now_ns))
+    made_up.add_rows(store, tracker.list_problems(), _drill(cluster))
+    made_up.reachable_by_manager = {node.id: not is_down(node) for node in store.nodes()}
+    history = releases.history(store, stack_name, cluster.now_ns)
+    made_up.answer_by_method["StackHistory"] = api.StackHistoryResponse(releases=history)
+    return made_up
+
+
+def _drill(cluster: SmallCluster) -> api.DrillResponse:
+    copy = Store.from_image(cluster.store.snapshot(1, 1, api.ConfState()))
+    drill = Drill(copy, api.DrillRequest(), cluster.ids, cluster.now_ns)
+    drill.overview.losses.extend(x for x in map(drill.try_loss, drill.losses) if x.findings)
+    return drill.overview

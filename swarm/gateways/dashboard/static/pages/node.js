@@ -14,9 +14,9 @@ import { cluster, findNode, isAdmin, isRunning, nameOfTask, reservedOn, tasksOfN
 const VERB_BY_AVAILABILITY = { drain: "Drain", pause: "Pause", active: "Activate" };
 // The keys are what swarm/gateways/dashboard/changes.py expects as `data`.
 const DATA_CHOICES = {
-  keep: "Let them keep running on this node.",
-  stop: "Stop them until the node is back (--stop-stateful).",
-  move: "Move them with their volumes (--move-volumes).",
+  keep: "Move those with a standby. The others keep running here.",
+  stop: "Stop them all until the node is back (--stop-stateful).",
+  move: "Move them all with their volumes (--move-volumes).",
 };
 
 const COLUMNS = [
@@ -149,7 +149,7 @@ function AvailabilityDialog({ node, availability, onClose }) {
     <${PlanDialog} title="${VERB_BY_AVAILABILITY[availability]} ${node.name}" onClose=${onClose}
       change=${{ kind: "availability", id: node.id, availability, isRolling: isDrain && isRolling, data }}>
       ${isDrain && choice(true, "Move the tasks one by one. Each stops when its replacement runs.")}
-      ${isDrain && choice(false, "Stop all tasks immediately.")}
+      ${isDrain && choice(false, "Stop all tasks immediately. Data with a standby moves there.")}
       ${
         isDrain &&
         isRolling &&

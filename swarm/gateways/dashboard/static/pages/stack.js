@@ -1,4 +1,4 @@
-// One stack: its addresses, canaries, services, jobs, volumes, backups and releases.
+// One stack: its addresses, canaries, standbys, services, jobs, volumes, backups and releases.
 
 import { addressesOf, statusOf } from "../applications.js";
 import { html, navigate } from "../hooks.js";
@@ -7,6 +7,7 @@ import { AddressLinks, Badge, NotFound, Problems, ServiceLink, Summary } from ".
 import { Canaries } from "../parts/canaries.js";
 import { Releases } from "../parts/history.js";
 import { Job } from "../parts/job.js";
+import { Standbys } from "../parts/standbys.js";
 import { Table } from "../parts/table.js";
 import { MEASURED_MAX, UsageCharts } from "../parts/usage.js";
 import { date, sentence } from "../format.js";
@@ -37,9 +38,9 @@ export function StackPage({ name }) {
   const addresses = addressesOf(services).map((address, id) => ({ ...address, id }));
   const jobs = services.filter((service) => service.job);
   const hasData = volumes.own.length > 0 || services.some((service) => specOfService(service).writesData);
-  // A canary has its own box, with its buttons.
+  // A canary and a standby have their own boxes, with their buttons.
   const problems = (cluster.problems ?? []).filter(
-    (problem) => ids.includes(problem.subjectId) && !problem.id.startsWith("canary:"),
+    (problem) => ids.includes(problem.subjectId) && !/^(canary|standby):/.test(problem.id),
   );
   const rows = listServices(services).map((row) =>
     row.health.level === "bad"
@@ -56,6 +57,7 @@ export function StackPage({ name }) {
     </div>
     <${Summary} health=${{ level: status.level, text: `${status.word}. ${status.text}` }} />
     <${Canaries} services=${services} stack=${name} />
+    <${Standbys} stack=${name} volumes=${volumes.own} />
     ${problems.length > 0 && html`<section><h2>Needs attention</h2><${Problems} problems=${problems} /></section>`}
     <${RestoreOffer} stack=${name} volumes=${volumes.own} />
     <section>

@@ -1,9 +1,10 @@
-// The volumes of all nodes, with their sizes, their users and their last backups.
+// The volumes of all nodes, with their sizes, their users, their standbys and their last backups.
 
 import { ago, bytes } from "../format.js";
 import { html, usePolled } from "../hooks.js";
 import { Badge, Message, NodeLink, Notices, UsedBy } from "../parts/basics.js";
 import { ChangeButton } from "../parts/plan.js";
+import { StandbyBadge } from "../parts/standbys.js";
 import { Table, TablePage, usedByColumn } from "../parts/table.js";
 import { canChangeStack, cluster, isDown, isOwn, isOwnStack, specOfService } from "../store.js";
 
@@ -14,20 +15,21 @@ const ACTIVITY_BY_TRANSFER = {
   import: "being copied",
   return: "being replaced",
   reset: "being emptied",
+  failover: "failing over",
 };
 
 const COLUMNS = [
-  { title: "Name", width: "19%", value: (volume) => volume.shortName },
+  { title: "Name", width: "16%", value: (volume) => volume.shortName },
   {
     title: "Node",
-    width: "11%",
+    width: "10%",
     value: (volume) => volume.hostname,
     cell: ({ nodeId, hostname }) =>
       cluster.nodes.has(nodeId) ? html`<${NodeLink} id=${nodeId} />` : hostname,
   },
   {
     title: "State",
-    width: "14%",
+    width: "12%",
     value: (volume) => describeState(volume)[1],
     cell: (volume) => html`<${Badge} level=${describeState(volume)[0]}>${describeState(volume)[1]}<//>`,
   },
@@ -39,8 +41,14 @@ const COLUMNS = [
   },
   usedByColumn(
     (volume) => html`<${UsedBy} services=${volume.users} isComplete=${isOwnStack(volume.stack)} />`,
-    "16%",
+    "14%",
   ),
+  {
+    title: "Standby",
+    width: "15%",
+    value: (volume) => volume.standby?.hostname ?? "",
+    cell: (volume) => (isHidden(volume) ? hidden() : html`<${StandbyBadge} volume=${volume} />`),
+  },
   {
     title: "Last backup",
     value: (volume) => -volume.backupAt,
@@ -109,10 +117,12 @@ function describeState({ status, isLost, nodeId, transfer, users }) {
   return users.length ? ["good", "in use"] : ["ended", "unused"];
 }
 
+const isHidden = ({ stack, users }) => !isOwnStack(stack) && !users.some((service) => isOwn(service.id));
+const hidden = () => html`<span class="quiet">hidden</span>`;
+
 function Backup({ volume }) {
-  const { name, nodeId, stack, users, backupAt, backupTarget, backupProblem, isBackupPlanned } = volume;
-  if (!isOwnStack(stack) && !users.some((service) => isOwn(service.id)))
-    return html`<span class="quiet">hidden</span>`;
+  const { name, nodeId, stack, backupAt, backupTarget, backupProblem, isBackupPlanned } = volume;
+  if (isHidden(volume)) return hidden();
   const text = backupAt ? `${ago(backupAt)} to ${backupTarget}` : volume.isLeftOut ? "left out" : "none";
   const canStart = isBackupPlanned && canChangeStack(stack) && !isDown(nodeId) && !volume.transfer;
   return html`

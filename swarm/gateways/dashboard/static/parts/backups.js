@@ -7,6 +7,7 @@ import { ask } from "../socket.js";
 import { canChangeStack, isAdmin } from "../store.js";
 import { Notices, Summary } from "./basics.js";
 import { ChangeButton } from "./plan.js";
+import { hasCopy } from "./standbys.js";
 import { Table } from "./table.js";
 
 // The managers look at every volume for the answer, and it seldom changes.
@@ -39,10 +40,10 @@ function summarizeCoverage({ hasTarget, hasProblem, oldestAt, lacking }) {
   return { level: hasProblem ? "busy" : "good", text };
 }
 
-/** A button that restores the stack, if a lost node has one of its volumes. */
+/** A button that restores the stack, if a lost node has the only copy of one of its volumes. */
 export function RestoreOffer({ stack, volumes }) {
-  if (!canChangeStack(stack) || !volumes.some((one) => one.isLost && one.backupAt && !one.transfer))
-    return null;
+  const needsBackup = (one) => one.isLost && one.backupAt && !one.transfer && !hasCopy(one);
+  if (!canChangeStack(stack) || !volumes.some(needsBackup)) return null;
   return html`
     <p>
       <${ChangeButton} title="Restore ${stack}" change=${{ kind: "restore", stack }}>Restore the stack<//>${" "}

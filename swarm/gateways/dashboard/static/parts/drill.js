@@ -25,8 +25,9 @@ const SERVICES_NAMED = 3;
 const OUTCOMES = {
   quorum: "could no longer change anything or replace a task",
   down: "would stay down",
-  restore: "would be down until you restore a backup",
+  restore: "would be down until you restore the data",
   gap: "would be down briefly",
+  failover: "would fail over to a standby, and lose the latest writes",
   fewer: "could be short of tasks",
 };
 /** @type {import("../health.js").Health} */
@@ -95,12 +96,13 @@ function judgeLoss({ nodeId, findings }, isQuorumShown = false) {
   const losesQuorum =
     (isQuorumShown && cluster.nodes.get(nodeId)?.role === "manager") ||
     findings.some((one) => !one.serviceId);
-  const outcomeOf = (/** @type {Finding} */ { serviceId, staysDown, needsRestore }) => {
+  const outcomeOf = (/** @type {Finding} */ { serviceId, staysDown, needsRestore, failsOver }) => {
     if (!serviceId) return OUTCOMES.quorum;
     if (tasksOfService(serviceId).some((task) => isRunning(task) && task.nodeId !== nodeId))
       return OUTCOMES.fewer;
     // Without a quorum, nothing is restored or moved.
-    return staysDown || losesQuorum ? OUTCOMES.down : needsRestore ? OUTCOMES.restore : OUTCOMES.gap;
+    if (staysDown || losesQuorum) return OUTCOMES.down;
+    return needsRestore ? OUTCOMES.restore : failsOver ? OUTCOMES.failover : OUTCOMES.gap;
   };
   const order = Object.values(OUTCOMES);
   const judged = findings
@@ -120,8 +122,10 @@ function Loss({ name, findings, isOpen }) {
     return `${listWords(names, SERVICES_NAMED)} ${outcome}.`;
   });
   const isAccepted = findings.every((one) => one.isAccepted);
+  // A failover has no remedy, so it isn't worth a look.
+  const isHandled = findings.every((one) => one.isAccepted || one.outcome === OUTCOMES.failover);
   return html`
-    <details class="summary loss ${isAccepted ? "ended" : "busy"}" open=${isOpen}>
+    <details class="summary loss ${isHandled ? "ended" : "busy"}" open=${isOpen}>
       <summary>Without <strong>${name}</strong>, ${sentences.join(" ")}${isAccepted && " You have accepted this."}</summary>
       ${findings.map(({ service, text }) => html`<p class="detail">${service && html`<${ServiceLink} service=${service} />${": "}`}<${Message} text=${text} /></p>`)}
     </details>
