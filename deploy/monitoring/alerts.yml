@@ -124,6 +124,26 @@ groups:
           summary: The latest backup of {{ $labels.service }} has failed.
           runbook_url: docs/how-to/monitor.md#swarmbackupfailed
 
+  - name: standbys
+    rules:
+      - alert: SwarmStandbyCopyOld
+        expr: max by (owner) (swarm_standby_copy_age_seconds) > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The standby's copy of {{ $labels.owner }} is {{ $value | humanizeDuration }} old.
+          runbook_url: docs/how-to/monitor.md#swarmstandbycopyold
+
+      - alert: SwarmFailoverBlocked
+        # A standby that is missing or down publishes no age, so the leader must tell.
+        expr: max by (owner) (swarm_failover_blocked) > 0
+        for: 5m
+        keep_firing_for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: The data of {{ $labels.owner }} can't fail over.
+          runbook_url: docs/how-to/monitor.md#swarmfailoverblocked
+
   - name: tasks
     rules:
       - alert: SwarmTaskHasNoNode

@@ -289,6 +289,38 @@ tests:
               runbook_url: docs/how-to/monitor.md#swarmbackupfailed
       - {alertname: SwarmBackupFailed, eval_time: 2m35s, exp_alerts: []}
 
+  - name: Copies stop for three minutes
+    interval: 5s
+    input_series:
+      - series: swarm_standby_copy_age_seconds{instance="n2", owner="shop", dataset_id="d"}
+        values: 5+5x35 5x11
+    alert_rule_test:
+      - {alertname: SwarmStandbyCopyOld, eval_time: 1m55s, exp_alerts: []}
+      - alertname: SwarmStandbyCopyOld
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, owner: shop}
+            exp_annotations:
+              summary: The standby's copy of shop is 2m 5s old.
+              runbook_url: docs/how-to/monitor.md#swarmstandbycopyold
+      - {alertname: SwarmStandbyCopyOld, eval_time: 3m, exp_alerts: []}
+
+  - name: A standby dies, and returns after six minutes
+    interval: 5s
+    input_series:
+      - series: swarm_failover_blocked{instance="n1", owner="shop", dataset_id="d"}
+        values: 0x11 1x71 0x11
+    alert_rule_test:
+      - {alertname: SwarmFailoverBlocked, eval_time: 5m55s, exp_alerts: []}
+      - alertname: SwarmFailoverBlocked
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, owner: shop}
+            exp_annotations:
+              summary: The data of shop can't fail over.
+              runbook_url: docs/how-to/monitor.md#swarmfailoverblocked
+      - {alertname: SwarmFailoverBlocked, eval_time: 7m35s, exp_alerts: []}
+
   - name: Failures under two leaders are added up
     interval: 5s
     input_series:

@@ -1,4 +1,4 @@
-"""Measures each service, node and manager for Prometheus.
+"""Measures each service, dataset, node and manager for Prometheus.
 
 Only the leader publishes these metrics, so that a sum doesn't count a service once per manager.
 """
@@ -18,6 +18,7 @@ from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.coverage import judge_coverage
 from swarm.manager.core.scheduler.nodes import is_available
 from swarm.manager.core.store import Store, is_down
+from swarm.manager.core.transfers.failovers import judge_standby
 from swarm.manager.manager import Manager
 from swarm.model.docker.enum_names import CONDITION_EFFECT, CONDITION_KIND, UPDATE_STATE
 from swarm.model.nodes.conditions import conditions_of, is_blocked
@@ -79,6 +80,13 @@ _BACKUP_FAILED = LEADER_ONLY.define(
     "1 if the backups of one of the service's volumes have failed, are damaged or have ended, "
     "otherwise 0.",
     _SERVICE_LABELS,
+)
+_FAILOVER_BLOCKED = LEADER_ONLY.define(
+    "swarm_failover_blocked",
+    "gauge",
+    "1 if the data can't fail over now, for example because its standby is missing or down, "
+    "otherwise 0. Only data in a pool has a series.",
+    ("owner", "dataset_id"),
 )
 _NODE_UP = LEADER_ONLY.define(
     "swarm_node_up", "gauge", "0 if the node is down, otherwise 1.", _NODE_LABELS
@@ -157,6 +165,7 @@ class LeaderMetrics:
         raft = self._manager.core.consensus.node.status()
         await measure(store.members(), lambda member: self._measure_member(member, raft))
         await measure(store.services(), self._measure_service)
+        await measure(store.rows(api.Dataset), self._measure_dataset)
         await measure(store.nodes(), self._measure_node)
         return list(metrics.values())
 
@@ -188,6 +197,11 @@ class LeaderMetrics:
         if wanted := [one for one in judged if one.planned_target or one.problem]:
             yield _BACKUP_TIME, labels, min(one.last.taken_at_ns for one in wanted) / NS_PER_SECOND
             yield _BACKUP_FAILED, labels, any(one.problem and not one.is_warning for one in wanted)
+
+    def _measure_dataset(self, dataset: api.Dataset) -> Iterator[_Series]:
+        if dataset.generation.is_in_pool:
+            problem = judge_standby(self._manager.store, dataset).problem
+            yield _FAILOVER_BLOCKED, (dataset.owner.name, dataset.id), bool(problem)
 
     def _measure_node(self, node: api.Node) -> Iterator[_Series]:
         labels, capacity = (node.description.hostname, node.id), node.description.resources
