@@ -32,6 +32,7 @@ from swarm.worker.volumes.outcome import StepFailed, describe_failure
 from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.pool_file import POOL_FOLDER, SIZE_BYTES_MIN, PoolFile, run_program
 from swarm.worker.volumes.programs import PACKAGE_BY_POOL_PROGRAM, locate_program
+from swarm.worker.volumes.seccomp import load_libseccomp
 
 log = logging.getLogger(__name__)
 
@@ -210,6 +211,8 @@ class Pool:
         for program, package in PACKAGE_BY_POOL_PROGRAM.items():
             if not locate_program(program):
                 return f"{package} is not installed"
+        if load_libseccomp() is None:
+            return "libseccomp is not installed"
         if self.file.is_mounted:
             return ""
         try:

@@ -33,16 +33,21 @@ class _Comparison(ctypes.Structure):
     )
 
 
+def load_libseccomp() -> ctypes.CDLL | None:
+    try:
+        return ctypes.CDLL("libseccomp.so.2")
+    except OSError:
+        return None
+
+
 @cache
 def compile_filter(ioctls: Collection[int]) -> bytes:
     """Return the BPF program that allows only these ioctls. Raise StepFailed without libseccomp."""
-    try:
-        library = ctypes.CDLL("libseccomp.so.2")
-    except OSError:
+    if (library := load_libseccomp()) is None:
         raise StepFailed(
             "libseccomp is not installed on the node. Install it there, for example with "
             "`sudo apt-get install libseccomp2`."
-        ) from None
+        )
     allowed = ALWAYS_ALLOWED.union(ALLOWED_BY_MACHINE.get(platform.machine(), ()))
     rules: list[tuple[str, _Comparison | None]]
     rules = [(name, None) for name in sorted(allowed.difference(_FORBIDDEN))]
