@@ -25,10 +25,14 @@ from swarm.manager.core.errors import InvalidRequest, rejection_error
 from swarm.manager.core.planning.dry_run import DryRun
 from swarm.manager.core.planning.explanation import sort_tasks, waiting_groups
 from swarm.manager.core.requests.requests import check_transaction
-from swarm.manager.core.scheduler.nodes import is_active
+from swarm.manager.core.scheduler.destinations import Destinations
+from swarm.manager.core.scheduler.nodes import is_active, list_nodes
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import Ids, Store, View
 from swarm.manager.core.store.capacity import check_capacity
+from swarm.manager.core.store.objects import replacement_of
+from swarm.manager.core.transfers.drains import find_unmoved
+from swarm.model.messages import copy_with
 from swarm.model.services.modes import replicas_of
 from swarm.model.services.updates import has_canary
 
@@ -78,6 +82,9 @@ def plan(
     for change in changes:
         _apply_change(dry_run, user, change, ids, objects)
     complete = dry_run.run_until_idle() and complete
+    if notes := [text for key in objects.nodes for text in _move_drained_data(dry_run, key)]:
+        objects.notes += notes
+        complete = dry_run.run_until_idle() and complete
     stopped = [task for task in before if not is_active(store.task(task.id) or api.Task())]
     started = list(dry_run.placed.values())
     answer = api.PlanResponse(
@@ -121,6 +128,22 @@ def _describe_unfinished(
         for release in view.releases_of(change.deploy_stack.name)[-1:]:
             if result_of(view, release, now_ns).state == api.RELEASE_STATE_IN_PROGRESS:
                 yield f"Release {release.number} is still in progress. The plan leaves it out."
+
+
+def _move_drained_data(dry_run: DryRun, node_id: str) -> Iterator[str]:
+    """Give the data that a drain moves to its next node, and yield a note for each dataset."""
+    store = dry_run.store
+    drained = store.node(node_id) or api.Node()
+    for dataset in find_unmoved(store, drained):
+        places = Destinations(store, list_nodes(store), dataset)
+        to_id = places.choose_node() if drained.spec.drain.move_volumes else dataset.standby_node_id
+        if (info := places.nodes.get(to_id)) is not None and not places.why_unfit(info):
+            moved = copy_with(dataset, node_id=to_id, standby_node_id="")
+            dry_run.commit(api.Transaction(changes=[replacement_of(moved)]))
+            yield (
+                f"The {describe_dataset(dataset)} moves to {store.node_name(to_id)}. Its services "
+                "stop while the last changes are copied."
+            )
 
 
 def _describe_canaries(view: View, objects: _Objects) -> Iterator[str]:

@@ -6,6 +6,7 @@ from swarm import api
 from swarm.manager.core.controlapi.volumes import check_free
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.drill import Drill
+from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
 from swarm.manager.core.transfers.steps import assignments_of_node
 from tests.support.cores.data_cluster import add_target, as_job, db
@@ -286,3 +287,23 @@ def test_drain_that_stops_the_tasks_leaves_the_data() -> None:
     cluster.change_node("a", drain)
     cluster.pass_time(12)
     assert (cluster.pair(), cluster.is_running()) == (("a", "b"), False)
+
+
+@pytest.mark.parametrize(
+    ("drain", "moves"),
+    [
+        (None, True),
+        ({"max_unavailable": 1}, True),
+        ({"max_unavailable": 1, "move_volumes": True}, True),
+        ({"max_unavailable": 1, "stop_stateful": True}, False),
+    ],
+)
+def test_plan_of_a_drain_shows_the_move(drain: dict | None, moves: bool) -> None:
+    cluster = with_standby()
+    spec = api.NodeSpec(availability=api.NODE_AVAILABILITY_DRAIN, drain=drain)
+    update = {"node_id": "a", "version": cluster.store.node("a").meta.version, "spec": spec}
+    copy, changes = Store.from_image(cluster.save_state()), [api.PlannedChange(update_node=update)]
+    answer = plan(copy, changes, cluster.ids, cluster.now_ns)
+    assert [task.hostname for task in answer.started] == (["b"] if moves else [])
+    assert (answer.tasks_stopped, bool(answer.waiting)) == (1, not moves)
+    assert ("The volume g_data moves to b." in "".join(answer.notes)) == moves
