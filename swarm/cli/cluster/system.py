@@ -90,6 +90,7 @@ def _swarm_lines(swarm: Json) -> list[str]:
             f"  Nodes: {swarm['Nodes']}",
             "  Orchestration:",
             f"   Task History Retention Limit: {history}",
+            f"   Failover: {swarm['Failover']}",
             "  Raft:",
             f"   Snapshot Interval: {spec['Raft']['SnapshotInterval']}",
             f"   Number of Old Snapshots to Retain: {spec['Raft']['KeepOldSnapshots']}",

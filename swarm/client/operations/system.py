@@ -10,6 +10,7 @@ from typing import Any
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.model.docker.cluster import info_to_json, tls_info_to_json
+from swarm.model.failover import AUTO
 from swarm.model.units import NANO_CPUS
 
 _TIMEOUT_S = 10.0
@@ -75,4 +76,5 @@ def _with_cluster(
     managers = {view.node.id: view.manager.address for view in nodes if view.HasField("manager")}
     tls_info = tls_info_to_json(cluster.cluster.root_certificate_pem)
     machine = next((_machine_of(v.node) for v in nodes if v.node.id == own.node_id), None)
-    return info_to_json(own, cluster, managers, tls_info), machine
+    failover = {"Failover": cluster.cluster.spec.failover or AUTO}
+    return info_to_json(own, cluster, managers, tls_info) | failover, machine

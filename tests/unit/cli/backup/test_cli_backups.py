@@ -379,6 +379,19 @@ def test_drill_with_a_restore_fails_only_if_strict(
     assert "survives 0 of 1 loss. 1 would need a restore" in shown.out
 
 
+@pytest.mark.parametrize(("flags", "code"), [([], 0), (["--strict"], 2)])
+def test_drill_with_a_failover_fails_only_if_strict(
+    manager_class, monkeypatch, request, flags, code
+):
+    loss = api.Loss(name="n2", findings=[{"service_name": "db", "problem": "it fails over."}])
+    responses = [api.DrillResponse(losses_planned=1), api.DrillResponse(losses=[loss])]
+    monkeypatch.setattr(manager_class, "Drill", lambda *_: iter(responses))
+    request.getfixturevalue("manager")
+    shown = request.getfixturevalue("swarmctl")("drill", *flags)
+    words = " ".join(shown.out.splitlines()[1].split())
+    assert (shown.code, words) == (code, "n2 survives db: it fails over.")
+
+
 def test_backup_of_everything_continues_after_a_failure(answers, manager, swarmctl):
     planned = {"planned_target": "offsite", "node_id": "w1"}
     answers["ListCoverage"] = api.ListCoverageResponse(

@@ -220,6 +220,13 @@ def test_swarm_update(manager, cluster, swarmctl) -> None:
     assert nothing.out.startswith("Usage:  swarmctl swarm update [OPTIONS]")
 
 
+def test_failover_setting_is_shown_and_kept(manager, cluster, swarmctl) -> None:
+    assert "   Failover: auto\n" in swarmctl("info").out
+    swarmctl("swarm", "update", "--failover", "manual")
+    swarmctl("swarm", "update", "--max-snapshots", "2")
+    assert "   Failover: manual\n" in swarmctl("info").out
+
+
 def test_swarm_ca(manager, cluster, swarmctl) -> None:
     cluster.cluster.root_certificate_pem = b"-----BEGIN CERTIFICATE-----\n"
     assert swarmctl("swarm", "ca").out == "-----BEGIN CERTIFICATE-----\n"

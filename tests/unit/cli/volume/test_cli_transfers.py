@@ -138,6 +138,35 @@ def test_command_asks_only_if_it_replaces_data(
     assert ("`swarmctl volume generation use g`" in shown.out) == bool(flags)
 
 
+def failover_view() -> api.TransferView:
+    fields = {"generation_id": "g", "replaces_silent": True, "ended_at_ns": 1}
+    view = view_of(api.TRANSFER_KIND_FAILOVER, **fields)
+    view.copy_age_ns, view.is_lost = 47 * 10**9, True
+    return view
+
+
+@pytest.mark.parametrize(("flags", "code"), [([], 1), (["--plan"], 2), (["--force"], 0)])
+def test_move_from_a_down_node_needs_consent(script, manager, swarmctl, flags, code):
+    script.listings = [[failover_view()]]
+    shown = swarmctl("volume", "move", *flags, "db")
+    started = [request.replace_silent for request in script.created if not request.dry_run]
+    assert (shown.code, started) == (code, [] if code else [True])
+    for words in ("the copy on alpha, which is 47 s old", "Switch beta off first"):
+        assert (shown.out + shown.err).count(words) == 1
+
+
+def test_failover_plan_admits_an_unknown_age(script, manager, swarmctl):
+    script.listings = [[view := failover_view()]]
+    view.ClearField("copy_age_ns")
+    assert "which is of unknown age" in swarmctl("volume", "move", "--plan", "db").out
+
+
+def test_forced_move_from_a_living_node_takes_no_copy(script, manager, swarmctl):
+    script.listings = [[view_of(api.TRANSFER_KIND_MOVE, generation_id="g", ended_at_ns=1)]]
+    assert swarmctl("volume", "move", "--force", "db").code == 0
+    assert not script.created[-1].replace_silent
+
+
 def test_restore_of_a_removed_nodes_data_offers_no_undo(script, manager, swarmctl):
     view = view_of(api.TRANSFER_KIND_RESTORE, generation_id="g", ended_at_ns=1)
     view.is_lost = True

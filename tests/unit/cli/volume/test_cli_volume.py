@@ -1,6 +1,7 @@
 """Tests for listing and removing volumes across nodes with `swarmctl volume`."""
 
 import io
+import json
 import time
 
 import grpc
@@ -256,3 +257,43 @@ def lost(manager_class, monkeypatch):
 def test_rm_says_that_a_removed_node_keeps_the_data(lost, manager, swarmctl):
     assert "deletes the cluster's record" in swarmctl("volume", "rm", "data").err
     assert "stays on that machine" in swarmctl("volume", "rm", "-f", "data").err
+
+
+@pytest.fixture
+def with_standbys(manager_class, monkeypatch):
+    stuck = {"hostname": "beta", "mode": "auto", "problem": "No copy."}
+    standby_by_name = {
+        "a": {"hostname": "beta", "mode": "auto", "copy_age_ns": 0},
+        "b": {"hostname": "beta", "mode": "manual", "copy_age_ns": 3 * 3600 * 10**9},
+        "c": stuck,
+        "d": stuck,
+        "e": {"mode": "auto", "problem": "No node."},
+        "f": {"mode": "off"},
+        "plain": None,
+    }
+    volumes = [api.Volume(name=name, standby=one) for name, one in standby_by_name.items()]
+    answer = api.ListVolumesResponse(volumes=volumes)
+    monkeypatch.setattr(manager_class, "ListVolumes", lambda *_: answer, raising=False)
+
+
+def test_ls_shows_standbys_and_warns_once_of_each(with_standbys, manager, swarmctl):
+    shown = swarmctl("volume", "ls", "--format", "{{.Name}}:{{.Standby}}")
+    assert shown.out.splitlines() == [
+        "a:beta, 0 s old",
+        "b:beta, 3 hours old (manual)",
+        "c:beta, no copy",
+        "d:beta, no copy",
+        "e:none",
+        "f:",
+        "plain:",
+    ]
+    assert shown.err == swarmctl("volume", "ls", "-q").err == ""
+    assert swarmctl("volume", "ls").err == "warning: No copy.\nwarning: No node.\n"
+
+
+def test_inspect_shows_the_standby(with_standbys, manager, swarmctl):
+    fresh, stuck, plain = json.loads(swarmctl("volume", "inspect", "a", "c", "plain").out)
+    same = {"Node": "beta", "Failover": "auto", "IsFailingOver": False}
+    assert fresh["Standby"] == same | {"CopyAge": 0, "Warning": ""}
+    assert stuck["Standby"] == same | {"CopyAge": None, "Warning": "No copy."}
+    assert "Standby" not in plain

@@ -10,6 +10,17 @@ from swarm.manager.api.transfers import TransferMethods
 from tests.support.cores.data_cluster import shop
 
 
+async def show_transfer(cluster, answer_by_node, ids=()) -> tuple[str, str]:
+    """Return the activity and the error of the cluster's only transfer."""
+    methods = TransferMethods.__new__(TransferMethods)
+    methods.manager = SimpleNamespace(store=cluster.store)
+    methods.node_volumes = SimpleNamespace(ask_progress=lambda _: asyncio.sleep(0, answer_by_node))
+    methods.read = lambda _: asyncio.sleep(0)
+    request = api.ListTransfersRequest(ids=ids, with_progress=True)
+    (view,) = (await methods.ListTransfers(request, None)).transfers
+    return view.progress.activity, view.transfer.error
+
+
 @pytest.mark.parametrize(
     ("obstacle", "activity", "error"),
     [
@@ -19,16 +30,19 @@ from tests.support.cores.data_cluster import shop
     ],
 )
 async def test_move_shows_what_its_node_still_does(obstacle, activity: str, error: str) -> None:
-    async def ask_progress(_node_ids) -> dict[str, api.NodeProgressResponse]:
-        pending = {} if obstacle is None else {move.next_id: obstacle}
-        return {"b": api.NodeProgressResponse(pending_generations=pending)}
-
     cluster = shop()
     move = cluster.transfer("move")
-    methods = TransferMethods.__new__(TransferMethods)
-    methods.manager = SimpleNamespace(store=cluster.store)
-    methods.node_volumes = SimpleNamespace(ask_progress=ask_progress)
-    methods.read = lambda _: asyncio.sleep(0)
-    answer = await methods.ListTransfers(api.ListTransfersRequest(with_progress=True), None)
-    (view,) = answer.transfers
-    assert (view.progress.activity, view.transfer.error) == (activity, error)
+    pending = {} if obstacle is None else {move.next_id: obstacle}
+    answers = {"b": api.NodeProgressResponse(pending_generations=pending)}
+    assert await show_transfer(cluster, answers) == (activity, error)
+
+
+async def test_awaited_move_isnt_done_while_its_node_is_silent() -> None:
+    cluster = shop()
+    ids = [cluster.transfer("move").id]
+    assert await show_transfer(cluster, {"b": api.NodeProgressResponse()}, ids) == ("", "")
+    assert await show_transfer(cluster, {}, ids) == ("waiting for b", "")
+    cluster.lose("b")
+    error = "b is down. It finishes the work when it returns."
+    assert await show_transfer(cluster, {}, ids) == ("", error)
+    assert await show_transfer(cluster, {}) == ("", "")

@@ -139,6 +139,7 @@ def test_omitted_cluster_fields_are_preserved() -> None:
     current.rebalance_after_ns = 0
     spec = merge_cluster_spec(said | {"Raft": None}, current)
     assert spec.HasField("rebalance_after_ns")
+    assert spec.failover == current.failover != ""
     current.task_history_limit = 7
     current.annotations.labels.clear()
     assert spec == current

@@ -2,12 +2,15 @@
 
 import asyncio
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from swarm import api
 from swarm.images.layout import Layout
+from swarm.worker.disk_space import DiskSpace
 from swarm.worker.images import node
-from swarm.worker.runtime.driver import RuntimeRefused
+from swarm.worker.runtime.driver import LocalImage, RuntimeRefused
 from tests.support.fakes.runtime import FakeRuntime
 
 
@@ -30,4 +33,19 @@ async def test_image_is_fetched_until_it_arrives(tmp_path: Path, monkeypatch: py
     assert images.standby_keys == {"db:latest"}
     images.keep_for_standby({})
     assert not images.standby_keys
+    await images.close()
+
+
+async def test_full_disk_spares_the_images_of_a_standby(tmp_path: Path) -> None:
+    runtime = FakeRuntime()
+    images = node.NodeImages(Layout(tmp_path), "node", runtime, pytest.fail, lambda: None)
+    stored = [LocalImage(name, (f"{name}:latest",), is_pulled=True) for name in ("db", "web")]
+    images.fetch_image, images.store.remove_local = AsyncMock(), AsyncMock(return_value=0)
+    images.store.list_images = AsyncMock(return_value=stored)
+    images.release = AsyncMock(side_effect=lambda keys: api.ReleaseImagesResponse(unneeded=keys))
+    disk = DiskSpace(tmp_path, runtime, images, Mock(), {}, lambda _: None)
+    for kept, removed in (({"db": ""}, stored[1:]), ({}, stored)):
+        images.keep_for_standby(kept)
+        await disk._clean_up("The disk is full")
+        images.store.remove_local.assert_awaited_with(removed)
     await images.close()

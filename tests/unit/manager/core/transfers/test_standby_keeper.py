@@ -5,6 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.transfers.standby_keeper import ABSENCE_MAX_S
 from swarm.manager.core.transfers.steps import assignments_of_node
+from swarm.model.failover import LEASE_PERIOD_S, LEASE_S
 from tests.support.cores.data_cluster import db
 from tests.support.cores.standby_cluster import StandbyCluster, labelled, with_standby
 
@@ -174,3 +175,18 @@ def test_recovery_keeps_the_standby_with_a_new_lease() -> None:
     cluster.pass_time(15)
     assert cluster.pair() == ("a", "b")
     assert cluster.dataset().lease_id not in ("", first)
+
+
+@pytest.mark.parametrize("name", "ab")
+def test_restart_for_an_upgrade_changes_nothing(name: str) -> None:
+    cluster = with_standby()
+    cluster.add_node("c")
+    before, task_id = cluster.dataset(), cluster.task().id
+    cluster.silent.add(name)
+    announcement = api.NodeHeartbeat(node_id=name, restarting=True)
+    cluster.reconciler.record_heartbeat(announcement, cluster.now)
+    cluster.pass_time(LEASE_S - LEASE_PERIOD_S)
+    assert cluster.store.node(name).status.state == api.NODE_STATE_RESTARTING
+    assert cluster.list_grants()
+    cluster.bring_back(name)
+    assert (cluster.dataset(), cluster.task().id, cluster.list_transfers()) == (before, task_id, [])

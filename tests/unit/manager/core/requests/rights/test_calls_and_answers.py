@@ -387,6 +387,7 @@ def answers_about(cluster: StacksWithUsers, name: str) -> list[Message]:
     transfer = api.Transfer(id=name, owner={"name": f"{stack}_data"}, error=MARKER)
     of_stack = api.Transfer(owner={"name": stack, "is_stack": True}, error=MARKER)
     cluster.add_rows(transfer)
+    standby = api.StandbyView(hostname="n2", copy_age_ns=1, problem=MARKER)
     failed = api.Task(service_id=key, status={"err": MARKER})
     return [
         api.ListServicesResponse(services=[{"spec": spec}]),
@@ -394,6 +395,7 @@ def answers_about(cluster: StacksWithUsers, name: str) -> list[Message]:
         api.WatchResponse(events=[{"object": {"task": failed}}]),
         api.ExplainResponse(node={}, placed=[{"task": failed}]),
         api.ListVolumesResponse(volumes=[{"name": f"{stack}_data", "mountpoint": MARKER}]),
+        api.ListVolumesResponse(volumes=[{"name": f"{stack}_data", "standby": standby}]),
         api.ListTransfersResponse(transfers=[{"transfer": transfer}]),
         api.ListTransfersResponse(transfers=[{"transfer": of_stack}]),
         api.WatchProblemsResponse(
@@ -411,9 +413,11 @@ def event(kind: str, key: str, **attributes: str) -> Message:
 def test_details_are_shown_only_in_own_stacks(cluster: StacksWithUsers) -> None:
     for answer in answers_about(cluster, "shop_web"):
         assert cluster.show(cluster.deployer, answer) == answer
+    copies = api.DataReport(copy_errors={"dataset": MARKER})
     for answer in (
         *answers_about(cluster, "bank_db"),
         event("task", "t", service="bank_removed", error=MARKER),
+        api.ListNodesResponse(nodes=[{"node": {"description": {"data": copies}}}]),
         event("container", "c", **{"service": "shop_web", "swarm.snapshot.after": MARKER}),
     ):
         assert MARKER not in str(cluster.show(cluster.deployer, answer))
