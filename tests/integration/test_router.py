@@ -978,3 +978,37 @@ async def test_task_cannot_wake_the_agent_with_arp(site: RouterSite) -> None:
     with suppress(BlockingIOError):
         while notification := node.router._kernel.watches[-1].socket.recv(4096):
             assert int.from_bytes(notification[4:6], sys.byteorder) != NEW_NEIGHBOUR
+
+
+async def test_lease_silences_a_task_and_no_repair_extends_it(site: RouterSite) -> None:
+    node = await site.add_node()
+    leased, peer = await site.start_pair(node, node)
+    link = (facts.link_device(leased.name, site.network.id), "10.0.1.11")
+    node.plan.set_task(leased.name, site.backends[0].addresses, is_leased=True)
+    await node.repair()
+
+    def is_heard() -> bool:
+        # The client's datagram marks the end of what has arrived.
+        leased.udp.sendto(b"leased", ("10.0.1.12", 80))
+        site.client.open_socket(socket.SOCK_DGRAM).sendto(b"end", (node.address, 8080))
+        return b"leased" in list(iter(lambda: peer.udp.recv(10), b"end"))
+
+    async def break_and_repair(command: str) -> None:
+        node.machine.run(f"ip netns exec {node.names.namespace} nft {command}")
+        await node.repair()
+
+    assert not is_heard()
+    await node.router.renew_links({link: time.monotonic() + 3600})
+    assert is_heard()
+    await break_and_repair("flush chain ip swarm check_sender")
+    assert is_heard()
+    await break_and_repair("flush ruleset")
+    assert not is_heard()
+
+    await node.router.renew_links({link: time.monotonic() + 3600})
+    await node.router.renew_links({link: (end := time.monotonic() + 0.5)})
+    await break_and_repair("flush chain ip swarm check_sender")
+    await asyncio.sleep(end + 0.3 - time.monotonic())
+    assert not is_heard()
+    await node.repair()
+    assert not is_heard()

@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from contextlib import suppress
+from weakref import WeakKeyDictionary
 
 from swarm.host.background import Background
 from swarm.host.sockets.datagrams import DatagramRelay
@@ -40,6 +42,7 @@ class IngressProxy:
         self._table = IngressTable()
         self._listeners: dict[Published, Listener | DatagramRelay] = {}
         self._service_id_by_port: dict[Published, str] = {}
+        self._routed_task_id_by_socket = WeakKeyDictionary[socket.socket, str]()
         self._serving = Background()
 
     def update_routes(self, paths: Paths, changes: RouteChanges) -> None:
@@ -51,6 +54,16 @@ class IngressProxy:
                 # The UDP port now belongs to another service, so close the old service's flows.
                 listener.close_flows()
                 self._service_id_by_port[published] = service_id
+        if removed_ids := {key for key, row in changes.backends.items() if row is None}:
+            self._end_connections(removed_ids)
+
+    def _end_connections(self, task_ids: set[str]) -> None:
+        """End the connections to tasks without a route. A silenced task couldn't close them."""
+        for sock, task_id in list(self._routed_task_id_by_socket.items()):
+            if task_id in task_ids:
+                # A slow client still gets the bytes that have arrived.
+                with suppress(OSError):
+                    sock.shutdown(socket.SHUT_RDWR)
 
     def serve_port(self, published: Published, sock: socket.socket) -> None:
         def on_accept(client: socket.socket) -> None:
@@ -81,6 +94,8 @@ class IngressProxy:
         """Relay a client's connection to a task, or reset it if no task is reachable."""
         try:
             backend, sock = await self._connect_first(published)
+            if backend.via is Via.ROUTER:
+                self._routed_task_id_by_socket[sock] = backend.task_id
             await self._task_ports.relay_for(backend.task_id).join(client, sock)
         except OSError:
             reset(client)

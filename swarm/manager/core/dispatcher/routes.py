@@ -13,6 +13,7 @@ from collections.abc import Collection, Sequence
 
 from swarm import api
 from swarm.manager.core.allocator.data_paths import describe_peer
+from swarm.manager.core.datasets.standbys import is_failing_over
 from swarm.manager.core.dispatcher.topics import EVERYONE, Topics, serialize_routes
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.store import RowKey, StoreChange, View, is_down
@@ -134,6 +135,8 @@ class RouteTable:
             self._update_node(row.id)
             if _task_inputs_of_node(old) != _task_inputs_of_node(new):
                 self._update_tasks(self._view.tasks_of_node(row.id))
+        elif isinstance(row, api.Transfer) and row.kind == api.TRANSFER_KIND_FAILOVER:
+            self._update_tasks(self._view.tasks_of_node(row.node_id))
         elif isinstance(row, api.Network) and new is None:
             self._subnet_by_removed_network[row.id] = row.subnet
         elif isinstance(row, api.Network):
@@ -219,7 +222,7 @@ class RouteTable:
     def _describe_task(self, task: api.Task) -> api.IngressBackend | None:
         """Return a task's row, or None if no traffic can be for the task."""
         service, node = self._view.service(task.service_id), self._view.node(task.node_id)
-        if node is None or (service is None and is_down(node)):
+        if node is None or (is_down(node) and (service is None or self._loses_data(task))):
             return None
         addresses = addresses_held_by(task)
         ready = service is not None and _is_ready(task) and not is_down(node)
@@ -239,6 +242,16 @@ class RouteTable:
             # Agents send traffic to every endpoint that they are given.
             endpoints=task.status.endpoints if ready else (),
         )
+
+    def _loses_data(self, task: api.Task) -> bool:
+        """Return True if a task on a down node has data, and won't serve it any more.
+
+        Without a route, its clients get a reset. They would otherwise retransmit for 15 minutes.
+        """
+        datasets = (self._view.get(api.Dataset, one.dataset_id) for one in task.volumes)
+        if not is_desired_running(task):
+            return any(one.dataset_id for one in task.volumes)
+        return any(is_failing_over(self._view, dataset) for dataset in datasets if dataset)
 
     def _spec_of(self, service: api.Service | None) -> api.ServiceSpec:
         return (service and self._view.spec(service.id, service.revision)) or api.ServiceSpec()

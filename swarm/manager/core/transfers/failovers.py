@@ -11,7 +11,7 @@ from swarm import api
 from swarm.manager.core.datasets import generations, rows, standbys
 from swarm.manager.core.scheduler.destinations import Destinations, find_linked
 from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes, list_nodes
-from swarm.manager.core.store import View
+from swarm.manager.core.store import View, is_down
 from swarm.manager.core.transfers.outcomes import as_text
 from swarm.model.failover import AUTO, OFF
 from swarm.model.volumes import describe_volume, list_created
@@ -49,6 +49,8 @@ def _list_obstacles(places: Destinations) -> Iterator[str]:
     standby = view.node_name(dataset.standby_node_id)
     if dataset.forks or not generations.is_confirmed(view, dataset):
         yield "The cluster was recovered, so the standby's copy may not be the newest."
+    if (node := view.node(dataset.standby_node_id)) and is_down(node):
+        yield f"Its standby {standby} is down."
     yield places.why_not_standby(dataset.standby_node_id)
     for other in find_linked(view, dataset):
         yield f"A service also mounts the {rows.describe_dataset(other)}, so it can't follow."

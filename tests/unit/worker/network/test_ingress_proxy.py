@@ -20,6 +20,7 @@ from swarm.worker.core.effects import TaskPort
 from swarm.worker.core.network import reservations
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.network import ports, proxy, proxy_process, task_ports
+from swarm.worker.network.dialer import Dialer
 from swarm.worker.network.ports import NodePorts, PortError
 from swarm.worker.network.proxy_commands import Flush
 from swarm.worker.network.task_ports import READY
@@ -433,6 +434,27 @@ async def test_node_without_router_uses_port_of_tasks_node(nodes):
         here.feed.send(service, networks=[api.Network(id="ingress")])
         here.feed.send(nodes=[api.PeerNode(node_id="n2", data_path={"address": "127.0.0.9"})])
         assert await ask(port) == "n2"
+
+
+async def test_connection_ends_when_its_task_loses_its_route(nodes, monkeypatch):
+    monkeypatch.setattr(Dialer, "create_socket", lambda *_, **__: socket.socket())
+    here, _ = nodes
+    here.ports.set_router("router", LOOPBACK)
+    address = api.NetworkAddress(network_id="ingress", address=f"{LOOPBACK}/24", primary=True)
+    task = api.IngressBackend(task_id="a", ready=True, addresses=[address])
+    async with serving(echo) as endpoint:
+        ports = [api.PortConfig(target_port=endpoint.port, published_port=free_port())]
+        network = api.Network(id="ingress")
+        here.feed.send(build_routes("s1", ports=ports, backends=[task]), networks=[network])
+        reader, writer = await asyncio.open_connection(LOOPBACK, ports[0].published_port)
+        for _ in range(2):
+            writer.write(b"x")
+            assert await reader.read(1) == b"x"
+            task.ready = False
+            here.feed.send(build_routes("s1", ports=ports, backends=[task]))
+        here.feed.send(build_routes("s1", ports=ports))
+        assert await reader.read() == b""
+        writer.close()
 
 
 @pytest.fixture
