@@ -43,6 +43,8 @@ class Subvolume(NamedTuple):
     changed_in: int
     is_read_only: bool
     is_received: bool
+    # `btrfs receive` finds the subvolume by this uuid. It has only zeros if there is none.
+    received_uuid: bytes
 
 
 def is_subvolume(path: Path) -> bool:
@@ -52,11 +54,25 @@ def is_subvolume(path: Path) -> bool:
 def describe_subvolume(path: Path) -> Subvolume:
     answer = _call(path, _GET_SUBVOL_INFO, b"")
     # The field ctransid would miss the writes that the kernel has replayed after a power cut.
-    fields = struct.unpack_from("280xQ8x16s16s24xQ8xQ", answer)
-    generation, uuid, parent_uuid, otransid, rtransid = fields
+    fields = struct.unpack_from("280xQ8x16s16s16s8xQ8xQ", answer)
+    generation, uuid, parent_uuid, received_uuid, otransid, rtransid = fields
     (flags,) = struct.unpack_from("Q", _call(path, _SUBVOL_GETFLAGS, b""))
     is_read_only = bool(flags & _SUBVOL_RDONLY)
-    return Subvolume(uuid, parent_uuid, otransid, generation, is_read_only, bool(rtransid))
+    is_received = bool(rtransid) and received_uuid != uuid
+    return Subvolume(
+        uuid, parent_uuid, otransid, generation, is_read_only, is_received, received_uuid
+    )
+
+
+def allow_cloning(snapshot: Path) -> None:
+    """Let a stream clone from a snapshot that this node has taken. A crash may leave it writable.
+
+    btrfs-progs 6.2 looks for a clone's source only among the received subvolumes.
+    """
+    if not any((found := describe_subvolume(snapshot)).received_uuid):
+        _call(snapshot, _SUBVOL_SETFLAGS, b"")
+        _call(snapshot, _SET_RECEIVED_SUBVOL, found.uuid + struct.pack("Q", found.created_in))
+        _call(snapshot, _SUBVOL_SETFLAGS, struct.pack("Q", _SUBVOL_RDONLY))
 
 
 def has_same_commit(source: Path, snapshot: Path) -> bool:

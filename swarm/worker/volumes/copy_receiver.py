@@ -71,6 +71,8 @@ class CopyReceiver:
     ) -> api.CopyRecord:
         kept = await self._copies.list_snapshots(folder.name)
         offered = kept if self._failures_by_dataset_id[folder.name] < RECEIVE_FAILURES_MAX else []
+        for name in offered:
+            await finish_in_thread(btrfs.allow_cloning, folder / name)
         # The caller takes its snapshot only after the offer, so the copy is at least this recent.
         copy = api.StandbyCopy(label=label, taken_at_ns=time.time_ns())
         copy.DiscardUnknownFields()

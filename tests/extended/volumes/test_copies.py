@@ -140,7 +140,7 @@ async def test_third_try_sends_everything(pair: Pair):
     assert is_incremental(pair.standby)
 
 
-async def test_step_sends_a_reflink_back_to_the_old_node(pair: Pair):
+async def test_reflink_goes_back_to_the_old_node_as_a_change(pair: Pair):
     old, new, data = pair
     (data / "large").write_bytes(os.urandom(MIB))
     assert await send_copy(old) == ""
@@ -150,7 +150,7 @@ async def test_step_sends_a_reflink_back_to_the_old_node(pair: Pair):
     with (data / "large").open("rb") as source, (data / "clone").open("wb") as target:
         os.copy_file_range(source.fileno(), target.fileno(), MIB)
     (data / "large").unlink()
-    assert await new.run(copy={"label": label_of(new), "to": old.address}) == ""
+    assert await send_copy(new) == ""
     assert describe_tree(find_copy(old)) == describe_tree(data)
 
 
