@@ -125,12 +125,24 @@ async def test_copy_after_a_lost_answer_is_incremental(pair: Pair, monkeypatch, 
     assert is_incremental(pair.standby)
 
 
-async def test_third_try_sends_everything(pair: Pair):
+def damage_copy(pair: Pair) -> Path:
+    """Hide the snapshot that a stream starts from, change the data, and return the copy."""
     complete = find_copy(pair.standby)
-    # After this, `btrfs receive` no longer finds the snapshot that a stream starts from.
     for value in ("false", "true"):
         run_btrfs("property", "set", "-f", complete.parents[1], "ro", value)
     (pair.data / "file").write_text("second")
+    return complete
+
+
+async def test_step_makes_all_three_tries(pair: Pair):
+    damage_copy(pair)
+    copy = {"label": label_of(pair.node), "to": pair.standby.address}
+    assert await pair.node.run(copy=copy) == ""
+    assert (find_copy(pair.standby) / "file").read_text() == "second"
+
+
+async def test_third_try_sends_everything(pair: Pair):
+    complete = damage_copy(pair)
     for _ in range(2):
         assert "btrfs can't receive the copy" in await send_copy(pair.node)
         assert find_copy(pair.standby) == complete

@@ -27,7 +27,8 @@ _CHAIN = re.compile(r"^\tchain (\S+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
 # Dynamic sets don't match, because the kernel manages their elements.
 # Neither do sets with timeouts, which a repair must not renew.
 _SET = re.compile(
-    r"^\t(?:set|map) (\S+) \{\s+type (\S+)(?![^{}]*(?:dynamic|timeout))[^{}]*elements = \{([^}]*)\}",
+    r"^\t(?:set|map) (\S+) \{\s+type (\S+)(?![^{}]*(?:dynamic|timeout))"
+    r"[^{}]*elements = \{([^}]*)\}",
     re.MULTILINE,
 )
 _COUNTER = re.compile(r"(\S+) counter packets (\d+) bytes \d+")
