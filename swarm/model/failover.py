@@ -31,5 +31,7 @@ def describe_standby(volume: api.Volume) -> str:
     standby = volume.standby
     if not standby.hostname:
         return "none" if standby.problem else ""
-    age = describe_copy_age(standby.copy_age_ns) if standby.HasField("copy_age_ns") else "no copy"
+    # A standby that doesn't answer may still have its copy.
+    is_known = standby.HasField("copy_age_ns")
+    age = describe_copy_age(standby.copy_age_ns) if is_known else "no known copy"
     return f"{standby.hostname}, {age}{' (manual)' if standby.mode == MANUAL else ''}"

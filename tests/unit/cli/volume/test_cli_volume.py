@@ -281,8 +281,8 @@ def test_ls_shows_standbys_and_warns_once_of_each(with_standbys, manager, swarmc
     assert shown.out.splitlines() == [
         "a:beta, 0 s old",
         "b:beta, 3 hours old (manual)",
-        "c:beta, no copy",
-        "d:beta, no copy",
+        "c:beta, no known copy",
+        "d:beta, no known copy",
         "e:none",
         "f:",
         "plain:",

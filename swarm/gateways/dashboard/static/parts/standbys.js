@@ -15,7 +15,7 @@ export const hasCopy = ({ standby }) => Boolean(standby) && standby.ageMs !== nu
 /** The cell of a volume's standby. */
 export function StandbyBadge({ volume }) {
   const { standby } = volume;
-  const age = hasCopy(volume) ? `${duration(standby.ageMs)} old` : "no copy";
+  const age = hasCopy(volume) ? `${duration(standby.ageMs)} old` : "no known copy";
   return html`<${Badge} level=${levelOfStandby(volume)}>${standby?.hostname ? `${standby.hostname}, ${age}` : "none"}<//>`;
 }
 
