@@ -59,7 +59,9 @@ class Steps:
         **fields: Any,
     ) -> api.StepResult:
         back_up = {"backup": {"series": series}, "max_pause_ns": 60 * 10**9, **fields}
-        step = api.VolumeStep(volumes=[{"name": name} for name in volumes], back_up=back_up)
+        step = api.VolumeStep(
+            generation_id="g1", volumes=[{"name": name} for name in volumes], back_up=back_up
+        )
         backup = Backup(
             step, self.open_restic(), _inventory_of(volumes), runtime or FakeRuntime(), self._record
         )
@@ -86,6 +88,9 @@ def _inventory_of(folder_by_volume: Mapping[str, Path]) -> Inventory:
     class Folders(Store):
         def data_of(self, generation_id: str, name: str) -> Path:
             return folder_by_volume[name]
+
+        def plain_entry_of(self, generation_id: str, name: str) -> Path:
+            return folder_by_volume[name].parent
 
     agent: Any = SimpleNamespace(tasks={}, datasets={})
     nowhere = Path("/nowhere")
