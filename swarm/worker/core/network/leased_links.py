@@ -32,6 +32,15 @@ class LeasedLinks:
         self._end_by_generation: Mapping[str, float] = {}
         self._task_by_id: dict[str, _Task] = {}
         self._has_news = False
+        self._error = ""
+
+    @property
+    def fault(self) -> str:
+        """The error of the latest renewal, for as long as a task needs one."""
+        return self._error if self._task_by_id else ""
+
+    def end_renewal(self, error: str) -> None:
+        self._error = error
 
     def set_leases(self, end_by_generation: Mapping[str, float]) -> bool:
         """Replace the leases. Return True if `track_task` must be called again for all tasks."""

@@ -59,7 +59,6 @@ class NetworkCore:
         self._stored = StoredNetwork(node_id, journal)
         self._sync = RouterSync(self.plan)
         self.leased = LeasedLinks(self._sync)
-        self._renewal_error = ""
         self._links_by_task: dict[str, _Links] = {}
         # The sequence number of the router update that each task is waiting for, keyed by task ID.
         self._round_by_waiting_task: dict[str, int] = {}
@@ -84,7 +83,7 @@ class NetworkCore:
         """The reason why the node's router is missing or out of date, if it should have one."""
         is_broken = self._data_path.fallback in FAULTY_FALLBACKS
         lacks = self._data_path.lacks if is_broken else ""
-        return self._sync.last_error or self._renewal_error or lacks
+        return self._sync.last_error or self.leased.fault or lacks
 
     @property
     def unreached_peers(self) -> list[str]:
@@ -141,7 +140,7 @@ class NetworkCore:
                 self._trust_stored_rows()
                 self._sync.request_repair()
             case events.LinksRenewed(error):
-                self._renewal_error = error
+                self.leased.end_renewal(error)
             case events.PortsReserved(ports, unrouted):
                 self._stored.store_machine_ports(ports)
                 self.plan.set_machine_ports(unrouted)

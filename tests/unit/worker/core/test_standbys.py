@@ -201,6 +201,8 @@ def test_lease_of_a_withdrawn_generation_ends_with_its_task(holder) -> None:
 def test_failing_renewal_is_a_fault_of_the_network(holder) -> None:
     holder.give(events.LinksRenewed("no such set"))
     assert holder.core.network.fault == "no such set"
+    holder.exit("db", 0)
+    assert not holder.core.network.fault
 
 
 def test_copies_follow_the_period_and_new_volumes(holder) -> None:
