@@ -21,7 +21,7 @@ def boot_on_disk(node: Node, runtime: str) -> None:
     """Mount the node's disk, and start swarmd with a new boot id. The log isn't on that disk."""
     require("losetup", "mkfs.ext4", "mount")
     if not node.path(_IMAGE).exists():
-        node.shell(f"mkdir {_FOLDER} && truncate -s 3G {_IMAGE} && mkfs.ext4 -q -m 0 {_IMAGE}")
+        node.shell(f"mkdir {_FOLDER} && truncate -s 6G {_IMAGE} && mkfs.ext4 -q -m 0 {_IMAGE}")
     until(lambda: not node.shell(f"losetup -j {_IMAGE}"), saying="the last boot has freed the disk")
     node.shell(f"mount -o loop,noinit_itable {_IMAGE} {_FOLDER}")
     random = "/proc/sys/kernel/random"

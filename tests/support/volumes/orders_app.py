@@ -1,0 +1,115 @@
+"""A web server that stores each order as a file and then in databases, and a worker for its queue.
+
+It runs in a container. As in most applications, connections stay open, and queries have no timeout.
+"""
+
+import json
+import os
+import signal
+import socket
+import sqlite3
+import subprocess
+import sys
+import threading
+import time
+from contextlib import closing, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import psycopg2  # pyright: ignore[reportMissingModuleSource]
+
+UPLOADS = Path("/uploads")
+TABLE = "CREATE TABLE IF NOT EXISTS sales (n bigint PRIMARY KEY)"
+# Without probes, a client that awaits an answer never learns that its server has died.
+KEEPALIVE_S = 15
+connections = {}
+lock = threading.Lock()
+
+
+def ask_postgres(sql):
+    if "postgres" not in connections or connections["postgres"].closed:
+        password = Path("/run/secrets/db_password").read_text().strip()
+        connections["postgres"] = psycopg2.connect(
+            password=password, connect_timeout=5, keepalives_idle=KEEPALIVE_S
+        )
+        connections["postgres"].autocommit = True
+    cursor = connections["postgres"].cursor()
+    cursor.execute(sql)
+    return [row[0] for row in cursor] if cursor.description else []
+
+
+def ask_mariadb(sql):
+    command = ["mariadb", "--connect-timeout=5", "-h", "mariadb", "-N", "test", "-e", sql]
+    return list(map(int, subprocess.check_output(command).split()))
+
+
+def ask_sqlite(sql):
+    with closing(sqlite3.connect("/sqlite/sales.db")) as connection, connection:
+        return [row[0] for row in connection.execute(sql)]
+
+
+def ask_redis(command):
+    """Return the string that Redis answers, or "" for another answer."""
+    if (stream := connections.pop("redis", None)) is None:
+        sock = socket.create_connection(("redis", 6379), timeout=5)
+        sock.settimeout(None)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
+        stream = sock.makefile("rw")
+    print(command, file=stream, flush=True)
+    if (line := stream.readline())[:1] in ("", "-"):
+        raise ConnectionError(line)
+    answer = stream.readline().strip() if line[0] == "$" and line[1] != "-" else ""
+    connections["redis"] = stream
+    return answer
+
+
+ASK_BY_NAME = {"postgres": ask_postgres, "mariadb": ask_mariadb, "sqlite": ask_sqlite}
+DATABASES = os.environ.get("DATABASES", "postgres").split()
+HAS_QUEUE = "QUEUE" in os.environ
+
+
+class Orders(BaseHTTPRequestHandler):
+    def do_POST(self):
+        number = int(self.path[1:])
+        with lock:
+            # The file isn't synced.
+            (UPLOADS / str(number)).write_text(str(number))
+            for name in DATABASES:
+                ASK_BY_NAME[name](TABLE)
+                ASK_BY_NAME[name](f"INSERT INTO sales VALUES ({number})")
+            if HAS_QUEUE:
+                ask_redis(f"LPUSH queue {number}")
+        self.answer(socket.gethostname())
+
+    def do_GET(self):
+        if self.path == "/health":
+            return self.answer("healthy")
+        with lock:
+            if self.path == "/shipped":
+                return self.answer(ask_postgres("SELECT max(n) FROM shipments")[0])
+            stored = {name: ASK_BY_NAME[name]("SELECT n FROM sales") for name in DATABASES}
+            files = [int(one.name) for one in UPLOADS.iterdir() if one.read_text() == one.name]
+        return self.answer(stored | {"files": files})
+
+    def answer(self, value):
+        body = json.dumps(value).encode()
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+def ship_orders():
+    while True:
+        with suppress(OSError, psycopg2.Error):
+            while number := ask_redis("RPOP queue"):
+                ask_postgres(TABLE.replace("sales", "shipments"))
+                ask_postgres(f"INSERT INTO shipments VALUES ({number})")
+        time.sleep(0.2)
+
+
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+if sys.argv[1] == "worker":
+    ship_orders()
+ThreadingHTTPServer(("", 8000), Orders).serve_forever()
