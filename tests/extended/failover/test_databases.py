@@ -223,36 +223,39 @@ def test_cut_off_node_is_silent_before_its_standby_answers(
     check_cut_off(cluster, kills_swarmd=kills_swarmd)
 
 
-def test_no_write_fails_without_swarmd_standby_or_quorum(cluster: Lab) -> None:
-    lab = cluster
-    node, standby = await_standby(lab)
-    (third,) = (other for other in lab.nodes if other not in (node, standby))
+@contextmanager
+def check_no_order_fails(lab: Lab, title: str) -> Generator[tuple[Node, Node]]:
+    """Yield the data's node and its standby. Orders on that node succeed, also for a lease more."""
+    with place_customers(lab).ordering() as customers:
+        node, standby = await_standby(lab)
+        yield node, standby
+        assert await_standby(lab) == (node, standby)
+        time.sleep(LEASE_S)
+    note(f"{title}: {len(customers.acks)} orders")
+    assert [error for name, error in customers.failures if name == node.name] == []
+    assert customers.list_lost(node) == []
 
-    @contextmanager
-    def checking(title: str) -> Generator[None]:
-        """Assert that no order fails on the data's node during the block, or in the next lease."""
-        with place_customers(lab).ordering() as customers:
-            yield
-            assert await_standby(lab) == (node, standby)
-            time.sleep(LEASE_S)
-        note(f"{title}: {len(customers.acks)} orders")
-        assert [error for name, error in customers.failures if name == node.name] == []
-        assert customers.list_lost(node) == []
 
-    with checking("swarmd restarts"):
+def test_no_write_fails_without_swarmd_or_standby(cluster: Lab) -> None:
+    with check_no_order_fails(cluster, "swarmd restarts") as (node, _):
         stop_swarmd(node, "TERM")
-        node.start_swarmd(lab.runtime)
-    with checking("The standby is cut off"), standby.cut_off():
+        node.start_swarmd(cluster.runtime)
+    with check_no_order_fails(cluster, "The standby is cut off") as (_, standby), standby.cut_off():
         time.sleep(OUTAGE_S)
-    # The node and its standby would be a quorum, so the third node becomes the only manager.
-    third.swarmctl(f"node demote {node.name} {standby.name}")
-    until(lambda: len(third.swarmctl("node ls -q --filter role=manager").split()) == 1)
-    with checking("The quorum is lost"):
+
+
+def test_no_write_fails_without_the_quorum(cluster: Lab) -> None:
+    with check_no_order_fails(cluster, "The quorum is lost") as (node, standby):
+        # The node and its standby would be a quorum, so the third node becomes the only manager.
+        (third,) = (other for other in cluster.nodes if other not in (node, standby))
+        third.swarmctl(f"node demote {node.name} {standby.name}")
+        until(lambda: len(third.swarmctl("node ls -q --filter role=manager").split()) == 1)
+        note("The third node is the only manager")
         kill_daemon(third)
         time.sleep(OUTAGE_S)
-        third.start_swarmd(lab.runtime)
-        third.open_client().close()
-        until(lambda: third.swarmctl("node ls || true").count("Ready") == len(lab.nodes))
+        third.start_swarmd(cluster.runtime)
+        until(lambda: third.swarmctl("node ls || true").count("Ready") == len(cluster.nodes))
+        note("The manager has returned")
         third.swarmctl(f"node promote {node.name} {standby.name}")
 
 
