@@ -32,7 +32,8 @@ export function Standbys({ stack, volumes }) {
   return groups.map(([key, group]) => {
     const [volume] = group;
     const names = group.map((one) => one.shortName);
-    const what = group.length === volumes.length ? "The data" : `The data of ${listWords(names, NAMES_SHOWN)}`;
+    const what =
+      group.length === volumes.length ? "The data" : `The data of ${listWords(names, NAMES_SHOWN)}`;
     const canMove = volume.isLost && hasCopy(volume) && !volume.transfer && canChangeStack(stack);
     const change = { kind: "move", name: volume.name, node: volume.nodeId };
     return html`
