@@ -107,7 +107,8 @@ class PoolFile:
         # The first round finishes an interrupted growth. If btrfs is busy, it fails before the
         # file has grown in vain.
         for next_bytes in (old_bytes, size_bytes):
-            _allocate(self.path, next_bytes)
+            if next_bytes > old_bytes:  # Going through the whole file would delay the growth.
+                _allocate(self.path, next_bytes)
             run_program("losetup", "--set-capacity", devices[0])
             btrfs.resize(self.mount_point, next_bytes)
 
