@@ -12,9 +12,6 @@ from simulator.world.loop import Process
 from simulator.world.machine import Machine
 from simulator.world.volumes import Folder
 from swarm import api
-from swarm.manager.core.datasets import standbys
-from swarm.manager.core.scheduler.destinations import Destinations
-from swarm.manager.core.scheduler.nodes import count_nodes
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.transfers import has_ended, is_move
 
@@ -23,6 +20,7 @@ _WRITE_PERIOD_S = 0.4
 _GRANTED_WITHIN_S = 7.0
 # This is two minutes on the slowest clock, and the time that a takeover needs.
 _COPY_AGE_MAX_S = 128.0
+_VOTERS_WITH_SPARE = 3
 
 
 class FailoverInvariants:
@@ -79,8 +77,14 @@ class FailoverInvariants:
         leader, manager = cluster.leader(), machine.agent.served_by
         if leader is None or manager is None:
             return False
-        rows = (row for row in leader.store.rows(api.Dataset) if row.generation.id == generation_id)
-        is_allowed = any(not standbys.is_failing_over(leader.store, row) for row in rows)
+        is_current = any(
+            row.generation.id == generation_id for row in leader.store.rows(api.Dataset)
+        )
+        is_allowed = is_current and not any(
+            (row.kind, row.generation_id) == (api.TRANSFER_KIND_FAILOVER, generation_id)
+            for row in leader.store.rows(api.Transfer)
+            if not has_ended(row)
+        )
         return is_allowed and cluster.network.connects(manager.name, leader.name)
 
     def check_transaction(self, changes: Sequence[StoreChange]) -> None:
@@ -121,8 +125,8 @@ class FailoverInvariants:
 
 
 def find_standby_problem(cluster: Cluster, view: View) -> str | None:
-    """Describe a missing standby, copy or lease, or a copy that nobody needs."""
-    for row in (row for row in view.rows(api.Dataset) if row.generation.is_in_pool and row.node_id):
+    """Describe a missing copy or lease, or a copy that nobody needs."""
+    for row in (row for row in view.rows(api.Dataset) if row.standby_node_id):
         if lack := _find_lack(view, row):
             return f"the data of {row.owner.name} {lack}"
     for name, machine in cluster.machines.items():
@@ -134,15 +138,11 @@ def find_standby_problem(cluster: Cluster, view: View) -> str | None:
 
 
 def _find_lack(view: View, row: api.Dataset) -> str:
-    if standbys.why_no_standby(view, row):
-        return "keeps its standby" if row.standby_node_id else ""
-    if not row.standby_node_id:
-        return (
-            "has no standby" if Destinations(view, count_nodes(view), row).choose_standby() else ""
-        )
-    copy = standbys.find_copy(view, row)
+    copies = (view.node(row.standby_node_id) or api.Node()).description.data.copies
+    copy = next((one for one in copies if one.label.generation_id == row.generation.id), None)
     created = {volume.name for volume in row.volumes if volume.created}
     if copy is None or copy.taken_at_ns or not created <= set(copy.volumes):
         return "has no current copy"
-    is_leased = copy.label.lease_id == row.lease_id != ""
-    return "" if is_leased or standbys.holds_quorum(view, row.standby_node_id) else "has no lease"
+    voter_ids = [member.node_id for member in view.voters()]
+    holds_quorum = row.standby_node_id in voter_ids and len(voter_ids) < _VOTERS_WITH_SPARE
+    return "" if holds_quorum or copy.label.lease_id == row.lease_id != "" else "has no lease"

@@ -68,6 +68,7 @@ def deploy_shop(cluster: Cluster, scratch: Path) -> Path:
     (scratch / "password").write_text("only for these pictures")
     password = f"--password-file={scratch / 'password'}"
     cluster.do("backup", "target", "add", password, "offsite", "node:manager-3")
+    cluster.do("swarm", "update", "--failover", "off")  # The recording is shorter than a lease.
     cluster.do("stack", "deploy", "--detach=false", "-c", str(compose), "shop")
     cluster.do("backup", "create")
     cluster.do("service", "run", "shop_report")

@@ -166,9 +166,9 @@ class Sessions:
             self._task_changed(change.old, change.new, row, now)
         elif isinstance(row, api.Node):
             self._node_changed(change.old, change.new, row.id, now)
-            if _pairing_facts(change.old) != _pairing_facts(change.new):
+            if _data_facts(change.old) != _data_facts(change.new):
                 paired = (*rows.on_node(view, row.id), *on_standby(view, row.id))
-                self._resend_data((one for one in paired if one.generation.is_in_pool), view, now)
+                self._resend_data(paired, view, now)
         elif isinstance(row, api.Service) and change.old is not None:
             # A standby keeps the service's image.
             self._resend_data(
@@ -470,8 +470,8 @@ def _nodes_concerned(row: object, view: View) -> list[str]:
     return [row.node_id, dataset.standby_node_id, *holders, *involved]
 
 
-def _pairing_facts(node: object) -> object:
-    """Return what other nodes' pairs and obsolete copies depend on."""
+def _data_facts(node: object) -> object:
+    """Return what the nodes' pairs, obsolete copies and obsolete generations depend on."""
     if not isinstance(node, api.Node):
         return None
     return is_down(node), node.description.images.address, node.description.data.copies
