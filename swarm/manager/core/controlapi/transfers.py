@@ -12,7 +12,7 @@ from swarm.manager.core.datasets import reports, rows, standbys
 from swarm.manager.core.datasets.generations import find_reported, is_confirmed, transfers_of
 from swarm.manager.core.datasets.policy import list_saved, policy_of, specs_of_owner
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
-from swarm.manager.core.scheduler.destinations import Destinations, dataset_of, find_linked
+from swarm.manager.core.scheduler.destinations import Destinations, dataset_of
 from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes, list_nodes
 from swarm.manager.core.store import Draft, Ids, View, is_down
 from swarm.manager.core.store.kinds import by_outside_volume
@@ -125,7 +125,7 @@ class _Plan:
         found = data_references.require_datasets(view, name, self.request.node)
         datasets = [row for row in found if row.node_id and not row.owner.service] or found
         data_references.require_one_node(view, datasets, name)
-        linked = (one for row in datasets for one in find_linked(view, row))
+        linked = (one for row in datasets for one in rows.find_linked(view, row))
         to_node_id = self._asked_node()
         for dataset in {row.id: row for row in (*datasets, *linked)}.values():
             if dataset.node_id != datasets[0].node_id:

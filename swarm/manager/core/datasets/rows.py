@@ -146,6 +146,15 @@ def list_replicas(view: View, dataset: api.Dataset) -> list[Replica]:
     return [replica_by_key[key] for key in sorted(replica_by_key)]
 
 
+def find_linked(view: View, dataset: api.Dataset) -> Iterator[api.Dataset]:
+    """Yield the other datasets that one of this dataset's replicas needs on the same node."""
+    for service, _, slot in list_replicas(view, dataset):
+        for other in of_service(view, service) if slot else ():
+            theirs = ((one.service.id, one.slot) for one in list_replicas(view, other))
+            if other.id != dataset.id and (service.id, slot) in theirs:
+                yield other
+
+
 def written_folders(spec: api.ServiceSpec) -> list[str]:
     """Return the folders of its nodes that the service can write to, except the shared ones."""
     paths = writable_sources(spec.task.container.mounts, api.MOUNT_TYPE_BIND)

@@ -6,12 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from swarm import api
 from swarm.manager.core.datasets import rows
-from swarm.manager.core.datasets.generations import (
-    describe_awaited,
-    find_reported,
-    is_confirmed,
-    transfers_of,
-)
+from swarm.manager.core.datasets.generations import find_reported, is_confirmed, transfers_of
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_standby
 from swarm.manager.core.store.objects import hostname_of
@@ -55,6 +50,11 @@ def why_no_pool(node: api.Node) -> str:
     if not pool.is_supported:
         return f"{name} has no btrfs pool{pool.lacks and f' ({pool.lacks})'}."
     return "" if has_networks(node.description.data_path) else f"{name} has no router."
+
+
+def has_working_pool(node: api.Node) -> bool:
+    kinds = (condition.kind for condition in node.description.conditions)
+    return node.description.pool.is_supported and api.CONDITION_KIND_POOL not in kinds
 
 
 def why_no_standby(view: View, dataset: api.Dataset) -> str:
@@ -105,7 +105,11 @@ def set_standby(dataset: api.Dataset, node_id: str) -> None:
 
 def find_copy(view: View, dataset: api.Dataset) -> api.StandbyCopy | None:
     """Return the complete copy of the present generation that the standby has reported."""
-    copies = (view.node(dataset.standby_node_id) or api.Node()).description.data.copies
+    return find_copy_on(view.node(dataset.standby_node_id) or api.Node(), dataset)
+
+
+def find_copy_on(node: api.Node, dataset: api.Dataset) -> api.StandbyCopy | None:
+    copies = node.description.data.copies
     wanted = (dataset.id, dataset.generation.id)
     return next((c for c in copies if (c.label.dataset_id, c.label.generation_id) == wanted), None)
 
@@ -140,7 +144,9 @@ def goes_to_standby(view: View, dataset: api.Dataset, node: api.Node) -> bool:
     is_drained = node.spec.availability == api.NODE_AVAILABILITY_DRAIN
     is_leaving = is_shutting_down(node) or (is_drained and not node.spec.drain.stop_stateful)
     is_active = standby.spec.availability == api.NODE_AVAILABILITY_ACTIVE
-    return is_leaving and is_active and mode_of(view, dataset) == AUTO
+    # A service that also mounts another dataset could run on neither node afterwards.
+    is_linked = any(rows.find_linked(view, dataset))
+    return is_leaving and is_active and not is_linked and mode_of(view, dataset) == AUTO
 
 
 def list_obsolete_copies(view: View, node_id: str) -> Iterator[str]:
@@ -148,11 +154,24 @@ def list_obsolete_copies(view: View, node_id: str) -> Iterator[str]:
     for copy in (view.node(node_id) or api.Node()).description.data.copies:
         dataset = view.get(api.Dataset, copy.label.dataset_id)
         if dataset is None:
-            yield from () if describe_awaited(view) else [copy.label.dataset_id]
-        elif is_confirmed(view, dataset) and not is_down(view.node(dataset.node_id)):
+            yield from () if _may_be_forgotten(view) else [copy.label.dataset_id]
+        elif is_confirmed(view, dataset) and _is_readable(view, dataset):
             is_paired = node_id in (dataset.node_id, dataset.standby_node_id)
             if not dataset.standby_node_id or (not is_paired and find_copy(view, dataset)):
                 yield dataset.id
+
+
+def _may_be_forgotten(view: View) -> bool:
+    """Return True if a node, even a dead one, hasn't reported its datasets since a recovery."""
+    known = (node for node in view.nodes() if node.HasField("reported_incarnation"))
+    return any(node.reported_incarnation != view.incarnation for node in known)
+
+
+def _is_readable(view: View, dataset: api.Dataset) -> bool:
+    node = view.node(dataset.node_id)
+    if node is None or is_down(node):
+        return False
+    return has_working_pool(node) or not dataset.generation.is_in_pool
 
 
 def describe_failover(view: View, dataset: api.Dataset, failover: api.Failover) -> str:

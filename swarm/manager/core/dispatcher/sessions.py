@@ -15,7 +15,7 @@ from swarm import api
 from swarm.manager.core.allocator.data_paths import data_path_port
 from swarm.manager.core.cluster.ca_rotation import manager_ids
 from swarm.manager.core.datasets import rows
-from swarm.manager.core.datasets.standbys import on_standby
+from swarm.manager.core.datasets.standbys import has_working_pool, on_standby
 from swarm.manager.core.dispatcher.liveness import heartbeat_period_ns, period_for_size_ns
 from swarm.manager.core.dispatcher.reports import Reports
 from swarm.manager.core.dispatcher.route_feeds import RouteFeeds, RouteUpdate
@@ -474,7 +474,8 @@ def _data_facts(node: object) -> object:
     """Return what the nodes' pairs, obsolete copies and obsolete generations depend on."""
     if not isinstance(node, api.Node):
         return None
-    return is_down(node), node.description.images.address, node.description.data.copies
+    reported = node.description
+    return is_down(node), has_working_pool(node), reported.images.address, reported.data.copies
 
 
 def _unsent_revisions(

@@ -37,15 +37,6 @@ def dataset_of(view: View, transfer: api.Transfer) -> api.Dataset:
     )
 
 
-def find_linked(view: View, dataset: api.Dataset) -> Iterator[api.Dataset]:
-    """Yield the other datasets that one of this dataset's replicas needs on the same node."""
-    for service, _, slot in rows.list_replicas(view, dataset):
-        for other in rows.of_service(view, service) if slot else ():
-            theirs = ((one.service.id, one.slot) for one in rows.list_replicas(view, other))
-            if other.id != dataset.id and (service.id, slot) in theirs:
-                yield other
-
-
 def joins_dataset(spec: api.ServiceSpec) -> bool:
     """Return True if the service will need the node of its stack's dataset."""
     is_single = most_replicas(spec) <= 1 and not is_per_node(spec)
@@ -99,17 +90,25 @@ class Destinations:
 
     def choose_standby(self) -> str:
         """Return the id of the best node that can be the standby now, or ""."""
+        if not self._replicas:
+            return ""  # The constraints of a stack that is down are unknown.
         pooled = (info for info in self._list_others() if info.node.description.pool.is_supported)
         ids = (info.node.id for info in self._sort_nodes(pooled, ""))
         spare = (key for key in ids if not standbys.holds_quorum(self.view, key))
         return next((key for key in spare if not self.why_not_standby(key)), "")
+
+    def is_allowed(self, node: api.Node) -> bool:
+        """Return False if a constraint keeps a service, and so its data, away from the node."""
+        services = (replica.service for replica in self._replicas if replica.slot)
+        demands = (self.nodes.demand(self.view, one.id, one.task_revision) for one in services)
+        return all(demand.allows_node(node) for demand in demands)
 
     def _sort_nodes(self, infos: Iterable[NodeInfo], hostname: str) -> list[NodeInfo]:
         view, dataset, replicas = self.view, self.dataset, self._replicas
         # A node can't be the target of its own backups.
         target_node_id = find_target_node(view, specs_of_owner(view, dataset))
         has_socket = any(find_socket(replica.spec) for replica in replicas)
-        partner_ids = {self._next_node_of(row) for row in find_linked(view, dataset)}
+        partner_ids = {self._next_node_of(row) for row in rows.find_linked(view, dataset)}
 
         def rank(info: NodeInfo) -> tuple[bool | int, ...]:
             node = info.node

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from swarm import api
 from swarm.manager.core.datasets import generations, rows, standbys
-from swarm.manager.core.scheduler.destinations import Destinations, find_linked
+from swarm.manager.core.scheduler.destinations import Destinations
 from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes, list_nodes
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.transfers.outcomes import as_text
@@ -30,7 +30,8 @@ def judge_standby(view: View, dataset: api.Dataset) -> api.StandbyView:
     standby, mode = view.node(dataset.standby_node_id), standbys.mode_of(view, dataset)
     shown = api.StandbyView(mode=mode, is_failing_over=standbys.is_failing_over(view, dataset))
     shown.hostname = rows.unique_name(view, standby) if standby else ""
-    if mode != OFF and not shown.is_failing_over:
+    is_wanted = mode != OFF and bool(standby or rows.list_replicas(view, dataset))
+    if is_wanted and not shown.is_failing_over:
         nodes = count_nodes(view, [standby]) if standby else list_nodes(view)
         if obstacle := next(filter(None, _list_obstacles(Destinations(view, nodes, dataset))), ""):
             shown.problem = f"The {rows.describe_dataset(dataset)} can't fail over. {obstacle}"
@@ -45,6 +46,8 @@ def _list_obstacles(places: Destinations) -> Iterator[str]:
         if not dataset.generation.is_in_pool:
             move = f"`swarmctl volume move {rows.reference_to(view, dataset)}`"
             yield f"The data is in a plain folder. Give it a standby with {move}."
+        if not rows.list_replicas(view, dataset):
+            yield "The data gets a standby once a service uses it."
         yield "No node can be the standby now."
     standby = view.node_name(dataset.standby_node_id)
     if dataset.forks or not generations.is_confirmed(view, dataset):
@@ -52,7 +55,7 @@ def _list_obstacles(places: Destinations) -> Iterator[str]:
     if (node := view.node(dataset.standby_node_id)) and is_down(node):
         yield f"Its standby {standby} is down."
     yield places.why_not_standby(dataset.standby_node_id)
-    for other in find_linked(view, dataset):
+    for other in rows.find_linked(view, dataset):
         yield f"A service also mounts the {rows.describe_dataset(other)}, so it can't follow."
     yield _judge_copy(view, dataset, standby)
 
@@ -70,6 +73,8 @@ def _judge_copy(view: View, dataset: api.Dataset, standby: str) -> str:
             return f"The copy on {standby} lacks {describe_volume(name)}."
     if node.spec.availability == api.NODE_AVAILABILITY_PAUSE and not dataset.lease_id:
         return f"{rows.node_name(view, dataset)} is paused, so its tasks need no lease."
+    if not dataset.lease_id and is_down(node):
+        return f"{rows.node_name(view, dataset)} had no lease, so its tasks may still answer."
     if not dataset.lease_id:
         return f"The quorum needs the standby {standby}, so the tasks need no lease."
     if copy.label.lease_id != dataset.lease_id:

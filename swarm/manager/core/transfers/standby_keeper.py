@@ -14,7 +14,8 @@ from swarm.manager.core.datasets.generations import is_confirmed, transfers_of
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.scheduler.destinations import Destinations
-from swarm.manager.core.store import StoreChange, StoreObject, View, is_down
+from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, is_down
+from swarm.manager.core.store.kinds import by_reported_dataset
 from swarm.manager.core.transfers.failovers import why_no_failover
 from swarm.manager.core.transfers.new_rows import new_failover
 from swarm.manager.core.transfers.preconditions import find_unmet_precondition
@@ -27,6 +28,8 @@ from swarm.model.units import NS_PER_SECOND
 ABSENCE_MAX_S = 600.0
 # Whether a node fits depends on all of its tasks. Looking again is cheaper than tracking those.
 _SOON_S, _LATER_S = 5.0, 60.0
+# A standby that has just restarted may not have reported its copy yet.
+_RECALL_S = 30.0
 _RETRY_NS = 10 * NS_PER_SECOND
 _DECISIONS_PER_PASS = 20
 
@@ -36,6 +39,7 @@ class StandbyKeeper(Controller):
         self._due = Wakeups[str, float]()
         # Maps a dataset's id to its standby, and to the time since which that doesn't fit.
         self._absence_by_id: dict[str, tuple[str, float]] = {}
+        self._recall_at_by_id: dict[str, float] = {}
 
     def start(self, view: View) -> None:
         self._mark_datasets(view.rows(api.Dataset))
@@ -75,6 +79,7 @@ class StandbyKeeper(Controller):
             dataset = ctx.draft.get(api.Dataset, key)
             if dataset is None or not dataset.generation.is_in_pool:
                 self._absence_by_id.pop(key, None)
+                self._recall_at_by_id.pop(key, None)
             elif not ctx.quarantine.contains(api.TABLE_DATASET, key):
                 with ctx.quarantine.guard(api.TABLE_DATASET, key):
                     is_settled = not ctx.draft.has_changed(dataset) and self._reconcile(
@@ -86,9 +91,14 @@ class StandbyKeeper(Controller):
         """Write the dataset's next change. Return True if it has a standby that fits."""
         draft = ctx.draft
         if is_down(draft.node(dataset.node_id)):
-            # The standby may have the only copy, so it stays whatever happens.
-            _start_failover(ctx, dataset)
+            # The standby may have the only copy, so only a node with a copy can replace it.
+            if standbys.find_copy(draft, dataset):
+                self._recall_at_by_id.pop(dataset.id, None)
+                _start_failover(ctx, dataset)
+            elif ctx.now >= self._recall_at_by_id.setdefault(dataset.id, ctx.now + _RECALL_S):
+                _recall_former_standby(draft, dataset)
             return False
+        self._recall_at_by_id.pop(dataset.id, None)
         transfer = standbys.find_replacement(draft, dataset)
         if standbys.is_failing_over(draft, dataset) or not is_confirmed(draft, dataset):
             return False
@@ -120,7 +130,7 @@ def _choose_standby(places: Destinations, absent_s: float | None) -> str:
     present = view.node(dataset.standby_node_id)
     if standbys.why_no_standby(view, dataset):
         return ""
-    if present is None or standbys.why_no_pool(present):
+    if present is None or standbys.why_no_pool(present) or not places.is_allowed(present):
         return places.choose_standby()
     # A standby without a copy has nothing that would be worth waiting for.
     has_copy = standbys.find_copy(view, dataset) is not None
@@ -140,6 +150,17 @@ def _choose_lease(ctx: PassContext, dataset: api.Dataset, absent_s: float) -> st
     if standbys.holds_quorum(view, standby.id, if_all_are_up=bool(dataset.lease_id)):
         return ""
     return dataset.lease_id or ctx.ids.new()
+
+
+def _recall_former_standby(draft: Draft, dataset: api.Dataset) -> None:
+    """Let a user take a former standby's copy, because its successor has none."""
+    if standbys.find_replacement(draft, dataset):
+        return
+    for node in draft.find(api.Node, by_reported_dataset, dataset.id):
+        if node.id != dataset.node_id and standbys.find_copy_on(node, dataset):
+            standbys.set_standby(changed := copy_with(dataset), node.id)
+            draft.replace(changed)
+            return
 
 
 def _start_failover(ctx: PassContext, dataset: api.Dataset) -> None:

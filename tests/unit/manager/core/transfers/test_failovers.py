@@ -330,3 +330,58 @@ def test_plan_of_a_drain_shows_the_move(drain: dict | None, moves: bool) -> None
     assert [task.hostname for task in answer.started] == (["b"] if moves else [])
     assert (answer.tasks_stopped, bool(answer.waiting)) == (1, not moves)
     assert ("The volume g_data moves to b." in "".join(answer.notes)) == moves
+
+
+def test_shutdown_doesnt_split_the_datasets_of_a_service() -> None:
+    cluster = with_standby()
+    reader = db("g_data:/e", "h_own:/d", name="h_db")
+    reader.task.container.mounts[0].read_only = True
+    cluster.deploy(reader, name="h")
+    cluster.announce_shutdown("a")
+    cluster.pass_time(12)
+    assert not cluster.list_transfers()
+
+
+def test_former_standby_has_the_last_copy() -> None:
+    cluster = with_standby()
+    cluster.add_node("c")
+    cluster.is_copying, cluster.held = False, {"copy"}
+    cluster.transfer("move", to_node="c")
+    cluster.lose("a")
+    assert cluster.pair() == ("a", "c")
+    cluster.pass_time(30)
+    assert "a had no lease" in cluster.problem()
+    cluster.transfer("move", replace_silent=True)
+    assert (cluster.task().node_id, cluster.rows()) == ("b", ["row"])
+
+
+def test_copy_stays_while_the_node_cant_read_its_pool() -> None:
+    cluster = with_standby()
+    cluster.set_pool("a", lacks="the kernel has no btrfs")
+    cluster.pass_time(12)
+    cluster.lose("a")
+    cluster.pass_time(30)
+    cluster.transfer("move", replace_silent=True)
+    assert (cluster.task().node_id, cluster.rows()) == ("b", ["row"])
+
+
+def test_constraint_keeps_copies_away_also_after_down() -> None:
+    cluster, pinned = with_standby(), db("g_data:/d")
+    pinned.task.placement.constraints.append("node.hostname!=b")
+    cluster.deploy(pinned)
+    cluster.pass_time(12)
+    assert (cluster.pair(), cluster.copies) == (("a", ""), {})
+    cluster.down()
+    cluster.pass_time(12)
+    assert (cluster.pair(), cluster.problem()) == (("a", ""), "")
+
+
+def test_last_copy_outlives_a_state_that_lacks_its_dataset() -> None:
+    cluster = StandbyCluster()
+    cluster.pass_time(1)
+    image = cluster.save_state()
+    cluster.deploy(db("g_data:/d"))
+    cluster.pass_time(1)
+    cluster.silent.add("a")
+    cluster.recover(image, wait_s=70)
+    assert [node_id for node_id, _ in cluster.copies] == ["b"]
