@@ -154,17 +154,20 @@ def list_obsolete_copies(view: View, node_id: str) -> Iterator[str]:
     for copy in (view.node(node_id) or api.Node()).description.data.copies:
         dataset = view.get(api.Dataset, copy.label.dataset_id)
         if dataset is None:
-            yield from () if _may_be_forgotten(view) else [copy.label.dataset_id]
+            yield from () if may_lack_datasets(view) else [copy.label.dataset_id]
         elif is_confirmed(view, dataset) and _is_readable(view, dataset):
             is_paired = node_id in (dataset.node_id, dataset.standby_node_id)
             if not dataset.standby_node_id or (not is_paired and find_copy(view, dataset)):
                 yield dataset.id
 
 
-def _may_be_forgotten(view: View) -> bool:
-    """Return True if a node, even a dead one, hasn't reported its datasets since a recovery."""
-    known = (node for node in view.nodes() if node.HasField("reported_incarnation"))
-    return any(node.reported_incarnation != view.incarnation for node in known)
+def owes_report(view: View, node: api.Node) -> bool:
+    """Return True if the node, even a dead one, may have datasets that a recovery has forgotten."""
+    return node.HasField("reported_incarnation") and node.reported_incarnation != view.incarnation
+
+
+def may_lack_datasets(view: View) -> bool:
+    return any(owes_report(view, node) for node in view.nodes())
 
 
 def _is_readable(view: View, dataset: api.Dataset) -> bool:

@@ -15,7 +15,12 @@ from swarm import api
 from swarm.manager.core.allocator.data_paths import data_path_port
 from swarm.manager.core.cluster.ca_rotation import manager_ids
 from swarm.manager.core.datasets import rows
-from swarm.manager.core.datasets.standbys import has_working_pool, on_standby
+from swarm.manager.core.datasets.standbys import (
+    has_working_pool,
+    may_lack_datasets,
+    on_standby,
+    owes_report,
+)
 from swarm.manager.core.dispatcher.liveness import heartbeat_period_ns, period_for_size_ns
 from swarm.manager.core.dispatcher.reports import Reports
 from swarm.manager.core.dispatcher.route_feeds import RouteFeeds, RouteUpdate
@@ -169,6 +174,12 @@ class Sessions:
             if _data_facts(change.old) != _data_facts(change.new):
                 paired = (*rows.on_node(view, row.id), *on_standby(view, row.id))
                 self._resend_data(paired, view, now)
+            has_owed = isinstance(change.old, api.Node) and owes_report(view, change.old)
+            if has_owed and not may_lack_datasets(view):
+                # The copies of unknown datasets are obsolete from now on.
+                for session in self._sessions.values():
+                    session.owes_data = True
+                    self._schedule_flush(session, now)
         elif isinstance(row, api.Service) and change.old is not None:
             # A standby keeps the service's image.
             self._resend_data(

@@ -385,3 +385,7 @@ def test_last_copy_outlives_a_state_that_lacks_its_dataset() -> None:
     cluster.silent.add("a")
     cluster.recover(image, wait_s=70)
     assert [node_id for node_id, _ in cluster.copies] == ["b"]
+    agent = Agent(cluster, "b")
+    cluster.propose(lambda draft: draft.delete(api.TABLE_NODE, "a"))
+    agent.receive()
+    assert any(send.full_message().assignments.data.obsolete_copy_ids for send in agent.sends)
