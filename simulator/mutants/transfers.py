@@ -16,7 +16,7 @@ from swarm.worker.core.task import TaskStateMachine
 def commit_before_last_pass(real: Real, ctx: PassContext, transfer: api.Transfer) -> None:
     """Plant a bug that ends a move as soon as its tasks have stopped."""
     if transfer.phase == api.TRANSFER_PHASE_STOPPING:
-        outcomes.record_generation(ctx, transfer)
+        outcomes.record_generation(ctx, transfer, 0)
     else:
         real(ctx, transfer)
 

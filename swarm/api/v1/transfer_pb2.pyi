@@ -185,7 +185,9 @@ class Transfer(_message.Message):
     by_drain: _builtins.bool
     """True if a drain or a shutdown has started the move. It then ends with the drain."""
     stops_tasks: _builtins.bool
-    """True from the phase STOPPING on, and after a transfer that got so far has ended."""
+    """True from the phase STOPPING on, and after a transfer that got so far has ended.
+    It is never set in a failover.
+    """
     cancelled: _builtins.bool
     """True if a user has cancelled the transfer, which is then no problem to report."""
     ended_at_ns: _builtins.int

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from itertools import chain, islice
+from itertools import islice
 
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
@@ -86,14 +86,11 @@ def _reason_kinds(message: str) -> tuple[list[str], str]:
 
 def advice_for(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[Reason]) -> str:
     """Return a hint on how to get a pending task scheduled, or "" if there is none."""
-    affinity = volume_affinity.affinity_of(view, nodes, task)
     if Reason.TRANSFER in reasons:
-        for row in chain(*affinity.required) if affinity else ():
-            if is_failing_over(view, row):
-                return f"The data is failing over to {view.node_name(row.standby_node_id)}."
         return "The task starts when that has ended."
     if Reason.UNHEALTHY in reasons and (advice := _condition_advice(view, nodes, task)):
         return advice
+    affinity = volume_affinity.affinity_of(view, nodes, task)
     if affinity is not None and affinity.obstacle:
         return affinity.obstacle
     if affinity is not None and (advice := _sharing_advice(view, nodes, task, affinity)):
@@ -181,6 +178,8 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
     stuck = next((row for row in datasets if not _takes_tasks(view.node(row.node_id))), None)
     if stuck is None:
         return f"{where}. One node must have them all, so move a volume or split the service."
+    if is_failing_over(view, stuck):
+        return f"{where}. The data is failing over to {view.node_name(stuck.standby_node_id)}."
     node = view.node(stuck.node_id)
     if node is not None and node.status.state == api.NODE_STATE_RESTARTING:
         return where

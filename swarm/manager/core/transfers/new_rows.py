@@ -27,10 +27,13 @@ def new_transfer(
 
 
 def new_failover(dataset: api.Dataset, key: str, next_id: str) -> api.Transfer:
-    """Return the row of a failover. It waits for no other transfer, and has only one phase."""
+    """Return the row of a failover. It waits for no other transfer, and has only one phase.
+
+    It stops no task, because the node may return in time. The lease silences the tasks instead.
+    """
     row = new_transfer(api.TRANSFER_KIND_FAILOVER, dataset, key, next_id)
     row.to_node_id, row.phase = dataset.standby_node_id, api.TRANSFER_PHASE_TAKEOVER
-    row.replaces_silent = row.stops_tasks = row.to_pool = True
+    row.replaces_silent = row.to_pool = True
     return row
 
 

@@ -88,10 +88,12 @@ def test_nobody_grants_a_lease_during_a_failover() -> None:
 
 
 def test_returning_node_cancels_the_failover() -> None:
-    cluster = begin_failover()
+    cluster = with_standby()
+    task_id, cluster.held = cluster.task().id, {"take_over"}
+    cluster.lose("a")
     cluster.bring_back("a")
     assert cluster.list_transfers()[0].error == "Node a has returned, so nothing is lost."
-    assert (cluster.task().node_id, cluster.list_problems()) == ("a", [])
+    assert (cluster.task().id, cluster.list_problems()) == (task_id, [])
     assert cluster.list_grants()
     cluster.held.clear()
     cluster.lose("a")
