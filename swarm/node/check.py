@@ -346,10 +346,10 @@ def check_volume_programs() -> Finding:
 def check_pool(config: NodeConfig) -> Finding:
     pool = Pool(StateFolder(config.state_dir).generations, config.pool_free_bytes)
     if not config.pool_free_bytes:
-        return _ok("failover", "off, because the setting pool-free-bytes is 0")
+        return _ok("standby", "off, because the setting pool-free-bytes is 0")
     if lacks := pool.describe_support().lacks:
-        return _warning("failover", f"Data on this node can't have a standby, because {lacks}.")
-    return _ok("failover", "the node can have a btrfs pool, which data with a standby needs")
+        return _warning("standby", f"Data on this node can't have a standby, because {lacks}.")
+    return _ok("standby", "the node can have a btrfs pool, which data with a standby needs")
 
 
 def has_module(name: str, root: Path = Path("/")) -> bool:

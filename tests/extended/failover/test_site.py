@@ -125,3 +125,20 @@ def test_site_returns_after_each_machine_loses_its_power(tmp_path: Path) -> None
         for node in (home, third, standby):
             lose_machine(lab, Customers(lab, connect), node.name)
         check_logs(lab)
+
+
+def start_without_loop_devices(node: Node, runtime: str) -> None:
+    node.shell("mount --bind /dev/null /dev/loop-control")
+    node.shell("mount -o remount,bind,nodev /dev/loop-control")
+    node.start_swarmd(runtime)
+
+
+def test_site_runs_on_nodes_that_cant_have_a_pool(tmp_path: Path) -> None:
+    with start_site(workers=0, start_node=start_without_loop_devices) as site:
+        lab, lack = site.lab, "the machine has no loop devices"
+        site.authority.start()
+        site.deploy_traefik()
+        deploy_shop(site, tmp_path)
+        assert not any(one.HasField("standby") for one in lab.client.volumes.list().volumes)
+        assert lack in lab.swarmctl("drill || true")
+        assert [node.read_log().count(lack) for node in lab.nodes] == [1, 1, 1]
