@@ -139,6 +139,38 @@ def test_copy_names_the_lease_only_once_it_is_in_force(world, slow: type) -> Non
     assert end_copy(world) == "L1"
 
 
+def test_lease_isnt_named_while_an_earlier_change_runs(world) -> None:
+    world.send_data(datasets=[DATASET])
+    run_db(world)
+    world.held.add(effects.ChangeRouter)
+    world.assign("other")
+    world.send_data(datasets=[DATASET], pairs=[OWN])
+    grant(world)
+    end_copy(world)
+    world.pass_time(COPY_PERIOD_S)
+    assert end_copy(world) == ""
+
+
+def test_restarted_agent_still_names_its_lease(holder) -> None:
+    holder.held.add(effects.ReadRouter)
+    restart(holder, manager_up=True)
+    holder.send_data(datasets=[DATASET], pairs=[OWN])
+    assert end_copy(holder) == "L1"
+
+
+def test_standby_can_grant_only_its_own_leases(world) -> None:
+    other = copy_with(OWN, dataset_id="e", generation_id="g9")
+    other.standby.node_id = "node3"
+    world.send_data(datasets=[DATASET], pairs=[OWN, other])
+    run_db(world)
+    asked = world.of(effects.AskStandby)[-1]
+    assert (asked.standby.node_id, asked.request.generation_ids) == ("node3", ["g9"])
+    forged = copy_with(ASKED, request_number=asked.request.request_number)
+    world.give(events.LeasesGranted("node3", forged))
+    world.settle()
+    assert not world.containers
+
+
 def test_task_outside_the_router_keeps_the_lease_unnamed(world) -> None:
     world.send_data(datasets=[DATASET])
     run_db(world, api.ServiceSpec(task={"networks": [{"network_id": "host"}]}))

@@ -122,11 +122,14 @@ def test_task_has_no_route_while_its_data_fails_over() -> None:
     assert (cluster.task().node_id, has_route()) == ("b", False)
 
 
-def test_cancelled_failover_isnt_started_again() -> None:
+def test_cancel_holds_only_for_the_present_outage() -> None:
     cluster = begin_failover()
     cluster.cancel(cluster.list_transfers()[0])
     cluster.release_steps()
     assert (len(cluster.list_transfers()), cluster.pair()) == (1, ("a", "b"))
+    cluster.bring_back("a")
+    cluster.lose("a")
+    assert cluster.task().node_id == "b"
 
 
 def test_switch_to_manual_ends_a_failover() -> None:

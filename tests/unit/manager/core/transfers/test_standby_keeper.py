@@ -61,6 +61,13 @@ def test_node_without_btrfs_keeps_plain_folders(name: str) -> None:
     assert cluster.problem().endswith((f"{name} has no btrfs pool (no btrfs).", "three managers."))
 
 
+def test_node_without_a_router_is_no_standby() -> None:
+    cluster = with_standby()
+    cluster.change_node("b", lambda row: row.description.ClearField("data_path"))
+    cluster.pass_time(1)
+    assert cluster.pair() == ("a", "")
+
+
 def test_replicas_with_their_own_data_get_no_standby() -> None:
     cluster = StandbyCluster()
     assert not cluster.deploy(db("g_{{.Task.Slot}}:/d", replicas=2))
