@@ -18,7 +18,7 @@ from simulator.world.containers import DATABASE_IMAGE, JOB_IMAGE
 from simulator.world.loop import Wait, spawn
 from simulator.world.manager_host import ManagerHost
 from swarm import api
-from swarm.manager.core.alerts.problems import problems_of_data
+from swarm.manager.core.alerts.problems import kind_of, problems_of_data
 from swarm.manager.core.controlapi import backup_targets, objects, resolve, service, transfers
 from swarm.manager.core.datasets.rows import is_per_node_dataset
 from swarm.manager.core.store import Ids, View
@@ -215,7 +215,8 @@ def _find_old_problem(leader: ManagerHost) -> str | None:
         return None
     found = problems_of_data(leader.store, STACK, leader.now_ns())
     # No node may be fit to be the standby, and this user doesn't merge a failover's lost writes.
-    return next((one.text for one in found if one.id not in ("standby", "failed-over")), None)
+    unexpected = (one for one in found if kind_of(one.id) not in ("standby", "failed-over"))
+    return next((one.text for one in unexpected), None)
 
 
 def _is_undisturbed(view: View, dataset: api.Dataset) -> bool:
