@@ -29,16 +29,20 @@ def warn_of_failovers(view: View, revisions: Iterable[api.ServiceRevision]) -> I
         by_owner[stack_of(row.spec.annotations.labels) or row.spec.annotations.name].append(row)
     for name, changed in by_owner.items():
         datasets = [row for row in rows.of_owner(view, name) if not row.owner.service]
-        if any(row.standby_node_id for row in datasets):
-            new = (row for row in changed if not _find_tie(view, name, _old_spec(view, row)))
-            if tie := _find_tie(view, name, *(row.spec for row in new)):
+        if paired := next((row for row in datasets if row.standby_node_id), None):
+            old = {row.service_id: view.current_spec(row.service_id) for row in changed}
+            new = [row.spec for row in changed if not _why_tied(view, paired, old[row.service_id])]
+            if tie := _why_tied(view, paired, *new):
                 yield f"The data of {name} no longer fails over. {tie}"
         elif not any(row.node_id for row in datasets):
             yield from _describe_first(view, name, [row.spec for row in changed])
 
 
-def _old_spec(view: View, row: api.ServiceRevision) -> api.ServiceSpec:
-    return view.current_spec(row.service_id)
+def _why_tied(view: View, dataset: api.Dataset, *specs: api.ServiceSpec) -> str:
+    """Say why these services would tie the dataset to its node, or return ""."""
+    demands = [demand_of(spec) for spec in specs if joins_dataset(spec)]
+    lack = describe_no_standby(view, demands, dataset.node_id) if demands else ""
+    return _find_tie(view, dataset.owner.name, *specs) or lack
 
 
 def _describe_first(view: View, name: str, specs: Sequence[api.ServiceSpec]) -> Iterator[str]:

@@ -57,10 +57,10 @@ def describe_no_standby(view: View, demands: Sequence[Demand], node_id: str) -> 
     """Say why no other node could be a standby even if all took tasks, or return ""."""
     lack = "Add a node."
     for node in (one for one in view.nodes() if one.id != node_id):
-        if standbys.holds_quorum(view, node.id, if_all_are_up=True):
-            lack = f"The quorum needs {hostname_of(node)}. Use three managers."
-        elif not all(one.allows_node(node) and one.runs_on_platform(node) for one in demands):
+        if not all(one.allows_node(node) and one.runs_on_platform(node) for one in demands):
             lack = f"{hostname_of(node)} can't run all services."
+        elif standbys.holds_quorum(view, node.id, if_all_are_up=True):
+            lack = f"The quorum needs {hostname_of(node)}. Use three managers."
         elif not (lack := standbys.why_no_pool(node)):
             return ""
     return f"No other node can be a standby. {lack}"

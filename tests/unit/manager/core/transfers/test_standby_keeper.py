@@ -96,6 +96,23 @@ def test_change_that_ends_the_failover_says_so() -> None:
     assert "no lease can silence it" in cluster.problem()
 
 
+def test_constraint_that_ends_the_failover_says_so_once() -> None:
+    cluster = with_standby()
+    said = cluster.deploy(pinned(db("g_data:/d")))
+    assert "g no longer fails over. No other node can be a standby. m can't run all" in said
+    assert cluster.pair() == ("a", "")
+    assert "fails over" not in cluster.deploy(pinned(db("g_data:/d", "g_more:/e")))
+
+
+def test_constraint_that_leaves_another_standby_is_silent() -> None:
+    cluster, spec = with_standby(), db("g_data:/d")
+    cluster.add_node("c")
+    spec.task.placement.constraints.append("node.hostname!=b")
+    assert "fails over" not in cluster.deploy(spec)
+    cluster.pass_time(1)
+    assert cluster.pair() == ("a", "c")
+
+
 def test_pause_ends_the_lease_and_keeps_the_standby() -> None:
     cluster = with_standby()
     first = cluster.dataset().lease_id
