@@ -27,12 +27,13 @@ def test_seed_fails_only_with_its_planted_bug(name: str) -> None:
 
 
 def test_failed_seed_is_listed_with_a_replay_command() -> None:
-    seed, _ = find_bug("stale-reads")
-    failed = run_simulator("--mutant", "stale-reads", "--seeds", "1", "--first", str(seed))
+    name = "acknowledged-when-relayed"  # This bug needs no recipe.
+    seed, setup = find_bug(name)
+    failed = run_simulator("--mutant", name, "--seeds", "1", "--first", str(seed))
     assert failed.returncode == 1
     assert json.loads(failed.stdout.splitlines()[-1])["failed_seeds"] == [seed]
-    assert f"seed {seed} mutant stale-reads violates: operations are linear" in failed.stdout
-    assert f"make sim-replay SEED={seed} MUTANT=stale-reads\n" in failed.stdout
+    assert f"seed {seed} mutant {name} violates: {setup.run_seed(seed).invariant}" in failed.stdout
+    assert f"make sim-replay SEED={seed} MUTANT={name}\n" in failed.stdout
 
 
 def test_hunt_reports_failed_seed_and_unreached_branches() -> None:

@@ -130,7 +130,7 @@ BUGS = {
     ),
     "secret-goes-with-first": Bug(*HELD, recipe="secrets"),
     "secrets-of-newest-spec": Bug(*HELD, recipe="secrets updates"),
-    "stale-reads": Bug("operations are linearizable"),
+    "stale-reads": Bug("operations are linearizable", recipe="delay deposed_leader partition"),
     "status-goes-back": Bug("no task's state goes back", recipe="delay duplicate reorder updates"),
     "stop-awaited-a-minute": Bug(OVERLAP, recipe="long_stops updates"),
     "stopping-task-keeps-hostname": Bug(
