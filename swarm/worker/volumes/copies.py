@@ -37,7 +37,7 @@ RECEIVE_FAILED = "btrfs can't receive the copy"
 RETRY_S = 2.0  # A failover may be waiting for the pool.
 
 
-class Copies:
+class CopyStore:
     """A caller must `hold` a dataset while it reads or changes its snapshots or its record."""
 
     def __init__(self, store: Store, deliver: Callable[[events.Event], None]) -> None:

@@ -16,7 +16,7 @@ from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.images.room import is_disk_full_error
 from swarm.model.limits import FROM_NODE
 from swarm.worker.volumes import btrfs, stalls
-from swarm.worker.volumes.copies import RECEIVE_FAILED, RECEIVE_FAILURES_MAX, SNAPSHOTS, Copies
+from swarm.worker.volumes.copies import RECEIVE_FAILED, RECEIVE_FAILURES_MAX, SNAPSHOTS, CopyStore
 from swarm.worker.volumes.inventory import AgentView
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.places import check_name
@@ -41,7 +41,7 @@ class CopyStream(Protocol):
 
 
 class CopyReceiver:
-    def __init__(self, copies: Copies, agent: AgentView) -> None:
+    def __init__(self, copies: CopyStore, agent: AgentView) -> None:
         self._copies = copies
         self._pool = copies.pool
         self._agent = agent

@@ -16,7 +16,7 @@ from swarm.model.volumes import describe_volume
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
 from swarm.worker.volumes import btrfs, pipe, stalls
-from swarm.worker.volumes.copies import RECEIVE_FAILED, RECEIVE_FAILURES_MAX, SNAPSHOTS, Copies
+from swarm.worker.volumes.copies import RECEIVE_FAILED, RECEIVE_FAILURES_MAX, SNAPSHOTS, CopyStore
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.sandbox import Sandbox, printable
@@ -49,7 +49,7 @@ class _Turn:
 
 
 class CopySender:
-    def __init__(self, copies: Copies, bundle: Callable[[], NodeBundle]) -> None:
+    def __init__(self, copies: CopyStore, bundle: Callable[[], NodeBundle]) -> None:
         self._copies = copies
         self._pool = copies.pool
         self._bundle = bundle

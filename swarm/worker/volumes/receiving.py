@@ -27,7 +27,7 @@ from swarm.security.certificates import Role
 from swarm.security.roles import Peer
 from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.volumes import rsync
-from swarm.worker.volumes.copies import Copies
+from swarm.worker.volumes.copies import CopyStore
 from swarm.worker.volumes.copy_receiver import CopyReceiver
 from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
@@ -63,7 +63,7 @@ class _Permit:
 class Receiver:
     """Accepts pipes. It stores each repository in `backups`/TARGET/REPOSITORY."""
 
-    def __init__(self, inventory: Inventory, copies: Copies, backups: Path) -> None:
+    def __init__(self, inventory: Inventory, copies: CopyStore, backups: Path) -> None:
         self._store = inventory.store
         self._agent = inventory.agent
         self._copy_receiver = CopyReceiver(copies, inventory.agent)

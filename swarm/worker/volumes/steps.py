@@ -30,7 +30,7 @@ from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.driver import Runtime
 from swarm.worker.volumes import copy_sender, places, rsync
 from swarm.worker.volumes.activation import store_manifest
-from swarm.worker.volumes.copies import Copies
+from swarm.worker.volumes.copies import CopyStore
 from swarm.worker.volumes.imports import Importer
 from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.leases import LeaseCaller
@@ -67,7 +67,7 @@ class Steps:
         self._node = dependencies
         self.inventory = dependencies.inventory
         self._store = self.inventory.store
-        self._copies = Copies(self._store, dependencies.deliver)
+        self._copies = CopyStore(self._store, dependencies.deliver)
         self._sender = copy_sender.CopySender(self._copies, dependencies.bundle)
         self._leases = LeaseCaller(dependencies.bundle, dependencies.deliver)
         self.receiver = Receiver(self.inventory, self._copies, dependencies.backups)

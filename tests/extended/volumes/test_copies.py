@@ -108,9 +108,9 @@ async def test_unchanged_copy_writes_to_no_pool(pair: Pair):
 
 @pytest.mark.parametrize("is_stored", [True, False])
 async def test_copy_after_a_lost_answer_is_incremental(pair: Pair, monkeypatch, is_stored: bool):
-    store_record = copies.Copies.store_record
+    store_record = copies.CopyStore.store_record
 
-    async def lose_answer(self: copies.Copies, record: api.CopyRecord) -> None:
+    async def lose_answer(self: copies.CopyStore, record: api.CopyRecord) -> None:
         if is_stored:
             await store_record(self, record)
         pair.node.steps.perform_effect(effects.CancelCopy("d"))
@@ -118,7 +118,7 @@ async def test_copy_after_a_lost_answer_is_incremental(pair: Pair, monkeypatch, 
 
     (pair.data / "other").write_text("second")
     with monkeypatch.context() as patch:
-        patch.setattr(copies.Copies, "store_record", lose_answer)
+        patch.setattr(copies.CopyStore, "store_record", lose_answer)
         assert await send_copy(pair.node) == "The copy was cancelled."
     assert len(list_snapshots(pair.node)) == 2
     await check_next_copy(pair)
@@ -241,15 +241,15 @@ async def test_step_has_writes_that_a_running_copy_lacks(pair: Pair):
 
 
 async def test_stuck_copies_starve_no_other_and_no_lease(pair: Pair, monkeypatch):
-    store_record, stuck = copies.Copies.store_record, list[str]()
+    store_record, stuck = copies.CopyStore.store_record, list[str]()
 
-    async def hang(self: copies.Copies, record: api.CopyRecord) -> None:
+    async def hang(self: copies.CopyStore, record: api.CopyRecord) -> None:
         if record.copy.label.dataset_id != "d":
             stuck.append(record.copy.label.dataset_id)
             await asyncio.Event().wait()
         await store_record(self, record)
 
-    monkeypatch.setattr(copies.Copies, "store_record", hang)
+    monkeypatch.setattr(copies.CopyStore, "store_record", hang)
     for number in range(10):
         await pair_up(pair.node, pair.standby, f"other{number}")
         start_copy(pair.node, f"other{number}")
