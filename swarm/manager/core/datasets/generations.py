@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hmac
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 
 from swarm import api
 from swarm.manager.core.datasets import rows
@@ -70,12 +70,26 @@ def is_confirmed(view: View, dataset: api.Dataset) -> bool:
 
 def describe_awaited(view: View) -> str:
     """Name a node that may still report newer data after a recovery, or return ""."""
-    for incarnation in sorted({*view.index_keys(api.Node, by_reported_incarnation)}):
-        found = view.find(api.Node, by_reported_incarnation, incarnation)
-        if incarnation != view.incarnation and (node := next(iter(found), None)) is not None:
-            name = rows.unique_name(view, node)
-            return f"node {name} hasn't reported its data since the recovery. Wait a few seconds."
+    for node in _list_unreported(view, with_silent=False):
+        name = rows.unique_name(view, node)
+        return f"node {name} hasn't reported its data since the recovery. Wait a few seconds."
     return ""
+
+
+def owes_report(view: View, node: api.Node) -> bool:
+    """Return True if the node has reported its data before a recovery, but not since."""
+    return node.HasField("reported_incarnation") and node.reported_incarnation != view.incarnation
+
+
+def may_lack_datasets(view: View) -> bool:
+    """Return True if a node, even a dead one, may have datasets that a recovery has forgotten."""
+    return any(_list_unreported(view, with_silent=True))
+
+
+def _list_unreported(view: View, *, with_silent: bool) -> Iterator[api.Node]:
+    for incarnation, is_silent in sorted({*view.index_keys(api.Node, by_reported_incarnation)}):
+        if incarnation != view.incarnation and (with_silent or not is_silent):
+            yield from view.find(api.Node, by_reported_incarnation, (incarnation, is_silent))
 
 
 def describe_doubt(view: View, dataset: api.Dataset) -> str:

@@ -24,7 +24,7 @@ from swarm.model.limits import ANCESTORS_MAX, FORKS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.volumes import VOLUME_NAME, is_folder, is_member_name
+from swarm.model.volumes import VOLUME_NAME, is_folder, is_member_name, list_created
 
 _ID = re.compile(r"[0-9a-z]{1,64}")
 
@@ -149,9 +149,8 @@ def _was_gone_before(former: api.Node | None, node: api.Node) -> bool:
 def confirm_dataset(draft: Draft, dataset: api.Dataset) -> None:
     """Put a generation in force again if its node has it. No node may still be awaited."""
     generation, node = dataset.generation, draft.node(dataset.node_id) or api.Node()
-    has_files = any(volume.created and not volume.device for volume in dataset.volumes)
     is_there = node.reported_incarnation == draft.incarnation and (
-        not has_files or find_reported(draft, node.id, generation.id) is not None
+        not list_created(dataset) or find_reported(draft, node.id, generation.id) is not None
     )
     if (is_there or not dataset.node_id) and not (generation.is_retired or dataset.forks):
         confirmed = copy_with(dataset)

@@ -5,8 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from swarm import api
+from swarm.manager.core.cluster.quorum import Voters
 from swarm.manager.core.datasets import rows
-from swarm.manager.core.datasets.generations import find_reported, is_confirmed, transfers_of
+from swarm.manager.core.datasets.generations import (
+    find_reported,
+    is_confirmed,
+    may_lack_datasets,
+    transfers_of,
+)
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_standby
 from swarm.manager.core.store.objects import hostname_of
@@ -94,7 +100,7 @@ def holds_quorum(view: View, node_id: str, *, if_all_are_up: bool = False) -> bo
     voter_ids = [member.node_id for member in view.voters()]
     others = (key for key in voter_ids if key != node_id)
     left = sum(if_all_are_up or not is_absent(view.node(key)) for key in others)
-    return node_id in voter_ids and 2 * left <= len(voter_ids)
+    return node_id in voter_ids and Voters(left, len(voter_ids)).spare < 0
 
 
 def set_standby(dataset: api.Dataset, node_id: str) -> None:
@@ -159,15 +165,6 @@ def list_obsolete_copies(view: View, node_id: str) -> Iterator[str]:
             is_paired = node_id in (dataset.node_id, dataset.standby_node_id)
             if not dataset.standby_node_id or (not is_paired and find_copy(view, dataset)):
                 yield dataset.id
-
-
-def owes_report(view: View, node: api.Node) -> bool:
-    """Return True if the node, even a dead one, may have datasets that a recovery has forgotten."""
-    return node.HasField("reported_incarnation") and node.reported_incarnation != view.incarnation
-
-
-def may_lack_datasets(view: View) -> bool:
-    return any(owes_report(view, node) for node in view.nodes())
 
 
 def _is_readable(view: View, dataset: api.Dataset) -> bool:

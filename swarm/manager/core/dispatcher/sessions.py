@@ -15,12 +15,8 @@ from swarm import api
 from swarm.manager.core.allocator.data_paths import data_path_port
 from swarm.manager.core.cluster.ca_rotation import manager_ids
 from swarm.manager.core.datasets import rows
-from swarm.manager.core.datasets.standbys import (
-    has_working_pool,
-    may_lack_datasets,
-    on_standby,
-    owes_report,
-)
+from swarm.manager.core.datasets.generations import may_lack_datasets, owes_report
+from swarm.manager.core.datasets.standbys import has_working_pool, on_standby
 from swarm.manager.core.dispatcher.liveness import heartbeat_period_ns, period_for_size_ns
 from swarm.manager.core.dispatcher.reports import Reports
 from swarm.manager.core.dispatcher.route_feeds import RouteFeeds, RouteUpdate

@@ -106,11 +106,10 @@ def by_reported_dataset(node: api.Node) -> list[str]:
     return [*(row.id for row in data.generations), *(one.label.dataset_id for one in data.copies)]
 
 
-def by_reported_incarnation(node: api.Node) -> list[int]:
-    """Index a node that a recovered cluster can expect a report from soon."""
+def by_reported_incarnation(node: api.Node) -> list[tuple[int, bool]]:
+    """Index a node by its last report's incarnation, and by whether no report can come soon."""
     is_silent = node.status.state == api.NODE_STATE_DOWN or node.HasField("quarantine")
-    has_reported = node.HasField("reported_incarnation")
-    return [node.reported_incarnation] if has_reported and not is_silent else []
+    return [(node.reported_incarnation, is_silent)] if node.HasField("reported_incarnation") else []
 
 
 def has_unreported_images(node: api.Node) -> bool:

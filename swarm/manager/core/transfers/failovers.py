@@ -19,7 +19,7 @@ from swarm.model.volumes import describe_volume, list_created
 
 def why_no_failover(view: View, nodes: NodeSet, dataset: api.Dataset) -> str:
     """Return sentences that say why the dataset wouldn't fail over by itself now, or ""."""
-    obstacle = next(filter(None, _list_obstacles(Destinations(view, nodes, dataset))), "")
+    obstacle = _find_obstacle(view, nodes, dataset)
     if obstacle or standbys.mode_of(view, dataset) == AUTO:
         return obstacle
     return "Failover is manual."
@@ -33,9 +33,13 @@ def judge_standby(view: View, dataset: api.Dataset) -> api.StandbyView:
     is_wanted = mode != OFF and bool(standby or rows.list_replicas(view, dataset))
     if is_wanted and not shown.is_failing_over:
         nodes = count_nodes(view, [standby]) if standby else list_nodes(view)
-        if obstacle := next(filter(None, _list_obstacles(Destinations(view, nodes, dataset))), ""):
+        if obstacle := _find_obstacle(view, nodes, dataset):
             shown.problem = f"The {rows.describe_dataset(dataset)} can't fail over. {obstacle}"
     return shown
+
+
+def _find_obstacle(view: View, nodes: NodeSet, dataset: api.Dataset) -> str:
+    return next(filter(None, _list_obstacles(Destinations(view, nodes, dataset))), "")
 
 
 def _list_obstacles(places: Destinations) -> Iterator[str]:
@@ -62,8 +66,7 @@ def _list_obstacles(places: Destinations) -> Iterator[str]:
 
 def _judge_copy(view: View, dataset: api.Dataset, standby: str) -> str:
     copy, node = standbys.find_copy(view, dataset), view.node(dataset.node_id) or api.Node()
-    error = node.description.data.copy_errors.get(dataset.id, "")
-    error = as_text(error)
+    error = as_text(node.description.data.copy_errors.get(dataset.id, ""))
     if copy is None:
         return f"{standby} has no complete copy yet. {error}".rstrip()
     if copy.taken_at_ns:
