@@ -220,6 +220,13 @@ def _setting_of(option: str) -> str:
     return option.partition("=")[0].removeprefix("no")
 
 
+def describe_unknown_generation(reference: str) -> str:
+    return (
+        f"No node has reported a generation {reference}. If its node is down, bring that back "
+        "first. See `swarmctl volume generation ls`."
+    )
+
+
 def list_created(dataset: api.Dataset) -> list[str]:
     """Return the volumes that must have a folder in the dataset's generation."""
     return [volume.name for volume in dataset.volumes if volume.created and not volume.device]

@@ -16,7 +16,7 @@ from swarm.client.operations.names import natural_key
 from swarm.model.calls.rejections import VOLUME_IN_USE
 from swarm.model.services.containers import is_container
 from swarm.model.stacks.stacks import ANONYMOUS_LABEL, SERVICE_LABEL
-from swarm.model.volumes import is_named_by
+from swarm.model.volumes import describe_unknown_generation, is_named_by
 
 # The maximum number of unreachable nodes to list in a warning.
 _NAMED_MAX = 10
@@ -77,7 +77,7 @@ def find_generation(
     on_node = (one for one in known if node in ("", one.hostname, one.node_id))
     found = [one for one in on_node if reference and one.id.startswith(reference)]
     if not found:
-        raise NotFoundError(f"Error: no such generation: {reference}")
+        raise NotFoundError(f"Error: {describe_unknown_generation(reference)}")
     if len(found) > 1:
         raise SwarmError(f"Several generations begin with {reference}. Add digits, or --node.")
     return found[0]

@@ -11,7 +11,12 @@ from swarm.manager.core.store.kinds import by_volume_name
 from swarm.manager.core.store.objects import hostname_of
 from swarm.model.transfers import STATE_REPOSITORY
 from swarm.model.units import ellipsis, join_names
-from swarm.model.volumes import is_anonymous_name, is_named_by, resolve_unnamed
+from swarm.model.volumes import (
+    describe_unknown_generation,
+    is_anonymous_name,
+    is_named_by,
+    resolve_unnamed,
+)
 
 _QUOTED_LENGTH_MAX = 200
 
@@ -126,8 +131,7 @@ def find_generation(view: View, prefix: str, node: str) -> tuple[api.Dataset, ap
     ]
     quoted = ellipsis(prefix, _QUOTED_LENGTH_MAX)
     if not found:
-        hint = "See `swarmctl volume generation ls`."
-        raise InvalidRequest(f"There is no generation {quoted}. {hint}", ErrorCode.NOT_FOUND)
+        raise InvalidRequest(describe_unknown_generation(quoted), ErrorCode.NOT_FOUND)
     if len(found) > 1:
         raise InvalidRequest(
             f"{len(found)} generations begin with {quoted}. Type more of the id, or add --node."

@@ -211,7 +211,7 @@ def test_generations_are_listed_with_state_and_size(removed_generations, manager
     [
         ("--node alpha g1", "deletes a generation of service db (data) on alpha", []),
         ("-f g1", "Several generations begin with g1", []),
-        ("-f g3", "no such generation", []),
+        ("-f g3", "No node has reported", []),
         ("g2", "It is current.", []),
         ("-f --node beta g1", "hasn't confirmed", ["w1"]),
         ("-f --node alpha g1", "", ["m1"]),

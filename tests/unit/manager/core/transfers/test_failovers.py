@@ -62,6 +62,8 @@ def test_lost_writes_can_be_copied_into_a_new_volume() -> None:
         cluster.plan("import", f"{old_id}/g_data", as_name="lost")
     cluster.rows().append("late")
     cluster.lose("a")
+    with pytest.raises(InvalidRequest, match="If its node is down, bring that back"):
+        cluster.plan("import", f"{old_id}/g_data", as_name="lost")
     cluster.bring_back("a")
     with pytest.raises(InvalidRequest, match="has only g_data"):
         cluster.plan("import", f"{old_id}/other", as_name="lost")

@@ -81,7 +81,7 @@ def test_replaced_data_stays_and_can_return(cluster: DataCluster) -> None:
         assert cluster.rows() == rows
     with pytest.raises(InvalidRequest, match="is the current one already"):
         cluster.plan("return", cluster.dataset().generation.id)
-    with pytest.raises(InvalidRequest, match="There is no generation"):
+    with pytest.raises(InvalidRequest, match="No node has reported a generation"):
         cluster.plan("return", "")
 
 
