@@ -128,11 +128,11 @@ def read_lost_orders(lab: Lab) -> set[int]:
     """Follow docs/how-to/survive-a-dead-machine.md, and return the old generation's orders."""
     (generation,) = re.findall(r"volume generation rm (\w+)", show(lab.nodes[0], "explain cluster"))
     show(lab.nodes[0], "volume generation ls")
-    note(lab.swarmctl(f"volume create --from {generation}/shop_data lost_db 2>&1"))
-    lab.swarmctl("run -d --name lost -v lost_db:/var/lib/postgresql/data postgres:17")
+    note(lab.swarmctl(f"volume create --from {generation}/shop_data lost-db 2>&1"))
+    lab.swarmctl("run -d --name lost -v lost-db:/var/lib/postgresql/data postgres:17")
     query = "exec lost psql -h /tmp -U shop -Atc 'select n from sales' || true"
     numbers = until(lambda: lab.swarmctl(query).split(), saying="the old database answers")
-    for command in ("rm -f lost", "volume rm -f lost_db", f"volume generation rm -f {generation}"):
+    for command in ("rm -f lost", "volume rm -f lost-db", f"volume generation rm -f {generation}"):
         note(lab.swarmctl(f"{command} 2>&1"))
     assert "failed over" not in show(lab.nodes[0], "explain cluster")
     return set(map(int, numbers))
