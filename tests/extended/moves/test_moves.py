@@ -104,6 +104,8 @@ def test_cancelled_move_leaves_the_database(database: Database) -> None:
 
 def test_drain_takes_the_database_and_its_reader_along() -> None:
     with start_lab(managers=3, workers=2) as lab:
+        # Data with a standby would move without being asked to. This also tries plain folders.
+        lab.swarmctl("swarm update --failover off")
         database = Database(lab)
         database.create_service()
         database.fill()
