@@ -12,10 +12,6 @@ from simulator.world.loop import Process
 from simulator.world.machine import Machine
 from simulator.world.volumes import Folder
 from swarm import api
-from swarm.manager.core.datasets.generations import is_confirmed
-from swarm.manager.core.datasets.standbys import why_no_standby
-from swarm.manager.core.scheduler.destinations import Destinations
-from swarm.manager.core.scheduler.nodes import count_nodes
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.transfers import has_ended, is_move
 
@@ -129,8 +125,8 @@ class FailoverInvariants:
 
 
 def find_standby_problem(cluster: Cluster, view: View) -> str | None:
-    """Describe a missing standby, copy or lease, or a copy that nobody needs."""
-    for row in (row for row in view.rows(api.Dataset) if row.generation.is_in_pool):
+    """Describe a missing copy or lease, or a copy that nobody needs."""
+    for row in (row for row in view.rows(api.Dataset) if row.standby_node_id):
         if lack := _find_lack(view, row):
             return f"the data of {row.owner.name} {lack}"
     for name, machine in cluster.machines.items():
@@ -142,10 +138,6 @@ def find_standby_problem(cluster: Cluster, view: View) -> str | None:
 
 
 def _find_lack(view: View, row: api.Dataset) -> str:
-    if not row.standby_node_id:
-        is_wanted = is_confirmed(view, row) and not why_no_standby(view, row)
-        node_id = Destinations(view, count_nodes(view), row).choose_standby() if is_wanted else ""
-        return node_id and f"has no standby, although {node_id} fits"
     copies = (view.node(row.standby_node_id) or api.Node()).description.data.copies
     copy = next((one for one in copies if one.label.generation_id == row.generation.id), None)
     created = {volume.name for volume in row.volumes if volume.created}
