@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from swarm import api
-from swarm.manager.core.cluster.quorum import Voters
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.generations import (
     find_reported,
@@ -100,7 +99,7 @@ def holds_quorum(view: View, node_id: str, *, if_all_are_up: bool = False) -> bo
     voter_ids = [member.node_id for member in view.voters()]
     others = (key for key in voter_ids if key != node_id)
     left = sum(if_all_are_up or not is_absent(view.node(key)) for key in others)
-    return node_id in voter_ids and Voters(left, len(voter_ids)).spare < 0
+    return node_id in voter_ids and 2 * left <= len(voter_ids)
 
 
 def set_standby(dataset: api.Dataset, node_id: str) -> None:
