@@ -28,11 +28,11 @@ def test_seed_fails_only_with_its_planted_bug(name: str) -> None:
 
 def test_failed_seed_is_listed_with_a_replay_command() -> None:
     name = "acknowledged-when-relayed"  # This bug needs no recipe.
-    seed, setup = find_bug(name)
+    seed, _ = find_bug(name)
     failed = run_simulator("--mutant", name, "--seeds", "1", "--first", str(seed))
     assert failed.returncode == 1
     assert json.loads(failed.stdout.splitlines()[-1])["failed_seeds"] == [seed]
-    assert f"seed {seed} mutant {name} violates: {setup.run_seed(seed).invariant}" in failed.stdout
+    assert f"seed {seed} mutant {name} violates: an acknowledged status is" in failed.stdout
     assert f"make sim-replay SEED={seed} MUTANT={name}\n" in failed.stdout
 
 
