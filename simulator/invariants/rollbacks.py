@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from simulator.invariants import terms
 from simulator.invariants.mirror import Mirror
@@ -79,7 +79,7 @@ class RollbackInvariants:
         target = self._releases_by_stack[release.stack][release.rollback_to]
         if self._list_specs(release) != self._list_specs(target):
             raise Violation(_RESTORED, release.id)
-        if target.result.state == api.RELEASE_STATE_SUCCEEDED:
+        if target.was_up or target.result.state == api.RELEASE_STATE_SUCCEEDED:
             self._restored_jobs |= {
                 (r.service_id, r.revision) for r in written if _runs_once(r.spec)
             }
@@ -113,8 +113,8 @@ class RollbackInvariants:
         kept = self._releases_by_stack[release.stack]
         if not any(one.service_id in self._mirror.services for one in kept[max(kept)].services):
             return  # The stack was removed.
-        good = [n for n, one in kept.items() if one.result.state == api.RELEASE_STATE_SUCCEEDED]
-        if release.number > max(kept) - _KEPT_RELEASES or release.number == max(good, default=0):
+        good = _list_targets(kept)[-1]
+        if release.number > max(kept) - _KEPT_RELEASES or release.number == good:
             raise Violation(_SPARED, f"release {release.id} is deleted")
 
     def _check_unneeded(self, row: api.ServiceRevision) -> None:
@@ -164,10 +164,23 @@ def _summarize(spec: api.ServiceSpec) -> tuple[str, object]:
 
 def check_target(view: View, request: api.RollbackStackRequest, chosen: int) -> None:
     """Check that a rollback without a number returns to the last earlier release that worked."""
-    earlier = view.releases_of(request.name)[:-1]
-    good = (one.number for one in earlier if one.result.state == api.RELEASE_STATE_SUCCEEDED)
-    if chosen != (request.to or max(good, default=0)):
+    kept = {one.number: one for one in view.releases_of(request.name)}
+    if chosen not in ([request.to] if request.to else _list_targets(kept)):
         raise Violation(_RESTORED, f"{request.name} returns to release {chosen}")
+
+
+def _list_targets(kept: Mapping[int, api.Release]) -> list[int]:
+    """Return the earlier releases that nobody has rolled back from, down to one that succeeded.
+
+    The others count only if their trial was cut short. The list ends with 0 if none succeeded.
+    """
+    number, targets = max(kept), list[int]()
+    while number := kept.get(number, api.Release()).rollback_to or number - 1:
+        one = kept.get(number, api.Release())
+        if one.result.state == api.RELEASE_STATE_SUCCEEDED:
+            break
+        targets += [number] if one.was_up else []
+    return [*targets, number]
 
 
 def release_problem(view: View, now_ns: int) -> str | None:

@@ -389,6 +389,11 @@ class Stacks(_Calls):
         request = api.StackHistoryRequest(name=name)
         return self._connection.call(lambda s: s.control.StackHistory, request).releases
 
+    def list_releases(self) -> Sequence[api.ReleaseView]:
+        """Return the serving releases and the newest release of each stack, oldest first."""
+        request = api.ListReleasesRequest()
+        return self._connection.call(lambda s: s.control.ListReleases, request).releases
+
     def rollback(self, request: api.RollbackStackRequest) -> api.RollbackStackResponse:
         """Return a stack to an earlier release, without waiting for its tasks."""
         return self._connection.call(lambda s: s.control.RollbackStack, request)

@@ -381,6 +381,7 @@ CHANNELS_MAX = 16
 CHANNEL_URL_LENGTH_MAX = 4 << 10
 # A list of problems, and a channel's row, hold at most this many.
 PROBLEMS_MAX = 1_000
+COMMIT_SUBJECT_LENGTH_MAX = 200
 
 FROM_USER = FieldLimits(
     # Leave room for the longest argument or environment variable that Linux allows (128 KiB).
@@ -404,6 +405,7 @@ FROM_USER = FieldLimits(
         # These digests are stored with an image.
         "build_digests": 128,
         "TokenRequest.description": 100,
+        "GitCommit.subject": COMMIT_SUBJECT_LENGTH_MAX,
         "LeaveVolumesRequest.service": 1 << 10,
         "CreateChannelRequest.url": CHANNEL_URL_LENGTH_MAX,
         # These are stored, or quoted by errors.

@@ -2414,6 +2414,7 @@ class DeployStackRequest(_message.Message):
     NETWORKS_FIELD_NUMBER: _builtins.int
     UNSELECTED_SERVICES_FIELD_NUMBER: _builtins.int
     SKIPPED_SERVICES_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
     prune: _builtins.bool
@@ -2444,6 +2445,8 @@ class DeployStackRequest(_message.Message):
     def skipped_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Those of `unselected_services` that the deployed services may need."""
 
+    @_builtins.property
+    def commit(self) -> _release_pb2.GitCommit: ...
     def __init__(
         self,
         *,
@@ -2459,10 +2462,11 @@ class DeployStackRequest(_message.Message):
         networks: _abc.Iterable[_network_pb2.NetworkSpec] | None = ...,
         unselected_services: _abc.Iterable[_builtins.str] | None = ...,
         skipped_services: _abc.Iterable[_builtins.str] | None = ...,
+        commit: _release_pb2.GitCommit | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "commit", b"commit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "configs", b"configs", "name", b"name", "networks", b"networks", "plan", b"plan", "prune", b"prune", "registry_auths", b"registry_auths", "request_id", b"request_id", "secrets", b"secrets", "services", b"services", "skipped_services", b"skipped_services", "unselected_services", b"unselected_services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "commit", b"commit", "configs", b"configs", "name", b"name", "networks", b"networks", "plan", b"plan", "prune", b"prune", "registry_auths", b"registry_auths", "request_id", b"request_id", "secrets", b"secrets", "services", b"services", "skipped_services", b"skipped_services", "unselected_services", b"unselected_services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__check_index: _TypeAlias = _typing.Literal["check_index"]  # noqa: Y015
     _WhichOneofArgType__check_index: _TypeAlias = _typing.Literal["_check_index", b"_check_index"]  # noqa: Y015
@@ -2476,21 +2480,27 @@ class DeployStackResponse(_message.Message):
 
     CHANGES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackChange]: ...
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Warnings about the specs, each prefixed with the service's name."""
 
+    @_builtins.property
+    def release(self) -> _release_pb2.Release:
+        """The stack's newest release. It is an earlier one if the deployment has changed nothing."""
+
     def __init__(
         self,
         *,
         changes: _abc.Iterable[Global___StackChange] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        release: _release_pb2.Release | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["release", b"release"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "release", b"release", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2521,6 +2531,12 @@ class ReleaseView(_message.Message):
 
     RELEASE_FIELD_NUMBER: _builtins.int
     CHANGES_FIELD_NUMBER: _builtins.int
+    IS_SERVING_FIELD_NUMBER: _builtins.int
+    SERVES_PARTLY_FIELD_NUMBER: _builtins.int
+    is_serving: _builtins.bool
+    """True if the stack's running tasks are this release's, whatever its result."""
+    serves_partly: _builtins.bool
+    """True if the release serves, and another release's tasks run too."""
     @_builtins.property
     def release(self) -> _release_pb2.Release:
         """The release. Its result is always set."""
@@ -2534,10 +2550,12 @@ class ReleaseView(_message.Message):
         *,
         release: _release_pb2.Release | None = ...,
         changes: _abc.Iterable[Global___StackChange] | None = ...,
+        is_serving: _builtins.bool = ...,
+        serves_partly: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["release", b"release"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "release", b"release"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "is_serving", b"is_serving", "release", b"release", "serves_partly", b"serves_partly"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2545,7 +2563,7 @@ Global___ReleaseView: _TypeAlias = ReleaseView  # noqa: Y015
 
 @_typing.final
 class StackHistoryResponse(_message.Message):
-    """The stack's last 10 releases and the newest one that succeeded, oldest first."""
+    """The stack's last 10 releases and the last one that succeeded, oldest first."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2566,6 +2584,43 @@ class StackHistoryResponse(_message.Message):
 Global___StackHistoryResponse: _TypeAlias = StackHistoryResponse  # noqa: Y015
 
 @_typing.final
+class ListReleasesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListReleasesRequest: _TypeAlias = ListReleasesRequest  # noqa: Y015
+
+@_typing.final
+class ListReleasesResponse(_message.Message):
+    """Each stack's serving releases and its newest one, oldest first, without services and changes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RELEASES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def releases(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReleaseView]: ...
+    def __init__(
+        self,
+        *,
+        releases: _abc.Iterable[Global___ReleaseView] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["releases", b"releases"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListReleasesResponse: _TypeAlias = ListReleasesResponse  # noqa: Y015
+
+@_typing.final
 class RollbackStackRequest(_message.Message):
     """Restores the services of a release atomically, and removes those that were added since."""
 
@@ -2578,7 +2633,7 @@ class RollbackStackRequest(_message.Message):
     request_id: _builtins.str
     name: _builtins.str
     to: _builtins.int
-    """The release's number. 0 means the newest release before the current one that succeeded."""
+    """The release's number. 0 means the last good release that nobody has rolled back from."""
     check_index: _builtins.int
     """The rollback is rejected if the stack changed after this store version."""
     def __init__(
@@ -2604,12 +2659,17 @@ class RollbackStackResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ROLLBACK_TO_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
     CHANGES_FIELD_NUMBER: _builtins.int
     SERVICES_FIELD_NUMBER: _builtins.int
     NOTES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     rollback_to: _builtins.int
     """The number of the restored release."""
+    @_builtins.property
+    def release(self) -> _release_pb2.Release:
+        """The stack's newest release, which has the restored release's commit."""
+
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackChange]: ...
     @_builtins.property
@@ -2626,14 +2686,15 @@ class RollbackStackResponse(_message.Message):
         self,
         *,
         rollback_to: _builtins.int = ...,
+        release: _release_pb2.Release | None = ...,
         changes: _abc.Iterable[Global___StackChange] | None = ...,
         services: _abc.Iterable[_service_pb2.ServiceSpec] | None = ...,
         notes: _abc.Iterable[_builtins.str] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["release", b"release"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "notes", b"notes", "rollback_to", b"rollback_to", "services", b"services", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "notes", b"notes", "release", b"release", "rollback_to", b"rollback_to", "services", b"services", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

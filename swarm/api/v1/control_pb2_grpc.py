@@ -317,6 +317,11 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.StackHistoryRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.StackHistoryResponse.FromString,
                 _registered_method=True)
+        self.ListReleases = channel.unary_unary(
+                '/swarm.api.v1.Control/ListReleases',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ListReleasesRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ListReleasesResponse.FromString,
+                _registered_method=True)
         self.RollbackStack = channel.unary_unary(
                 '/swarm.api.v1.Control/RollbackStack',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RollbackStackRequest.SerializeToString,
@@ -932,6 +937,12 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def StackHistory(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListReleases(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1564,6 +1575,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.StackHistory,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.StackHistoryRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.StackHistoryResponse.SerializeToString,
+            ),
+            'ListReleases': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListReleases,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ListReleasesRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ListReleasesResponse.SerializeToString,
             ),
             'RollbackStack': grpc.unary_unary_rpc_method_handler(
                     servicer.RollbackStack,
@@ -3309,6 +3325,33 @@ class Control:
             '/swarm.api.v1.Control/StackHistory',
             swarm_dot_api_dot_v1_dot_control__pb2.StackHistoryRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.StackHistoryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListReleases(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/ListReleases',
+            swarm_dot_api_dot_v1_dot_control__pb2.ListReleasesRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.ListReleasesResponse.FromString,
             options,
             channel_credentials,
             insecure,

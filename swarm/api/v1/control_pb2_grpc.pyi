@@ -106,6 +106,7 @@ class ControlStub:
     DiagnoseNetworks: _grpc.UnaryUnaryMultiCallable[_control_pb2.DiagnoseNetworksRequest, _control_pb2.DiagnoseNetworksResponse]
     DeployStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.DeployStackRequest, _control_pb2.DeployStackResponse]
     StackHistory: _grpc.UnaryUnaryMultiCallable[_control_pb2.StackHistoryRequest, _control_pb2.StackHistoryResponse]
+    ListReleases: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListReleasesRequest, _control_pb2.ListReleasesResponse]
     RollbackStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.RollbackStackRequest, _control_pb2.RollbackStackResponse]
     EndCanaries: _grpc.UnaryUnaryMultiCallable[_control_pb2.EndCanariesRequest, _control_pb2.EndCanariesResponse]
     RemoveStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveStackRequest, _control_pb2.RemoveStackResponse]
@@ -241,6 +242,7 @@ class ControlAsyncStub(ControlStub):
     DiagnoseNetworks: _aio.UnaryUnaryMultiCallable[_control_pb2.DiagnoseNetworksRequest, _control_pb2.DiagnoseNetworksResponse]  # type: ignore[assignment]
     DeployStack: _aio.UnaryUnaryMultiCallable[_control_pb2.DeployStackRequest, _control_pb2.DeployStackResponse]  # type: ignore[assignment]
     StackHistory: _aio.UnaryUnaryMultiCallable[_control_pb2.StackHistoryRequest, _control_pb2.StackHistoryResponse]  # type: ignore[assignment]
+    ListReleases: _aio.UnaryUnaryMultiCallable[_control_pb2.ListReleasesRequest, _control_pb2.ListReleasesResponse]  # type: ignore[assignment]
     RollbackStack: _aio.UnaryUnaryMultiCallable[_control_pb2.RollbackStackRequest, _control_pb2.RollbackStackResponse]  # type: ignore[assignment]
     EndCanaries: _aio.UnaryUnaryMultiCallable[_control_pb2.EndCanariesRequest, _control_pb2.EndCanariesResponse]  # type: ignore[assignment]
     RemoveStack: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveStackRequest, _control_pb2.RemoveStackResponse]  # type: ignore[assignment]
@@ -697,6 +699,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.StackHistoryRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.StackHistoryResponse, _abc.Awaitable[_control_pb2.StackHistoryResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def ListReleases(
+        self,
+        request: _control_pb2.ListReleasesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.ListReleasesResponse, _abc.Awaitable[_control_pb2.ListReleasesResponse]]: ...
 
     @_abc_1.abstractmethod
     def RollbackStack(

@@ -94,6 +94,36 @@ class ReleasedService(_message.Message):
 Global___ReleasedService: _TypeAlias = ReleasedService  # noqa: Y015
 
 @_typing.final
+class GitCommit(_message.Message):
+    """The commit of the checkout from which a release was deployed. The client reports it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    IS_DIRTY_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    """The full hash, in hexadecimal."""
+    subject: _builtins.str
+    """The first line of the commit's message."""
+    is_dirty: _builtins.bool
+    """True if the checkout had changed files, or new ones that Git doesn't ignore."""
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        subject: _builtins.str = ...,
+        is_dirty: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "is_dirty", b"is_dirty", "subject", b"subject"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GitCommit: _TypeAlias = GitCommit  # noqa: Y015
+
+@_typing.final
 class Release(_message.Message):
     """The services of a stack after a deployment or a rollback."""
 
@@ -128,6 +158,8 @@ class Release(_message.Message):
     ROLLBACK_TO_FIELD_NUMBER: _builtins.int
     RESULT_FIELD_NUMBER: _builtins.int
     REGISTRY_AUTHS_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
+    WAS_UP_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """The table's key, in the form "<stack>.<number>"."""
     stack: _builtins.str
@@ -137,6 +169,8 @@ class Release(_message.Message):
     """The author, as in ServiceRevision."""
     rollback_to: _builtins.int
     """The number of the release that this one restored. It is 0 for a deployment."""
+    was_up: _builtins.bool
+    """True if the release was replaced before its trial had ended, but all its replicas were up."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -155,6 +189,10 @@ class Release(_message.Message):
     def registry_auths(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Maps service names to their registry logins, for a rollback. The API never returns them."""
 
+    @_builtins.property
+    def commit(self) -> Global___GitCommit:
+        """Unset if the project wasn't in Git. A rollback has the commit of the release that it restored."""
+
     def __init__(
         self,
         *,
@@ -167,10 +205,12 @@ class Release(_message.Message):
         rollback_to: _builtins.int = ...,
         result: Global___ReleaseResult | None = ...,
         registry_auths: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        commit: Global___GitCommit | None = ...,
+        was_up: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "result", b"result"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "meta", b"meta", "result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "meta", b"meta", "number", b"number", "registry_auths", b"registry_auths", "result", b"result", "rollback_to", b"rollback_to", "services", b"services", "stack", b"stack", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "id", b"id", "meta", b"meta", "number", b"number", "registry_auths", b"registry_auths", "result", b"result", "rollback_to", b"rollback_to", "services", b"services", "stack", b"stack", "was_up", b"was_up", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

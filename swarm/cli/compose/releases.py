@@ -15,17 +15,20 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, time_ago
 from swarm.cli.service.change_flags import plan_flags, waiting_flags, warn_of_unused_timeout
 from swarm.cli.service.plan import show_plan
-from swarm.client.operations.history import describe_release, describe_result
+from swarm.client.operations.history import describe_release, describe_result, describe_role
 from swarm.model.docker.json_values import rfc3339_nano
+from swarm.model.messages import copy_with
+from swarm.model.stacks.releases import name_commit, name_release
 from swarm.model.units import ellipsis
 
 _TABLE = (
-    "table {{.Release}}{{if .Current}} *{{end}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t"
+    "table {{.Release}}\t{{.Status}}\t{{.Commit}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t"
     "{{.Result}}{{if .Reason}}: {{.Reason}}{{end}}\t{{.Changes}}"
 )
 _COLUMNS = (
     Column("Release", "RELEASE"),
-    Column("Current", ""),
+    Column("Status", "STATUS"),
+    Column("Commit", "COMMIT"),
     Column("CreatedSince", "CREATED"),
     Column("CreatedAt", "CREATED AT"),
     Column("CreatedBy", "CREATED BY"),
@@ -47,7 +50,8 @@ def history(session: Session, name: str, format: str | None, no_trunc: bool, qui
     rows = [
         {
             "Release": view.release.number,
-            "Current": view.release.number == max(numbers),
+            "Status": describe_role(view),
+            "Commit": name_commit(view.release.commit),
             "CreatedAt": rfc3339_nano(view.release.meta.created_at_ns),
             "CreatedSince": time_ago(view.release.meta.created_at_ns),
             "CreatedBy": view.release.who,
@@ -58,7 +62,8 @@ def history(session: Session, name: str, format: str | None, no_trunc: bool, qui
         for view in reversed(views)
     ]
     if not quiet and format in (None, "table"):
-        format = _TABLE
+        has_commits = any(row["Commit"] for row in rows)
+        format = _TABLE if has_commits else _TABLE.replace("{{.Commit}}\t", "")
     print_list(rows, _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc, quiet_field="Release")
 
 
@@ -73,7 +78,7 @@ def _parse_release(text: str) -> int:
 @click.option(
     "--to",
     type=Value("uint", _parse_release),
-    help="Return to this release (default: the newest earlier one that succeeded)",
+    help="Return to this release (default: the last good one)",
 )
 @waiting_flags
 @plan_flags
@@ -95,7 +100,8 @@ def rollback(
         return show_plan(session.client, [api.PlannedChange(rollback_stack=request)], format)
     answer = session.client.stacks.rollback(request)
     if not quiet:
-        click.echo(f"Returning stack {name} to release {answer.rollback_to}")
+        restored = copy_with(answer.release, number=answer.rollback_to)
+        click.echo(f"Returning stack {name} to {name_release(restored)}")
         print_changes(answer.changes)
     for note in answer.notes:
         click.echo(note, err=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from typing import Any
 
 import click
@@ -16,8 +16,10 @@ from swarm.cli.service.list import print_services
 from swarm.cli.service.logs import log_flags, print_logs
 from swarm.cli.service.tasks import list_tasks, task_flags
 from swarm.client.operations.filters import matcher
+from swarm.client.operations.history import summarize_releases
 from swarm.client.operations.names import natural_key
 from swarm.client.operations.services import require_services, services_of, stack_name
+from swarm.model.stacks.releases import name_commit
 
 stack = DockerGroup(
     "stack",
@@ -42,13 +44,24 @@ stack = DockerGroup(
 def ls(session: Session, format: str | None) -> None:
     services = session.client.services.list()
     counts = Counter(name for view in services if (name := stack_name(view)))
+    views_by_stack = defaultdict[str, list[api.ReleaseView]](list)
+    for view in session.client.stacks.list_releases():
+        views_by_stack[view.release.stack].append(view)
     rows = [
-        {"Name": name, "Services": str(counts[name]), "Orchestrator": "Swarm"}
+        {
+            "Name": name,
+            "Services": str(counts[name]),
+            "Serving": summarize_releases(views) if (views := views_by_stack[name]) else "",
+            "Commit": next((name_commit(v.release.commit) for v in views if v.is_serving), ""),
+            "Orchestrator": "Swarm",
+        }
         for name in sorted(counts, key=natural_key)
     ]
     columns = (
         Column("Name", "NAME"),
         Column("Services", "SERVICES"),
+        Column("Serving", "SERVING RELEASE", default=any(row["Serving"] for row in rows)),
+        Column("Commit", "COMMIT", default=any(row["Commit"] for row in rows)),
         Column("Orchestrator", "ORCHESTRATOR", default=False),
     )
     print_list(rows, columns, format=format)

@@ -39,6 +39,26 @@ def describe_result(release: api.Release) -> str:
     return name.removeprefix("RELEASE_STATE_").lower().replace("_", " ")
 
 
+def describe_role(view: api.ReleaseView) -> str:
+    """Return "serving", "partly serving", "not serving", "starting" or "only tried"."""
+    if view.is_serving:
+        return "partly serving" if view.serves_partly else "serving"
+    state = view.release.result.state
+    if state == api.RELEASE_STATE_SUCCEEDED or view.release.was_up:
+        return "not serving"
+    return "starting" if state == api.RELEASE_STATE_IN_PROGRESS else "only tried"
+
+
+def summarize_releases(views: Sequence[api.ReleaseView]) -> str:
+    """Return a text such as "11 (12 failed)" for a stack's serving releases and its newest one."""
+    text = " and ".join(str(view.release.number) for view in views if view.is_serving) or "none"
+    newest = views[-1].release
+    if newest.result.state == api.RELEASE_STATE_SUCCEEDED:
+        return text
+    number = "" if text == str(newest.number) else f"{newest.number} "
+    return f"{text} ({number}{describe_result(newest)})"
+
+
 def describe_release(view: api.ReleaseView, numbers: Collection[int]) -> str:
     """Say what a release has changed. `numbers` are those of the stack's stored releases."""
     release = view.release

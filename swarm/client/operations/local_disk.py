@@ -5,16 +5,17 @@ from __future__ import annotations
 import errno
 import os
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 
+from swarm import api
 from swarm.client.operations.tree_archives import stamp_tree
 from swarm.compose.disk import GIT_FOLDER, Status
 from swarm.host import regular_file
+from swarm.model.limits import COMMIT_SUBJECT_LENGTH_MAX
 
 # In CI a checkout often belongs to another user. Its settings must not make Git run a program.
-_LIST_TRACKED = ("git", "-c", "safe.directory=*", "-c", "core.fsmonitor=", "ls-files", "-z")
-# In a partial clone, Git would fetch missing objects with a command from those settings.
-_NO_FETCH = {"GIT_ALLOW_PROTOCOL": ""}
+_GIT = ("git", "-c", "safe.directory=*", "-c", "core.fsmonitor=", "--no-optional-locks")
 
 
 class LocalDisk:
@@ -49,12 +50,38 @@ class LocalDisk:
     def list_tracked(self, folder: str) -> list[str]:
         if self._checkout is None or not os.access(folder, os.X_OK):
             return []
-        # A hook has GIT_DIR, with which Git would take each folder for the top of the checkout.
-        env = {key: value for key, value in os.environ.items() if not key.startswith("GIT_")}
         try:
-            listed = subprocess.run(
-                _LIST_TRACKED, cwd=folder, env=env | _NO_FETCH, capture_output=True, check=False
-            )
+            return os.fsdecode(_run_git(folder, "ls-files", "-z")).split("\0")[:-1]
         except FileNotFoundError:
             raise OSError(errno.ENOENT, "Install Git to tell settings from data", folder) from None
-        return os.fsdecode(listed.stdout).split("\0")[:-1]
+
+
+def read_commit(folder: str) -> api.GitCommit | None:
+    """Return the commit of the project in a folder, or None if Git doesn't know the project."""
+    with suppress(OSError):
+        if not LocalDisk(folder).list_tracked(folder):
+            return None
+        shown = _run_git(folder, "log", "-1", "--no-show-signature", "--format=%H %s")
+        commit_id, _, subject = shown.decode(errors="replace").strip().partition(" ")
+        if commit_id:
+            subject = subject[:COMMIT_SUBJECT_LENGTH_MAX]
+            return api.GitCommit(id=commit_id, subject=subject, is_dirty=_is_dirty(folder))
+    return None
+
+
+def _is_dirty(folder: str) -> bool:
+    # To compare a file, Git would run the filters that the checkout's settings name.
+    listed = _run_git(folder, "config", "-z", "--name-only", "--get-regexp", r"^filter\.")
+    keys = os.fsdecode(listed).split("\0")[:-1]
+    blanked = [f"--config-env={key}=EMPTY" for key in keys]
+    return bool(_run_git(folder, *blanked, "status", "--porcelain", "--ignore-submodules=dirty"))
+
+
+def _run_git(folder: str, *arguments: str) -> bytes:
+    """Return Git's output, which is empty if the command fails."""
+    # A hook has GIT_DIR, with which Git would take each folder for the top of the checkout.
+    env = {key: value for key, value in os.environ.items() if not key.startswith("GIT_")}
+    # In a partial clone, Git would fetch missing objects with a command from the settings.
+    env |= {"GIT_ALLOW_PROTOCOL": "", "EMPTY": ""}
+    command = (*_GIT, *arguments)
+    return subprocess.run(command, cwd=folder, env=env, capture_output=True, check=False).stdout

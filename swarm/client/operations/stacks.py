@@ -18,6 +18,7 @@ from swarm.client.operations.digests import keep_image, pin_images
 from swarm.client.operations.domains import require_https, wait_for_certificates
 from swarm.client.operations.images import find_image
 from swarm.client.operations.imports import import_files
+from swarm.client.operations.local_disk import read_commit
 from swarm.client.operations.project_files import resolve_files
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stack_builds import UNBUILT_ID, build_stack, full_name, plan_builds
@@ -178,6 +179,7 @@ def send_stack(
 ) -> api.DeployStackResponse:
     """Deploy a stack whose images are pinned and built."""
     request = deploy_request(stack, prune=prune, check_index=check_index)
+    request.MergeFrom(api.DeployStackRequest(commit=read_commit(stack.folder)))
     if login is not None:
         logins = {s.annotations.name: login(s.task.container.image) for s in stack.services}
         request.registry_auths.update({name: auth for name, auth in logins.items() if auth})

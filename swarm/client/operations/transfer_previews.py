@@ -96,13 +96,15 @@ def _describe_release(client: Client, restore: api.Transfer) -> list[str]:
     text = f"Release {number} of {stack} ran when the backup was taken."
     # A rollback gives a new number to the services of an earlier release.
     origin_by_number: dict[int, int] = {}
+    current = 0
     with suppress(NotFoundError):
         for view in client.stacks.history(stack):
+            current = view.release.number if view.is_serving else current
             source = view.release.rollback_to or view.release.number
             origin_by_number[view.release.number] = origin_by_number.get(source, source)
     if restore.owner.name != stack or number not in origin_by_number:
         return [text]
-    current = max(origin_by_number)
+    current = current or max(origin_by_number)
     if origin_by_number[number] != origin_by_number[current]:
         text += (
             f" Release {current} runs now. To return to the old one too, run "

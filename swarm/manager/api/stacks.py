@@ -3,6 +3,7 @@
 import time
 
 from swarm import api
+from swarm.host.background import cooperative_iter
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.controlapi import canaries, releases, stack, stack_copies, stack_rollback
@@ -11,6 +12,7 @@ from swarm.manager.core.controlapi.node_support import warn_of_missing_names
 from swarm.manager.core.controlapi.release_result import specs_of
 from swarm.manager.core.controlapi.service import find_warnings_of_all
 from swarm.manager.core.requests.requests import RequestIds
+from swarm.manager.core.store.kinds import redacted
 from swarm.model.images.login import restrict_to_registry
 from swarm.model.services.autoscaling import warn_of_ignored_count
 from swarm.model.services.defaults import REPLICAS
@@ -38,6 +40,16 @@ class StackMethods(ControlRequests):
         found = releases.history(self.store, request.name, time.time_ns())
         return api.StackHistoryResponse(releases=found)
 
+    async def ListReleases(
+        self, request: api.ListReleasesRequest, context: CallContext
+    ) -> api.ListReleasesResponse:
+        await self.read(context)
+        answer = api.ListReleasesResponse()
+        names = sorted({release.stack for release in self.store.rows(api.Release)})
+        async for name in cooperative_iter(names, 1):
+            answer.releases.extend(releases.summarize(self.store, name, time.time_ns()))
+        return answer
+
     @on_leader
     async def RollbackStack(
         self, request: api.RollbackStackRequest, caller: api.Caller
@@ -53,12 +65,14 @@ class StackMethods(ControlRequests):
             return transaction
 
         warnings = await self.change_services(caller, request.request_id, build)
+        newest = redacted(releases.require_releases(self.store, request.name)[-1])
         if answers:
             answers[-1].warnings.extend(warnings)
+            answers[-1].release.CopyFrom(newest)
             return answers[-1]
         # The client has retried a rollback that had already succeeded.
-        newest = releases.require_releases(self.store, request.name)[-1]
         return api.RollbackStackResponse(
+            release=newest,
             rollback_to=request.to or newest.rollback_to or newest.number,
             changes=self._current_services(request.name),
             services=specs_of(self.store, newest).values(),
@@ -145,7 +159,9 @@ class StackMethods(ControlRequests):
         )
         warnings += warn_of_missing_names(self.store, sent)
         return api.DeployStackResponse(
-            changes=changes or self._current_services(request.name), warnings=warnings
+            changes=changes or self._current_services(request.name),
+            warnings=warnings,
+            release=next(map(redacted, self.store.releases_of(request.name)[-1:]), None),
         )
 
     def _current_services(self, name: str) -> list[api.StackChange]:

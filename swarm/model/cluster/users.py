@@ -33,6 +33,7 @@ _ACTION_BY_METHOD = {
     "ServiceHistory": "service history",
     "ServiceLogs": "service logs",
     "StackHistory": "stack history",
+    "ListReleases": "stack ls",
     "UnlockKey": "unlock-key",
     "WriteFiles": "cp",
 }

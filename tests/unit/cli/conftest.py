@@ -329,6 +329,9 @@ class Manager(ControlServicer, DaemonServicer):
         found = self._service(request.reference, context)
         return api.GetServiceResponse(service=self._service_view(found))
 
+    def ListReleases(self, request: Any, context: Any) -> Any:
+        return api.ListReleasesResponse()
+
     def ListServices(self, request: Any, context: Any) -> Any:
         self._enter("ListServices", request, context)
         views = [self._service_view(key) for key in self.cluster.services]

@@ -118,15 +118,19 @@ def test_stack_history_shows_results_and_changes(manager_class, start, monkeypat
         release(2, api.RELEASE_STATE_FAILED, api.STACK_ACTION_UPDATED, "s_job failed"),
         release(3, api.RELEASE_STATE_IN_PROGRESS, api.STACK_ACTION_REMOVED, rollback_to=1),
     ]
+    views[0].is_serving = True
+    views[0].release.commit.MergeFrom(api.GitCommit(id="3f2a81c9", subject="Add"))
     answer = api.StackHistoryResponse(releases=views)
     monkeypatch.setattr(manager_class, "StackHistory", lambda *_: answer)
     assert swarmctl("-H", start().host, "stack", "history", "s").out == (
-        "RELEASE   CREATED         CREATED BY   RESULT                 CHANGES\n"
-        "3 *       2 minutes ago   ann          in progress            "
-        "rollback to 1; job, web: removed\n"
-        "2         2 minutes ago   ann          failed: s_job failed   "
-        "job, web: ~ Image: app:1 -> app:2\n"
-        "1         2 minutes ago   ann          succeeded              job, web: created\n"
+        "RELEASE   STATUS       COMMIT          CREATED         CREATED BY   "
+        "RESULT                 CHANGES\n"
+        "3         starting                     2 minutes ago   ann          "
+        "in progress            rollback to 1; job, web: removed\n"
+        "2         only tried                   2 minutes ago   ann          "
+        "failed: s_job failed   job, web: ~ Image: app:1 -> app:2\n"
+        '1         serving      3f2a81c "Add"   2 minutes ago   ann          '
+        "succeeded              job, web: created\n"
     )
 
 
@@ -151,7 +155,7 @@ def test_author_names_the_person_behind_root(
     monkeypatch.setattr(manager_class, "ListServices", list_services)
     for name in ("USER", "SUDO_USER", "SWARM_USER", "SSH_CONNECTION"):
         monkeypatch.setenv(name, environment.get(name, ""))
-    assert swarmctl("-H", start().host, "stack", "ls").code == 0
+    assert swarmctl("-H", start().host, "service", "ls").code == 0
     assert describe_author("root", claimed[0]) == author
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from swarm import api
 from swarm.client.operations.imports import group_by_place
-from swarm.client.operations.local_disk import LocalDisk
+from swarm.client.operations.local_disk import LocalDisk, read_commit
 from swarm.client.operations.stacks import load_stack
 from swarm.compose.errors import PathsError
 from swarm.compose.file_mounts import apply_project_files
@@ -155,6 +155,29 @@ def test_settings_of_a_checkout_run_no_program(project: Project):
     project.write("conf/b.ini")
     assert "./conf has files" in project.refuse("./conf:/conf")
     assert not (project.folder / "ran").exists()
+
+
+@needs("git")
+def test_commit_is_read_without_running_a_filter(project: Project, monkeypatch):
+    folder = str(project.folder)
+    project.track("conf/a.ini")
+    assert read_commit(folder) is None
+    script = """
+        git add . && git -c user.name=a -c user.email=a@b commit -qm "Add notes" -m Body
+        echo '* filter=x' >.git/info/attributes
+        git config filter.x.clean "touch $PWD/ran; cat"
+        git config filter.x.required true
+        touch -d 2001-01-01 conf/a.ini
+    """
+    subprocess.run(["sh", "-ec", script], cwd=folder, check=True)
+    commit = read_commit(folder)
+    assert (len(commit.id), commit.subject, commit.is_dirty) == (40, "Add notes", False)
+    project.write("new/migration")
+    assert read_commit(folder).is_dirty
+    assert read_commit(f"{folder}/new") is None
+    assert not (project.folder / "ran").exists()
+    monkeypatch.setenv("PATH", "")
+    assert read_commit(folder) is None
 
 
 @needs("git")

@@ -72,7 +72,7 @@ def _release_before(
     There is none if a canary or its old version came from `service update` or Docker's client.
     """
     kept = view.releases_of(request.stack)
-    good = releases.newest_succeeded(kept[:-1])
+    good = releases.rollback_target(view, request.stack)
     if good is None:
         return 0
     old, new = specs_of(view, good), specs_of(view, kept[-1])

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from swarm import api
 from swarm.manager.core.controlapi.release_result import (
@@ -11,16 +12,26 @@ from swarm.manager.core.controlapi.release_result import (
     specs_of,
     without_restarts,
 )
+from swarm.manager.core.controlapi.serving import serving_releases
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
+from swarm.manager.core.orchestrator.health_criteria import criteria_of
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import redacted
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
 from swarm.model.messages import copy_with
+from swarm.model.services.health import Phase, judge_service
 from swarm.model.services.modes import is_scaled_to_zero
+from swarm.model.services.tasks import has_failed
+from swarm.model.services.updates import has_canary
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, stack_of
+from swarm.model.units import blank_unprintable
 
 # Each release keeps its images on the nodes' disks. Helm keeps the same number.
 KEPT_RELEASES = 10
+# Git names a commit by SHA-1 or by SHA-256.
+_COMMIT_ID = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
+_NO_SPEC = api.ServiceSpec()
+_ALL_UP = (Phase.UPDATING, Phase.STOPPING, Phase.ON_TRIAL, Phase.CONVERGED)
 
 
 def new_release(
@@ -45,6 +56,13 @@ def new_release(
     )
 
 
+def checked_commit(commit: api.GitCommit) -> api.GitCommit:
+    """Return a client's commit as it is safe to print. Raise InvalidRequest if its id is wrong."""
+    if not _COMMIT_ID.fullmatch(commit.id):
+        raise InvalidRequest("The release's commit isn't a full hash of Git. Leave it out.")
+    return copy_with(commit, subject=blank_unprintable(commit.subject))
+
+
 def is_news(before: View, after: View, release: api.Release, names: Collection[str]) -> bool:
     """Return True if the release changes one of the named services, and so has to be recorded.
 
@@ -53,7 +71,7 @@ def is_news(before: View, after: View, release: api.Release, names: Collection[s
     earlier = before.releases_of(release.stack)
     recorded = specs_of(before, earlier[-1]) if earlier else {}
     deployed = specs_of(after, release)
-    was_good = newest_succeeded(earlier[-1:]) is not None
+    was_good = any(map(_has_succeeded, earlier[-1:]))
     for name in names:
         row = before.service_by_name(name)
         old = before.spec(row.id, row.revision) if row is not None else None
@@ -75,7 +93,7 @@ def record(before: View, release: api.Release, now_ns: int) -> list[api.Change]:
     last = _with_final_result(before, earlier[-1], now_ns)
     changes.append(replacement_of(last))
     # However many bad releases follow, there must be a way back to the last good one.
-    good = newest_succeeded([*earlier[:-1], last])
+    good = next(filter(_has_succeeded, _walk_back([*earlier[:-1], last, release])), None)
     expired = [old for old in earlier[: 1 - KEPT_RELEASES] if old != good]
     return changes + [deletion_of(api.TABLE_RELEASE, old.id) for old in expired]
 
@@ -105,13 +123,55 @@ def preserve_results(view: View, transaction: api.Transaction, now_ns: int) -> N
 def _with_final_result(view: View, release: api.Release, now_ns: int) -> api.Release:
     final = copy_with(release)
     final.result.CopyFrom(result_of(view, release, now_ns))
-    final.result.state = final.result.state or api.RELEASE_STATE_UNFINISHED
+    if final.result.state == api.RELEASE_STATE_IN_PROGRESS:
+        final.result.state = api.RELEASE_STATE_UNFINISHED
+        rows = filter(None, (view.service(entry.service_id) for entry in release.services))
+        final.was_up = all(_is_up(view, row, now_ns) for row in rows)
     return final
 
 
-def newest_succeeded(replaced: Iterable[api.Release]) -> api.Release | None:
-    succeeded = (row for row in replaced if row.result.state == api.RELEASE_STATE_SUCCEEDED)
-    return max(succeeded, key=lambda row: row.number, default=None)
+def _is_up(view: View, service: api.Service, now_ns: int) -> bool:
+    health = judge_service(criteria_of(view, service, now_ns), view.tasks_of_service(service.id))
+    return health.phase in _ALL_UP and not has_canary(service)
+
+
+def _has_succeeded(release: api.Release) -> bool:
+    return release.result.state == api.RELEASE_STATE_SUCCEEDED
+
+
+def rollback_target(view: View, stack: str) -> api.Release | None:
+    """Return the release that a rollback restores by default, which is the last good one."""
+    kept = view.releases_of(stack)
+    restored = {release.rollback_to for release in kept}
+    for release in _walk_back(kept):
+        # A release whose trial was cut short gets one more, and that rollback's result counts.
+        is_untried = release.was_up and release.number not in restored
+        if _has_succeeded(release) or (is_untried and _has_not_crashed(view, release)):
+            return release
+    return None
+
+
+def _walk_back(kept: Sequence[api.Release]) -> Iterator[api.Release]:
+    """Yield the releases before the newest, except those that a rollback has jumped over."""
+    number_max = kept[-1].number if kept else 0
+    for release in reversed(kept):
+        if release.number <= number_max:
+            number_max = release.rollback_to or release.number
+            if release is not kept[-1]:
+                yield release
+
+
+def _has_not_crashed(view: View, release: api.Release) -> bool:
+    """Return True if none of the release's tasks has failed, also after the release's end."""
+    if not all(view.service(entry.service_id) for entry in release.services):
+        return False  # A removed service's failures are forgotten.
+    specs = specs_of(view, release)
+    return not any(
+        task.meta.updated_at_ns > release.meta.created_at_ns
+        and runs_alike(specs[entry.name], view.spec(task.service_id, task.revision) or _NO_SPEC)
+        for entry in release.services
+        for task in filter(has_failed, view.tasks_of_service(entry.service_id))
+    )
 
 
 def require_releases(view: View, stack: str) -> list[api.Release]:
@@ -129,13 +189,32 @@ def require_releases(view: View, stack: str) -> list[api.Release]:
 def history(view: View, stack: str, now_ns: int) -> Iterator[api.ReleaseView]:
     """Yield the stack's releases with their results and changes, oldest first."""
     specs_by_number: dict[int, dict[str, api.ServiceSpec]] = {0: {}}
+    serving = serving_releases(view, stack)
     for release in require_releases(view, stack):
         specs = specs_by_number[release.number] = specs_of(view, release)
         previous = specs_by_number.get(release.number - 1)
-        shown = api.ReleaseView(release=redacted(release))
-        shown.release.result.CopyFrom(result_of(view, release, now_ns))
+        shown = _view_of(view, release, serving, now_ns)
         shown.changes.extend(_changes_between(previous, specs) if previous is not None else ())
         yield shown
+
+
+def summarize(view: View, stack: str, now_ns: int) -> Iterator[api.ReleaseView]:
+    """Yield the stack's serving releases and its newest one, oldest first, without services."""
+    kept, serving = view.releases_of(stack), serving_releases(view, stack)
+    for release in kept:
+        if release in serving or release is kept[-1]:
+            shown = _view_of(view, release, serving, now_ns)
+            shown.release.ClearField("services")
+            yield shown
+
+
+def _view_of(
+    view: View, release: api.Release, serving: Collection[api.Release], now_ns: int
+) -> api.ReleaseView:
+    shown = api.ReleaseView(release=redacted(release), is_serving=release in serving)
+    shown.serves_partly = shown.is_serving and len(serving) > 1
+    shown.release.result.CopyFrom(result_of(view, release, now_ns))
+    return shown
 
 
 def _changes_between(

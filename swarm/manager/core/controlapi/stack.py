@@ -84,7 +84,8 @@ def deploy(
         name = spec.annotations.name
         with prefix_errors(f"service {name}"):
             work.deploy_service(spec, request.registry_auths.get(name, ""))
-    work.record_release(now_ns)
+    commit = releases.checked_commit(request.commit) if request.commit.ByteSize() else None
+    work.record_release(now_ns, commit)
     if work.changes:
         work.remove_unused()
     order = {spec.annotations.name: number for number, spec in enumerate(specs)}
@@ -264,10 +265,14 @@ class Deployment:
             )
         return name
 
-    def record_release(self, now_ns: int, rollback_to: int = 0) -> bool:
+    def record_release(
+        self, now_ns: int, commit: api.GitCommit | None, rollback_to: int = 0
+    ) -> bool:
         """Add a release after all services have been deployed. Return False if it has no news."""
         services = self.draft.services_of_stack(self.stack)
         release = releases.new_release(self.draft, self.stack, services, self.who, rollback_to)
+        if commit is not None and commit.id:
+            release.commit.CopyFrom(commit)
         names = [change.name for change in self.done if change.table == api.TABLE_SERVICE]
         if not releases.is_news(self.view, self.draft, release, names):
             return False

@@ -38,7 +38,8 @@ def rollback(
     stack.check_name(request.name)
     target = _find_target(view, request)
     specs = _restorable_specs(view, target)
-    has_succeeded = result_of(view, target, now_ns).state == api.RELEASE_STATE_SUCCEEDED
+    state = result_of(view, target, now_ns).state
+    has_succeeded = target.was_up or state == api.RELEASE_STATE_SUCCEEDED
     one_shots = one_shot_names(specs)
     work = stack.Deployment(view, request.name, ids, who)
     if request.HasField("check_index"):
@@ -52,7 +53,7 @@ def rollback(
     for name, spec in specs.items():
         with stack.prefix_errors(f"service {name}"):
             _restore_service(work, ids, spec, has_succeeded, is_one_shot=name in one_shots)
-    has_release = work.record_release(now_ns, rollback_to=target.number)
+    has_release = work.record_release(now_ns, target.commit, rollback_to=target.number)
     answer = api.RollbackStackResponse(
         rollback_to=target.number, changes=work.done, services=specs.values()
     )
@@ -71,8 +72,9 @@ def _find_target(view: View, request: api.RollbackStackRequest) -> api.Release:
         target = next((release for release in kept if release.number == request.to), None)
         problem = f"Stack {request.name} has no release {request.to}."
     else:
-        target = releases.newest_succeeded(kept[:-1])
-        problem = f"Stack {request.name} has no earlier release that succeeded."
+        target = releases.rollback_target(view, request.name)
+        problem = f"Stack {request.name} has no earlier release that succeeded"
+        problem += " and wasn't rolled back." if any(one.rollback_to for one in kept) else "."
     if target is None:
         raise FailedPrecondition(f"{problem} {hint}")
     return target

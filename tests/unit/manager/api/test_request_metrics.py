@@ -72,4 +72,4 @@ async def test_all_methods_with_all_codes_make_few_series() -> None:
             with suppress(grpc.aio.AioRpcError):
                 await (anext(call) if name in STREAMED_METHODS else call)
     assert sum(counts_of(metrics).values()) == len(CONTROL_METHODS) * len(grpc.StatusCode)
-    assert sum(len(metric.samples) for metric in metrics.collect()) <= 290
+    assert sum(len(metric.samples) for metric in metrics.collect()) <= 300

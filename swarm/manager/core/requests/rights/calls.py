@@ -44,7 +44,7 @@ _METHODS_BY_ROLE = {
         GetService ListServices ServiceHistory StackHistory GetTask ListTasks ServiceLogs Explain
         GetSecret ListSecrets GetConfig ListConfigs GetNetwork ListNetworks DiagnoseNetworks
         GetImage ListImages ListVolumes ListGenerations ListBackups ListCoverage ListTransfers
-        ListBackupTargets
+        ListBackupTargets ListReleases
         Stats GetUsage DiskUsage Watch WatchProblems Events RemoveToken
     """,
     api.USER_ROLE_DEPLOYER: """

@@ -50,7 +50,7 @@ PUBLIC_TYPES: frozenset[type[Message]] = frozenset({
     # The handlers of these answers return only what concerns the caller.
     api.GetCallerResponse, api.AuditResponse, api.ListCoverageResponse, api.GenerationView,
     # `check_call` has made sure that these parts are about the caller's own objects.
-    api.ReleaseView, api.VolumeBackup, api.VolumeRemoval, api.ResolvedImage,
+    api.VolumeBackup, api.VolumeRemoval, api.ResolvedImage,
     api.AttachOutput, api.PathStat, api.ProcessRow, api.ContextQuery,
 })  # fmt: skip
 
@@ -109,6 +109,9 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.PlacedTask: "task hostname node_down",
     api.PlannedObject: "id name old_service new_service",
     api.StackChange: "table id name action before after",
+    api.ReleaseView: "release is_serving serves_partly",
+    api.Release: "stack number rollback_to result",
+    api.ReleaseResult: "state",
     api.WatchProblemsResponse: "problems",
     api.Problem: "id subject subject_id name stack is_warning since_ns episode cause_id task_id",
     api.WatchEvent: "object deleted",
@@ -218,6 +221,10 @@ class _Reader:
                 stack = stack_of_annotations(message.spec.annotations)
             case api.ServiceSpec():
                 stack = stack_of_annotations(message.annotations)
+            case api.ReleaseView():
+                stack = message.release.stack
+            case api.Release():
+                stack = message.stack
             case api.LogLine():
                 # The stream was checked, but an admin may have moved its service to another stack.
                 task = view.task(message.task_id)

@@ -5,6 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from swarm import api
+from swarm.client.operations.history import summarize_releases
 from swarm.manager.core.controlapi import (
     images,
     releases,
@@ -13,10 +14,12 @@ from swarm.manager.core.controlapi import (
     volumes,
 )
 from swarm.manager.core.controlapi.networks import remove as remove_network
+from swarm.manager.core.controlapi.serving import serving_releases
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store.retention import KEPT_REVISIONS
 from swarm.model.images.login import Login
 from swarm.model.messages import copy_with
+from swarm.model.stacks.releases import name_release
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL
 from tests.support.cores.releases import (
     FAILED,
@@ -413,8 +416,9 @@ def test_rollback_does_not_wait_for_a_broken_dependency(shop):
 
 
 def test_rollback_to_an_unproved_release_runs_its_migration(shop):
-    shop.deploy(*with_migration("v1"), seconds=1)
-    shop.deploy(*with_migration("v2"))
+    shop.stuck_images.add("stuck")
+    shop.deploy(*with_migration("v1"), spec("mail", "stuck"))
+    shop.deploy(*with_migration("v2"), spec("mail", "stuck"))
     shop.started.clear()
     assert "Release 1 didn't succeed" in shop.rollback(to=1).notes[0]
     assert shop.started == [("migrate", "v1"), ("web", "v1")]
@@ -584,3 +588,86 @@ def test_release_from_a_wrong_clock_still_has_its_trial() -> None:
     shop.stuck_images.clear()
     shop.pass_time(2)
     assert reason(shop) == "web hasn't run long enough"
+
+
+def test_rollback_skips_a_release_that_was_rolled_back(shop):
+    for image in ("v1", "v2", "v3"):
+        shop.deploy(spec("web", image))
+    assert [shop.rollback().rollback_to for _ in range(2)] == [2, 2]
+    shop.rollback(to=1)
+    assert shop.rollback().rollback_to == 1
+    shop.rollback(to=3)
+    shop.deploy(spec("web", "bad"))
+    shop.rollback()
+    assert shop.images() == {"web": "v3"}
+
+
+def test_rollback_returns_to_a_release_replaced_in_its_trial(shop):
+    shop.deploy(*with_migration("v1"))
+    shop.deploy(*with_migration("v2"), seconds=2)
+    shop.deploy(*with_migration("v3", "bad"))
+    shop.started.clear()
+    assert (shop.results()[2], shop.rollback().rollback_to) == (api.RELEASE_STATE_UNFINISHED, 2)
+    assert (shop.images()["web"], shop.started) == ("v2", [])
+
+
+def test_unproved_release_gets_only_one_rollback(shop):
+    shop.deploy(spec("web"))
+    shop.deploy(spec("web", "v2"), seconds=2)
+    shop.deploy(spec("web", "v3"))
+    shop.stuck_images.add("v2")
+    assert [shop.rollback().rollback_to for _ in range(2)] == [2, 1]
+
+
+def test_rollback_has_the_commit_that_it_restores(shop):
+    shop.deploy(spec("web"), commit={"id": "a" * 40, "subject": "Add\x1bnotes", "is_dirty": True})
+    shop.deploy(spec("web", "v2"))
+    shop.rollback()
+    assert list(map(name_release, shop.store.releases_of("shop"))) == [
+        'release 1 (aaaaaaa-dirty "Add notes")',
+        "release 2",
+        'release 3 (aaaaaaa-dirty "Add notes")',
+    ]
+    with pytest.raises(InvalidRequest, match="isn't a full hash"):
+        shop.deploy(spec("web"), commit={"id": "main"})
+
+
+BACK = api.UpdateConfig(parallelism=1, failure_action=api.UPDATE_FAILURE_ACTION_ROLLBACK)
+RELABELLED = spec("db")
+RELABELLED.annotations.labels["port"] = "81"
+
+
+@pytest.mark.parametrize(
+    ("specs", "expected"),
+    [
+        (with_migration("v2"), "2"),
+        (with_migration("v2", "bad"), "1 (2 failed)"),
+        (with_migration("v1", "bad"), "1 (2 failed)"),
+        (with_migration("bad", "v2"), "1 (2 failed)"),
+        ([spec("db", "bad", update=BACK)], "1 (2 failed)"),
+        ([spec("mail", "bad")], "1 (2 failed)"),
+        ([spec("db", "v2"), spec("mail", "bad")], "2 (failed)"),
+        ([RELABELLED, spec("mail", "bad")], "2 (failed)"),
+        ([spec("db", "v2"), spec("web", "bad")], "1 and 2 (2 failed)"),
+        ([spec("db", replicas=0), spec("web", replicas=0)], "none"),
+    ],
+)
+def test_running_tasks_decide_which_release_serves(shop, specs, expected):
+    shop.deploy(*with_migration("v1"))
+    shop.deploy(*specs)
+    assert summarize_releases([*releases.summarize(shop.store, "shop", shop.now_ns)]) == expected
+
+
+def test_release_keeps_serving_after_a_manual_update(shop):
+    shop.deploy(spec("web"))
+    shop.deploy(spec("web", "bad"))
+    shop.update(spec("web", "hotfix"))
+    assert [one.number for one in serving_releases(shop.store, "shop")] == [1]
+
+
+def test_unproved_release_that_crashes_later_is_no_target(shop):
+    shop.deploy(spec("web"))
+    shop.deploy(spec("web", "v2"), seconds=2)
+    shop.deploy(spec("db"))
+    shop.report(*shop.running(shop.store.service_by_name("web").id), api.TASK_STATE_FAILED)
+    assert shop.rollback().rollback_to == 1
