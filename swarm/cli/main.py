@@ -78,6 +78,11 @@ _VERBS = (
     lazy_verb("load", "image.group:load", "Load an image from a tar archive or STDIN"),
     lazy_verb("login", "image.login:login", "Authenticate to a registry"),
     lazy_verb("logout", "image.login:logout", "Log out from a registry"),
+    lazy_verb(
+        "port-forward",
+        "container.port_forward:port_forward",
+        "Forward local ports to a service or a task",
+    ),
     lazy_verb("ps", "container.list:ps", "List containers started with `swarmctl run`"),
     lazy_verb("pull", "image.group:pull", "Download an image from a registry"),
     lazy_verb("push", "image.group:push", "Upload an image to a registry"),

@@ -1,4 +1,4 @@
-"""Connects `attach` and `exec` clients to the agent that runs the task, through any manager.
+"""Connects `attach`, `exec` and `port-forward` to the task's agent, through any manager.
 
 The agent opens a separate stream to the manager that holds its session, so each attachment has its
 own backpressure. Nothing is stored. If a manager on the path fails, the attachment ends and the
@@ -111,7 +111,7 @@ class AttachBroker:
             )
         attach_id = secrets.token_hex(8)
         attachment = self._attachments[attach_id] = _Attachment(session, typed)
-        request = api.AttachRequest(id=attach_id, task_id=start.reference)
+        request = api.AttachRequest(id=attach_id, task_id=start.reference, port=start.port)
         if start.HasField("exec"):
             request.exec.CopyFrom(start.exec)
         session.outgoing.put_nowait(api.ManagerMessage(attach=request))

@@ -21,7 +21,7 @@ from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.host.background import cancel_and_wait
 from swarm.model.volumes import creatable_sources, writable_sources
 from swarm.worker.actions import CONTAINER_ACTIONS
-from swarm.worker.attach import attach, execute
+from swarm.worker.attach import attach, execute, forward_port
 from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
@@ -441,12 +441,18 @@ class Agent:
             task = self._core.tasks.get(request.task_id)
             return task.interruption if task else ""
 
+        def is_running() -> bool:
+            task = self._core.tasks.get(request.task_id)
+            return bool(task and task.running)
+
         channel = self._streams.open_side_channel(effect.session)
         if channel is not None:
             async with channel:
                 call = DispatcherStub(channel).Attach()
                 if request.HasField("exec"):
                     await execute(self._runtime, request, call, error_text)
+                elif request.port:
+                    await forward_port(self._runtime, request, call, error_text, is_running)
                 else:
                     await attach(self._runtime, request, call, error_text, why_interrupted)
 

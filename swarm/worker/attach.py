@@ -1,4 +1,4 @@
-"""The agent's side of `attach` and `exec`, which relays a task's stdio over a gRPC call.
+"""The agent's side of `attach`, `exec` and `port-forward`, which relays bytes over a gRPC call.
 
 Little is buffered, so a slow reader on one side slows down the writer on the other.
 """
@@ -16,6 +16,7 @@ from swarm.host.background import cancel_and_wait
 from swarm.host.uninterrupted import uninterrupted
 from swarm.worker.output_buffer import OutputBuffer
 from swarm.worker.runtime import driver
+from swarm.worker.task_connection import connect_to_task
 
 Call = grpc.aio.StreamStreamCall[api.AttachOutput, api.AttachInput]
 ErrorText = Callable[[Exception], str]
@@ -98,6 +99,37 @@ async def execute(
         return api.AttachExit(exit_code=await process.wait())
 
     await _bridge_stdio(call, process, _send_output(call, process.output(), wait_exit, error_text))
+
+
+async def forward_port(
+    runtime: driver.Runtime,
+    request: api.AttachRequest,
+    call: Call,
+    error_text: ErrorText,
+    is_running: Callable[[], bool],
+) -> None:
+    """Relay one TCP connection to a task's port, once the client has confirmed the attachment."""
+    attached = api.Attached(task_id=request.task_id, attach_id=request.id, stdin=True)
+    if not await _try_send(call, api.AttachOutput(attached=attached)):
+        return
+    if await _first_size(call) is None:
+        return
+    try:
+        if not is_running():
+            raise driver.RuntimeFailed("The task has ended.")
+        # This only describes a started task. An older answer could have a PID that was used again.
+        connection = await connect_to_task(await runtime.start(request.task_id), request.port)
+    except Exception as error:
+        await _finish_call(call, api.AttachExit(message=error_text(error)))
+        return
+
+    async def wait_exit() -> api.AttachExit:
+        await call.write(api.AttachOutput(stdout_end=api.StdoutEnd()))
+        await connection.wait_for_input_end()
+        return api.AttachExit(exit_code=0)
+
+    sending = _send_output(call, connection.output(), wait_exit, error_text)
+    await _bridge_stdio(call, connection, sending)
 
 
 async def _start_process(starting: Coroutine[None, None, driver.ExecProcess]) -> driver.ExecProcess:

@@ -50,7 +50,7 @@ def exec_(session: Session, reference: str, command: tuple[str, ...], **flags: A
 
 def container_task(client: Client, reference: str) -> api.Task:
     """Return the running task that `reference` refers to, or raise CliError."""
-    return _single_task(_find_tasks(client, reference), reference)
+    return _single_task(find_running_tasks(client, reference), reference)
 
 
 def exec_in_task(
@@ -85,7 +85,8 @@ def running_tasks(client: Client, service_id: str) -> list[api.Task]:
     return sorted(running, key=lambda task: task.meta.created_at_ns)
 
 
-def _find_tasks(client: Client, reference: str) -> list[api.Task]:
+def find_running_tasks(client: Client, reference: str) -> list[api.Task]:
+    """Return the running tasks of a service, a task or a container's name, oldest first."""
     with suppress(NotFoundError):
         return running_tasks(client, client.services.get(reference).service.id)
     try:

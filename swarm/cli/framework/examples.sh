@@ -3,7 +3,7 @@
 # All lines together are one story, which tests/extended/pages/test_examples.py runs from top to bottom. Lines
 # below a comment such as "On n2: ..." run on that machine, up to the next empty line. All others run
 # on n1. $TOKEN is the last word that the lines before printed. The story skips the commands whose
-# comment says "End it with Ctrl-C". tests/e2e/test_compose.py runs those.
+# comment says "End it with Ctrl-C". The tests in tests/e2e run those commands.
 
 # Check if this machine can run swarm
 swarmd check
@@ -93,6 +93,8 @@ swarmctl ps
 swarmctl logs db
 # Run a command in a container. For a shell, type: swarmctl exec -it db sh
 swarmctl exec db ls /data
+# Bring a private port to localhost:15432. End it with Ctrl-C
+swarmctl port-forward db 15432:8000
 # Copy a file out of a container
 swarmctl cp db:/etc/hosts db-hosts
 # List the processes of a container

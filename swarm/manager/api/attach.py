@@ -1,4 +1,4 @@
-"""The control API method that attaches to a task or executes a command in it."""
+"""The control API method that attaches to a task's process, a new command or a port."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -33,9 +33,11 @@ class AttachMethods(ControlRequests):
         await self.read(context)
         first = await anext(request_iterator, None)
         start = first.start if first is not None else api.AttachStart()
-        is_exec = start.HasField("exec")
-        if is_exec and not start.exec.command:
+        is_main_process = start.WhichOneof("target") is None
+        if start.HasField("exec") and not start.exec.command:
             raise InvalidRequest("no command given")
+        if start.HasField("port") and not 0 < start.port <= 65535:
+            raise InvalidRequest(f"Port {start.port} is invalid. Use one from 1 to 65535.")
         reference = start.reference
         task_id = start.reference = (await self._wait_for(lambda: self._placed_task(reference))).id
         # A service's task may be older or newer than the spec that was checked for this call.
@@ -47,7 +49,9 @@ class AttachMethods(ControlRequests):
             try:
                 await asyncio.wait({opening, silent}, return_when=asyncio.FIRST_COMPLETED)
                 if not opening.done():
-                    end = _NOT_RUNNING if is_exec else _stored_exit(self.store.task(task_id))
+                    end = (
+                        _stored_exit(self.store.task(task_id)) if is_main_process else _NOT_RUNNING
+                    )
                     yield api.AttachOutput(exit=end)
                     return
             finally:
@@ -55,7 +59,7 @@ class AttachMethods(ControlRequests):
             output = opening.result()
             while output is not None:
                 no_code = output.HasField("exit") and not output.exit.HasField("exit_code")
-                if no_code and not is_exec:
+                if no_code and is_main_process:
                     # There is no exit code, so use the task's status to explain why the container
                     # never ran or was interrupted.
                     await self._wait_until_ended(task_id, _OUTPUT_GRACE_S)

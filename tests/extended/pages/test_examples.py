@@ -12,7 +12,7 @@ from tests.support.pages import NEEDS_SSH, ROOT, Shell, installed_machines
 
 SCRIPT = ROOT / "swarm" / "cli" / "framework" / "examples.sh"
 _PLACE = re.compile(r"# On (n\d)")
-# These examples never end by themselves, so test_compose.py runs them.
+# These examples never end by themselves, so tests/e2e runs their commands.
 _ENDLESS = re.compile(r"^# .*End it with Ctrl-C\n.*\n", re.MULTILINE)
 # An add-on needs images from Docker Hub, so the script only plans it. extended/https deploys it.
 _ADDON = re.compile(r"^swarmctl addon enable .*", re.MULTILINE)

@@ -5,6 +5,7 @@ import asyncio
 import aiohttp
 import pytest
 
+from tests.support.images.debian import write_postgres_image
 from tests.support.linux.namespaces import enter_network
 from tests.support.ssh.faults import drop_packets, find_processes
 from tests.support.ssh.site import SshSite, start_site
@@ -13,6 +14,7 @@ from tests.support.waiting import WAIT_S, until
 pytestmark = pytest.mark.timeout(1200)
 
 DASHBOARD = "http://127.0.0.1:8377"
+DUMP_ROWS = 1_000_000  # The dump has about 100 MB.
 
 
 async def watch_dashboard(text: str) -> None:
@@ -40,12 +42,39 @@ def check_commands(site: SshSite, service: str) -> None:
         asyncio.run(watch_dashboard(service))
 
 
+def check_restore(site: SshSite) -> None:
+    """Restore a dump into a database without a published port, and count its rows in parallel."""
+    home = site.laptop.path("/home/anna")
+    write_postgres_image(home / "postgres.tar", "postgres:15")
+    rows = "".join(f"{number}\t{'x' * 90}\n" for number in range(DUMP_ROWS))
+    (home / "dump.sql").write_text(
+        f"CREATE TABLE orders (id int, note text);\nCOPY orders FROM stdin;\n{rows}\\.\n"
+    )
+    site.laptop.run("chown", "anna", "/home/anna/postgres.tar", "/home/anna/dump.sql")
+    site.run("""swarmctl image load -i postgres.tar
+        printf secret | swarmctl secret create password -
+        swarmctl service create -q --name db --constraint node.hostname==n3 --secret password \\
+            -e POSTGRES_USER=shop -e POSTGRES_PASSWORD_FILE=/run/secrets/password \\
+            --health-cmd 'pg_isready -h 127.0.0.1' --health-interval 1s --health-start-period 2m \\
+            --update-monitor 1ms postgres:15""")
+    with site.running("swarmctl port-forward db 15432:5432") as forwarding:
+        forwarding.await_output("Forwarding from 127.0.0.1:15432 -> 5432")
+        psql = "PGPASSWORD=secret psql -h 127.0.0.1 -p 15432 -U shop -qAt -v ON_ERROR_STOP=1"
+        site.run(f"{psql} -f dump.sql")
+        count = f"env {psql} -c 'SELECT count(*) FROM orders'"
+        assert site.run(f"seq 40 | xargs -P 40 -I{{}} {count}") == f"{DUMP_ROWS}\n" * 40
+        assert "failed" not in forwarding.output.read_text()
+    assert "db.1: port 5432" in site.run("swarmctl audit")
+    site.run("swarmctl service rm db")
+
+
 def test_tunnels_work_and_survive_the_first_manager() -> None:
     with start_site("n1", "n2", "n3") as site:
         for node in site.nodes.values():
             drop_packets(node, f"ip saddr {site.laptop.address} tcp dport != 22")
         site.run("swarmctl init ssh://root@n1")
         site.run("swarmctl node add --role manager ssh://root@n2 ssh://anna@n3")
+        check_restore(site)
 
         with site.running("swarmctl ui --no-browser --read-only") as dashboard:
             dashboard.await_output(DASHBOARD)

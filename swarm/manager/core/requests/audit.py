@@ -52,6 +52,8 @@ def describe_call(view: View, caller: api.Caller, request: Message) -> api.Audit
             details = _task_name(view, request.start.reference)
             if command := request.start.exec.command:
                 action, details = "exec", f"{details}: {_program_of(command[0])}"
+            elif request.start.HasField("port"):
+                action, details = "port-forward", f"{details}: port {request.start.port}"
         case api.ReadFilesRequest(stat_only=False):
             details = f"from {_task_name(view, request.task_id)}"
         case api.WriteFilesRequest() if request.task_id:
@@ -100,8 +102,8 @@ def describe_refusal(
         details = f"{target}: {details}"
     record = _new_record(caller, stacks, details)
     record.refused = True
-    if isinstance(request, api.AttachInput) and request.start.HasField("exec"):
-        record.action = "exec"
+    if isinstance(request, api.AttachInput) and (target := request.start.WhichOneof("target")):
+        record.action = "exec" if target == "exec" else "port-forward"
     return record
 
 

@@ -183,6 +183,14 @@ def test_record_is_short_and_has_no_control_characters(cluster: SmallCluster) ->
     assert cut == f"{longest[4:]} ..."
 
 
+def test_forwarded_port_is_recorded() -> None:
+    cluster = StacksWithUsers()
+    start = api.AttachStart(reference=cluster.task_of("shop_web").id, port=5432)
+    record = audit.describe_call(cluster.store, ROOT, api.AttachInput(start=start))
+    assert (record.action, record.details) == ("port-forward", "shop_web.1: port 5432")
+    assert record.stacks == ["shop"]
+
+
 def test_refusal_names_its_object_and_stack() -> None:
     cluster = StacksWithUsers()
     key, spec = cluster.id_of("bank_db"), {"annotations": named("bank_new")}
@@ -193,6 +201,7 @@ def test_refusal_names_its_object_and_stack() -> None:
         ("CreateSecret", api.CreateSecretRequest(spec=spec), "secret create", ""),
         ("Attach", api.AttachInput(start={"reference": key}), "attach", ""),
         ("Attach", api.AttachInput(start={"reference": key, "exec": {}}), "exec", ""),
+        ("Attach", api.AttachInput(start={"reference": key, "port": 80}), "port-forward", ""),
     ):
         caller = copy_with(cluster.viewer, method=method)
         record = audit.describe_refusal(cluster.store, caller, request, "Vi may not. Ask an admin.")

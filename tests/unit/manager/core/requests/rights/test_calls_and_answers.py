@@ -57,7 +57,8 @@ def entries_of(task_id: str) -> list[Message]:
     types = (api.ReadFilesRequest, api.WriteFilesRequest, api.ReadRootRequest)
     types += (api.CommitContainerRequest, api.ListProcessesRequest)
     attach = api.AttachInput(start=api.AttachStart(reference=task_id))
-    return [attach, *(request(task_id=task_id) for request in types)]
+    forward = api.AttachInput(start=api.AttachStart(reference=task_id, port=5432))
+    return [attach, forward, *(request(task_id=task_id) for request in types)]
 
 
 def test_every_method_has_a_lowest_role() -> None:

@@ -1,0 +1,105 @@
+"""A TCP connection to a port inside a task, for `swarmctl port-forward`."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator
+from contextlib import closing, suppress
+from pathlib import Path
+
+from swarm.host.sockets.relay import connect_socket, reset
+from swarm.worker.network.kernel.namespace import Namespace
+from swarm.worker.runtime.driver import LOOPBACK, Endpoint, LogLine, Port, RuntimeFailed, Started
+
+_CONNECT_TIMEOUT_S = 10.0  # Inside a task, only a full backlog makes a connection wait.
+_READ_BYTES = 256 << 10
+
+
+async def connect_to_task(task: Started, port: int) -> TaskConnection:
+    """Connect to a port as a process in the task would. Raise RuntimeFailed if that fails."""
+    if not task.pid:
+        # Without a process, an empty `netns` doesn't mean that the task uses the node's network.
+        raise RuntimeFailed("The task has ended.")
+    netns = task.netns
+    if not netns and Port(port) in task.endpoints:
+        endpoints = [task.endpoints[Port(port)]]
+    else:
+        endpoints = [Endpoint(host, port) for host in (LOOPBACK, "::1", task.address) if host]
+    try:
+        _create_socket(netns, LOOPBACK).close()
+    except PermissionError:
+        # An agent without root can't enter a container's network, but may reach its address.
+        netns, endpoints = "", [Endpoint(task.address, port)] if task.address else []
+    except OSError:
+        raise RuntimeFailed("The task has ended.") from None
+    for host, number in endpoints:
+        try:
+            sock = _create_socket(netns, host)
+            return TaskConnection(await connect_socket(sock, host, number, _CONNECT_TIMEOUT_S))
+        except TimeoutError:
+            raise RuntimeFailed(f"The task's port {port} doesn't accept the connection.") from None
+        except OSError:
+            continue
+    raise RuntimeFailed(f"Nothing listens on port {port} in the task.")
+
+
+def _create_socket(netns: str, host: str) -> socket.socket:
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    if not netns:
+        return socket.socket(family)
+    with closing(Namespace(Path(netns))) as namespace, namespace.entered():
+        return socket.socket(family)
+
+
+class TaskConnection:
+    """Gives a connected socket the methods of `driver.Stdio`."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._sock = sock
+        self._loop = asyncio.get_running_loop()
+        self._input_ended = asyncio.Event()
+        self._is_broken = False
+
+    async def output(self) -> AsyncIterator[LogLine]:
+        try:
+            while data := await self._loop.sock_recv(self._sock, _READ_BYTES):
+                yield LogLine("stdout", 0, data)
+        except OSError:
+            self._mark_broken()
+        self._check_unbroken()
+
+    async def write(self, data: bytes) -> None:
+        try:
+            await self._loop.sock_sendall(self._sock, data)
+        except OSError:
+            self._mark_broken()
+
+    async def close_stdin(self) -> None:
+        with suppress(OSError):
+            self._sock.shutdown(socket.SHUT_WR)
+        self._input_ended.set()
+
+    async def resize(self, rows: int, columns: int) -> None:
+        """Do nothing, because a connection has no terminal."""
+
+    async def wait_for_input_end(self) -> None:
+        """Wait until the client has sent everything. Raise RuntimeFailed if a part was lost."""
+        await self._input_ended.wait()
+        self._check_unbroken()
+
+    async def close(self) -> None:
+        if self._input_ended.is_set():
+            self._sock.close()
+        else:
+            # The task must not take an interrupted upload for a complete one.
+            reset(self._sock)
+
+    def _mark_broken(self) -> None:
+        self._is_broken = True
+        self._input_ended.set()
+
+    def _check_unbroken(self) -> None:
+        if self._is_broken:
+            raise RuntimeFailed("The task has reset the connection.")
