@@ -13,9 +13,13 @@ from swarm.cli.framework.flags import STRING, filter_option, parse_filters
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import parse_template
 from swarm.client.operations.filters import matcher, parse_moment
+from swarm.client.operations.hidden_values import HIDDEN, is_public_label
 from swarm.model.docker.events import event_to_json
 from swarm.model.gotemplate import Template, TemplateError, to_json
 from swarm.model.time.times import fixed_nano
+
+# The other attributes of a container's or an image's event are its labels.
+_OWN_ATTRIBUTES = ("name", "oldName", "image", "exitCode")
 
 
 @docker_command("events", help="Get real time events from the server")
@@ -55,9 +59,18 @@ def events(
 
 
 def _format_event(event: api.ClusterEvent) -> str:
-    attributes = ", ".join(f"{key}={value}" for key, value in sorted(event.attributes.items()))
+    attributes = ", ".join(
+        f"{key}={HIDDEN if _is_private(event, key) else value}"
+        for key, value in sorted(event.attributes.items())
+    )
     shown = f" ({attributes})" if attributes else ""
     return f"{fixed_nano(event.at_ns)} {event.kind} {event.action} {event.id}{shown}"
+
+
+def _is_private(event: api.ClusterEvent, key: str) -> bool:
+    """Return True for a container's label that may hold a password. `--format` shows it."""
+    is_label = event.kind in ("container", "image") and key not in _OWN_ATTRIBUTES
+    return is_label and not is_public_label(key, event.attributes[key])
 
 
 def _render_event(template: Template | str, event: api.ClusterEvent) -> str:

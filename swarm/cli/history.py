@@ -11,6 +11,7 @@ from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.flags import format_option, no_trunc_option, quiet_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, time_ago
+from swarm.cli.service.change_flags import show_values_flag, shows_values
 from swarm.client.operations.history import author_of, describe_revision
 from swarm.model.docker.json_values import rfc3339_nano
 from swarm.model.units import ellipsis
@@ -35,6 +36,7 @@ history = DockerGroup("history", help="Show who changed what, and when")
 @history.command("service", help="Show who changed a service, when, and what")
 @format_option()
 @no_trunc_option()
+@show_values_flag
 @quiet_option("Only display revision numbers")
 @click.argument("reference", metavar="SERVICE")
 @click.pass_obj
@@ -59,7 +61,9 @@ def _revision_rows(answer: api.ServiceHistoryResponse) -> list[dict[str, object]
             "CreatedAt": rfc3339_nano(row.meta.created_at_ns),
             "CreatedSince": time_ago(row.meta.created_at_ns),
             "CreatedBy": author_of(row),
-            "Changes": describe_revision(row, answer.revisions[:index]),
+            "Changes": describe_revision(
+                row, answer.revisions[:index], shows_values=shows_values()
+            ),
         }
         for index, row in enumerate(answer.revisions)
     ]

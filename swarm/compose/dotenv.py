@@ -40,9 +40,7 @@ def parse(
             continue
         match = _LINE.fullmatch(line)
         if match is None:
-            raise ComposeError(
-                place, f"this line is not in the form NAME=VALUE: {line.strip()[:40]}"
-            )
+            raise ComposeError(place, "this line is not in the form NAME=VALUE")
         name, separator, value = match[1], match[2], (match[3] or "").strip()
         if not separator:
             found[name] = None

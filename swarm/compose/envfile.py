@@ -1,6 +1,6 @@
 """The parser for unquoted NAME=VALUE files, used by `run --env-file` and `format: raw`.
 
-The syntax and error messages follow docker/cli pkg/kvfile. See dotenv.py for Compose's own format,
+The syntax follows docker/cli pkg/kvfile. See dotenv.py for Compose's own format,
 which has quotes.
 """
 
@@ -22,13 +22,13 @@ def parse(text: str, environment: Mapping[str, str]) -> list[str]:
     `environment` or is dropped.
     """
     variables: list[str] = []
-    for line in lines_of(text):
+    for number, line in enumerate(lines_of(text), 1):
         entry = line.lstrip()
         if not entry or entry.startswith("#"):
             continue
         name, equals, _ = entry.partition("=")
         if not name:
-            raise ValueError(f"no variable name on line '{entry}'")
+            raise ValueError(f"no variable name on line {number}")
         if " " in name or "\t" in name:
             raise ValueError(f"variable '{name}' contains whitespaces")
         if equals:

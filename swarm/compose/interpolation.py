@@ -191,12 +191,5 @@ class Interpolator:
             raise ComposeError(node.place, f"{path}: {error}") from None
         except InvalidTemplateError:
             raise ComposeError(
-                node.place,
-                f'invalid interpolation format for {path}: "{_shorten_text(node.value)}". Write a '
-                "literal $ as $$.",
+                node.place, f"invalid interpolation format for {path}. Write a literal $ as $$."
             ) from None
-
-
-def _shorten_text(text: str) -> str:
-    line = text.replace("\n", "\\n")
-    return line if len(line) <= 60 else line[:57] + "..."

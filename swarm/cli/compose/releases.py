@@ -13,7 +13,13 @@ from swarm.cli.framework.errors import print_warnings
 from swarm.cli.framework.flags import UINT, Value, format_option, no_trunc_option, quiet_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, time_ago
-from swarm.cli.service.change_flags import plan_flags, waiting_flags, warn_of_unused_timeout
+from swarm.cli.service.change_flags import (
+    plan_flags,
+    show_values_flag,
+    shows_values,
+    waiting_flags,
+    warn_of_unused_timeout,
+)
 from swarm.cli.service.plan import show_plan
 from swarm.client.operations.history import describe_release, describe_result, describe_role
 from swarm.model.docker.json_values import rfc3339_nano
@@ -41,6 +47,7 @@ _COLUMNS = (
 @docker_command("history", help="List the releases of a stack")
 @format_option()
 @no_trunc_option()
+@show_values_flag
 @quiet_option("Only display release numbers")
 @click.argument("name", metavar="STACK")
 @click.pass_obj
@@ -57,7 +64,7 @@ def history(session: Session, name: str, format: str | None, no_trunc: bool, qui
             "CreatedBy": view.release.who,
             "Result": describe_result(view.release),
             "Reason": view.release.result.reason,
-            "Changes": describe_release(view, numbers),
+            "Changes": describe_release(view, numbers, shows_values=shows_values()),
         }
         for view in reversed(views)
     ]

@@ -18,7 +18,13 @@ from swarm.cli.framework.errors import CliError, print_warnings, try_each
 from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.image.build import print_build
-from swarm.cli.service.change_flags import plan_flags, wait_timeout_flag, warn_of_unused_timeout
+from swarm.cli.service.change_flags import (
+    plan_flags,
+    show_values_flag,
+    shows_values,
+    wait_timeout_flag,
+    warn_of_unused_timeout,
+)
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, change_lines, print_plan
 from swarm.cli.service.values import comma_separated
 from swarm.cli.service.wait import show_certificates
@@ -136,13 +142,14 @@ def deploy(
 @docker_command("diff", help="Show how a stack differs from its Compose file")
 @file_flags("--compose-file", "-c")
 @docker_bool_option("--prune", help="Include services that are no longer referenced")
+@show_values_flag
 @click.argument("name", metavar="STACK")
 @click.pass_obj
 def diff(session: Session, name: str, prune: bool, **sources: Any) -> None:
     read = _load_stack(session, name, **sources)
     answer, warnings = plan_stack(session.client, read, prune=prune)
     print_warnings(warnings)
-    diffs, _ = find_changes(answer)
+    diffs, _ = find_changes(answer, shows_values=shows_values())
     lines = change_lines(answer, diffs, only_updates=True)
     click.echo("\n".join(lines) or f"Stack {name} is up to date.")
     raise click.exceptions.Exit(EXIT_CHANGES if lines else EXIT_NOTHING_TO_DO)

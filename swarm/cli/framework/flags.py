@@ -116,13 +116,13 @@ def metavar(name: str) -> Value:
 
 
 def docker_bool_option(
-    *names: str, help: str, default: bool | None = False, hidden: bool = False
+    *names: str, help: str, default: bool | None = False, **settings: Any
 ) -> Decorator[F]:
     """Declare a boolean flag that accepts `--detach`, `--detach=false` and `-d=0`.
 
     Use `default=None` to detect that the flag was omitted.
     """
-    return click.option(*names, cls=BoolFlag, type=BOOL, default=default, help=help, hidden=hidden)
+    return click.option(*names, cls=BoolFlag, type=BOOL, default=default, help=help, **settings)
 
 
 def list_option(*names: str, help: str, type: Value = LIST) -> Decorator[F]:

@@ -22,6 +22,15 @@ def _parse_timeout(text: str) -> int:
     return parse_positive_duration(f"{text}s" if text.isascii() and text.isdigit() else text)
 
 
+def _remember_show_values(ctx: click.Context, _: click.Parameter, value: bool) -> None:
+    ctx.meta["shows_values"] = value
+
+
+def shows_values() -> bool:
+    """Return True if the running command was given --show-values."""
+    return click.get_current_context().meta.get("shows_values", False)
+
+
 detach_flag: flags.Decorator[Any] = flags.docker_bool_option(
     "--detach", "-d", help="Exit immediately instead of waiting for the service to converge"
 )
@@ -33,8 +42,17 @@ wait_timeout_flag: flags.Decorator[Any] = click.option(
 waiting_flags = flags.option_group(
     detach_flag, flags.quiet_option("Suppress progress output"), wait_timeout_flag
 )
-plan_flag: flags.Decorator[Any] = flags.docker_bool_option(
-    "--plan", help="Show what would change, without changing it (exit code 2: changes)"
+show_values_flag: flags.Decorator[Any] = flags.docker_bool_option(
+    "--show-values",
+    help="Show the values of variables, commands and labels that differ",
+    expose_value=False,
+    callback=_remember_show_values,
+)
+plan_flag = flags.option_group(
+    flags.docker_bool_option(
+        "--plan", help="Show what would change, without changing it (exit code 2: changes)"
+    ),
+    show_values_flag,
 )
 _plan_options = flags.option_group(
     plan_flag,

@@ -8,6 +8,7 @@ import click
 
 from swarm import api
 from swarm.cli.framework.errors import print_warnings
+from swarm.cli.service.change_flags import shows_values
 from swarm.client import Client
 from swarm.client.operations.plans import (
     NOUN_BY_TABLE,
@@ -39,11 +40,11 @@ def print_plan(
 ) -> int:
     """Print a plan and return the exit code."""
     if format == "json":
-        plan = plan_to_json(answer)
+        plan = plan_to_json(answer, shows_values=shows_values())
         has_changes = plan["Changes"]
         click.echo(to_json(plan, indent=4))
     else:
-        diffs, has_changes = find_changes(answer)
+        diffs, has_changes = find_changes(answer, shows_values=shows_values())
         click.echo("\n".join(_plan_lines(answer, diffs)))
         click.echo(_summary_line(answer, has_changes, can_check_index))
         print_warnings(answer.warnings)

@@ -21,11 +21,13 @@ def author_of(row: api.ServiceRevision) -> str:
     return "swarm (automatic rollback)" if row.who == "reconciler" else row.who
 
 
-def describe_revision(row: api.ServiceRevision, earlier: Sequence[api.ServiceRevision]) -> str:
+def describe_revision(
+    row: api.ServiceRevision, earlier: Sequence[api.ServiceRevision], *, shows_values: bool = False
+) -> str:
     """Say what a revision has changed. `earlier` holds the revisions before it, oldest first."""
     if not earlier:
         return "created" if row.revision == 1 else "earlier revisions are no longer stored"
-    found = _describe_differences(earlier[-1].spec, row.spec)
+    found = _describe_differences(earlier[-1].spec, row.spec, shows_values)
     if not found:
         return "none" if earlier[-1].spec.task == row.spec.task else "restarted"
     same = next((old.revision for old in reversed(earlier) if old.spec == row.spec), None)
@@ -59,13 +61,15 @@ def summarize_releases(views: Sequence[api.ReleaseView]) -> str:
     return f"{text} ({number}{describe_result(newest)})"
 
 
-def describe_release(view: api.ReleaseView, numbers: Collection[int]) -> str:
+def describe_release(
+    view: api.ReleaseView, numbers: Collection[int], *, shows_values: bool = False
+) -> str:
     """Say what a release has changed. `numbers` are those of the stack's stored releases."""
     release = view.release
     # Services that changed in the same way are listed together.
     names_by_change: dict[str, list[str]] = {}
     for change in view.changes:
-        names = names_by_change.setdefault(_describe_change(change), [])
+        names = names_by_change.setdefault(_describe_change(change, shows_values), [])
         names.append(short_name(release.stack, change.name))
     text = "; ".join(f"{', '.join(names)}: {change}" for change, names in names_by_change.items())
     if release.rollback_to:
@@ -76,20 +80,27 @@ def describe_release(view: api.ReleaseView, numbers: Collection[int]) -> str:
     return f"as release {previous}" if previous in numbers else "earlier releases are not stored"
 
 
-def _describe_change(change: api.StackChange) -> str:
+def _describe_change(change: api.StackChange, shows_values: bool) -> str:
     if change.action == api.STACK_ACTION_UPDATED:
-        return ", ".join(_describe_differences(change.before, change.after)) or "updated"
+        found = _describe_differences(change.before, change.after, shows_values)
+        return ", ".join(found) or "updated"
     return "created" if change.action == api.STACK_ACTION_CREATED else "removed"
 
 
-def _describe_differences(old: api.ServiceSpec, new: api.ServiceSpec) -> list[str]:
-    found = map(_shorten_image, find_differences(old, new))
+def _describe_differences(
+    old: api.ServiceSpec, new: api.ServiceSpec, shows_values: bool
+) -> list[str]:
+    found = map(_shorten_image, find_differences(old, new, shows_values=shows_values))
     return [str(one).replace(" ContainerSpec.", " ", 1) for one in found]
 
 
-def find_differences(old: api.ServiceSpec, new: api.ServiceSpec) -> list[Difference]:
+def find_differences(
+    old: api.ServiceSpec, new: api.ServiceSpec, *, shows_values: bool = False
+) -> list[Difference]:
     """Return the differences between two specs, without the details that swarm has filled in."""
-    before, after = (comparable_json(_as_written(spec)) for spec in (old, new))
+    before, after = (
+        comparable_json(_as_written(spec), shows_values=shows_values) for spec in (old, new)
+    )
     return sorted(diff_specs(before, after), key=lambda one: one.path != _IMAGE_PATH)
 
 

@@ -7,9 +7,11 @@ import shlex
 import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, cast
 
 from swarm import api
+from swarm.client.operations.hidden_values import HIDDEN, Hidden, hide_values
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.node import node_spec_to_json
 from swarm.model.docker.service import readable_spec_to_json
@@ -46,11 +48,10 @@ class Difference:
     new: str | None
 
     def __str__(self) -> str:
-        if self.old is None:
-            return f"+ {self.path}: {self.new}"
-        if self.new is None:
-            return f"- {self.path}: {self.old}"
-        return f"~ {self.path}: {self.old} -> {self.new}"
+        sign = "+" if self.old is None else "-" if self.new is None else "~"
+        values = [value for value in (self.old, self.new) if value is not None]
+        shown = "" if set(values) == {HIDDEN} else f": {' -> '.join(values)}"
+        return f"{sign} {self.path}{shown}"
 
     def to_json(self) -> Json:
         return {"Path": self.path, "Old": self.old, "New": self.new}
@@ -108,6 +109,8 @@ def _format_path(path: tuple[str, ...]) -> str:
 def _format_value(path: tuple[str, ...], value: object) -> str | None:
     if value is _ABSENT or value is None:
         return None
+    if isinstance(value, Hidden):
+        return HIDDEN
     words = _FORMATTERS.get(path[-1])
     if words is not None and isinstance(value, int):
         return words(value)
@@ -124,35 +127,41 @@ def is_sent_file(change: api.StackChange) -> bool:
     return change.table == api.TABLE_SECRET and bool(sent_file_version(change.name))
 
 
-def comparable_json(spec: api.ServiceSpec) -> Json:
-    """Return a spec for `diff_specs`. Each sent file is a key with its path in the project."""
+def comparable_json(spec: api.ServiceSpec, *, shows_values: bool = False) -> Json:
+    """Return a spec for `diff_specs`. Each variable and each sent file is a key of its own."""
     sent = list(list_sent_files(spec))
     names = {secret.secret_name for _, secret in sent}
     rest = copy_with(spec)
     rest.task.container.ClearField("secrets")
     others = (one for one in spec.task.container.secrets if one.secret_name not in names)
     rest.task.container.secrets.extend(others)
-    return readable_spec_to_json(rest) | {
+    shown = readable_spec_to_json(rest)
+    if entries := [entry.partition("=") for entry in spec.task.container.env]:
+        shown["TaskTemplate"]["ContainerSpec"]["Env"] = {name: value for name, _, value in entries}
+    return (shown if shows_values else hide_values(shown)) | {
         f"File {path}": f"version {sent_file_version(secret.secret_name)}"
         + (", executable" if secret.file.mode & stat.S_IXUSR else "")
         for path, secret in sent
     }
 
 
-def find_changes(answer: api.PlanResponse) -> tuple[list[list[Difference]], bool]:
+def find_changes(
+    answer: api.PlanResponse, *, shows_values: bool = False
+) -> tuple[list[list[Difference]], bool]:
     """Return the differences in each planned object, and whether the plan changes anything."""
-    diffs = [_diff_object(planned) for planned in answer.objects]
+    diffs = [_diff_object(planned, shows_values) for planned in answer.objects]
     moves_tasks = answer.tasks_started or answer.tasks_stopped or answer.cut_off
     others = answer.builds or answer.stack_changes
     return diffs, bool(any(diffs) or moves_tasks or others)
 
 
-def _diff_object(planned: api.PlannedObject) -> list[Difference]:
+def _diff_object(planned: api.PlannedObject, shows_values: bool) -> list[Difference]:
     if planned.HasField("old_node"):
         new = node_spec_to_json(planned.new_node) if planned.HasField("new_node") else {}
         return diff_specs(node_spec_to_json(planned.old_node), new)
-    old = comparable_json(planned.old_service) if planned.HasField("old_service") else {}
-    new = comparable_json(planned.new_service) if planned.HasField("new_service") else {}
+    convert = partial(comparable_json, shows_values=shows_values)
+    old = convert(planned.old_service) if planned.HasField("old_service") else {}
+    new = convert(planned.new_service) if planned.HasField("new_service") else {}
     return diff_specs(old, new)
 
 
@@ -168,9 +177,9 @@ def kind_of(planned: api.PlannedObject) -> str:
     return "node" if planned.HasField("old_node") else "service"
 
 
-def plan_to_json(answer: api.PlanResponse) -> Json:
+def plan_to_json(answer: api.PlanResponse, *, shows_values: bool = False) -> Json:
     """Return the plan as `--plan --format json` prints it."""
-    diffs, has_changes = find_changes(answer)
+    diffs, has_changes = find_changes(answer, shows_values=shows_values)
     return {
         "Index": answer.index,
         "Changes": has_changes,

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from swarm import api
-from swarm.client.operations.history import describe_revision
+from swarm.client.operations.history import describe_revision, find_differences
 from swarm.client.operations.plans import diff_specs
 from swarm.model.calls.acting import ACTS_FOR, describe_author
 from swarm.model.docker.service import service_spec_to_json
@@ -45,9 +45,9 @@ def test_history_shows_author_time_and_change(manager, web, swarmctl) -> None:
     assert shown.out == (
         "REVISION   CREATED         CREATED BY                   CHANGES\n"
         "3 *        2 minutes ago   swarm (automatic rollback)   as revision 1: "
-        "~ Image: nginx:2 -> nginx:1; ~ Mode.Replicated.Replicas: 3 -> 1; - Env: A=1\n"
+        "~ Image: nginx:2 -> nginx:1; ~ Mode.Replicated.Replicas: 3 -> 1; - Env.A\n"
         "2          3 minutes ago   ann                          "
-        "~ Image: nginx:1 -> nginx:2; ~ Mode.Replicated.Replicas: 1 -> 3; + Env: A=1\n"
+        "~ Image: nginx:1 -> nginx:2; ~ Mode.Replicated.Replicas: 1 -> 3; + Env.A\n"
         "1          4 minutes ago   uid 0                        created\n"
     )
     assert swarmctl("history", "service", "-q", "web").out == "3\n2\n1\n"
@@ -166,3 +166,72 @@ def test_differences_show_objects_and_lists_without_json():
         "~ Args: 'a b' -c -> -c 'a b'",
         "+ Mounts: Options.NoCopy=true,Target=/d",
     ]
+
+
+def with_passwords(password: str) -> api.ServiceSpec:
+    made = spec("app", 1, f"DB_PASSWORD={password}", "SAME=marker")
+    container, labels = made.task.container, made.annotations.labels
+    container.command[:] = container.args[:] = container.health_check.test[:] = ["CMD", password]
+    container.mounts.add(type=api.MOUNT_TYPE_VOLUME, target="/d", volume_options={"o": password})
+    container.labels["auth"] = made.task.log_driver.options["token"] = password
+    labels["traefik.http.middlewares.a.basicauth.users"] = labels["swarm.snapshot.before"] = (
+        password
+    )
+    labels["traefik.http.routers.a.rule"] = f"Header(`Token`, `{password}`)"
+    labels["swarm.canary"] = str(len(password))
+    return made
+
+
+def test_differences_name_what_has_changed_but_hide_values():
+    found = find_differences(with_passwords("marker"), with_passwords("marker2"))
+    mount = (
+        "ContainerSpec.Mounts: Target=/d,Type=volume,VolumeOptions.DriverConfig.Options.o=(hidden)"
+    )
+    assert list(map(str, found)) == [
+        "~ Labels.swarm.canary: 6 -> 7",
+        "~ Labels.swarm.snapshot.before",
+        "~ Labels.traefik.http.middlewares.a.basicauth.users",
+        "~ Labels.traefik.http.routers.a.rule",
+        "~ ContainerSpec.Args",
+        "~ ContainerSpec.Command",
+        "~ ContainerSpec.Env.DB_PASSWORD",
+        "~ ContainerSpec.Healthcheck.Test",
+        "~ ContainerSpec.Labels.auth",
+        f"- {mount}",
+        f"+ {mount}",
+        "~ LogDriver.Options.token",
+    ]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "history service --no-trunc web",
+        "stack history --no-trunc s",
+        "stack rollback --plan s",
+        "stack rollback --plan --format json s",
+    ],
+)
+def test_only_show_values_prints_passwords(manager_class, start, monkeypatch, swarmctl, command):
+    old, new = with_passwords("marker"), with_passwords("marker2")
+    change = api.StackChange(action=api.STACK_ACTION_UPDATED, before=old, after=new)
+    answers = {
+        "ServiceHistory": api.ServiceHistoryResponse(revisions=[{"spec": old}, {"spec": new}]),
+        "StackHistory": api.StackHistoryResponse(releases=[{"changes": [change]}]),
+        "Plan": api.PlanResponse(objects=[{"new_service": new}, {"old_service": old}]),
+    }
+    for method, answer in answers.items():
+        monkeypatch.setattr(manager_class, method, lambda *_, answer=answer: answer)
+    words = ["-H", start().host, *command.split()]
+    hidden = swarmctl(*words).out
+    assert "DB_PASSWORD" in hidden
+    assert "marker" not in hidden
+    assert "marker2" in swarmctl(*words[:-1], "--show-values", words[-1]).out
+
+
+def test_events_hide_the_labels_of_containers(manager_class, start, monkeypatch, swarmctl):
+    event = api.ClusterEvent(kind="container", attributes={"name": "web", "auth": "marker"})
+    monkeypatch.setattr(
+        manager_class, "Events", lambda *_: iter([api.EventsResponse(events=[event])])
+    )
+    assert swarmctl("-H", start().host, "events").out.endswith("(auth=(hidden), name=web)\n")

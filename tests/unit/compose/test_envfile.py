@@ -13,7 +13,7 @@ def test_lines_are_variables_or_comments():
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("=x", "no variable name on line '=x'"),
+        ("=x", "no variable name on line 1"),
         ("A B=x", "variable 'A B' contains whitespaces"),
         ("A\t=x", "variable 'A\t' contains whitespaces"),
         ("export A", "variable 'export A' contains whitespaces"),

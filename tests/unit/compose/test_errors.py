@@ -23,7 +23,7 @@ from swarm.compose.errors import ComposeError
         ("services:\n  a:\n    image: x\n    depends_on: [b]\n  b:\n    image: x\n    depends_on: {a: {condition: service_healthy}}\n", "compose.yml:7: services depend on each other in a circle: a -> b -> a"),
         ("services:\n  a:\n    extends: b\n  b:\n    extends: {service: a}\n", "compose.yml:3: services extend each other in a circle: a extends b extends a"),
         ("services:\n  web:\n    image: ${TAG:?name a tag}\n", "compose.yml:3: services.web.image: required variable TAG is missing a value: name a tag"),
-        ("services:\n  web:\n    image: x\n    command: 'echo ${1}'\n", ('compose.yml:4: invalid interpolation format for services.web.command: "echo ${1}". Write a literal $ as $$.')),
+        ("services:\n  web:\n    image: x\n    command: 'echo ${1}'\n", ('compose.yml:4: invalid interpolation format for services.web.command. Write a literal $ as $$.')),
         ("services:\n  web:\n    image: 'x\n", ("compose.yml:3: this is not valid YAML: found unexpected end of stream while scanning a quoted scalar")),
         ("services:\n  web: {image: x}\n  web: {image: y}\n", "compose.yml:3: the key web appears twice, first in line 2"),
         ("services:\n  web:\n    environment: {A: b}\n", "compose.yml:2: services.web needs an image or a build section"),

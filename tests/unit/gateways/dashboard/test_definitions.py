@@ -180,7 +180,7 @@ def test_definition_without_edits_changes_nothing(shop, every_key):
         (
             "        swarm.canary: '1'\n",
             "        a: b\n",
-            "+ Labels.a: b, - Labels.swarm.canary: 1",
+            "+ Labels.a, - Labels.swarm.canary: 1",
         ),
         (
             "update_config:\n",
