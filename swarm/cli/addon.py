@@ -8,14 +8,13 @@ from pathlib import Path
 
 import click
 
-from swarm.cli.compose.deploy import await_deployment, print_deployment
+from swarm.cli.compose.deploy import DeploymentDisplay
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
-from swarm.cli.framework.errors import CliError, print_warnings
+from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.help import describe_commands
 from swarm.cli.framework.pruning import require_consent
 from swarm.cli.framework.session import Session
-from swarm.cli.image.build import print_build
 from swarm.cli.service.change_flags import plan_flag, wait_timeout_flag
 from swarm.cli.service.plan import print_plan
 from swarm.client.operations.addons.addon import (
@@ -29,8 +28,8 @@ from swarm.client.operations.addons.addon import (
     write_files,
 )
 from swarm.client.operations.addons.known import ADDON_BY_NAME
-from swarm.client.operations.stack_builds import build_stack
-from swarm.client.operations.stacks import plan_stack, resolve_images, send_stack
+from swarm.client.operations.deployments import DeployOptions, plan_stack
+from swarm.compose.stack import Stack
 
 _ADDONS = ADDON_BY_NAME.values()
 _NAMES = describe_commands("Add-ons", [(one.name, one.summary) for one in _ADDONS])
@@ -71,27 +70,26 @@ def enable(
     values = merge_values(chosen, kept, given)
     chosen.check_before(client, values)
     secrets = generate_missing_secrets(client, chosen)
+    display = DeploymentDisplay(client, chosen.stack, quiet=quiet)
+
+    def finish_preparing(built: Stack) -> None:
+        chosen.check_built(client, built, values, kept)
+        for secret in secrets:
+            client.secrets.create(secret)
+            if chosen.secret_notice:
+                click.echo(chosen.secret_notice.format(secret.data.decode()))
+
     with open_stack(chosen, values) as stack:
-        print_warnings(resolve_images(client, stack, "always"))
         # The plan also finds a taken port or a missing right before anything is built or created.
         with_secrets = replace(stack, secrets=[*stack.secrets, *secrets])
-        planned, _ = plan_stack(client, with_secrets, resolve=None)
         if plan:
+            planned = plan_stack(client, with_secrets, observer=display)
             raise click.exceptions.Exit(print_plan(planned, None, can_check_index=False))
+        plan_stack(client, with_secrets, DeployOptions(resolve="never"))
         if not yes and (questions := _list_questions(chosen, values, deployed)):
             require_consent("\n".join(questions), "--yes")
-        with print_build(quiet=quiet) as on_output:
-            build_stack(client, stack, on_output)
-    chosen.check_built(client, stack, values, kept)
-    for secret in secrets:
-        client.secrets.create(secret)
-        if chosen.secret_notice:
-            click.echo(chosen.secret_notice.format(secret.data.decode()))
-    answer = send_stack(client, stack, prune=False)
-    print_deployment(answer, quiet=quiet)
-    await_deployment(
-        client, stack.name, stack.services, answer.changes, quiet=quiet, timeout_ns=wait_timeout
-    )
+        answer = display.deploy(stack, DeployOptions(), finish_preparing)
+    display.wait(stack.services, answer.changes, wait_timeout)
     remark = chosen.check_after(client, stack, values) or chosen.next_step
     if not quiet:
         click.echo(f"The add-on {name} runs as the stack {stack.name}. {remark}")

@@ -36,9 +36,6 @@ def apply_edits(
     job = deployed.replicated_job
     if job.max_concurrent != job.total_completions and spec.HasField("replicated_job"):
         spec.replicated_job.max_concurrent = job.max_concurrent  # `replicas` sets both numbers.
-    if before.update != after.update:
-        # As in a Compose file, `update_config` makes the health check count.
-        spec.task.container.health_is_advisory = False
     return spec
 
 

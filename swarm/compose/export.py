@@ -12,7 +12,8 @@ from typing import Any, TypeAlias, TypeVar, cast
 
 from swarm import api
 from swarm.compose.service_spec import CONDITIONS
-from swarm.compose.traefik import DOMAINS_KEY, split_domains
+from swarm.compose.swarm_rules import DOMAINS_KEY
+from swarm.compose.traefik import split_domains
 from swarm.compose.yaml_text import dump_plain
 from swarm.model.containers.security_options import format_security_options
 from swarm.model.docker import enum_names
@@ -36,6 +37,13 @@ _M = TypeVar("_M", api.RestartPolicy, api.UpdateConfig)
 _DEFAULTS = with_defaults(api.ServiceSpec())
 _CONDITION_NAMES = {value: name for name, value in CONDITIONS.items()}
 _MIB = 1 << 20
+# These keys of `deploy` can be written in a way that doesn't choose Swarm's rules.
+_KEYS_OF_COMPOSE = {"replicas", "resources", "restart_policy"}
+_RESTART_BY_CONDITION = {
+    api.RESTART_CONDITION_ANY: "always",
+    api.RESTART_CONDITION_ON_FAILURE: "on-failure",
+    api.RESTART_CONDITION_NONE: "no",
+}
 
 
 def export_stack(name: str, specs: Sequence[api.ServiceSpec]) -> str:
@@ -73,15 +81,13 @@ class _Writer:
                     "condition": _CONDITION_NAMES[one.condition]
                 }
                 for one in spec.depends_on
-                # A stack file ignores the condition service_started.
                 if one.service_name in self._service_names
-                and one.condition != api.DEPENDENCY_CONDITION_STARTED
             },
             logging=_section(
                 driver=spec.task.log_driver.name, options=_sort(spec.task.log_driver.options)
             ),
             memswap_limit=_write_swap_limit(spec.task.resources),
-            deploy=_write_deploy(spec),
+            **_write_rules(spec),
         )
 
     def _declare(self, section: str, name: str, **settings: object) -> str:
@@ -96,7 +102,8 @@ class _Writer:
 
     def _write_networks(self, spec: api.ServiceSpec) -> _Section:
         container_name = spec.annotations.labels.get(CONTAINER_NAME_LABEL)
-        own_names = short_name(self._stack, spec.annotations.name), container_name
+        short = short_name(self._stack, spec.annotations.name)
+        own_names = short, container_name, spec.task.container.hostname
         joined: _Section = {}
         for one in spec.task.networks:
             if one.network_id in PREDEFINED:
@@ -226,6 +233,20 @@ def _write_port(port: api.PortConfig) -> str | _Section:
         )
     source = format_host_port(address_of(port), port.published_port)
     return f"{source}:{port.target_port}/{protocol}".removesuffix("/tcp")
+
+
+def _write_rules(spec: api.ServiceSpec) -> _Section:
+    """Return `deploy`, or the keys that leave a service under the rules of Docker Compose."""
+    deploy, policy = _write_deploy(spec), spec.task.restart
+    if not spec.task.container.health_is_advisory or deploy.keys() - _KEYS_OF_COMPOSE:
+        return {"deploy": deploy}
+    restart = _RESTART_BY_CONDITION[policy.condition]
+    has_count = policy.max_attempts and policy.condition == api.RESTART_CONDITION_ON_FAILURE
+    return _section(
+        scale=deploy["replicas"] != 1 and str(deploy["replicas"]),
+        restart=f"{restart}:{policy.max_attempts}" if has_count else restart,
+        deploy=_section(resources=deploy.get("resources")),
+    )
 
 
 def _write_deploy(spec: api.ServiceSpec) -> _Section:

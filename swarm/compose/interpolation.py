@@ -1,8 +1,7 @@
 """Variable interpolation in the values of a Compose file.
 
 The supported forms are $X, ${X}, ${X:-default}, ${X-default}, ${X:?error}, ${X?error}, ${X:+other},
-${X+other} and $$. Keys are not interpolated. Defaults may contain variables themselves. In a stack
-file they need braces there, because `docker stack deploy` treats a default's bare "$" as text.
+${X+other} and $$. Keys are not interpolated. Defaults may contain variables themselves.
 """
 
 from __future__ import annotations
@@ -12,7 +11,6 @@ from collections.abc import Callable
 from collections.abc import Mapping as Variables
 from dataclasses import dataclass, field, replace
 
-from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.tree import Listing, Mapping, Node, Scalar
 
@@ -43,17 +41,10 @@ class TooLongError(ValueError):
 
 
 def substitute(
-    text: str,
-    variables: Variables[str, str],
-    unset: Callable[[str], object],
-    depth: int = 0,
-    dialect: Dialect = Dialect.COMPOSE,
-    *,
-    only_braced: bool = False,
+    text: str, variables: Variables[str, str], unset: Callable[[str], object], depth: int = 0
 ) -> str:
     """Interpolate `text`, calling `unset` for each variable without a value or default.
 
-    With `only_braced`, a "$" is text unless it belongs to "${" or to its escape "$${".
     Raise MissingVariableError, InvalidTemplateError or TooLongError.
     """
     if "$" not in text:
@@ -65,15 +56,12 @@ def substitute(
     while (dollar := text.find("$", start)) >= 0:
         parts.append(text[start:dollar])
         after = dollar + 1
-        if only_braced and not text.startswith(("{", "${"), after):
-            parts.append("$")
-            start = after
-        elif text.startswith("$", after):
+        if text.startswith("$", after):
             parts.append("$")
             start = after + 1
         elif text.startswith("{", after):
             end = _closing_brace(text, dollar)
-            parts.append(_expand_braced(text[after + 1 : end], variables, unset, depth, dialect))
+            parts.append(_expand_braced(text[after + 1 : end], variables, unset, depth))
             start = end + 1
         elif match := _NAME.match(text, after):
             parts.append(_look_up(match[0], variables, unset))
@@ -103,11 +91,7 @@ def _closing_brace(text: str, dollar: int) -> int:
 
 
 def _expand_braced(
-    inner: str,
-    variables: Variables[str, str],
-    unset: Callable[[str], object],
-    depth: int,
-    dialect: Dialect,
+    inner: str, variables: Variables[str, str], unset: Callable[[str], object], depth: int
 ) -> str:
     match = _NAME.match(inner)
     if match is None:
@@ -120,9 +104,7 @@ def _expand_braced(
         raise InvalidTemplateError("${" + inner + "}")
 
     def expand_operand() -> str:
-        only_braced = dialect is Dialect.STACK and not operator.endswith("+")
-        operand = rest[len(operator) :]
-        return substitute(operand, variables, unset, depth + 1, dialect, only_braced=only_braced)
+        return substitute(rest[len(operator) :], variables, unset, depth + 1)
 
     value = variables.get(name)
     there = value is not None and (value != "" or not operator.startswith(":"))
@@ -153,7 +135,6 @@ class Interpolator:
 
     variables: Variables[str, str]
     unset: dict[str, Place] = field(default_factory=dict[str, Place])
-    dialect: Dialect = Dialect.COMPOSE
     _characters: int = 0
 
     def expand_tree(self, node: Node, path: str = "") -> Node:
@@ -176,10 +157,7 @@ class Interpolator:
             return node
         try:
             value = substitute(
-                node.value,
-                self.variables,
-                lambda name: self.unset.setdefault(name, node.place),
-                dialect=self.dialect,
+                node.value, self.variables, lambda name: self.unset.setdefault(name, node.place)
             )
             self._characters += len(value)
             if self._characters > CHARACTERS_MAX:

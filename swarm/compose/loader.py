@@ -9,7 +9,6 @@ from dataclasses import replace
 from functools import reduce
 
 from swarm.compose import dotenv, schema
-from swarm.compose.dialect import Dialect
 from swarm.compose.environment import Environment, Values
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.forms import to_canonical
@@ -19,7 +18,7 @@ from swarm.compose.mounts import find_own_paths, find_relative_paths
 from swarm.compose.names import project_name_of
 from swarm.compose.project import Note, Project
 from swarm.compose.reading import Files
-from swarm.compose.references import check_references, without_start_order
+from swarm.compose.references import check_references, without_impossible_order
 from swarm.compose.selection import Selection, inactive_services, select_services
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text, to_plain
 
@@ -46,18 +45,12 @@ class Loader:
     """
 
     def __init__(
-        self,
-        read: Callable[[str], bytes],
-        environment: Variables[str, str],
-        folder: str,
-        home: str,
-        dialect: Dialect = Dialect.COMPOSE,
+        self, read: Callable[[str], bytes], environment: Variables[str, str], folder: str, home: str
     ) -> None:
         self._files = Files(read, folder)
         self._environment = environment
         self._folder = folder
         self._home = home
-        self._dialect = dialect
         # Maps each undefined variable to the place of its first use.
         self._unset: dict[str, Place] = {}
         self._values: Values = {}
@@ -80,7 +73,9 @@ class Loader:
         """
         tree, folder, variables = self._read_tree(files, name, env_files, project_folder)
         selection = Selection(_active_profiles(profiles, variables), tuple(services))
-        return self._build_project(tree, variables[_NAME_VARIABLE], folder, variables, selection)
+        paths = (posixpath.join(self._folder, file) for file in files if file != "-")
+        names = tuple(posixpath.relpath(path, folder) for path in paths)
+        return self._build_project(tree, names, folder, variables, selection)
 
     def find_inactive_services(
         self,
@@ -187,7 +182,7 @@ class Loader:
         trees: list[Mapping] = []
         for document in self._files.read_documents(path, asked):
             _reject_version_1(document)
-            known = Interpolator(variables, self._unset, self._dialect).expand_tree(
+            known = Interpolator(variables, self._unset).expand_tree(
                 _with_version_as_text(document)
             )
             checked = strip_tags(known)
@@ -275,7 +270,7 @@ class Loader:
     def _build_project(
         self,
         tree: Mapping,
-        name: str,
+        files: tuple[str, ...],
         folder: str,
         variables: Variables[str, str],
         selection: Selection,
@@ -302,26 +297,24 @@ class Loader:
             if key in tree.entries
         ]
         project = Project(
-            name=name,
+            name=variables[_NAME_VARIABLE],
             folder=folder,
+            files=files,
             tree=_with_sections(tree, {"services": services, **sections}),
             services=services,
             all_services=every,
             environment=variables,
-            dialect=self._dialect,
             contents=contents,
             relative_paths=find_relative_paths(every),
             own_paths=find_own_paths(every, (self._home, folder)),
             home=self._home,
             notes=(*unset, *unused, *chosen.notes),
             skipped=chosen.skipped,
-            unselected=chosen.unselected if self._dialect is Dialect.COMPOSE else (),
+            unselected=chosen.unselected,
             # Keep all volumes, because `compose run -v` may name one that no selected service uses.
             **sections | {"volumes": _section_entries(tree, "volumes")},
         )
-        if self._dialect is Dialect.STACK:
-            project = without_start_order(project, every)
-        return check_references(project, every)
+        return check_references(without_impossible_order(project), every)
 
 
 def _with_version_as_text(tree: Mapping) -> Mapping:

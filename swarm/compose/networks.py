@@ -7,7 +7,6 @@ from ipaddress import IPv4Network
 
 from swarm import api
 from swarm.compose import unsupported
-from swarm.compose.dialect import Dialect
 from swarm.compose.fields import Fields
 from swarm.compose.names import Names
 from swarm.compose.project import Note, Project
@@ -46,12 +45,12 @@ def parse_references(
 ) -> list[api.NetworkReference]:
     """Return a service's network attachments.
 
-    Raise ComposeError if its settings conflict. The Compose service name and `container_name`
-    become DNS aliases on each overlay network. In Docker Compose, `hostname` does too.
+    Raise ComposeError if its settings conflict. The Compose service name, `container_name` and
+    `hostname` become DNS aliases on each overlay network.
     """
     own_names = [name for name in (service, container_name) if name]
     hostname = fields.node.get("hostname")
-    if project.dialect is Dialect.COMPOSE and isinstance(hostname, Scalar):
+    if isinstance(hostname, Scalar):
         own_names += filter(ALIAS.fullmatch, [hostname.text])
     # A service's own name needs no link, because it is an alias on each of its networks.
     pairs = map(split_link, fields.text_list("links"))

@@ -55,10 +55,9 @@ class PersistentPaths:
         disk: Disk,
         cluster: ClusterData,
         wanted_imports: Collection[str],
-        keeps_binds: bool,
     ) -> None:
         self._stack, self._disk, self._cluster = stack, disk, cluster
-        self._wanted_imports, self._keeps_binds = wanted_imports, keeps_binds
+        self._wanted_imports = wanted_imports
         self._mounts = stack.list_relative_mounts()
         self._volumes = PathVolumes(stack, cluster.services, cluster.volumes)
         self.by_path: dict[str, NodePath | PathVolume] = {}
@@ -164,7 +163,7 @@ class PersistentPaths:
         return volume
 
     def _store_if_empty(self, path: str) -> PathVolume | None:
-        if self._keeps_binds or self.find_enclosing(path) or not self._stack.find_writer(path):
+        if self.find_enclosing(path) or not self._stack.find_writer(path):
             return None
         disk, status = self._disk, self._disk.read_status(path)
         if has_files(disk, path) or is_missing_file(disk, path) or not is_in_project(disk, status):
@@ -192,7 +191,7 @@ class PersistentPaths:
         }
         for name, target in self._list_writers(path):
             if source := deployed.get((name, clean_path(target))):
-                return NodePath(path if self._keeps_binds else source)
+                return NodePath(source)
         if path in self._cluster.hostname_by_folder and path in self._stack.relative_paths:
             return NodePath(path)
         return None

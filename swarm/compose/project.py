@@ -7,7 +7,6 @@ from collections.abc import Mapping as Variables
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from swarm.compose.dialect import Dialect
 from swarm.compose.errors import Place
 from swarm.compose.tree import Mapping
 from swarm.model.units import join_names
@@ -82,7 +81,8 @@ class Project:
     secrets: dict[str, Mapping]
     configs: dict[str, Mapping]
     environment: Variables[str, str]
-    dialect: Dialect
+    # The Compose files that were merged, relative to `folder`. Standard input isn't listed.
+    files: tuple[str, ...]
     contents: Contents = field(default_factory=dict[tuple[str, str], bytes])
     notes: tuple[Note, ...] = ()
     # The keys are absolute. The services that were left out count too.
@@ -90,7 +90,7 @@ class Project:
     # The same for the paths that are written as absolute ones, and lie in `home` or in `folder`.
     own_paths: dict[str, RelativePath] = field(default_factory=dict[str, RelativePath])
     home: str = ""
-    # The services that were left out, but are no orphans. `stack deploy --prune` spares none.
+    # The services that were left out, but are no orphans.
     unselected: tuple[str, ...] = ()
     # The unselected services that the selected ones may connect to.
     skipped: tuple[str, ...] = ()

@@ -71,19 +71,13 @@ class ProjectFiles:
 
 
 def place_files(
-    stack: Stack,
-    disk: Disk,
-    cluster: ClusterData,
-    imports: Collection[str] = (),
-    *,
-    keeps_binds: bool = False,
+    stack: Stack, disk: Disk, cluster: ClusterData, imports: Collection[str] = ()
 ) -> ProjectFiles:
     """Apply the rule to the stack's relative paths. Raise PathsError with all that it refuses.
 
-    `imports` are the paths that the user has given to `--import`. With `keeps_binds`, each path
-    that has no volume stays a bind mount.
+    `imports` are the paths that the user has given to `--import`.
     """
-    paths, refusals = PersistentPaths(stack, disk, cluster, imports, keeps_binds), _Refusals(stack)
+    paths, refusals = PersistentPaths(stack, disk, cluster, imports), _Refusals(stack)
     for path in paths.list_candidates():
         with refusals.catch(path):
             paths.consider(path)
@@ -91,11 +85,8 @@ def place_files(
     for path in sorted({mount.source for _, mount in stack.list_relative_mounts()}):
         with refusals.catch(path):
             data = paths.locate_data(path)
-            if keeps_binds:
-                sources[path] = data or NodePath(path)
-            else:
-                _check_exists(stack, disk, paths, path)
-                sources[path] = data or _list_sent(stack, disk, paths, path)
+            _check_exists(stack, disk, paths, path)
+            sources[path] = data or _list_sent(stack, disk, paths, path)
     listings = _select_sent(sources)
     writable = filter(stack.find_writer, listings)
     for path in stack.find_tops([p for p in writable if expects_files(disk, p, paths.by_path)]):
@@ -104,7 +95,7 @@ def place_files(
         refusals.add(path, f"{_TOO_LARGE} {_offer_import(stack, path)}")
     refusals.raise_all()
     notes = [
-        *(() if keeps_binds else _note_node_paths(stack, paths)),
+        *_note_node_paths(stack, paths),
         *_note_volumes(stack, disk, paths),
         *_note_empty(stack, disk, paths, listings),
     ]

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.project import Note, Project
+from swarm.compose.swarm_rules import has_swarm_rules
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping
 
-_NO_START_ORDER = (
-    "depends_on sets no start order, as in Docker Swarm. To wait, add condition: service_healthy."
-)
+_IMPOSSIBLE_ORDER = "depends_on ignores these services, because they are missing or form a circle"
 
 
 def check_references(project: Project, all_services: dict[str, Mapping]) -> Project:
@@ -20,7 +20,7 @@ def check_references(project: Project, all_services: dict[str, Mapping]) -> Proj
     reference or a dependency cycle.
     """
     services = {
-        name: _with_dependencies(name, service, project.services, all_services)
+        name: _check_dependencies(name, service, project.services, all_services)
         for name, service in project.services.items()
     }
     dependency_order(services)  # Sorting the services raises an error for a dependency cycle.
@@ -29,23 +29,35 @@ def check_references(project: Project, all_services: dict[str, Mapping]) -> Proj
     return replace(project, services=services)
 
 
-def without_start_order(project: Project, every: dict[str, Mapping]) -> Project:
-    """Drop the dependencies that only require a service to have started.
+def without_impossible_order(project: Project) -> Project:
+    """Drop a plain dependency on a missing service or in a circle, if Swarm's rules apply.
 
-    `docker stack deploy` ignores these, and existing stack files rely on that. Docker rejects
-    conditions such as `service_healthy` in a stack file, so we assume that they are meant to be
-    enforced. `every` holds all services as written in the file, and decides which dropped
-    dependencies get a warning.
+    Docker Swarm ignores `depends_on`, so its users' files have such entries.
     """
-    services: dict[str, Mapping] = {}
-    notes = list(project.notes)
-    for name, service in project.services.items():
-        needs = as_mapping(service.get("depends_on"), "depends_on")
-        ignored = [other for other, how in needs.entries.items() if _is_start_order(how)]
-        services[name] = service.with_key("depends_on", needs.without(*ignored))
-        if dependencies_of(every[name]).keys() & ignored:
-            notes.append(Note(service.place_of("depends_on"), _NO_START_ORDER))
+    services, notes = dict(project.services), list(project.notes)
+    for name in filter(lambda name: has_swarm_rules(services[name]), project.services):
+        needs = as_mapping(services[name].get("depends_on"), "depends_on")
+        ignored = [
+            other
+            for other, how in needs.entries.items()
+            if _is_start_order(how)
+            if other not in project.all_services or name in with_dependencies([other], services)
+        ]
+        services[name] = services[name].with_key("depends_on", needs.without(*ignored))
+        notes += [Note(needs.place_of(other), _IMPOSSIBLE_ORDER, other) for other in ignored]
     return replace(project, services=services, notes=tuple(notes))
+
+
+def with_dependencies(names: Iterable[str], services: dict[str, Mapping]) -> set[str]:
+    """Return the names, and those of the services that they depend on directly or indirectly."""
+    found: set[str] = set()
+    waiting = [*names]
+    while waiting:
+        name = waiting.pop()
+        if name in services and name not in found:
+            found.add(name)
+            waiting += dependencies_of(services[name])
+    return found
 
 
 def _is_start_order(dependency: Node) -> bool:
@@ -77,7 +89,7 @@ def _is_non_volume(section: str, item: Mapping) -> bool:
     return section == "volumes" and not (isinstance(kind, Scalar) and kind.value == "volume")
 
 
-def _with_dependencies(
+def _check_dependencies(
     name: str, service: Mapping, active: dict[str, Mapping], all_services: dict[str, Mapping]
 ) -> Mapping:
     node = as_mapping(service.get("depends_on"), "depends_on")

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from swarm.compose.errors import NoSuchServiceError, Place
 from swarm.compose.project import Note
-from swarm.compose.references import dependencies_of, source_names
+from swarm.compose.references import source_names, with_dependencies
 from swarm.compose.tree import Mapping, Scalar, as_listing, as_mapping
 
 _SHARED = ("network_mode", "ipc", "pid")
@@ -60,14 +60,14 @@ def select_services(every: dict[str, Mapping], selection: Selection) -> Chosen:
         for name, service in every.items()
         if _is_enabled(service, wanted)
     }
-    meant = _with_dependencies(selection.services or enabled, enabled)
+    meant = with_dependencies(selection.services or enabled, enabled)
     kept, notes = _without_providers({name: enabled[name] for name in enabled if name in meant})
     unselected = tuple(name for name in every if name not in meant)
     # A service that depends on the whole selection is its client, and not one of its servers.
     skipped = tuple(
         name
         for name in enabled
-        if name not in meant and not _with_dependencies([name], enabled) >= meant
+        if name not in meant and not with_dependencies([name], enabled) >= meant
     )
     return Chosen(kept, notes, bool(selection.services), unselected, skipped)
 
@@ -85,17 +85,6 @@ def _profiles_of(service: Mapping) -> set[str]:
 def _is_enabled(service: Mapping, wanted: set[str]) -> bool:
     profiles = _profiles_of(service)
     return not profiles or bool(profiles & wanted) or "*" in wanted
-
-
-def _with_dependencies(names: Iterable[str], services: dict[str, Mapping]) -> set[str]:
-    found: set[str] = set()
-    waiting = [*names]
-    while waiting:
-        name = waiting.pop()
-        if name in services and name not in found:
-            found.add(name)
-            waiting += dependencies_of(services[name])
-    return found
 
 
 def _add_implied_depends(service: Mapping) -> Mapping:

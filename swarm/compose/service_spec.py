@@ -12,7 +12,6 @@ from swarm import api
 from swarm.compose import unsupported
 from swarm.compose.command_words import split_command
 from swarm.compose.deploy import apply_deploy, apply_restart
-from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError
 from swarm.compose.fields import Fields
 from swarm.compose.host_access import apply_host_access
@@ -22,7 +21,8 @@ from swarm.compose.networks import parse_references
 from swarm.compose.ports import apply_ports
 from swarm.compose.project import Note, Project
 from swarm.compose.secrets_configs import apply_files
-from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text, at_path
+from swarm.compose.swarm_rules import has_swarm_rules
+from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_listing, as_mapping, as_text
 from swarm.model.services.defaults import LOG_DRIVER
 from swarm.model.services.placeholders import escape_foreign_templates
 from swarm.model.stacks.stacks import COMPOSE_LABEL, CONTAINER_NAME_LABEL, IMAGE_LABEL, STACK_LABEL
@@ -46,20 +46,18 @@ def service_spec(
     notes: list[Note] = []
     fields.pop_node("build")  # The client builds the image before it deploys the stack.
     container = _parse_container(name, fields, names)
-    container.health_is_advisory = _is_health_advisory(node, project.dialect)
-    _apply_command(container, fields, project.dialect, notes)
+    container.health_is_advisory = not has_swarm_rules(node)
+    _apply_command(container, fields, notes)
     task = api.TaskSpec(container=container)
     spec = api.ServiceSpec(
         annotations=api.Annotations(name=names.scoped(name), labels={STACK_LABEL: names.stack}),
         task=task,
     )
     spec.annotations.labels[IMAGE_LABEL] = container.image
-    if project.dialect is Dialect.COMPOSE:
-        spec.annotations.labels[COMPOSE_LABEL] = "true"
-        spec.task.container.env[:] = map(escape_foreign_templates, container.env)
+    spec.annotations.labels[COMPOSE_LABEL] = "true"
     if container_name := fields.text("container_name"):
         spec.annotations.labels[CONTAINER_NAME_LABEL] = container_name
-    apply_restart(spec.task, fields, _default_restart(node, container, project.dialect, completes))
+    apply_restart(spec.task, fields, _default_restart(node, completes))
     apply_deploy(spec, fields)
     apply_ports(spec, fields, notes)
     apply_mounts(spec.task.container, fields, project, names, notes)
@@ -86,26 +84,17 @@ def image_of(name: str, node: Mapping, stack: str) -> str:
     return f"{stack}-{name}"
 
 
-def _is_health_advisory(node: Mapping, dialect: Dialect) -> bool:
-    """Return True if an unhealthy container keeps running and gets traffic, as in Docker Compose.
-
-    The result is False with `update_config`, because rolling updates rely on health checks.
-    """
-    return dialect is Dialect.COMPOSE and at_path(node, ("deploy", "update_config")) is None
-
-
-def _default_restart(
-    node: Mapping, container: api.ContainerSpec, dialect: Dialect, completes: bool
-) -> str:
+def _default_restart(node: Mapping, completes: bool) -> str:
     """Return the restart policy for a service with no `restart` key, or "" for Swarm's default.
 
     Whatever the policy, a task is replaced if its node goes down.
     """
-    mode = at_path(node, ("deploy", "mode"))
-    if dialect is Dialect.STACK or (isinstance(mode, Scalar) and mode.text != "replicated"):
+    if has_swarm_rules(node):
         return "on-failure" if completes else ""
-    # A container that is stopped for being unhealthy needs a replacement.
-    return "no" if container.health_is_advisory or completes else "on-failure"
+    if completes:
+        return "no"
+    # Without a port, only the exit code tells a server that has crashed from a finished set-up.
+    return "" if as_listing(node.get("ports"), "ports").items else "on-failure"
 
 
 def _parse_container(name: str, fields: Fields, names: Names) -> api.ContainerSpec:
@@ -141,14 +130,13 @@ def _parse_container(name: str, fields: Fields, names: Names) -> api.ContainerSp
 
 def _parse_env(fields: Fields) -> list[str]:
     node = as_mapping(fields.pop_node("environment"), fields.path_of("environment"))
-    return [f"{k}={as_text(v, fields.path_of('environment'))}" for k, v in node.entries.items()]
+    entries = (f"{k}={as_text(v, fields.path_of('environment'))}" for k, v in node.entries.items())
+    return list(map(escape_foreign_templates, entries))
 
 
-def _apply_command(
-    container: api.ContainerSpec, fields: Fields, dialect: Dialect, notes: list[Note]
-) -> None:
-    entrypoint = _parse_command(fields, "entrypoint", dialect, notes)
-    command = _parse_command(fields, "command", dialect, notes)
+def _apply_command(container: api.ContainerSpec, fields: Fields, notes: list[Note]) -> None:
+    entrypoint = _parse_command(fields, "entrypoint", notes)
+    command = _parse_command(fields, "command", notes)
     if (_is_empty(fields, "entrypoint") or entrypoint == [""]) and command:
         # A spec can't clear the image's entrypoint, but replacing it has the same effect.
         container.command.extend(command)
@@ -171,14 +159,14 @@ def _is_empty(fields: Fields, key: str) -> bool:
     )
 
 
-def _parse_command(fields: Fields, key: str, dialect: Dialect, notes: list[Note]) -> list[str]:
+def _parse_command(fields: Fields, key: str, notes: list[Note]) -> list[str]:
     node = fields.pop_node(key)
     if node is None:
         return []
     if isinstance(node, Listing):
         return [as_text(item, fields.path_of(key)) for item in node]
     try:
-        words, rest = split_command(as_text(node, fields.path_of(key)), dialect)
+        words, rest = split_command(as_text(node, fields.path_of(key)))
     except ValueError as error:
         raise ComposeError(node.place, f"{fields.path_of(key)}: {error}") from None
     if rest:

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field, replace
 
 from swarm import api
 from swarm.compose import unsupported, workflow
-from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.fields import Fields
 from swarm.compose.forms import SERVICE_CONTEXT, is_url
@@ -77,7 +76,7 @@ class Stack:
     notes: list[Note]
     # The source location of each object, keyed by kind and name, as in "service shop_web".
     places: dict[str, Place]
-    # The settings for `compose` commands, keyed by the service's name in the cluster.
+    # The settings that only the client uses, keyed by the service's name in the cluster.
     workflows: dict[str, Workflow]
     # The short names of the file's services that the user hasn't selected.
     unselected: tuple[str, ...]
@@ -91,11 +90,17 @@ class Stack:
     home: str
     # Maps a service's name in the cluster to the domains in its `x-domains`, with their places.
     domains: dict[str, dict[str, Place]]
+    # The Compose files, as in `Project`.
+    files: tuple[str, ...]
 
     @property
     def names(self) -> list[str]:
         """The services' names in the cluster."""
         return [spec.annotations.name for spec in self.services]
+
+    def workflow_of(self, name: str) -> Workflow:
+        """Return a service's settings for the client. A one-off container has the defaults."""
+        return self.workflows.get(name, Workflow())
 
     def list_domains(self) -> list[tuple[str, str, Place]]:
         """Return the service, the domain and the place of each entry of `x-domains`."""
@@ -159,27 +164,22 @@ def stack_of(project: Project, name: str) -> Stack:
     workflows: dict[str, Workflow] = {}
     container_by_service: dict[str, api.ContainerSpec] = {}
     domains: dict[str, dict[str, Place]] = {}
-    completing = _awaited_services(project.services)
+    # Unselected services count too, so that `compose up migrate` gives the same spec.
+    completing = _awaited_services(project.all_services)
     for key in dependency_order(project.services):
         node = project.services[key]
         if (build := _parse_build(key, node, project, name, notes)) is not None:
             builds.append(build)
         fields = Fields(node, f"services.{key}")
-        if project.dialect is Dialect.COMPOSE:
-            workflows[names.scoped(key)] = workflow.parse_workflow(key, node, notes)
-            node = node.without(*workflow.KEYS, "volumes_from")
-        elif fields.text("pull_policy") == "never":
-            # `stack deploy` ignores the other policies, but this one keeps foreign images out.
-            workflows[names.scoped(key)] = Workflow(pull_policy="never")
-            node = node.without("pull_policy")
+        workflows[names.scoped(key)] = workflow.parse_workflow(key, node, notes)
+        node = node.without(*workflow.KEYS, "volumes_from")
         spec, found = service_spec(key, node, project, names, completes=key in completing)
         services.append(spec)
         domains[spec.annotations.name] = apply_domains(spec, fields)
         notes += [*recommend_lbswarm(spec, fields), *found]
-        if project.dialect is Dialect.COMPOSE:
-            # `volumes_from` implies a dependency, so the other services are already converted.
-            apply_volumes_from(spec.task.container, fields, container_by_service, notes)
-            container_by_service[key] = spec.task.container
+        # `volumes_from` implies a dependency, so the other services are already converted.
+        apply_volumes_from(spec.task.container, fields, container_by_service, notes)
+        container_by_service[key] = spec.task.container
     check_unique_domains(services, domains)
     secrets = owned_specs(api.SecretSpec, project, names, notes)
     configs = owned_specs(api.ConfigSpec, project, names, notes)
@@ -207,6 +207,7 @@ def stack_of(project: Project, name: str) -> Stack:
         project.own_paths,
         project.home,
         domains,
+        project.files,
     )
 
 

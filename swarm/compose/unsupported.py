@@ -53,7 +53,7 @@ _ISOLATION = Refused("Remove it to use an ordinary container.", "default|process
 
 SERVICE: Rules = {
     # Only the `compose` commands use these keys.
-    **_silent("attach pull_policy pull_refresh_after"),
+    **_silent("pull_refresh_after"),
     # This key is for `docker compose watch`, which belongs on a laptop.
     **_silent("develop"),
     # These keys are for Windows, or only describe something.
@@ -73,7 +73,6 @@ SERVICE: Rules = {
         "blkio_config.device_write_bps blkio_config.device_write_iops",
         "Remove it to run without this limit.",
     ),
-    **_refused("volumes_from", "Mount the same named volume in both services instead."),
     **_refused("storage_opt", "Remove it, or use read_only and a tmpfs with a size."),
     **_refused("cgroup_parent", "Remove it, and set limits with cpus and mem_limit."),
     **_refused("pre_start post_start", "Run the command in the service's entrypoint instead."),

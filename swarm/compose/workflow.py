@@ -1,4 +1,4 @@
-"""Parses the service keys that only `swarmctl compose` uses. They aren't sent to the cluster."""
+"""Parses the service keys that only the client uses. They aren't sent to the cluster."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from swarm.compose.fields import Fields
 from swarm.compose.project import Note
+from swarm.compose.swarm_rules import has_swarm_rules
 from swarm.compose.tree import Mapping
 
 KEYS = ("attach", "pull_policy")
@@ -16,6 +17,8 @@ _PULL_POLICIES = ("", "always", "build", "missing", "if_not_present", "never")
 class Workflow:
     attach: bool = True
     pull_policy: str = ""
+    # If False, the service keeps its image when the registry moves the tag to a newer one.
+    follows_tag: bool = True
 
 
 def parse_workflow(name: str, service: Mapping, notes: list[Note]) -> Workflow:
@@ -24,4 +27,8 @@ def parse_workflow(name: str, service: Mapping, notes: list[Note]) -> Workflow:
     pull_policy = fields.text("pull_policy")
     if pull_policy not in _PULL_POLICIES:
         notes.append(fields.note("pull_policy", "is ignored. Use always, missing, never or build."))
-    return Workflow(fields.boolean("attach") is not False, pull_policy)
+    # The Compose Specification pulls the tag "latest" every time.
+    image = Fields(service, fields.path).text("image").rpartition("/")[2]
+    is_latest = image.partition(":")[2] in ("", "latest")
+    follows_tag = pull_policy == "always" if pull_policy else is_latest or has_swarm_rules(service)
+    return Workflow(fields.boolean("attach") is not False, pull_policy, follows_tag)

@@ -406,6 +406,7 @@ FROM_USER = FieldLimits(
         "build_digests": 128,
         "TokenRequest.description": 100,
         "GitCommit.subject": COMMIT_SUBJECT_LENGTH_MAX,
+        "DeployStackRequest.files": 1 << 10,
         "LeaveVolumesRequest.service": 1 << 10,
         "CreateChannelRequest.url": CHANNEL_URL_LENGTH_MAX,
         # These are stored, or quoted by errors.
@@ -431,6 +432,7 @@ FROM_USER = FieldLimits(
         "DeployStackRequest.services": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.skipped_services": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.unselected_services": OBJECTS_PER_STACK_MAX,
+        "DeployStackRequest.files": 100,
         "DeployStackRequest.secrets": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.configs": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.networks": NETWORKS_PER_STACK_MAX,

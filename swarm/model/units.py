@@ -227,9 +227,9 @@ def join_names(names: Sequence[str], shown: int = 5, separator: str = ", ") -> s
     return separator.join(names[:shown]) + more
 
 
-def name_all(noun: str, names: Sequence[str]) -> str:
+def name_all(noun: str, names: Sequence[str], shown: int = 5) -> str:
     """Return a text such as "service web" or "services web, db"."""
-    return f"{noun}{'s' if len(names) > 1 else ''} {join_names(names)}"
+    return f"{noun}{'s' if len(names) > 1 else ''} {join_names(names, shown)}"
 
 
 def _escape_char(char: str) -> str:

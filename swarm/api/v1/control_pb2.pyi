@@ -2415,6 +2415,7 @@ class DeployStackRequest(_message.Message):
     UNSELECTED_SERVICES_FIELD_NUMBER: _builtins.int
     SKIPPED_SERVICES_FIELD_NUMBER: _builtins.int
     COMMIT_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
     prune: _builtins.bool
@@ -2447,6 +2448,10 @@ class DeployStackRequest(_message.Message):
 
     @_builtins.property
     def commit(self) -> _release_pb2.GitCommit: ...
+    @_builtins.property
+    def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the Compose files, as in Release."""
+
     def __init__(
         self,
         *,
@@ -2463,10 +2468,11 @@ class DeployStackRequest(_message.Message):
         unselected_services: _abc.Iterable[_builtins.str] | None = ...,
         skipped_services: _abc.Iterable[_builtins.str] | None = ...,
         commit: _release_pb2.GitCommit | None = ...,
+        files: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "commit", b"commit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "commit", b"commit", "configs", b"configs", "name", b"name", "networks", b"networks", "plan", b"plan", "prune", b"prune", "registry_auths", b"registry_auths", "request_id", b"request_id", "secrets", b"secrets", "services", b"services", "skipped_services", b"skipped_services", "unselected_services", b"unselected_services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "commit", b"commit", "configs", b"configs", "files", b"files", "name", b"name", "networks", b"networks", "plan", b"plan", "prune", b"prune", "registry_auths", b"registry_auths", "request_id", b"request_id", "secrets", b"secrets", "services", b"services", "skipped_services", b"skipped_services", "unselected_services", b"unselected_services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__check_index: _TypeAlias = _typing.Literal["check_index"]  # noqa: Y015
     _WhichOneofArgType__check_index: _TypeAlias = _typing.Literal["_check_index", b"_check_index"]  # noqa: Y015

@@ -160,6 +160,7 @@ class Release(_message.Message):
     REGISTRY_AUTHS_FIELD_NUMBER: _builtins.int
     COMMIT_FIELD_NUMBER: _builtins.int
     WAS_UP_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """The table's key, in the form "<stack>.<number>"."""
     stack: _builtins.str
@@ -193,6 +194,12 @@ class Release(_message.Message):
     def commit(self) -> Global___GitCommit:
         """Unset if the project wasn't in Git. A rollback has the commit of the release that it restored."""
 
+    @_builtins.property
+    def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The Compose files, relative to the project's folder. A release that wasn't deployed from files,
+        such as a rollback, has those of the release before it.
+        """
+
     def __init__(
         self,
         *,
@@ -207,10 +214,11 @@ class Release(_message.Message):
         registry_auths: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         commit: Global___GitCommit | None = ...,
         was_up: _builtins.bool = ...,
+        files: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "meta", b"meta", "result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "id", b"id", "meta", b"meta", "number", b"number", "registry_auths", b"registry_auths", "result", b"result", "rollback_to", b"rollback_to", "services", b"services", "stack", b"stack", "was_up", b"was_up", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "files", b"files", "id", b"id", "meta", b"meta", "number", b"number", "registry_auths", b"registry_auths", "result", b"result", "rollback_to", b"rollback_to", "services", b"services", "stack", b"stack", "was_up", b"was_up", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -136,6 +136,7 @@ class ContainerStatus(_message.Message):
     HEALTH_FIELD_NUMBER: _builtins.int
     IMAGE_COMMAND_FIELD_NUMBER: _builtins.int
     LOCAL_ADDRESS_FIELD_NUMBER: _builtins.int
+    WAS_HEALTHY_FIELD_NUMBER: _builtins.int
     container_id: _builtins.str
     pid: _builtins.int
     exit_code: _builtins.int
@@ -144,6 +145,8 @@ class ContainerStatus(_message.Message):
     """"starting", "healthy" or "unhealthy". Empty if the container has no health check."""
     local_address: _builtins.str
     """The container's IP address on its node's private subnet, if the task is on no network."""
+    was_healthy: _builtins.bool
+    """True once the health check has passed, even if it fails now."""
     @_builtins.property
     def image_command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The start of the command line, if the image has given it. The spec's `args` follow."""
@@ -157,10 +160,11 @@ class ContainerStatus(_message.Message):
         health: _builtins.str = ...,
         image_command: _abc.Iterable[_builtins.str] | None = ...,
         local_address: _builtins.str = ...,
+        was_healthy: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_command", b"image_command", "local_address", b"local_address", "pid", b"pid"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_command", b"image_command", "local_address", b"local_address", "pid", b"pid", "was_healthy", b"was_healthy"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015

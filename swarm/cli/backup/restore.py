@@ -8,11 +8,11 @@ import click
 
 from swarm import api
 from swarm.cli.backup.group import target_flag
+from swarm.cli.compose.deploy import DeploymentDisplay
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.session import Session
-from swarm.cli.service.wait import show_stack_progress
 from swarm.cli.volume import transfers
 from swarm.client import Client
 from swarm.client.operations.services import services_of
@@ -104,10 +104,14 @@ def _copy_of(preview: Preview) -> api.CopyStackRequest:
 def _start_copy(client: Client, preview: Preview, *, quiet: bool) -> None:
     """Restore the copy's volumes, and then deploy its services and wait for them."""
     started, name = client.transfers.create(preview.request).transfers, preview.request.as_name
-    views = transfers.finish_or_cancel(client, started, quiet=quiet)
-    transfers.print_results(views, preview.warnings)
+    display = DeploymentDisplay(client, name, quiet=quiet)
+    finished = transfers.finish_or_cancel(client, started, quiet=quiet)
+    transfers.print_results(finished, preview.warnings)
     warnings = client.stacks.copy(_copy_of(preview))
     print_warnings(text for text in warnings if text not in preview.warnings)
-    services = sorted(view.service.name for view in services_of(client, name))
-    show_stack_progress(client, name, services, quiet=quiet)
+    views = services_of(client, name)
+    created = api.StackChange(table=api.TABLE_SERVICE, action=api.STACK_ACTION_CREATED)
+    changes = [copy_with(created, name=view.service.name) for view in views]
+    display.print_changes(changes)
+    display.wait([view.spec for view in views], changes, None)
     click.echo(f"Stack {name} runs. To delete it, run `swarmctl compose -p {name} down --volumes`.")

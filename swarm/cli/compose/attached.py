@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import signal
 import threading
+import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -11,12 +13,14 @@ from dataclasses import dataclass, field
 import click
 
 from swarm.cli.compose.output import ProjectOutput
-from swarm.cli.compose.startup import Startup
 from swarm.cli.compose.stop import check_stoppable, stop_services
 from swarm.cli.framework.errors import EXIT_INTERRUPTED, CliError, print_warnings, try_each
 from swarm.client import Client
 from swarm.client.operations.convergence import quote_log
+from swarm.client.operations.deployment_monitor import DeploymentMonitor
 from swarm.client.operations.service_states import ServiceState, follow_states
+from swarm.model.services.tasks import has_exited
+from swarm.model.services.updates import is_paused, is_rolling_back
 
 
 @dataclass
@@ -28,11 +32,12 @@ class AttachedUp:
 
     Services are identified by their full names, such as "shop_web". `names` lists all services to
     follow, including dependencies. `owned` lists the services to stop if the run is aborted. If
-    `timeout_s` is set, it overrides their stop grace periods.
+    `timeout_s` is set, it overrides their stop grace periods. `before` holds the services'
+    states before the deployment.
     """
 
     client: Client
-    startup: Startup
+    before: Sequence[ServiceState]
     output: ProjectOutput
     names: Sequence[str]
     awaited: Collection[str]
@@ -47,7 +52,7 @@ class AttachedUp:
     def run(self) -> int:
         """Stream the services' output until the run ends, and return the command's exit code.
 
-        Raise CliError if a service can't start.
+        Raise SwarmError if a service can't start.
         """
         # A shell script starts background jobs with SIGINT ignored. Install the handler explicitly,
         # so that SIGINT still stops the services, as it does in Docker Compose.
@@ -65,14 +70,16 @@ class AttachedUp:
             self.output.close()
 
     def _run_until_exit(self) -> int:
+        revisions = {(state.view.service.id, state.view.service.revision) for state in self.before}
+        monitor = DeploymentMonitor(self.before, revisions, verify_s=0, checked_since_ns=math.inf)
         with closing(follow_states(self.client, self.names)) as changes, quote_log(self.client):
             for states in changes:
                 self._show_states(states)
                 if self._abort_code is not None:
                     break
-                waiting = self.startup.check(states, self.names)
-                is_over = all(state.is_stopped for state in states if state.name in self.awaited)
-                if is_over and not waiting:
+                monitor.ingest_states(states, time.time_ns())
+                monitor.check_services(state.name for state in states if _may_fail_to_start(state))
+                if all(state.is_stopped for state in states if state.name in self.awaited):
                     return 0
         click.echo("Aborting on container exit...", err=True)
         self._stop_owned()
@@ -109,3 +116,11 @@ class AttachedUp:
             states = next(changes)
         self._show_states(states)
         return [state for state in states if state.name in self.owned]
+
+
+def _may_fail_to_start(state: ServiceState) -> bool:
+    """Return False once the service's new version has run, because its exits are only shown."""
+    service = state.view.service
+    tasks = (task for task in state.tasks if task.revision == service.task_revision)
+    has_run = any(task.running_at_ns or has_exited(task) for task in tasks)
+    return is_paused(service) or is_rolling_back(service) or not has_run

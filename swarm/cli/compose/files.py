@@ -54,7 +54,14 @@ def print_notes(notes: Iterable[Note]) -> None:
         click.echo(line, err=True)
 
 
-def find_files(environment: Mapping[str, str], env_files: Sequence[str]) -> list[str]:
+def find_env_files(environment: Mapping[str, str], given: Sequence[str]) -> tuple[str, ...]:
+    """Return the values of --env-file, or else the files in COMPOSE_ENV_FILES."""
+    return tuple(given or filter(None, environment.get("COMPOSE_ENV_FILES", "").split(",")))
+
+
+def find_files(
+    environment: Mapping[str, str], env_files: Sequence[str], flag: str = "-f"
+) -> list[str]:
     """Find the Compose files via COMPOSE_FILE, or in the working directory and its parents."""
     from swarm.compose.loader import DEFAULT_FILES, OVERRIDE_FILES
 
@@ -68,7 +75,7 @@ def find_files(environment: Mapping[str, str], env_files: Sequence[str]) -> list
         if files:
             overrides = [folder / name for name in OVERRIDE_FILES if (folder / name).is_file()]
             return [str(path) for path in (files[0], *overrides[:1])]
-    raise CliError("No Compose file in this folder. Choose one with -f.")
+    raise CliError(f"No Compose file in this folder. Choose one with {flag}.")
 
 
 @dataclass(frozen=True)

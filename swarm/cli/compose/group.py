@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.compose.files import ComposeOptions, file_flags, print_notes
+from swarm.cli.compose.files import ComposeOptions, file_flags, find_env_files, print_notes
 from swarm.cli.container.stats import stats as container_stats
 from swarm.cli.events import events as cluster_events
 from swarm.cli.framework.command import DockerGroup, lazy_verb
@@ -98,9 +98,7 @@ _PS_COLUMNS = (
 def compose(ctx: click.Context, env_files: tuple[str, ...], **flags: Any) -> None:
     del flags["ansi"], flags["progress"]
     session: Session = ctx.obj
-    if not env_files:
-        named = session.environment.get("COMPOSE_ENV_FILES", "")
-        env_files = tuple(filter(None, named.split(",")))
+    env_files = find_env_files(session.environment, env_files)
     ctx.obj = ComposeOptions(session, env_files=env_files, **flags)
 
 

@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import click
 
-from swarm import api
 from swarm.cli.compose.files import ComposeOptions
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import CliError, print_warnings, try_each
+from swarm.cli.framework.errors import CliError, try_each
 from swarm.cli.framework.flags import (
     STRING,
     docker_bool_option,
@@ -23,16 +21,13 @@ from swarm.cli.framework.flags import (
     option_group,
     quiet_option,
 )
-from swarm.cli.framework.session import Session
 from swarm.cli.image.build import parse_build_args, print_build
 from swarm.cli.image.group import pull_image
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client
 from swarm.client.operations.images import find_image
 from swarm.client.operations.service_states import read_states
-from swarm.client.operations.stack_builds import build_images, build_stack
-from swarm.client.operations.stacks import pulling_services, require_unpulled_images
-from swarm.compose.stack import Build, Stack
+from swarm.client.operations.stack_builds import build_images
 from swarm.model.docker.image import size_of
 from swarm.model.gotemplate import to_json
 from swarm.model.images import reference
@@ -55,48 +50,15 @@ image_flags = option_group(
         default="policy",
         help='Pull image before running ("always"|"missing")',
     ),
-    docker_bool_option("--quiet-build", help="Suppress the build output"),
+    ignored_option("--quiet-build", help="Suppress the build output (always on, unless it fails)"),
     ignored_option("--quiet-pull", help="Pull without printing progress information (always on)"),
 )
 
 
-def provide_images(session: Session, stack: Stack, flags: Mapping[str, Any]) -> None:
-    """Pull and build a stack's images before it is deployed. Raise SwarmError if that fails."""
-    if flags["pull"] == "policy":
-        require_unpulled_images(session.client, stack)
-    for image in sorted({spec.task.container.image for spec in select_pulled(stack, flags)}):
-        pull_image(session, image, quiet=True)
-    with print_build(quiet=flags["quiet_build"] or flags["quiet"]) as on_output:
-        build_stack(session.client, select_builds(session.client, stack, flags), on_output)
-
-
-def select_pulled(stack: Stack, flags: Mapping[str, Any]) -> list[api.ServiceSpec]:
-    """Return the services whose `--pull` or `pull_policy` is "always".
-
-    Nodes pull the other images themselves if they lack them.
-    """
-    specs = pulling_services(stack)
-    if flags["pull"] == "policy":
-        return [s for s in specs if stack.workflows[s.annotations.name].pull_policy == "always"]
-    return specs if flags["pull"] == "always" else []
-
-
-def select_builds(client: Client, stack: Stack, flags: Mapping[str, Any]) -> Stack:
-    """Return a stack with the same specs, and with the builds that the flags ask for.
-
-    Without `--build` or `pull_policy: build`, builds are lazy. A service then also keeps an image
-    whose context isn't on this machine.
-    """
-    builds: list[Build] = []
-    for one in () if flags.get("no_build") else stack.builds:
-        policy = stack.workflows[f"{stack.name}_{one.service}"].pull_policy
-        if flags["build"] or policy == "build":
-            builds.append(one)
-        elif Path(one.context).is_dir() or find_image(client, one.image) is None:
-            builds.append(replace(one, is_lazy=True))
-        else:
-            print_warnings([f"{one.context} is missing, so image {one.image} is used as it is."])
-    return replace(stack, builds=builds)
+def read_image_flags(flags: Mapping[str, Any]) -> dict[str, str]:
+    """Return the fields of `DeployOptions` for `image_flags` and `--no-build`."""
+    build = "never" if flags.get("no_build") else "always" if flags["build"] else "policy"
+    return {"build": build, "pull": flags["pull"]}
 
 
 @docker_command(
@@ -139,7 +101,12 @@ def build(
     if not builds:
         click.echo("No services to build", err=True)
     with print_build(quiet=quiet) as on_output:
-        build_images(options.session.client, builds, on_output, arguments=typed)
+
+        def print_line(text: str) -> None:
+            on_output(f"{text}\n")
+
+        client = options.session.client
+        build_images(client, builds, print_line, on_output, on_reuse=print_line, arguments=typed)
 
 
 @docker_command("pull", help="Pull service images", unsupported=("--policy",))

@@ -7,7 +7,7 @@ from functools import partial
 import click
 
 from swarm import api
-from swarm.cli.compose.deploy import await_deployment, print_changes
+from swarm.cli.compose.deploy import DeploymentDisplay
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import print_warnings
 from swarm.cli.framework.flags import UINT, Value, format_option, no_trunc_option, quiet_option
@@ -105,22 +105,17 @@ def rollback(
     request = api.RollbackStackRequest(name=name, to=to or 0, check_index=check_index)
     if plan:
         return show_plan(session.client, [api.PlannedChange(rollback_stack=request)], format)
+    warn_of_unused_timeout(wait_timeout, detach=detach)
+    display = DeploymentDisplay(session.client, name, quiet=quiet)
     answer = session.client.stacks.rollback(request)
-    if not quiet:
-        restored = copy_with(answer.release, number=answer.rollback_to)
-        click.echo(f"Returning stack {name} to {name_release(restored)}")
-        print_changes(answer.changes)
+    restored = copy_with(answer.release, number=answer.rollback_to)
+    display.on_step(f"Returning stack {name} to {name_release(restored)}")
+    display.print_changes(answer.changes)
     for note in answer.notes:
         click.echo(note, err=True)
     print_warnings(answer.warnings)
-    warn_of_unused_timeout(wait_timeout, detach=detach)
-    if not detach:
-        await_deployment(
-            session.client,
-            name,
-            answer.services,
-            answer.changes,
-            quiet=quiet,
-            timeout_ns=wait_timeout,
-        )
+    if detach:
+        display.print_detached(answer.release)
+    else:
+        display.wait(answer.services, answer.changes, wait_timeout)
     return None

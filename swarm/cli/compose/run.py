@@ -16,11 +16,14 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.compose.files import ComposeOptions, print_notes
-from swarm.cli.compose.images import image_flags
-from swarm.cli.compose.project_files import import_flag, prepare_files
-from swarm.cli.compose.startup import Startup
-from swarm.cli.compose.up import Deployment, registry_auth_option
+from swarm.cli.compose.deploy import (
+    DeploymentDisplay,
+    import_flag,
+    read_options,
+    registry_auth_option,
+)
+from swarm.cli.compose.files import ComposeOptions
+from swarm.cli.compose.images import image_flags, read_image_flags
 from swarm.cli.container.run import await_start, run_in_foreground
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError
@@ -32,10 +35,10 @@ from swarm.cli.service.port_flag import join_ports
 from swarm.cli.service.values import merge_env, to_map, updated_capabilities
 from swarm.client import Client, SwarmError
 from swarm.client.operations.containers import remove_if_exists
+from swarm.client.operations.convergence import wait_for_dependencies
 from swarm.client.operations.service_states import get_existing
 from swarm.client.operations.stacks import read_stack
 from swarm.compose.command_words import split_command
-from swarm.compose.dialect import Dialect
 from swarm.compose.errors import Place
 from swarm.compose.mounts import apply_volume
 from swarm.compose.names import Names
@@ -92,7 +95,6 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
         raise CliError("--service-ports and --publish are incompatible")
     project = options.load_project([service])
     stack = read_stack(project, project.name)
-    print_notes(stack.notes)
     original = f"{stack.name}_{service}"
     stack = stack.only([original]) if flags["no_deps"] else stack
     one_off = _one_off_spec(stack.services[stack.names.index(original)], flags)
@@ -105,14 +107,11 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
     running = replace(stack, services=specs, relative_paths=relative | stack.relative_paths)
     # Send other output to stderr, because scripts expect only the container's output on stdout.
     with redirect_stdout(sys.stderr):
-        quiet = flags["quiet"] or not relative
-        files = prepare_files(client, running, flags["imports"], quiet=quiet, prefers_binds=True)
-        deployment = Deployment.prepare(options.session, stack, files, flags)
-    replace(deployment, stack=running).submit(quiet=True)
+        chosen = read_options(options.session, flags, **read_image_flags(flags))
+        DeploymentDisplay(client, stack.name, quiet=flags["quiet"]).deploy(running, chosen)
     service_id = client.services.get(name).service.id
     try:
-        startup = Startup(deployment.before, quiet=flags["quiet"])
-        startup.wait_for_dependencies(client, name, [n for n in stack.names if n != original])
+        wait_for_dependencies(client, name)
     except (SwarmError, KeyboardInterrupt):
         remove_if_exists(client, service_id)
         raise
@@ -167,7 +166,7 @@ def _apply_command(
         container.args[:] = command or list(container.args)
         return
     try:
-        words, _ = split_command(entrypoint, Dialect.COMPOSE)
+        words, _ = split_command(entrypoint)
     except ValueError as error:
         raise CliError(f"--entrypoint: {error}") from None
     container.command[:] = [*words, *command]

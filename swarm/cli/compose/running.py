@@ -13,23 +13,21 @@ import click
 
 from swarm import api
 from swarm.cli.compose.files import ComposeOptions
-from swarm.cli.compose.startup import Startup
 from swarm.cli.compose.stop import end_tasks, timeout_option
 from swarm.cli.container.attach import attach_to_running, detach_keys_option
 from swarm.cli.container.exec import exec_in_task
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, act_on_each, print_warnings
 from swarm.cli.framework.flags import INT, STRING, docker_bool_option, ignored_option, list_option
-from swarm.cli.service.change_flags import wait_timeout_flag
+from swarm.cli.service.change_flags import wait_limit_s, wait_timeout_flag
 from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import ENV
 from swarm.client import Client, SwarmError
-from swarm.client.operations.convergence import check_stopped
+from swarm.client.operations.convergence import QUICK_VERIFY_S, check_stopped, wait_for_services
 from swarm.client.operations.service_states import (
     ServiceState,
     follow_states,
     in_start_order,
-    read_states,
 )
 from swarm.client.operations.services import (
     Change,
@@ -37,13 +35,11 @@ from swarm.client.operations.services import (
     force_update,
     scale_service,
     scale_to,
-    services_of,
 )
 from swarm.compose.stack import Stack
 from swarm.model.containers.detach_keys import DetachKeys
 from swarm.model.services.containers import Container
 from swarm.model.services.modes import replicas_in
-from swarm.model.stacks.stacks import stack_of
 
 _COUNT = re.compile("[0-9]{1,9}")
 
@@ -99,14 +95,13 @@ def scale(options: ComposeOptions, scales: tuple[str, ...]) -> None:
     wanted = dict(map(parse_scale, scales))
     states = options.require_states(tuple(wanted))
     client, name_by_short = options.session.client, {s.short_name: s.name for s in states}
-    startup = Startup(_read_project(client, states), quiet=True, scaling=True)
 
     def scale_one(short: str) -> None:
         answer = scale_service(client, name_by_short[short], _scale_to(wanted[short]))
         print_warnings(answer.warnings)
 
     act_on_each(name_by_short, scale_one)
-    startup.wait(client, name_by_short.values())
+    _wait_until_started(client, [*name_by_short.values()], scaling=True)
     if emptied := [state.view.service.id for state in states if not wanted[state.short_name]]:
         check_stopped(client.tasks.list(service_ids=emptied))
 
@@ -166,15 +161,29 @@ def _change_each(
     """
     ordered = chain[ServiceState].from_iterable(in_start_order(states))
     names = {state.short_name: state.name for state in ordered if state.name in changes}
-    startup = Startup(_read_project(client, states), must_run=must_run, quiet=True)
     act_on_each(names, lambda short: change_service(client, names[short], changes[names[short]]))
-    startup.wait(client, names.values(), timeout_ns)
+    _wait_until_started(client, [*names.values()], must_run=must_run, timeout_ns=timeout_ns)
 
 
-def _read_project(client: Client, states: Sequence[ServiceState]) -> list[ServiceState]:
-    """Read all services of the project, because the changed ones may have to wait for others."""
-    projects = {stack_of(state.view.spec.annotations.labels) for state in states}
-    return read_states(client, [view for name in projects for view in services_of(client, name)])
+def _wait_until_started(
+    client: Client,
+    names: Sequence[str],
+    *,
+    must_run: bool = False,
+    scaling: bool = False,
+    timeout_ns: int | None = None,
+) -> None:
+    """Wait for the services. With `must_run`, even a health check that has never passed counts."""
+    progress_by_name = wait_for_services(
+        client,
+        names,
+        timeout_s=wait_limit_s(timeout_ns),
+        rollback_requested=names,
+        scaling=scaling,
+        verify_s=QUICK_VERIFY_S,
+        forgives_broken_checks=not must_run,
+    )
+    print_warnings(text for progress in progress_by_name.values() for text in progress.warnings)
 
 
 def _scale_to(replicas: int) -> Change:

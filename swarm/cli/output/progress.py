@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import TextIO
 
 from swarm.client.operations.progress import ServiceProgress, SlotProgress
-from swarm.model.units import human_size
+from swarm.model.units import blank_unprintable, ellipsis, human_size
 
 MAX_SLOTS_SHOWN = 20
 _LONGEST_ERROR = 75
@@ -93,7 +93,11 @@ class ProgressDisplay:
     def update_lines(self, lines: Sequence[str]) -> None:
         """Replace the displayed progress with these lines."""
         width = self._width if self._tty else _UNLIMITED_WIDTH
-        self._show([_one_line(line, width) for line in lines])
+        self._show([ellipsis(blank_unprintable(line), width) for line in lines])
+
+    def keep_lines(self) -> None:
+        """Leave the displayed lines on the screen. The next update begins below them."""
+        self._shown = []
 
     def _show(self, lines: list[str]) -> None:
         if lines != self._shown and not self._quiet:

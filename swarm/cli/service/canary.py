@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.compose.deploy import await_deployment, print_changes
+from swarm.cli.compose.deploy import DeploymentDisplay
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import print_warnings
 from swarm.cli.framework.session import Session
@@ -60,11 +60,12 @@ def _end_canaries(
         request.check_index = flags["check_index"]
     if flags["plan"]:
         return show_plan(client, [api.PlannedChange(end_canaries=request)], flags["format"])
+    display = DeploymentDisplay(client, request.stack, quiet=quiet)
     answer = client.cluster.end_canaries(request)
     if request.service:
         click.echo(request.service)
-    elif not quiet:
-        print_changes(answer.changes)
+    else:
+        display.print_changes(answer.changes)
     for note in answer.notes:
         click.echo(note, err=True)
     print_warnings(answer.warnings)
@@ -77,7 +78,5 @@ def _end_canaries(
         return None
     # The rollback of an updated service would count as a failure, but an abort asks for it.
     changes = [c for c in answer.changes if request.promote or c.action != api.STACK_ACTION_UPDATED]
-    await_deployment(
-        client, request.stack, answer.services, changes, quiet=quiet, timeout_ns=timeout_ns
-    )
+    display.wait(answer.services, changes, timeout_ns)
     return None

@@ -2,7 +2,7 @@
 
 import shutil
 import sys
-from collections.abc import Collection, Generator, Mapping, Sequence
+from collections.abc import Collection, Generator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
@@ -13,9 +13,9 @@ from swarm.cli.framework.errors import print_warnings
 from swarm.cli.output.progress import ProgressDisplay
 from swarm.cli.service.change_flags import wait_limit_s, warn_of_unused_timeout
 from swarm.client import Client
-from swarm.client.operations.convergence import check_stopped, wait_for_service, wait_for_services
+from swarm.client.operations.convergence import check_stopped, wait_for_service
 from swarm.client.operations.deployment_monitor import describe_halted_update
-from swarm.client.operations.domains import CERTIFICATE_TIMEOUT_S, wait_for_certificates
+from swarm.client.operations.domains import wait_for_certificates
 from swarm.client.operations.progress import Convergence
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.updates import is_rolling_back
@@ -75,61 +75,20 @@ def show_progress(
     _finish_display(display, name, progress, quiet=quiet)
 
 
-def show_stack_progress(
-    client: Client,
-    stack: str,
-    names: Sequence[str],
-    *,
-    rollback_requested: Collection[str] = (),
-    quiet: bool = False,
-    timeout_ns: int | None = None,
-) -> None:
-    """Wait for a stack's services together, and show their progress one after another.
-
-    `wait_for_services` describes `rollback_requested` and the errors.
-    """
-    display, left, shown_name = new_display(quiet=quiet), list(names), ""
-
-    def show(progress_by_name: Mapping[str, Convergence]) -> None:
-        nonlocal shown_name
-        while left:
-            name, progress = left[0], progress_by_name[left[0]]
-            if name != shown_name and not quiet:
-                click.echo(f"{name}:")
-            shown_name = name
-            display.update(progress.view)
-            # A service that has converged by rolling back is about to fail the command.
-            is_undone = progress.view.rollback and name not in rollback_requested
-            if not progress.converged or is_undone:
-                return
-            _finish_display(display, left.pop(0), progress, quiet=quiet)
-
-    with explain_interrupt(f"stack ps {stack}"):
-        progress_by_name = wait_for_services(
-            client,
-            names,
-            timeout_s=wait_limit_s(timeout_ns),
-            rollback_requested=rollback_requested,
-            on_progress=show,
-        )
-    if not quiet and any(progress.canary for progress in progress_by_name.values()):
-        click.echo(
-            f"For the whole stack, run `swarmctl stack promote {stack}` or "
-            f"`swarmctl stack abort {stack}`."
-        )
-
-
 def show_certificates(
     client: Client, domains: Collection[str], *, quiet: bool, timeout_ns: int | None
 ) -> None:
     """Wait until the domains have certificates, or raise SwarmError."""
-    timeout_s = min(wait_limit_s(timeout_ns) or CERTIFICATE_TIMEOUT_S, CERTIFICATE_TIMEOUT_S)
-    if domains and not quiet:
-        click.echo(f"Waiting up to {timeout_s:g}s for certificates")
+
+    def print_line(text: str) -> None:
+        if not quiet:
+            click.echo(text)
+
     with explain_interrupt("service logs traefik_certificates"):
-        for domain, end in wait_for_certificates(client, domains, timeout_s):
-            if not quiet:
-                click.echo(f"https://{domain} has a certificate, valid until {end:%Y-%m-%d}.")
+        for domain, end in wait_for_certificates(
+            client, domains, wait_limit_s(timeout_ns), print_line
+        ):
+            print_line(f"https://{domain} has a certificate, valid until {end:%Y-%m-%d}.")
 
 
 def new_display(*, quiet: bool) -> ProgressDisplay:

@@ -70,6 +70,7 @@ def wait_for_services(
     rollback_requested: Collection[str] = (),
     scaling: bool = False,
     verify_s: float = math.inf,
+    forgives_broken_checks: bool = False,
     on_progress: Callable[[Mapping[str, Convergence]], object] = lambda _: None,
 ) -> dict[str, Convergence]:
     """Wait until the services have converged, and return their final progress by name.
@@ -78,7 +79,7 @@ def wait_for_services(
     an update that is paused, rolled back or replaced by another one, and the end of `timeout_s`.
     The error ends with the failed task's log, and doesn't cancel the change. The services in
     `rollback_requested` may be in a rollback when the wait begins. `DeploymentMonitor` describes
-    `scaling` and `verify_s`.
+    the other options.
     """
     deadline = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
     views = [_get_service(client, reference) for reference in references]
@@ -91,7 +92,12 @@ def wait_for_services(
     # Only the tasks that this change creates must pass their health checks.
     since_ns = math.inf if scaling else max((view.spec_created_at_ns for view in views), default=0)
     monitor = DeploymentMonitor(
-        before, wanted, verify_s=verify_s, scaling=scaling, checked_since_ns=since_ns
+        before,
+        wanted,
+        verify_s=verify_s,
+        scaling=scaling,
+        checked_since_ns=since_ns,
+        forgives_broken_checks=forgives_broken_checks,
     )
 
     def wake_in_s() -> float:
@@ -111,6 +117,20 @@ def wait_for_services(
                 return progress_by_name
             if timeout_s is not None and time.monotonic() >= deadline:
                 raise monitor.build_timeout_error(waiting, timeout_s)
+
+
+def wait_for_dependencies(client: Client, name: str) -> None:
+    """Wait until a service's dependencies let it start. Raise SwarmError if one of them fails."""
+    view = _get_service(client, name)
+    before = read_states(client, [view, *get_dependencies(client, [view])])
+    revisions = {(state.view.service.id, state.view.service.revision) for state in before}
+    monitor = DeploymentMonitor(before, revisions, verify_s=0, checked_since_ns=math.inf)
+    with closing(follow_states(client, [s.name for s in before])) as changes, quote_log(client):
+        for states in changes:
+            if not any(state.name == name and state.view.service.held for state in states):
+                return
+            monitor.ingest_states(states, time.time_ns())
+            monitor.check_services([name])
 
 
 def _get_service(client: Client, reference: str) -> api.ServiceView:

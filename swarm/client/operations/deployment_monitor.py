@@ -62,7 +62,8 @@ class DeploymentMonitor:
     A new task must stay up for the service's `--update-monitor`. `verify_s` shortens that time for
     replicas that haven't failed. With `scaling`, the change has left the tasks' spec alone, so it
     needn't wait for an update that is paused, held or has a canary. An update whose canaries run
-    has converged, and so have the services that wait for it. `Criteria` has `checked_since_ns`.
+    has converged, and so have the services that wait for it. `Criteria` has `checked_since_ns`
+    and `forgives_broken_checks`.
     """
 
     def __init__(
@@ -73,6 +74,7 @@ class DeploymentMonitor:
         verify_s: float = math.inf,
         scaling: bool = False,
         checked_since_ns: float = 0,
+        forgives_broken_checks: bool = False,
     ) -> None:
         self._counted_ids = ended_task_ids(before)
         self._wanted_revisions = wanted_revisions
@@ -81,13 +83,14 @@ class DeploymentMonitor:
         self._failures_by_slot = Counter[SlotKey]()
         self._rejections_by_place = Counter[tuple[SlotKey, str]]()
         self._checked_since_ns = checked_since_ns
+        self._forgives_broken_checks = forgives_broken_checks
         # Both are keyed by the name of a service.
         self._last_start_ns = {state.name: _last_start_ns(state) for state in before}
         self._leader_ahead_ns = Counter[str]()
         self._state_by_name: dict[str, ServiceState] = {}
         self.progress_by_name: dict[str, Convergence] = {}
         # Other services depend on the completion of these.
-        self.awaited_names: set[str] = set()
+        self._awaited_names: set[str] = set()
         # The next service's trial ends this many seconds after the latest reading.
         self.trial_left_s = math.inf
 
@@ -95,7 +98,7 @@ class DeploymentMonitor:
         """Update `progress_by_name` from a new reading. `now_ns` is the client's Unix time."""
         self._state_by_name = {state.name: state for state in states}
         self.trial_left_s = math.inf
-        self.awaited_names = awaited_to_complete(state.view.spec for state in states)
+        self._awaited_names = awaited_to_complete(state.view.spec for state in states)
         self.progress_by_name = {state.name: self._judge(state, now_ns) for state in states}
 
     def check_services(self, names: Iterable[str]) -> None:
@@ -145,11 +148,14 @@ class DeploymentMonitor:
     def _judge(self, state: ServiceState, now_ns: int) -> Convergence:
         is_halted = self._scaling and _is_update_halted(state.view.service)
         canary = self._describe_canary_wait(state)
+        since_ns = math.inf if is_container(state.view.spec) else self._checked_since_ns
+        must_be_healthy = self._is_awaited(state, api.DEPENDENCY_CONDITION_HEALTHY)
         criteria = replace(
             state.criteria,
             now_ns=self._to_leader_time(state, now_ns),
-            checked_since_ns=math.inf if is_container(state.view.spec) else self._checked_since_ns,
-            is_awaited=state.name in self.awaited_names,
+            checked_since_ns=0 if must_be_healthy else since_ns,
+            forgives_broken_checks=self._forgives_broken_checks and not must_be_healthy,
+            is_awaited=state.name in self._awaited_names,
             any_version=is_halted or bool(canary),
             trial_max_ns=self._verify_s * NS_PER_SECOND,
         )
@@ -213,14 +219,19 @@ class DeploymentMonitor:
     def _check_not_stopped(self, state: ServiceState) -> None:
         """Raise DeploymentError if a user has stopped a job that another service waits for."""
         was_stopped = state.is_scaled_to_zero and any(t.HasField("stop") for t in state.tasks)
-        if was_stopped and any(
-            unmet.service_name == state.name
-            and unmet.condition == api.DEPENDENCY_CONDITION_COMPLETED
-            for other in self._state_by_name.values()
-            for unmet in other.view.unmet_dependencies
-        ):
+        if was_stopped and self._is_awaited(state, api.DEPENDENCY_CONDITION_COMPLETED):
             message = f'service "{state.short_name}" was stopped before it completed'
             raise self.build_error(state, message)
+
+    def _is_awaited(
+        self, state: ServiceState, condition: api.DependencyCondition.ValueType
+    ) -> bool:
+        """Return True if another service waits until this one meets the condition."""
+        return any(
+            (unmet.service_name, unmet.condition) == (state.name, condition)
+            for other in self._state_by_name.values()
+            for unmet in other.view.unmet_dependencies
+        )
 
     def _is_starting(self, state: ServiceState) -> bool:
         progress = self.progress_by_name[state.name]

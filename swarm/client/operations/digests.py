@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from swarm import api
 from swarm.client import Client
@@ -15,11 +15,13 @@ def pin_images(
     specs: Sequence[api.ServiceSpec],
     deployed: Mapping[str, api.ServiceSpec],
     login: Callable[[str], str] | None,
+    staying: Collection[str] = (),
 ) -> list[str]:
     """Add the registry's digest and platforms to each spec. Return warnings for the user.
 
     `deployed` maps service names to their current specs. `login` returns the credentials for an
-    image. Images stored in the cluster are skipped, because the managers pin them.
+    image. Images stored in the cluster are skipped, because the managers pin them. The services in
+    `staying` keep their deployed image, even if the registry has a newer one for their tag.
     """
     specs = [spec for spec in specs if needs_digest(spec.task.container.image)]
     queries = [
@@ -30,11 +32,25 @@ def pin_images(
         )
         for spec in specs
     ]
-    answers = list(zip(specs, client.images.resolve(queries) if specs else (), strict=True))
-    for spec, found in answers:
-        if found.digest and not (found.error or found.in_cluster):
+    failures: list[tuple[api.ServiceSpec, api.ResolvedImage]] = []
+    outdated: list[str] = []
+    for spec, found in zip(specs, client.images.resolve(queries) if specs else (), strict=True):
+        name, tag = spec.annotations.name, short_name(spec.task.container.image)
+        old = deployed.get(name) if name in staying else None
+        if old is not None and short_name(old.task.container.image) == tag:
+            if not found.in_cluster:
+                keep_image(spec, old)
+                has_moved = spec.task.container.image.partition("@")[2] not in ("", found.digest)
+                outdated += [tag] if found.digest and has_moved else []
+        elif found.error:
+            failures.append((spec, found))
+        elif found.digest and not found.in_cluster:
             _pin_image(spec, found)
-    return fall_back(((spec, found) for spec, found in answers if found.error), deployed)
+    return fall_back(failures, deployed) + [
+        f"{tag} has a newer image, which isn't deployed. To get it, run `swarmctl pull {tag}` and "
+        "deploy again, or set pull_policy: always."
+        for tag in dict.fromkeys(outdated)
+    ]
 
 
 def pin_new_image(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from datetime import UTC, datetime
 
 from swarm import api
@@ -11,10 +11,10 @@ from swarm.client import Client, SwarmError
 from swarm.client.operations.runs import limit_time
 from swarm.model.traefik.addresses import describe_certificate, is_of_certificates
 from swarm.model.traefik.domains import CERTIFICATES_NETWORK, PUBLIC_NETWORK
-from swarm.model.units import NS_PER_SECOND, blank_unprintable
+from swarm.model.units import NS_PER_SECOND, blank_unprintable, join_names
 
 # The certificate service makes three attempts in this time.
-CERTIFICATE_TIMEOUT_S = 120.0
+_CERTIFICATE_TIMEOUT_S = 120.0
 # Traefik asks for certificates every three seconds, and may delay a change by two more.
 _TRAEFIK_DELAY_S = 5.0
 
@@ -30,18 +30,27 @@ def require_https(client: Client, subject: str, created: Iterable[api.NetworkSpe
 
 
 def wait_for_certificates(
-    client: Client, domains: Collection[str], timeout_s: float = CERTIFICATE_TIMEOUT_S
+    client: Client,
+    domains: Collection[str],
+    timeout_s: float | None = None,
+    on_wait: Callable[[str], object] = lambda _: None,
 ) -> Iterator[tuple[str, datetime]]:
     """Yield each domain with the end of its certificate, as soon as it has a valid one.
 
-    After `timeout_s`, raise SwarmError with the authority's last errors.
+    `on_wait` gets a line if a certificate is missing at first. After two minutes or a shorter
+    `timeout_s`, raise SwarmError with the authority's last errors.
     """
     if not domains:
         return
     remark_by_missing = dict.fromkeys(domains, "The certificate service has reported nothing.")
-    newest_s = 0.0
+    newest_s, timeout_s = 0.0, min(timeout_s or _CERTIFICATE_TIMEOUT_S, _CERTIFICATE_TIMEOUT_S)
+
+    def announce() -> None:
+        missing = join_names([*remark_by_missing])
+        on_wait(f"Waiting up to {timeout_s:g}s for the certificate of {missing}")
+
     with limit_time(client, timeout_s) as watching:
-        for config in _watch_certificate_configs(watching):
+        for config in _watch_certificate_configs(watching, announce):
             status = describe_certificate(config.spec.annotations)
             if status is None or (domain := status["domain"]) not in remark_by_missing:
                 continue
@@ -68,9 +77,18 @@ def wait_for_certificates(
     time.sleep(max(_TRAEFIK_DELAY_S - age_s, 0))
 
 
-def _watch_certificate_configs(client: Client) -> Iterator[api.Config]:
-    """Yield the certificate service's configs, now and on each change. All roles see the labels."""
+def _watch_certificate_configs(
+    client: Client, on_current: Callable[[], object]
+) -> Iterator[api.Config]:
+    """Yield the certificate service's configs, now and on each change. All roles see the labels.
+
+    Call `on_current` once, after those that exist now.
+    """
+    was_current = False
     for answer in client.cluster.watch(api.WatchRequest(tables=[api.TABLE_CONFIG])):
         for event in answer.events:
             if not event.deleted and is_of_certificates(event.object.config.spec.annotations):
                 yield event.object.config
+        if answer.current and not was_current:
+            was_current = True
+            on_current()

@@ -19,9 +19,9 @@ from swarm.model.services.health import (
 )
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.schedules import describe_schedule, is_scheduled
-from swarm.model.services.tasks import is_terminal, slot_key, why_ended
+from swarm.model.services.tasks import is_terminal, runs_unhealthy, slot_key, why_ended
 from swarm.model.services.updates import is_rolling_back
-from swarm.model.units import NS_PER_SECOND, format_duration, truncate_id
+from swarm.model.units import NS_PER_SECOND, blank_unprintable, format_duration, truncate_id
 
 _STILL_STOPPING = "waiting for the previous task to stop"
 
@@ -141,6 +141,8 @@ def _find_warnings(criteria: Criteria, health: ServiceHealth) -> Iterable[str]:
     service = criteria.view.service
     advice = f"See `swarmctl explain service {service.name}`."
     yield from describe_port_faults(criteria.view)
+    if health.phase is Phase.CONVERGED and any(runs_unhealthy(one.task) for one in health.replicas):
+        yield f"Service {service.name} runs, but fails its health check. {advice}"
     if any(criteria.is_left_as_is(replica.task) for replica in health.replicas):
         yield (
             f"Some nodes keep the old version of service {service.name}, because they can't take "
@@ -187,10 +189,11 @@ def _describe_wait(criteria: Criteria, health: ServiceHealth, tasks: Iterable[ap
 
 
 def _describe_restart(replica: Replica) -> str:
-    """Say why a replica is being restarted, or return "" if it isn't."""
+    """Say why a replica has failed, or return "" if it works."""
     if replica.failure is None or not replica.is_broken:
         return ""
-    return replica.failure.status.err or f"{why_ended(replica.failure.status)}, so it is restarted"
+    outcome = "" if replica.state is ReplicaState.GIVEN_UP else ", so it is restarted"
+    return replica.failure.status.err or f"{why_ended(replica.failure.status)}{outcome}"
 
 
 def _describe_slots(
@@ -210,6 +213,34 @@ def _describe_slots(
         missing = range(len(shown) + 1, health.total + 1)
         shown += [SlotProgress(f"{number}/{health.total}") for number in missing]
     return shown
+
+
+def describe_status(progress: Convergence) -> str:
+    """Return a line about a service, such as "1 of 2 running, waits for its health check"."""
+    view, health = progress.view, progress.health
+    if view.schedule:
+        return view.schedule
+    if health.phase is Phase.HELD:
+        return view.message
+    if problem := describe_problem(progress):
+        return problem
+    has_ended = {replica.state for replica in health.replicas} == {ReplicaState.COMPLETE}
+    count = f"{view.running} of {view.total} {'completed' if view.job or has_ended else 'running'}"
+    if progress.converged:
+        return f"{count}, as a canary" if progress.canary else count
+    if view.verify_seconds is not None:
+        return f"{count}, checking for {view.verify_seconds} s that they stay up"
+    # A job's task that runs is still under way.
+    steps = (s.error or s.state for s in view.slots if view.job or s.state != "running")
+    return ", ".join(filter(None, (count, view.message or next(filter(None, steps), ""))))
+
+
+def describe_problem(progress: Convergence) -> str:
+    """Say in one line why a service doesn't get on, or return "" if it does."""
+    view = progress.view
+    unplaced = view.message if progress.health.phase is Phase.UNPLACED else ""
+    text = "rolling back" if view.rollback_message else progress.failure or unplaced
+    return "" if progress.converged else blank_unprintable(" ".join(text.split()))
 
 
 def timeout_message(name: str, seen: Convergence, timeout_s: float) -> str:

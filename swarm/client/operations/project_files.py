@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from swarm import api
@@ -22,17 +22,16 @@ from swarm.compose.project_files import ProjectFiles, place_files
 from swarm.compose.sent_files import merge_listings
 from swarm.compose.stack import Stack
 from swarm.model.images.reference import is_loopback
+from swarm.model.stacks.project_files import map_sent_targets
 from swarm.model.units import format_count, human_size, join_names
 from swarm.model.volumes import is_folder, is_inside
 
 
-def resolve_files(
-    client: Client, stack: Stack, imports: Sequence[str] = (), *, keeps_binds: bool = False
-) -> ProjectFiles:
+def resolve_files(client: Client, stack: Stack, imports: Sequence[str] = ()) -> ProjectFiles:
     """Replace the stack's mounts of relative paths, in place. The cluster isn't changed.
 
-    `imports` are the values of `--import`, and `keeps_binds` is as in `place_files`. Pass the
-    result's imports to `fill_volumes` before you send the stack. Raise SwarmError for a bad path.
+    `imports` are the values of `--import`. Pass the result's imports to `import_files` before you
+    send the stack. Raise SwarmError for a bad path.
     """
     paths = [_find_imported(stack, path) for path in imports]
     if not (stack.list_relative_mounts() or stack.own_paths):
@@ -47,7 +46,7 @@ def resolve_files(
     try:
         if (errors := [*refuse_own_paths(stack, disk, cluster)]) and not _is_on_node(client):
             raise PathsError(errors)
-        files = place_files(stack, disk, cluster, paths, keeps_binds=keeps_binds)
+        files = place_files(stack, disk, cluster, paths)
         apply_project_files(stack, files, disk)
     except PathsError as error:
         raise SwarmError(str(error)) from None
@@ -56,9 +55,16 @@ def resolve_files(
     return files
 
 
-def describe_files(stack: Stack, files: ProjectFiles) -> Iterator[str]:
-    """Yield a line for the paths that are sent, and one for those that get new volumes."""
-    sent = {path: listing for path, listing in files.listing_by_path.items() if listing.files}
+def describe_files(
+    stack: Stack, files: ProjectFiles, deployed: Iterable[api.ServiceSpec]
+) -> Iterator[str]:
+    """Yield a line for the paths that are sent for the first time, and one for new volumes.
+
+    `deployed` are the stack's services before the deployment.
+    """
+    known = {stack.full_path(p) for spec in deployed for p in map_sent_targets(spec).values()}
+    listings = files.listing_by_path
+    sent = {path: listings[path] for path in listings if listings[path].files and path not in known}
     if sent:
         total = merge_listings(sent.values())
         count = format_count(len(total.files), "file")

@@ -33,28 +33,38 @@ UNBUILT_ID = f"sha256:{'0' * 64}"
 _OnOutput = Callable[[str], object]
 
 
-def build_stack(client: Client, stack: Stack, on_output: _OnOutput = lambda _: None) -> None:
+def build_stack(client: Client, stack: Stack, on_build: _OnOutput, on_output: _OnOutput) -> None:
     """Build or reuse the stack's images, and pin its services to them."""
-    _pin_services(stack, build_images(client, stack.builds, on_output))
+    _pin_services(stack, build_images(client, stack.builds, on_build, on_output))
 
 
 def build_images(
     client: Client,
     builds: Sequence[Build],
-    on_output: _OnOutput = lambda _: None,
+    on_build: _OnOutput,
+    on_output: _OnOutput,
     *,
+    on_reuse: _OnOutput = lambda _: None,
     arguments: Mapping[str, str] | None = None,
 ) -> list[tuple[Build, str]]:
     """Build or reuse each image, and return the builds with their image ids.
 
-    `arguments` override the build arguments of the Compose file. Raise BuildError at the first
-    failure.
+    `on_build` and `on_reuse` get a line about each image. `on_output` gets "" when a build has
+    ended. `arguments` override the file's build arguments. Raise BuildError at the first failure.
     """
     images = _Images(client)
     done: list[tuple[Build, str]] = []
     for job in _read_jobs(client, builds, arguments or {}):
         with _locate_errors(job.build):
-            done.append((job.build, images.provide_image(job, on_output)))
+            if image_id := images.find_reusable(job):
+                on_reuse(f"Image {job.names[0]} is up to date")
+                images.reuse_image(job, image_id)
+            else:
+                on_build(f"Building image {job.names[0]}")
+                image_id = images.build_image(job, on_output)
+                on_output("")
+        images.id_by_name |= dict.fromkeys(job.names, image_id)
+        done.append((job.build, image_id))
     return done
 
 
@@ -195,21 +205,13 @@ class _Images:
     _id_by_digest: dict[str, str] = field(default_factory=dict[str, str])
     _stored: Sequence[api.Image] | None = None
 
-    def provide_image(self, job: _Job, on_output: _OnOutput) -> str:
-        """Build or reuse the job's image, give it the job's names, and return its id."""
-        image_id = self.find_reusable(job)
-        if image_id:
-            on_output(f"Image {job.names[0]} is up to date\n")
-            # A deployer's digest counts only for one name, so each name needs it.
-            fresh = sorted(self._digest_inputs(job) & self._id_by_digest.keys())
-            for name in job.names:
-                if fresh or self._find_named(name) != image_id:
-                    self.client.images.tag(image_id, name, build_digests=fresh)
-        else:
-            on_output(f"Building image {job.names[0]}\n")
-            image_id = self._build_image(job, on_output)
-        self.id_by_name |= dict.fromkeys(job.names, image_id)
-        return image_id
+    def reuse_image(self, job: _Job, image_id: str) -> None:
+        """Give the job's names to an image that `find_reusable` has returned."""
+        # A deployer's digest counts only for one name, so each name needs it.
+        fresh = sorted(self._digest_inputs(job) & self._id_by_digest.keys())
+        for name in job.names:
+            if fresh or self._find_named(name) != image_id:
+                self.client.images.tag(image_id, name, build_digests=fresh)
 
     def find_reusable(self, job: _Job) -> str:
         """Return the id of an image that was built from the job's inputs, or ""."""
@@ -242,7 +244,7 @@ class _Images:
             return "its files, build settings or base images have changed"
         return "the cluster doesn't have it"
 
-    def _build_image(self, job: _Job, on_output: _OnOutput) -> str:
+    def build_image(self, job: _Job, on_output: _OnOutput) -> str:
         has_triggers = False
 
         def watch_output(text: str) -> None:

@@ -1,4 +1,4 @@
-"""Load Compose files, and deploy them as stacks."""
+"""Load Compose files as stacks, and pin their images."""
 
 from __future__ import annotations
 
@@ -6,32 +6,21 @@ import os
 import re
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.builds import read_file
-from swarm.client.operations.convergence import wait_for_services
 from swarm.client.operations.digests import keep_image, pin_images
-from swarm.client.operations.domains import require_https, wait_for_certificates
+from swarm.client.operations.domains import require_https
 from swarm.client.operations.images import find_image
-from swarm.client.operations.imports import import_files
-from swarm.client.operations.local_disk import read_commit
-from swarm.client.operations.project_files import resolve_files
 from swarm.client.operations.services import services_of
-from swarm.client.operations.stack_builds import UNBUILT_ID, build_stack, full_name, plan_builds
-from swarm.compose.dialect import Dialect
+from swarm.client.operations.stack_builds import full_name
 from swarm.compose.errors import ComposeError, NoSuchServiceError
-from swarm.compose.persistent_paths import Import
-from swarm.compose.project import Project, format_notes
-from swarm.compose.project_files import ProjectFiles
+from swarm.compose.project import Project
 from swarm.compose.stack import Stack, stack_of
-from swarm.compose.workflow import Workflow
 from swarm.model.images.reference import is_demo
-from swarm.model.messages import copy_with
-from swarm.model.services.updates import is_rolling_back
 from swarm.model.stacks.stacks import IMAGE_LABEL, STACK_NAME
 from swarm.model.traefik.short_form import list_certified
 
@@ -47,65 +36,7 @@ def load_stack(
     name: str, *files: str, environment: Mapping[str, str] = os.environ, **options: Any
 ) -> Stack:
     """Read Compose files as `swarmctl stack deploy` does. `options` are passed to `Loader.load`."""
-    return read_stack(read_project(files, environment, Dialect.STACK, name=name, **options), name)
-
-
-def deploy_stack(
-    client: Client,
-    stack: Stack,
-    *,
-    prune: bool = False,
-    login: Callable[[str], str] | None = None,
-    imports: Sequence[str] = (),
-) -> list[str]:
-    """Pin and build a stack's images, and deploy it in one atomic change. Return the warnings.
-
-    With `prune`, remove its services that the files no longer have. `login` returns the registry
-    credentials for an image. `imports` are relative paths to copy into volumes, as with `--import`.
-    """
-    check_domains(client, stack)
-    files = resolve_files(client, stack, imports)
-    notes = format_notes([*stack.notes, *files.notes])
-    warnings = [*notes, *resolve_images(client, stack, "always", login)]
-    build_stack(client, stack)
-    fill_volumes(client, stack, files.imports, prune=prune)
-    return [*warnings, *send_stack(client, stack, prune=prune, login=login).warnings]
-
-
-def plan_stack(
-    client: Client,
-    stack: Stack,
-    *,
-    prune: bool = False,
-    check_index: int | None = None,
-    resolve: str | None = "always",
-    login: Callable[[str], str] | None = None,
-    files: ProjectFiles | None = None,
-) -> tuple[api.PlanResponse, list[str]]:
-    """Return what `deploy_stack` would build and change, and the warnings. Change nothing.
-
-    `resolve` is the value of `--resolve-image`, or None to leave pulled images as they are.
-    Pass `files` if you have called `resolve_files` already.
-    """
-    check_domains(client, stack)
-    stack = replace(stack, services=[*map(copy_with, stack.services)], secrets=[*stack.secrets])
-    warnings: list[str] = []
-    if files is None:
-        files = resolve_files(client, stack)
-        warnings += format_notes(files.notes)
-    warnings += resolve_images(client, stack, resolve, login) if resolve else []
-    builds = plan_builds(client, stack)
-    answer = _plan_request(client, stack, prune=prune, check_index=check_index)
-    answer.builds.extend(builds)
-    answer.notes.extend(
-        f"The volume {one.volume.name} gets the files of {stack.short_path(one.path)} first."
-        for one in files.imports
-        if one.has_files
-    )
-    for planned in answer.objects:
-        if (image := planned.new_service.task.container.image).endswith(UNBUILT_ID):
-            planned.new_service.task.container.image = f"{image.partition('@')[0]} (new build)"
-    return answer, warnings
+    return read_stack(read_project(files, environment, name=name, **options), name)
 
 
 def check_domains(client: Client, stack: Stack) -> None:
@@ -120,75 +51,8 @@ def list_awaited_domains(stack: Stack) -> list[str]:
     return sorted(certified.intersection(domain for _, domain, _ in stack.list_domains()))
 
 
-def _plan_request(
-    client: Client, stack: Stack, *, prune: bool, check_index: int | None
-) -> api.PlanResponse:
-    request = deploy_request(stack, prune=prune, check_index=check_index)
-    with locate_errors(stack):
-        return client.cluster.plan([api.PlannedChange(deploy_stack=request)])
-
-
-def fill_volumes(
-    client: Client,
-    stack: Stack,
-    imports: Sequence[Import],
-    *,
-    prune: bool,
-    check_index: int | None = None,
-    on_start: Callable[[Import], object] = lambda _: None,
-) -> None:
-    """Carry out the imports of a stack that is ready to be sent, or raise SwarmError.
-
-    A plan chooses the nodes. It also makes sure that the managers would accept the stack.
-    """
-    if imports:
-        planned = _plan_request(client, stack, prune=prune, check_index=check_index).started
-        import_files(client, stack, imports, planned, on_start)
-
-
-def wait_for_stack(client: Client, stack: Stack, timeout_s: float | None = None) -> None:
-    """Wait until the stack's services have converged and its jobs have completed.
-
-    Raise SwarmError as soon as one of them fails, or after `timeout_s`. The certificates for
-    `x-domains` then get two more minutes.
-    """
-    views = services_of(client, stack.name)
-    rolled_back = {v.service.name for v in views if is_rolling_back(v.service)}
-    # A rollback is no failure if it has led to the spec that the stack asks for.
-    request = deploy_request(stack, prune=False, plan=True)
-    changes = client.stacks.deploy(request).changes if rolled_back else ()
-    wanted = rolled_back.intersection(service_names(changes, api.STACK_ACTION_UNCHANGED))
-    wait_for_services(client, stack.names, timeout_s=timeout_s, rollback_requested=wanted)
-    list(wait_for_certificates(client, list_awaited_domains(stack)))
-
-
-def service_names(
-    changes: Iterable[api.StackChange], action: api.StackAction.ValueType
-) -> list[str]:
-    """Return the names of the services to which a deployment has done `action`."""
-    return [c.name for c in changes if c.table == api.TABLE_SERVICE and c.action == action]
-
-
-def send_stack(
-    client: Client,
-    stack: Stack,
-    *,
-    prune: bool,
-    check_index: int | None = None,
-    login: Callable[[str], str] | None = None,
-) -> api.DeployStackResponse:
-    """Deploy a stack whose images are pinned and built."""
-    request = deploy_request(stack, prune=prune, check_index=check_index)
-    request.MergeFrom(api.DeployStackRequest(commit=read_commit(stack.folder)))
-    if login is not None:
-        logins = {s.annotations.name: login(s.task.container.image) for s in stack.services}
-        request.registry_auths.update({name: auth for name, auth in logins.items() if auth})
-    with locate_errors(stack):
-        return client.stacks.deploy(request)
-
-
 def deploy_request(
-    stack: Stack, *, prune: bool, plan: bool = False, check_index: int | None = None
+    stack: Stack, *, prune: bool, check_index: int | None = None
 ) -> api.DeployStackRequest:
     return api.DeployStackRequest(
         name=stack.name,
@@ -199,7 +63,7 @@ def deploy_request(
         unselected_services=stack.unselected,
         skipped_services=stack.skipped,
         prune=prune,
-        plan=plan,
+        files=stack.files,
         check_index=check_index,
     )
 
@@ -221,24 +85,32 @@ def locate_errors(stack: Stack) -> Generator[None]:
 
 
 def resolve_images(
-    client: Client, stack: Stack, when: str, login: Callable[[str], str] | None = None
+    client: Client, stack: Stack, when: str = "policy", login: Callable[[str], str] | None = None
 ) -> list[str]:
     """Pin the services' image tags to digests, except for images that the stack builds.
 
-    `when` is the value of `--resolve-image`: "always", "changed" or "never". Return the warnings.
+    `when` says what happens to a service whose tag is the deployed one. With "always" it gets the
+    registry's newest image. With "missing" only an image that the cluster stores replaces its own,
+    and with "changed" none does. "policy" lets the file choose between "always" and "missing".
+    With "never", no registry is asked. Return the warnings.
     """
     require_unpulled_images(client, stack)
     running = services_of(client, stack.name)
-    specs = pulling_services(stack) if when == "always" else keep_images(stack, running)
+    specs = keep_images(stack, running) if when in ("changed", "never") else pulling_services(stack)
     deployed = {view.service.name: view.spec for view in running}
-    return [] if when == "never" else pin_images(client, specs, deployed, login)
+    staying = {
+        name
+        for name in stack.names
+        if when == "missing" or (when == "policy" and not stack.workflow_of(name).follows_tag)
+    }
+    return [] if when == "never" else pin_images(client, specs, deployed, login, staying)
 
 
 def require_unpulled_images(client: Client, stack: Stack) -> None:
     """Raise SwarmError if a node would pull an image in spite of `pull_policy: never`."""
     for spec in pulling_services(stack):
         name, image = spec.annotations.name, spec.task.container.image
-        is_forbidden = stack.workflows.get(name, Workflow()).pull_policy == "never"
+        is_forbidden = stack.workflow_of(name).pull_policy == "never"
         if is_forbidden and not is_demo(image) and find_image(client, image) is None:
             raise SwarmError(
                 f"Service {name} has pull_policy: never, but the cluster doesn't store {image}. "
@@ -272,13 +144,12 @@ def pulling_services(stack: Stack) -> list[api.ServiceSpec]:
 def read_project(
     files: Sequence[str],
     environment: Mapping[str, str],
-    dialect: Dialect = Dialect.COMPOSE,
     read: Reader | None = None,
     **options: Any,
 ) -> Project:
     """Load a Compose project from this machine's files. `options` are passed to `Loader.load`."""
     with as_swarm_error():
-        return new_loader(environment, dialect, read).load(files, **options)
+        return new_loader(environment, read).load(files, **options)
 
 
 def read_stack(project: Project, name: str) -> Stack:
@@ -291,12 +162,10 @@ def read_stack(project: Project, name: str) -> Stack:
         return stack_of(project, name)
 
 
-def new_loader(
-    environment: Mapping[str, str], dialect: Dialect = Dialect.COMPOSE, read: Reader | None = None
-) -> Loader:
+def new_loader(environment: Mapping[str, str], read: Reader | None = None) -> Loader:
     from swarm.compose.loader import Loader
 
-    return Loader(read or read_file, environment, str(Path.cwd()), str(Path.home()), dialect)
+    return Loader(read or read_file, environment, str(Path.cwd()), str(Path.home()))
 
 
 @contextmanager

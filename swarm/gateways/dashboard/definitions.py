@@ -16,7 +16,6 @@ from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.digests import pin_images, pin_new_image
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stacks import read_stack
-from swarm.compose.dialect import Dialect
 from swarm.compose.edits import apply_edits
 from swarm.compose.errors import ComposeError
 from swarm.compose.export import export_stack
@@ -131,7 +130,7 @@ def read_pasted_stack(name: str, text: str) -> Stack:
         needed.append(path)
         return b""
 
-    loader = Loader(read_file, {}, _FOLDER, f"{_FOLDER}/~", Dialect.STACK)
+    loader = Loader(read_file, {}, _FOLDER, f"{_FOLDER}/~")
     try:
         stack = read_stack(loader.load([_COMPOSE_FILE], name=name), name)
     except (ComposeError, SwarmError) as error:

@@ -95,7 +95,7 @@ def resolves_to_itself(spec: api.ServiceSpec) -> bool:
 def compose_container_name(spec: api.ServiceSpec, slot: int) -> str:
     """Return the name that Docker Compose gives to a replica, such as "shop-web-1".
 
-    The result is "" unless `compose` created the service as a replicated one without
+    The result is "" unless the service is a replicated one from a Compose file, without
     `container_name`.
     """
     labels = spec.annotations.labels

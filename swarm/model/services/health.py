@@ -76,6 +76,9 @@ class Criteria:
     is_left_as_is: Callable[[api.Task], bool] = lambda _: False
     # A task that was created before this time needn't pass its health check.
     checked_since_ns: float = 0
+    # If True, an advisory health check doesn't count if it has failed and has never passed. Docker
+    # Compose ignores such a check, so many projects have one.
+    forgives_broken_checks: bool = False
     # True if another service depends on this one's completion.
     is_awaited: bool = False
     # If True, the service's update doesn't matter, and older specs count as well as the newest.
@@ -225,6 +228,7 @@ def judge_replica(criteria: Criteria, tasks: Sequence[api.Task]) -> Replica:
         return Replica(ReplicaState.COMPLETE, task)
     failure, streak = _find_failures(criteria, task, tasks)
     trial_ends_ns, is_checked = 0, task.meta.created_at_ns >= criteria.checked_since_ns
+    is_checked = is_checked and not (criteria.forgives_broken_checks and _has_broken_check(tasks))
     if _has_ended_for_good(criteria, task):
         state = ReplicaState.GIVEN_UP
     elif task.status.state < api.TASK_STATE_ASSIGNED or criteria.is_node_down(task):
@@ -238,6 +242,12 @@ def judge_replica(criteria: Criteria, tasks: Sequence[api.Task]) -> Replica:
         trial_ends_ns = _trial_ends_ns(criteria, task, streak)
         state = ReplicaState.ON_TRIAL if criteria.now_ns < trial_ends_ns else ReplicaState.HEALTHY
     return Replica(state, task, failure, streak, trial_ends_ns)
+
+
+def _has_broken_check(tasks: Iterable[api.Task]) -> bool:
+    containers = [task.status.container for task in tasks]
+    has_failed_check = any(one.health == "unhealthy" for one in containers)
+    return has_failed_check and not any(one.was_healthy for one in containers)
 
 
 def _choose_task(criteria: Criteria, tasks: Sequence[api.Task]) -> api.Task:

@@ -23,7 +23,7 @@ ANONYMOUS_LABEL = "com.docker.volume.anonymous"
 SERVICE_LABEL = "com.docker.swarm.service.id"
 # This label marks the services that `swarmctl run` created.
 RUN_LABEL = "swarm.run"
-# This label marks the services that `swarmctl compose` created.
+# This label marks the services that swarmctl has read from a Compose file.
 COMPOSE_LABEL = "swarm.compose"
 # This label holds the `container_name` of a service in a Compose file.
 CONTAINER_NAME_LABEL = "swarm.container-name"

@@ -768,6 +768,7 @@ class TaskStateMachine:
         status = next_status(self.status, state, at_ns, self._started, endpoints)
         if self._health_word:
             status.container.health = self._health_word
+            status.container.was_healthy |= self._health is HealthStatus.HEALTHY
         if self._started is not None and self.spec is not None:
             own = self.spec.task.container
             status.container.image_command[:] = image_command(self._started.command, own)

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from swarm.client import SwarmError
-from swarm.client.operations.project_files import resolve_files
-from swarm.client.operations.stacks import fill_volumes, load_stack
+from swarm.client.operations.deployments import DeployOptions, Observer, deploy_stack
+from swarm.client.operations.stacks import load_stack
 from tests.support.networks.lab import start_lab
 from tests.support.volumes.s3 import serve_s3, target_command
 from tests.support.volumes.transfers import find_folder, needs_copy_programs, refusal_of
@@ -22,14 +22,15 @@ def test_replaced_import_spares_the_volume_of_its_successor(tmp_path: Path):
     file = tmp_path / "compose.yaml"
     file.write_text("services: {db: {image: swarm/demo, volumes: ['./data:/data']}}")
     with start_lab("oci", managers=1, workers=0) as lab:
+        stack, options = load_stack("shop", str(file)), DeployOptions(imports=["./data"])
 
-        def import_data(on_start) -> None:
-            stack = load_stack("shop", str(file))
-            imports = resolve_files(lab.client, stack, ["./data"]).imports
-            fill_volumes(lab.client, stack, imports, prune=False, on_start=on_start)
+        class Rival(Observer):
+            def on_step(self, text: str) -> None:
+                if text.startswith("Importing"):
+                    deploy_stack(lab.client, stack, options)
 
         with pytest.raises(SwarmError):
-            import_data(lambda _: import_data(print))
+            deploy_stack(lab.client, stack, options, Rival())
         assert (find_folder(lab, "shop_data") / "rows").read_text() == "rows"
 
 

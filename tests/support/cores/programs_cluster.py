@@ -30,7 +30,7 @@ class ProgramsCluster(SmallCluster):
     """A cluster with one node, on which most images keep running.
 
     "crashes:10" fails after 10 s, "exits:10" completes then, and "sickens:10" becomes unhealthy.
-    "missing" is rejected.
+    The check of "sickens:0" has never passed. "missing" is rejected.
     """
 
     def __init__(self) -> None:
@@ -55,7 +55,12 @@ class ProgramsCluster(SmallCluster):
             elif verb == "exits":
                 self.report(task, api.TASK_STATE_COMPLETE)
             elif verb == "sickens" and not task.status.container.health:
-                self.report(task, api.TASK_STATE_RUNNING, health="unhealthy")
+                self.report(
+                    task,
+                    api.TASK_STATE_RUNNING,
+                    health="unhealthy",
+                    was_healthy=self._image_of(task) != "sickens:0",
+                )
         return super().obey(most)
 
     def _next_state(self, task: api.Task) -> int | None:

@@ -277,15 +277,14 @@ class SmallCluster:
 
     # Workers
 
-    def report(
-        self, task: api.Task, state: int, at_ns: int | None = None, health: str = ""
-    ) -> None:
+    def report(self, task: api.Task, state: int, at_ns: int | None = None, **container) -> None:
         """Report a task's state, with the data that `unnamed_data` and its volumes give it."""
         status = api.TaskStatus(state=state, timestamp_ns=at_ns or self.now_ns)
         self._add_data(task, status)
         status.never_started |= state == api.TASK_STATE_REJECTED
         if health:
             status.container.health = health
+            status.container.was_healthy = was_healthy or health == "healthy"
         change = api.TaskStatusChange(task_id=task.id, status=status)
         applied = self.apply([api.Transaction(changes=[api.Change(task_status=change)])])
         self.commit(self.handle(applied.changes))

@@ -4,7 +4,6 @@ import textwrap
 
 import pytest
 
-from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError
 from swarm.compose.loader import Loader
 from swarm.compose.project import Project
@@ -17,7 +16,6 @@ class Files:
     def __init__(self) -> None:
         self.content: dict[str, bytes] = {}
         self.environment: dict[str, str] = {}
-        self.dialect = Dialect.COMPOSE
 
     def write(self, path: str, text: str) -> None:
         full = path if path.startswith("/") else f"/app/{path}"
@@ -31,7 +29,7 @@ class Files:
         return self.content[path]
 
     def load(self, *names: str, **options) -> Project:
-        loader = Loader(self.read, self.environment, "/app", "/home/me", self.dialect)
+        loader = Loader(self.read, self.environment, "/app", "/home/me")
         return loader.load(names or ("compose.yml",), **options)
 
     def stack(self, text: str, name: str = "s", **options) -> Stack:

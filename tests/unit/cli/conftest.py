@@ -36,6 +36,7 @@ class FakeClusterState:
     services: dict[str, api.Service] = field(default_factory=dict)
     specs: dict[str, api.ServiceSpec] = field(default_factory=dict)
     history: dict[str, list[api.ServiceRevision]] = field(default_factory=dict)
+    releases: list[api.ReleaseView] = field(default_factory=list)
     plan: api.PlanResponse = field(default_factory=api.PlanResponse)
     explanation: api.ExplainResponse = field(default_factory=api.ExplainResponse)
     event_answers: list[api.EventsResponse] = field(default_factory=list)
@@ -328,6 +329,11 @@ class Manager(ControlServicer, DaemonServicer):
         self._enter("GetService", request, context)
         found = self._service(request.reference, context)
         return api.GetServiceResponse(service=self._service_view(found))
+
+    def StackHistory(self, request: Any, context: Any) -> Any:
+        if not self.cluster.releases:
+            context.abort(CODES.NOT_FOUND, f"Stack {request.name} has no releases.")
+        return api.StackHistoryResponse(releases=self.cluster.releases)
 
     def ListReleases(self, request: Any, context: Any) -> Any:
         return api.ListReleasesResponse()

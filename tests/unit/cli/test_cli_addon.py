@@ -61,7 +61,7 @@ def managers(tmp_path, monkeypatch, manager_class, swarmctl, request) -> Manager
     for name in (name for name in dir(made) if name[0].isupper()):
         monkeypatch.setattr(manager_class, name, getattr(made, name))
     request.getfixturevalue("manager")
-    monkeypatch.setattr(addon, "await_deployment", lambda *_, **__: None)
+    monkeypatch.setattr(addon.DeploymentDisplay, "wait", lambda *_, **__: None)
     monkeypatch.chdir(tmp_path)
     return made
 

@@ -55,7 +55,7 @@ class Project:
         disk = LocalDisk(str(self.folder))
         paths = [os.path.normpath(self.folder / path) for path in imports.split()]
         adopt_imported_paths(self.stack, self.cluster, paths)
-        self.files = place_files(self.stack, disk, self.cluster, paths, **options)
+        self.files = place_files(self.stack, disk, self.cluster, paths)
         apply_project_files(self.stack, self.files, disk)
         spec = self.stack.services[self.stack.names.index("shop_web")]
         sent = (f"{one.file.name} <- {path}" for path, one in list_sent_files(spec))
@@ -329,15 +329,6 @@ def test_recorded_folder_stays_until_it_is_copied(project: Project):
     assert project.resolve("./data:/data") == ["/data = shop_data"]
 
 
-def test_client_on_a_node_binds_all_that_has_no_volume(project: Project):
-    project.resolve("./data:/data")
-    project.deploy_and_remove()
-    assert project.resolve("./data:/data ./new.conf:/c", keeps_binds=True) == [
-        f"/c = {project.folder}/new.conf",
-        "/data = shop_data",
-    ]
-
-
 def test_import_of_a_parent_folder_takes_all_paths_inside(project: Project):
     project.write("data/web/a.php", "data/ssl/key", "acme.json")
     mounts = "./data/web/a.php:/a.php ./data/ssl:/ssl ./acme.json:/acme.json"
@@ -396,7 +387,7 @@ def test_interrupted_import_stops_all_but_another_import(project: Project):
     project.cluster = ClusterData(
         volumes=[api.Volume(name="shop_data", labels={IMPORTING_LABEL: "true"})]
     )
-    for options in ({}, {"keeps_binds": True}, {"imports": "data"}):
+    for options in ({}, {"imports": "data"}):
         assert "only partly been imported" in project.refuse("./data:/data", **options)
     project.write("data/rows")
     assert project.resolve("./data:/data", imports="data") == ["/data = shop_data"]

@@ -5,7 +5,6 @@ import pytest
 from swarm.cli.compose.run import _one_off_spec, run
 from swarm.client import RefusedError
 from swarm.client.operations.stacks import list_awaited_domains, locate_errors
-from swarm.compose.dialect import Dialect
 from swarm.compose.export import export_stack
 from swarm.compose.stack import stack_of
 from swarm.gateways.certificates import domains as certificates
@@ -121,7 +120,6 @@ def test_override_changes_port_and_reset_drops_domains(files):
 
 @pytest.mark.parametrize("labels", ["", NARROWED, f"{ROUTER}.middlewares=s_auth"])
 def test_export_writes_the_short_form(files, labels):
-    files.dialect = Dialect.STACK
     spec = files.spec(web(labels=labels))
     for network in spec.task.networks:
         network.network_name = network.network_id

@@ -17,7 +17,6 @@ from swarm.client.machines.upgrades import release_of
 from swarm.client.operations.builds import read_file
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stacks import as_swarm_error, read_stack
-from swarm.compose.dialect import Dialect
 from swarm.compose.stack import Stack
 from swarm.version import VERSION
 
@@ -144,7 +143,7 @@ def open_stack(addon: Addon, values: Values) -> Generator[Stack]:
     with TemporaryDirectory() as folder:
         write_files(addon, Path(folder))
         # The user's environment is left out, so that every client deploys the same stack.
-        loader = Loader(read_file, values, folder, folder, Dialect.STACK)
+        loader = Loader(read_file, values, folder, folder)
         with as_swarm_error():
             stack = read_stack(loader.load(addon.paths[:1], name=addon.stack), addon.stack)
         labels = {_LABEL: addon.name} | {f"{_LABEL}.{key}": values[key] for key in values}

@@ -77,7 +77,7 @@ class Judgement:
                 continue
             criteria = criteria_of(view, service, self.now_ns)
             # Like its deployment, a release ignores the health checks of the tasks that it keeps.
-            criteria = replace(criteria, checked_since_ns=released_ns)
+            criteria = replace(criteria, checked_since_ns=released_ns, forgives_broken_checks=True)
             replica_by_slot: dict[SlotKey, Replica] = {}
             for key in map(slot_key, list(view.tasks_of_service(service.id))):
                 if key not in replica_by_slot and (tasks := list(view.tasks_of_slot(*key))):

@@ -45,6 +45,7 @@ from swarm.model.services.tasks import has_failed
 from swarm.model.services.updates import awaited_to_complete, is_paused
 from swarm.model.stacks.project_files import sent_file_version
 from swarm.model.stacks.stacks import EMPTY_STACK_NAME, STACK_LABEL, STACK_NAME, short_name
+from swarm.model.units import blank_unprintable
 
 _Spec = TypeVar("_Spec", api.ServiceSpec, api.NetworkSpec, api.SecretSpec, api.ConfigSpec)
 _FileSpec = TypeVar("_FileSpec", api.SecretSpec, api.ConfigSpec)
@@ -85,7 +86,7 @@ def deploy(
         with prefix_errors(f"service {name}"):
             work.deploy_service(spec, request.registry_auths.get(name, ""))
     commit = releases.checked_commit(request.commit) if request.commit.ByteSize() else None
-    work.record_release(now_ns, commit)
+    work.record_release(now_ns, commit, files=request.files)
     if work.changes:
         work.remove_unused()
     order = {spec.annotations.name: number for number, spec in enumerate(specs)}
@@ -266,13 +267,19 @@ class Deployment:
         return name
 
     def record_release(
-        self, now_ns: int, commit: api.GitCommit | None, rollback_to: int = 0
+        self,
+        now_ns: int,
+        commit: api.GitCommit | None,
+        rollback_to: int = 0,
+        files: Sequence[str] = (),
     ) -> bool:
         """Add a release after all services have been deployed. Return False if it has no news."""
         services = self.draft.services_of_stack(self.stack)
         release = releases.new_release(self.draft, self.stack, services, self.who, rollback_to)
         if commit is not None and commit.id:
             release.commit.CopyFrom(commit)
+        earlier = (file for last in self.view.releases_of(self.stack)[-1:] for file in last.files)
+        release.files.extend(map(blank_unprintable, files or earlier))
         names = [change.name for change in self.done if change.table == api.TABLE_SERVICE]
         if not releases.is_news(self.view, self.draft, release, names):
             return False

@@ -100,8 +100,10 @@ def test_one_flag_of_a_stack_may_name_several_files(folder, swarmctl):
     (folder / "more.yaml").write_text("services: {db: {hostname: b}}")
     shown = swarmctl("stack", "config", "-c", "one.yaml,more.yaml")
     assert (shown.out, shown.err) == ("services:\n  db:\n    image: a\n    hostname: b\n", "")
-    none = swarmctl("stack", "config")
-    assert none.err == "please specify a Compose file (with --compose-file)\n"
+    (folder / "compose.yaml").unlink()
+    assert (
+        swarmctl("stack", "config").err == "No Compose file in this folder. Choose one with -c.\n"
+    )
 
 
 def test_unknown_service_is_an_error(shop, swarmctl):

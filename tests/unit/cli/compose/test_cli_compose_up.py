@@ -11,8 +11,8 @@ from swarm import api
 SHOP = """\
 name: shop
 services:
-  web: {image: a.example/web, depends_on: [db], ports: ["80:80"], command: serve}
-  db: {image: db, restart: always}
+  web: {image: a.example/web, depends_on: [db], ports: ["80:80"], command: serve, restart: "no"}
+  db: {image: db, restart: "no"}
 """
 
 
@@ -84,10 +84,22 @@ def test_up_suggests_a_project_name_that_fits(deployed, swarmctl):
     assert swarmctl("compose", "-p", "a" * 55, "up", "-d").code == 0
 
 
-def test_up_runs_a_finished_service_again(deployed, cluster, swarmctl):
-    end_new_tasks(cluster, "shop_web", 0)
-    assert [swarmctl("compose", "up", "-d").code for _ in range(2)] == [0, 0]
-    assert [forced(one)["shop_web"] for one in deployed] == [0, 1]
+@pytest.mark.parametrize(
+    ("service", "command", "count"),
+    [
+        ("db", "compose up -d", 0),
+        ("db", "stack deploy shop", 0),
+        ("db", "compose up -d db", 1),
+        ("db", "compose up db", 1),
+        ("web", "stack deploy -d shop", 1),
+    ],
+)
+def test_finished_service_runs_again_if_named_or_a_server(
+    deployed, cluster, swarmctl, service, command, count
+):
+    end_new_tasks(cluster, f"shop_{service}", 0)
+    assert [swarmctl(*command.split()).code for _ in range(2)] == [0, 0]
+    assert [forced(one)[f"shop_{service}"] for one in deployed] == [0, count]
 
 
 def test_no_recreate_keeps_a_running_service(deployed, swarmctl):
@@ -122,7 +134,7 @@ def test_create_starts_nothing_and_stops_nothing(deployed, swarmctl):
     ("words", "code"),
     [
         ("", 0),
-        ("-d", 0),
+        ("-d", 1),
         ("--wait", 1),
         ("--abort-on-container-failure", 3),
         ("--exit-code-from web", 3),
@@ -136,46 +148,48 @@ def test_exit_code_of_up_if_a_container_fails(deployed, cluster, swarmctl, words
     done = swarmctl("compose", "up", "--no-deps", *words.split(), "web")
     assert done.code == code
     if words in ("-d", "--wait"):
-        assert "container web-1 exited (3)" in done.err
+        assert "a task ended and won't be restarted" in done.err
     else:
         assert done.out == "web-1  | oops\nweb-1 exited with code 3\n"
 
 
 @pytest.mark.parametrize(
-    ("health", "error", "remark"),
+    ("health", "was_healthy", "codes", "said", "remark"),
     [
-        ("healthy", "", "(healthy)"),
-        ("unhealthy", "container db-1 is unhealthy", "(unhealthy)"),
-        ("starting", "waits for its health check", "(health: starting)"),
+        ("healthy", True, [0, 0], "", "(healthy)"),
+        ("unhealthy", False, [0, 1], "runs, but fails its health check", "(unhealthy)"),
+        ("unhealthy", True, [1, 1], "runs, but fails its health check", "(unhealthy)"),
+        ("starting", False, [1, 1], "waits for its health check", "(health: starting)"),
     ],
 )
-def test_only_up_wait_needs_a_healthy_container(deployed, cluster, swarmctl, health, error, remark):
+def test_only_up_wait_needs_a_check_that_has_never_passed(
+    deployed, cluster, swarmctl, health, was_healthy, codes, said, remark
+):
     def place(_cluster, service_id):
         cluster.run_all(service_id)
-        [*cluster.tasks.values()][-1].status.container.health = health
+        container = [*cluster.tasks.values()][-1].status.container
+        container.health, container.was_healthy = health, was_healthy
 
     cluster.place = place
-    assert swarmctl("compose", "up", "-d", "db").code == 0
+    for flag, code in zip(("-d", "--wait"), codes, strict=True):
+        done = swarmctl("compose", "up", "-q", flag, "--wait-timeout", "1ms", "db")
+        assert (done.code, said in done.err) == (code, True), done
     assert f" ago {remark}" in swarmctl("compose", "ps").out
-    done = swarmctl("compose", "up", "-q", "--wait", "--wait-timeout", "1ms", "db")
-    assert done.code == (1 if error else 0)
-    assert error in done.err
 
 
 @pytest.mark.parametrize("words", ["", "-d"])
 def test_up_ends_if_a_container_can_not_start(deployed, cluster, swarmctl, words):
     end_new_tasks(cluster, "shop_db", None, err="No such image: db")
     done = swarmctl("compose", "up", *words.split())
-    assert (done.code, done.err.splitlines()[-1]) == (
-        1,
-        "container db-1 can't run: No such image: db",
-    )
+    assert done.code == 1
+    assert "Service shop_db: a task ended and won't be restarted (No such image: db)" in done.err
 
 
 @pytest.mark.parametrize(
     ("words", "code", "said"),
     [
-        ("", 0, "Since --detach=false was not specified"),
+        ("--detach", 0, ""),
+        ("", 1, "Service shop_web: a task ended"),
         ("--detach=false", 1, "Service shop_web: a task ended and won't be restarted (exit 3)"),
         ("--wait-timeout 1m", 1, "Service shop_web: a task ended"),
     ],

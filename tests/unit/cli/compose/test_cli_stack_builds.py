@@ -25,7 +25,7 @@ FILES = {
     "db/Dockerfile": "FROM postgres\nCOPY db/settings /\n",
     "db/settings": "1",
 }
-DEPLOY = ("stack", "deploy", "-c", "compose.yaml", "shop")
+DEPLOY = ("stack", "deploy", "--detach", "shop")
 UP = ("compose", "up", "--no-start")
 
 
@@ -87,7 +87,7 @@ def test_plan_and_diff_name_the_build_and_its_reason(builder):
         f"  ~ ContainerSpec.Image: {old} -> shop-db:latest (new build)",
     ]
     assert builder.swarmctl(*DEPLOY, "--plan").out.splitlines()[:3] == expected
-    done = builder.swarmctl("stack", "diff", *DEPLOY[2:])
+    done = builder.swarmctl("stack", "diff", "shop")
     assert (done.code, done.out.splitlines()) == (2, expected)
 
 

@@ -7,7 +7,6 @@ from swarm.client import SwarmError
 from swarm.client.operations.history import find_differences
 from swarm.client.operations.local_disk import LocalDisk
 from swarm.client.operations.stacks import deploy_request, load_stack, read_project, read_stack
-from swarm.compose.dialect import Dialect
 from swarm.compose.file_mounts import apply_project_files
 from swarm.compose.persistent_paths import ClusterData
 from swarm.compose.project_files import place_files
@@ -69,6 +68,8 @@ services:
       rollback_config: {failure_action: continue, delay: 2s}
   migrate: {image: app, network_mode: host, deploy: {mode: replicated-job}}
   agent: {image: app, network_mode: bridge, deploy: {mode: global, endpoint_mode: dnsrr}}
+  plain: {image: app, environment: {F: "{{level}}"}, mem_limit: 1G, depends_on: [migrate]}
+  spare: {image: app, scale: 0, restart: "on-failure:2", healthcheck: {test: "false"}}
 networks: {back: {internal: true}}
 volumes: {data: {labels: {a: b}}, other: {name: data, external: true}}
 secrets: {key: {environment: KEY}}
@@ -120,8 +121,7 @@ class Deployed(SmallCluster):
 
 @pytest.fixture
 def shop() -> Deployed:
-    """The shop as `compose up` deploys it, which differs in ways that a stack file can't say."""
-    project = read_project([str(ROOT / "examples/shop/compose.yaml")], {}, Dialect.COMPOSE)
+    project = read_project([str(ROOT / "examples/shop/compose.yaml")], {})
     return Deployed(read_stack(project, "shop"))
 
 
@@ -165,7 +165,11 @@ def test_definition_alone_describes_the_whole_stack(every_key):
     every_key.deploy(written)
     assert [find_differences(spec, every_key.specs()[name]) for name, spec in before.items()] == [
         []
-    ] * 3
+    ] * 5
+    advisory = [
+        name for name, s in every_key.specs().items() if s.task.container.health_is_advisory
+    ]
+    assert advisory == ["shop_plain", "shop_spare"]
 
 
 def test_definition_without_edits_changes_nothing(shop, every_key):
@@ -210,7 +214,7 @@ def test_edit_keeps_what_others_have_changed_meanwhile(shop):
 def test_edit_keeps_hidden_settings_of_its_neighbours(tmp_path):
     (tmp_path / "profile").write_text(' {"defaultAction": "SCMP_ACT_ALLOW"}')
     (tmp_path / "compose.yaml").write_text(HIDDEN_SETTINGS)
-    project = read_project([str(tmp_path / "compose.yaml")], {}, Dialect.COMPOSE)
+    project = read_project([str(tmp_path / "compose.yaml")], {})
     cluster = Deployed(read_stack(project, "shop"))
     cluster.edit("data:/a", "data:/b")
     cluster.edit("    security_opt:\n    - no-new-privileges=true\n", "")
@@ -222,7 +226,10 @@ def test_edit_keeps_hidden_settings_of_its_neighbours(tmp_path):
         ("/b", []),
     ]
     assert task.container.privileges.seccomp_mode == "custom"
-    assert cluster.edit("  db:", "  store:") == ["shop_db", "shop_web", "shop_store"]
+    with pytest.raises(SwarmError, match="web depends on db, which doesn't exist"):
+        cluster.edit("  db:", "  store:")
+    cluster.edit("    depends_on:\n      db:\n        condition: service_started\n", "")
+    assert cluster.edit("  db:", "  store:") == ["shop_db", "shop_store"]
     assert not cluster.specs()["shop_web"].depends_on
 
 
@@ -235,8 +242,8 @@ def test_edit_keeps_the_files_that_were_sent(tmp_path):
     cluster = Deployed(first)
     before = cluster.specs()["shop_web"]
     assert cluster.edit("    image:", "    hostname: www\n    image:") == ["shop_web"]
-    (difference,) = find_differences(before, cluster.specs()["shop_web"])
-    assert difference.path == "ContainerSpec.Hostname"
+    paths = {one.path for one in find_differences(before, cluster.specs()["shop_web"])}
+    assert paths == {"ContainerSpec.Hostname", "Networks"}
 
 
 def test_edit_can_rename_a_service_and_replace_a_config(every_key):

@@ -26,7 +26,7 @@ TIMEOUT_S = 200
 class Shop(ProgramsCluster):
     def wait(self, clock_ahead_s: int = 0) -> tuple[bool, str]:
         """Wait as `stack deploy` does. Return its success, and its warnings or its error."""
-        monitor = DeploymentMonitor([])
+        monitor = DeploymentMonitor([], forgives_broken_checks=True)
         for _ in range(TIMEOUT_S):
             monitor.ingest_states(self.states(), self.now_ns + clock_ahead_s * SECOND)
             progress = monitor.progress_by_name
@@ -103,6 +103,9 @@ CASES = {
     ),
     "unhealthy within the trial": Case(
         app("sickens:2"), "health check", "app is unhealthy", "health check", "problems"
+    ),
+    "health check that has never passed": Case(
+        app("sickens:0"), "fails its health check", "", "fails its health check", "problems"
     ),
     "missing image": Case(app("missing"), "can't start", "app failed", "in a row", "failing"),
     "no restart": Case(

@@ -146,6 +146,10 @@ def test_task_with_advisory_health_runs_and_reports_changes(world):
         world.pass_time(1)
         status = world.status("t1")
         assert (status.state, status.container.health) == (api.TASK_STATE_RUNNING, health.value)
+        assert status.container.was_healthy == (health is HealthStatus.HEALTHY)
+    world.report_health("t1", HealthStatus.UNHEALTHY)
+    world.pass_time(1)
+    assert world.status("t1").container.was_healthy
 
 
 def test_a_stopped_task_is_shut_down_whatever_its_exit_code(world):

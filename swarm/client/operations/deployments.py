@@ -1,0 +1,268 @@
+"""Deploy a stack, and wait until it works. Every command that deploys a file does it here.
+
+See docs/design/deployments.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from swarm import api
+from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.operations.convergence import wait_for_removal, wait_for_services
+from swarm.client.operations.domains import wait_for_certificates
+from swarm.client.operations.images import find_image
+from swarm.client.operations.imports import import_files
+from swarm.client.operations.local_disk import read_commit
+from swarm.client.operations.progress import Convergence
+from swarm.client.operations.project_files import describe_files, resolve_files
+from swarm.client.operations.service_states import read_states
+from swarm.client.operations.services import services_of
+from swarm.client.operations.stack_builds import UNBUILT_ID, build_stack, plan_builds
+from swarm.client.operations.stacks import (
+    check_domains,
+    deploy_request,
+    locate_errors,
+    pulling_services,
+    resolve_images,
+)
+from swarm.compose.persistent_paths import Import
+from swarm.compose.project import Note
+from swarm.compose.project_files import ProjectFiles
+from swarm.compose.stack import Build, Stack
+from swarm.model.messages import copy_with
+from swarm.model.networks.ports import is_server
+from swarm.model.units import join_names
+
+
+@dataclass(frozen=True)
+class DeployOptions:
+    """The choices of a deployment that aren't in its files. Services have their full names."""
+
+    # Remove the stack's services that the files no longer have.
+    prune: bool = False
+    check_index: int | None = None
+    # Relative paths to copy into volumes, as with `--import`.
+    imports: Sequence[str] = ()
+    # This returns the registry credentials for an image. They are stored only with `sends_login`.
+    login: Callable[[str], str] = lambda _: ""
+    sends_login: bool = False
+    # When to look a tag up again. `resolve_images` lists the values.
+    resolve: str = "policy"
+    # When to copy an image into the cluster first: "policy", "always" or "missing".
+    pull: str = "policy"
+    # When to apply `pull` and `no_cache` of a build: "policy" or "always". "never" builds nothing.
+    build: str = "policy"
+    # These services get new tasks.
+    recreate: Collection[str] = ()
+    # These services run again if they have finished. Servers and failed services always do.
+    rerun: Collection[str] = ()
+    # Leave the services that run as they are.
+    keeps_running: bool = False
+    # If False, the services that don't run yet are scaled to zero.
+    starts: bool = True
+
+
+class Observer:
+    """Follows a deployment. Override the methods that you need."""
+
+    def on_notes(self, notes: Sequence[Note]) -> None:
+        """Receive warnings about lines of the Compose files."""
+
+    def on_warnings(self, warnings: Sequence[str]) -> None:
+        """Receive the other warnings."""
+
+    def on_step(self, text: str) -> None:
+        """Receive a line such as "Building image shop-web" when that step begins."""
+
+    def on_build_output(self, text: str) -> None:
+        """Receive a piece of the builder's output, and "" at the end of each build."""
+
+    def on_progress(self, progress_by_name: Mapping[str, Convergence]) -> None:
+        """Receive the services' progress, each time that it may have changed."""
+
+
+_DEFAULTS, _NOBODY = DeployOptions(), Observer()
+
+
+def deploy_stack(
+    client: Client,
+    stack: Stack,
+    options: DeployOptions = _DEFAULTS,
+    observer: Observer = _NOBODY,
+    before_send: Callable[[Stack], object] = lambda _: None,
+) -> api.DeployStackResponse:
+    """Provide a stack's images and files, and deploy it in one atomic change. Don't wait for it.
+
+    `before_send` gets the stack with its final specs, and may raise SwarmError to stop.
+    """
+    stack, files = _prepare_stack(client, stack, options, observer)
+    deployed = (view.spec for view in services_of(client, stack.name))
+    for line in describe_files(stack, files, deployed):
+        observer.on_step(line)
+    pulled = _select_pulled(stack, options)
+    for image in sorted({spec.task.container.image for spec in pulled}):
+        observer.on_step(f"Pulling image {image}")
+        list(client.images.pull(image, registry_auth=options.login(image)))
+    _resolve_images(client, stack, options, observer, skipped=pulled)
+    build_stack(client, stack, observer.on_step, observer.on_build_output)
+    request = _build_request(client, stack, options)
+    before_send(stack)
+    if files.imports:
+        # A plan chooses the nodes. It also makes sure that the managers would accept the stack.
+        planned = _plan_request(client, stack, request).started
+
+        def announce(one: Import) -> None:
+            if one.has_files:
+                observer.on_step(f"Importing {stack.short_path(one.path)}")
+
+        import_files(client, stack, files.imports, planned, announce)
+    request.MergeFrom(api.DeployStackRequest(commit=read_commit(stack.folder)))
+    for spec in request.services if options.sends_login else ():
+        if auth := options.login(spec.task.container.image):
+            request.registry_auths[spec.annotations.name] = auth
+    with locate_errors(stack):
+        answer = client.stacks.deploy(request)
+    observer.on_warnings(answer.warnings)
+    return answer
+
+
+def plan_stack(
+    client: Client, stack: Stack, options: DeployOptions = _DEFAULTS, observer: Observer = _NOBODY
+) -> api.PlanResponse:
+    """Return what `deploy_stack` would build and change. Change nothing."""
+    stack, files = _prepare_stack(client, stack, options, observer)
+    _resolve_images(client, stack, options, observer)
+    builds = plan_builds(client, stack)
+    answer = _plan_request(client, stack, _build_request(client, stack, options))
+    answer.builds.extend(builds)
+    answer.notes.extend(
+        f"The volume {one.volume.name} gets the files of {stack.short_path(one.path)} first."
+        for one in files.imports
+        if one.has_files
+    )
+    for planned in answer.objects:
+        if (image := planned.new_service.task.container.image).endswith(UNBUILT_ID):
+            planned.new_service.task.container.image = f"{image.partition('@')[0]} (new build)"
+    return answer
+
+
+def wait_for_deployment(
+    client: Client,
+    names: Sequence[str],
+    changes: Sequence[api.StackChange],
+    observer: Observer = _NOBODY,
+    *,
+    domains: Collection[str] = (),
+    timeout_s: float | None = None,
+    forgives_broken_checks: bool = True,
+) -> dict[str, Convergence]:
+    """Wait until a deployment or a rollback works, and return the progress of its services.
+
+    `names` are the services that it was asked for, and `changes` its answer. Raise SwarmError as
+    soon as a service fails, or after `timeout_s`. The certificates for `domains` get two more
+    minutes. `Criteria` describes `forgives_broken_checks`.
+    """
+    changed = [change for change in changes if change.table == api.TABLE_SERVICE]
+    # An unchanged service may still show the rollback that ended an earlier deployment.
+    unchanged = set(names) - {one.name for one in changed if one.action == api.STACK_ACTION_UPDATED}
+    progress_by_name = wait_for_services(
+        client,
+        names,
+        timeout_s=timeout_s,
+        rollback_requested=unchanged,
+        forgives_broken_checks=forgives_broken_checks,
+        on_progress=observer.on_progress,
+    )
+    wait_for_removal(client, [one.id for one in changed if one.action == api.STACK_ACTION_REMOVED])
+    list(wait_for_certificates(client, domains, timeout_s, observer.on_step))
+    return progress_by_name
+
+
+def _prepare_stack(
+    client: Client, stack: Stack, options: DeployOptions, observer: Observer
+) -> tuple[Stack, ProjectFiles]:
+    """Check the stack, and return a copy with its relative paths resolved and its builds chosen."""
+    observer.on_notes(stack.notes)
+    check_domains(client, stack)
+    observer.on_warnings([*_warn_of_missing_files(client, stack)])
+    stack = replace(stack, services=[*map(copy_with, stack.services)], secrets=[*stack.secrets])
+    files = resolve_files(client, stack, options.imports)
+    observer.on_notes(files.notes)
+    return replace(stack, builds=[*_select_builds(client, stack, options, observer)]), files
+
+
+def _warn_of_missing_files(client: Client, stack: Stack) -> Iterator[str]:
+    with suppress(NotFoundError):
+        last = client.stacks.history(stack.name)[-1].release
+        if stack.files and (missing := [one for one in last.files if one not in stack.files]):
+            yield (
+                f"This deployment leaves out {join_names(missing)}, which release {last.number} "
+                "had. If you still need those settings, name all files and deploy again."
+            )
+
+
+def _select_builds(
+    client: Client, stack: Stack, options: DeployOptions, observer: Observer
+) -> Iterator[Build]:
+    """Yield the builds. Unless it is forced, a build is lazy, and may lack its context."""
+    for one in () if options.build == "never" else stack.builds:
+        policy = stack.workflow_of(f"{stack.name}_{one.service}").pull_policy
+        if options.build == "always" or policy == "build":
+            yield one
+        elif Path(one.context).is_dir() or find_image(client, one.image) is None:
+            yield replace(one, is_lazy=True)
+        else:
+            observer.on_warnings(
+                [f"{one.context} is missing, so image {one.image} is used as it is."]
+            )
+
+
+def _select_pulled(stack: Stack, options: DeployOptions) -> list[api.ServiceSpec]:
+    """Return the services whose images are pulled first. Nodes pull the others themselves."""
+    specs = pulling_services(stack)
+    if options.pull == "policy":
+        return [s for s in specs if stack.workflow_of(s.annotations.name).pull_policy == "always"]
+    return specs if options.pull == "always" else []
+
+
+def _resolve_images(
+    client: Client,
+    stack: Stack,
+    options: DeployOptions,
+    observer: Observer,
+    skipped: Sequence[api.ServiceSpec] = (),
+) -> None:
+    others = replace(stack, services=[spec for spec in stack.services if spec not in skipped])
+    when = options.resolve if options.pull == "policy" else options.pull
+    login = options.login if options.sends_login else None
+    observer.on_warnings(resolve_images(client, others, when, login))
+
+
+def _build_request(client: Client, stack: Stack, options: DeployOptions) -> api.DeployStackRequest:
+    """Return the request, with the options that depend on what each service does now."""
+    request = deploy_request(stack, prune=options.prune, check_index=options.check_index)
+    old_by_name = {old.name: old for old in read_states(client, services_of(client, stack.name))}
+    for spec in request.services:
+        old = old_by_name.get(name := spec.annotations.name)
+        is_active = old is not None and not old.is_stopped
+        reruns = old is not None and old.is_finished and (name in options.rerun or is_server(spec))
+        if old is not None and is_active and options.keeps_running:
+            spec.CopyFrom(old.view.spec)
+        elif old is not None and (reruns or name in options.recreate):
+            spec.task.force_update = old.view.spec.task.force_update + 1
+        if not (options.starts or is_active):
+            if not spec.HasField("replicated"):
+                raise SwarmError(f"Service {name} can't be created without being started.")
+            spec.replicated.replicas = 0
+    return request
+
+
+def _plan_request(
+    client: Client, stack: Stack, request: api.DeployStackRequest
+) -> api.PlanResponse:
+    with locate_errors(stack):
+        return client.cluster.plan([api.PlannedChange(deploy_stack=request)])

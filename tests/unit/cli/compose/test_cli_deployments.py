@@ -1,0 +1,183 @@
+"""`stack deploy` and `compose up` are one deployment, and it prints little."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from swarm import api
+from swarm.cli.compose.deploy import DeploymentDisplay
+from tests.support.fakes.builder import Builder
+
+ROOT = Path(__file__).parents[4]
+# This file only overrides another one.
+OVERRIDE = ROOT / "examples/shop/compose.ci.yaml"
+COMPOSE_FILES = sorted(
+    str(path.relative_to(ROOT))
+    for folder in ("tests", "examples")
+    for path in (ROOT / folder).rglob("*.y*ml")
+    if path != OVERRIDE and re.search("^services:", path.read_text(), re.MULTILINE)
+)
+OLD, NEW = (f"sha256:{digit * 64}" for digit in "12")
+SUCCEEDED = {"state": api.RELEASE_STATE_SUCCEEDED}
+SHOP = """\
+name: shop
+services:
+  db: {image: "db:17"}
+  migrate: {build: ., depends_on: [db]}
+  web:
+    build: .
+    depends_on: {migrate: {condition: service_completed_successfully}}
+    volumes: [./site:/site:ro]
+"""
+
+
+class Managers(Builder):
+    """Records the deployments. Each tag of a registry has the digest `digest`."""
+
+    def __init__(self, swarmctl, fake) -> None:
+        super().__init__(swarmctl)
+        self.fake, self.digest = fake, OLD
+        self.requests: list[api.DeployStackRequest] = []
+
+    def ResolveImages(self, request, _context):
+        yield api.ResolveImagesResponse(images=[{"digest": self.digest} for _ in request.queries])
+
+    def ListVolumes(self, _request, _context):
+        return api.ListVolumesResponse()
+
+    def DeployStack(self, request, _context):
+        self.requests.append(request)
+        answer, fake = api.DeployStackResponse(), self.fake
+        ids = {service.name: service.id for service in fake.services.values()}
+        for spec in request.services:
+            change = answer.changes.add(table=api.TABLE_SERVICE, name=spec.annotations.name)
+            if change.name not in ids:
+                change.action = api.STACK_ACTION_CREATED
+                fake.create(spec)
+            elif fake.specs[service_id := ids[change.name]] != spec:
+                change.action, fake.specs[service_id] = api.STACK_ACTION_UPDATED, spec
+                fake.services[service_id].task_revision += 1
+                fake.settle(service_id)
+        return answer
+
+
+def finish_migrations(cluster, service_id, state=api.TASK_STATE_COMPLETE):
+    cluster.run_all(service_id)
+    if (task := [*cluster.tasks.values()][-1]).service_name == "shop_migrate":
+        task.status.state, task.desired_state = state, api.TASK_STATE_SHUTDOWN
+
+
+@pytest.fixture
+def managers(tmp_path, monkeypatch, manager_class, cluster, swarmctl, request) -> Managers:
+    made = Managers(swarmctl, cluster)
+    for name in (name for name in dir(made) if name[0].isupper()):
+        monkeypatch.setattr(manager_class, name, getattr(made, name), raising=False)
+    request.getfixturevalue("manager")
+    cluster.place = finish_migrations
+    (tmp_path / "shop/site").mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "shop")
+    Path("compose.yaml").write_text(SHOP)
+    Path("Dockerfile").write_text("FROM python\nCOPY main.py /\n")
+    Path("main.py").write_text("1")
+    Path("site/index.html").write_text("1")
+    return made
+
+
+@pytest.mark.parametrize("file", COMPOSE_FILES)
+def test_both_commands_send_the_same_request(managers, monkeypatch, file):
+    for name in ("NODE", "STACK", "FILE_SERVER", "DOMAIN"):
+        monkeypatch.setenv(name, "x")
+    monkeypatch.setattr(DeploymentDisplay, "wait", lambda *_, **__: None)
+    managers.run("stack", "deploy", "-c", str(ROOT / file), "app")
+    managers.run("compose", "-f", str(ROOT / file), "-p", "app", "up", "-d")
+    for sent in managers.requests:
+        sent.ClearField("request_id")
+    assert managers.requests[0] == managers.requests[1]
+
+
+def test_data_folder_is_a_volume_on_a_nodes_own_socket(managers):
+    Path("compose.yaml").write_text("services: {db: {image: db, volumes: [./data:/data]}}")
+    managers.run("compose", "up", "-d")
+    (mount,) = managers.requests[0].services[0].task.container.mounts
+    assert (mount.type, mount.source) == (api.MOUNT_TYPE_VOLUME, "shop_data")
+
+
+@pytest.mark.parametrize("command", ["stack deploy shop", "compose up -d"])
+def test_log_has_each_step_once_and_nothing_unchanged(managers, cluster, swarmctl, command):
+    assert "Sending ./site" in swarmctl(*command.split()).out
+    commit = {"id": "3f2a81c" + "0" * 33, "subject": "Add notes"}
+    cluster.releases = [api.ReleaseView(release={"number": 12, "commit": commit})]
+    Path("main.py").write_text("2")
+    done = swarmctl(*command.split())
+    assert (done.code, done.err) == (0, "")
+    assert re.sub(r"\d+ s$", "0 s", done.out).splitlines() == [
+        "Building image shop-migrate:latest",
+        "Updating services shop_migrate, shop_web",
+        "shop_migrate: 1 of 1 completed",
+        "shop_web: 1 of 1 running",
+        'shop: release 12 (3f2a81c "Add notes") runs after 0 s',
+    ]
+    again = swarmctl(*command.split()).out
+    assert again == 'shop: nothing has changed, and release 12 (3f2a81c "Add notes") runs\n'
+
+
+@pytest.mark.parametrize(
+    ("is_serving", "last_line"),
+    [
+        (True, "shop: release 11 still serves."),
+        (False, "No earlier release serves. To go back, run `swarmctl stack rollback shop`."),
+    ],
+)
+def test_failure_ends_with_the_release_that_serves(
+    managers, cluster, swarmctl, is_serving, last_line
+):
+    failed = {"state": api.RELEASE_STATE_FAILED, "reason": "shop_migrate failed"}
+    cluster.releases = [
+        api.ReleaseView(release={"stack": "shop", "number": 11, "result": SUCCEEDED}),
+        api.ReleaseView(release={"stack": "shop", "number": 12, "result": failed}),
+    ]
+    cluster.releases[0].is_serving = is_serving
+    cluster.place = lambda *args: finish_migrations(*args, api.TASK_STATE_FAILED)
+    done = swarmctl("stack", "deploy", "shop")
+    assert (done.code, done.err.splitlines()[-2:]) == (
+        1,
+        ["shop: release 12 failed, because shop_migrate failed.", last_line],
+    )
+
+
+def test_only_a_failed_build_shows_its_output(managers, swarmctl):
+    assert "building" not in swarmctl("stack", "deploy", "shop").out
+    Path("main.py").write_text("2")
+    managers.failing = "shop-migrate:latest"
+    done = swarmctl("stack", "deploy", "shop")
+    assert (done.code, done.err.splitlines()[0]) == (1, "building")
+
+
+def test_leaving_out_a_file_of_the_last_release_warns(managers, cluster, swarmctl):
+    Path("live.yaml").write_text("services: {db: {hostname: db}}")
+    managers.run("stack", "deploy", "-c", "compose.yaml", "-c", "./live.yaml", "shop")
+    assert managers.requests[0].files == ["compose.yaml", "live.yaml"]
+    cluster.releases = [api.ReleaseView(release={"number": 3, "files": managers.requests[0].files})]
+    assert swarmctl("compose", "-f", "live.yaml", "-f", "compose.yaml", "up", "-d").err == ""
+    assert "leaves out live.yaml, which release 3 had" in swarmctl("stack", "deploy", "shop").err
+
+
+@pytest.mark.parametrize(
+    ("keys", "command", "digest"),
+    [
+        ("", "stack deploy shop", OLD),
+        ("", "compose up -d", OLD),
+        ("", "stack deploy --resolve-image=always shop", NEW),
+        ("deploy: {replicas: 1}", "stack deploy shop", NEW),
+        ("deploy: {replicas: 1}", "compose up -d", NEW),
+        ("deploy: {replicas: 1}", "compose up -d --pull=missing", OLD),
+    ],
+)
+def test_moved_tag_is_deployed_or_reported(managers, swarmctl, keys, command, digest):
+    Path("compose.yaml").write_text(f"services: {{db: {{image: 'db:17', {keys}}}}}")
+    managers.run(*command.split())
+    managers.digest = NEW
+    done = swarmctl(*command.split())
+    assert managers.requests[-1].services[0].task.container.image == f"db:17@{digest}"
+    assert ("db:17 has a newer image" in done.err) == (digest == OLD)
