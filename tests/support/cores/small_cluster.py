@@ -277,7 +277,14 @@ class SmallCluster:
 
     # Workers
 
-    def report(self, task: api.Task, state: int, at_ns: int | None = None, **container) -> None:
+    def report(
+        self,
+        task: api.Task,
+        state: int,
+        at_ns: int | None = None,
+        health: str = "",
+        was_healthy: bool = False,
+    ) -> None:
         """Report a task's state, with the data that `unnamed_data` and its volumes give it."""
         status = api.TaskStatus(state=state, timestamp_ns=at_ns or self.now_ns)
         self._add_data(task, status)
