@@ -50,7 +50,7 @@ def may_write(user: api.UserSpec, spec: api.ServiceSpec) -> bool:
 
 
 def _judge_settings(user: api.UserSpec, spec: api.ServiceSpec) -> Iterator[bool]:
-    container, name = spec.task.container, spec.annotations.name
+    container = spec.task.container
     yield may_change(user, stack_of(spec.annotations))
     yield user.host_access or not needs_host_access(spec.task)
     used = [
@@ -73,7 +73,7 @@ def _judge_settings(user: api.UserSpec, spec: api.ServiceSpec) -> Iterator[bool]
         other = network.network_name or network.network_id
         if other not in (HOST, NONE) and not owns(user, prefix_of(other)):
             yield other in user.networks and not network.fixed_address
-            yield set(network.aliases) <= {name, name.partition("_")[2]}
+            yield not any("." in alias for alias in network.aliases)
 
 
 def count_spare(user: api.UserSpec, specs: Iterable[api.ServiceSpec], nodes: int) -> int:

@@ -72,7 +72,7 @@ _SETTINGS = (
     *(f"task {{log_driver {{name: '{name}'}}}}" for name in ("syslog", "local")),
     "task {log_driver {name: 'json-file' options {key: 'path' value: '/etc/x'}}}",
     *(f"task {{networks {{network_id: '{name}'}}}}" for name in ("host", "$_net")),
-    *(f"task {{networks {{network_id: '$_net' aliases: '{name}'}}}}" for name in ("new", "db")),
+    *(f"task {{networks {{network_id: '$_net' aliases: '{name}'}}}}" for name in ("db", "a.test")),
     *(
         f"endpoint {{ports {{target_port: 80 published_port: {number}}}}} "
         "task {networks {network_id: '$_net'}}"
@@ -86,11 +86,13 @@ _SETTINGS = (
 _IS_FREE_BY_LABEL = {
     "http.routers.$_new.middlewares=https-redirect": True,
     "http.routers.$_new.middlewares=$_login": True,
-    "http.routers.$_new.middlewares=other_login": False,
+    "http.routers.$_new.middlewares=login": True,
+    "http.routers.$_new.middlewares=other_web-80": False,
     "http.routers.$_new.rule=PathPrefix(`/`)": False,
     "http.middlewares.$_new.retry.attempts=10": True,
     "http.middlewares.$_new.retry.attempts=11": False,
-    "http.middlewares.other_new.retry.attempts=1": False,
+    "http.middlewares.other_web-80.retry.attempts=1": False,
+    "http.middlewares.traefik-new.retry.attempts=1": False,
     "http.middlewares.$_new.redirectregex.regex=a+": True,
     "http.middlewares.$_new.redirectregex.regex=a{9}": False,
     "tcp.routers.$_new.rule=HostSNI(`*`)": False,

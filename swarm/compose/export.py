@@ -17,6 +17,7 @@ from swarm.compose.traefik import split_domains
 from swarm.compose.yaml_text import dump_plain
 from swarm.model.containers.security_options import format_security_options
 from swarm.model.docker import enum_names
+from swarm.model.networks.names import list_written_aliases
 from swarm.model.networks.networks import PREDEFINED, format_host_port
 from swarm.model.networks.ports import address_of
 from swarm.model.services.defaults import FILE_MODE, with_defaults
@@ -102,8 +103,6 @@ class _Writer:
 
     def _write_networks(self, spec: api.ServiceSpec) -> _Section:
         container_name = spec.annotations.labels.get(CONTAINER_NAME_LABEL)
-        short = short_name(self._stack, spec.annotations.name)
-        own_names = short, container_name, spec.task.container.hostname
         joined: _Section = {}
         for one in spec.task.networks:
             if one.network_id in PREDEFINED:
@@ -113,7 +112,9 @@ class _Writer:
                 DEFAULT_NETWORK if one.implicit else self._declare("networks", name, external=True)
             )
             joined[key] = _section(
-                aliases=[alias for alias in one.aliases if alias not in own_names],
+                aliases=[
+                    alias for alias in list_written_aliases(spec, one) if alias != container_name
+                ],
                 ipv4_address=one.fixed_address,
                 driver_opts=_sort(one.driver_options),
             )

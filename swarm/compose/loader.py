@@ -309,7 +309,6 @@ class Loader:
             own_paths=find_own_paths(every, (self._home, folder)),
             home=self._home,
             notes=(*unset, *unused, *chosen.notes),
-            skipped=chosen.skipped,
             unselected=chosen.unselected,
             # Keep all volumes, because `compose run -v` may name one that no selected service uses.
             **sections | {"volumes": _section_entries(tree, "volumes")},

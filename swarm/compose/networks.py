@@ -48,7 +48,7 @@ def parse_references(
     Raise ComposeError if its settings conflict. The Compose service name, `container_name` and
     `hostname` become DNS aliases on each overlay network.
     """
-    own_names = [name for name in (service, container_name) if name]
+    own_names = [service]
     hostname = fields.node.get("hostname")
     if isinstance(hostname, Scalar):
         own_names += filter(ALIAS.fullmatch, [hostname.text])
@@ -65,7 +65,9 @@ def parse_references(
         name, _ = names.of_resource(key, _read_definition(project, key))
         reference = api.NetworkReference(network_id=name, implicit=key not in project.networks)
         if name not in PREDEFINED:
-            reference.aliases.extend(dict.fromkeys([*own_names, *settings.text_list("aliases")]))
+            # A name in both lists stays twice, so that `list_written_aliases` finds it.
+            written = filter(None, [container_name, *settings.text_list("aliases")])
+            reference.aliases.extend([*dict.fromkeys(own_names), *dict.fromkeys(written)])
             reference.fixed_address = settings.text("ipv4_address")
             reference.links.extend(links)
             _apply_driver_options(reference, settings, notes)

@@ -92,7 +92,5 @@ class Project:
     home: str = ""
     # The services that were left out, but are no orphans.
     unselected: tuple[str, ...] = ()
-    # The unselected services that the selected ones may connect to.
-    skipped: tuple[str, ...] = ()
     # All services of the file. A build can need the image of one that was left out.
     all_services: dict[str, Mapping] = field(default_factory=dict[str, Mapping])

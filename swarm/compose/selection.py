@@ -29,8 +29,6 @@ class Chosen:
     partly: bool
     # The file's other services, including those of inactive profiles.
     unselected: tuple[str, ...]
-    # The unselected services that the selected ones may connect to.
-    skipped: tuple[str, ...]
 
     def filter_used(self, section: str, named: dict[str, Mapping]) -> dict[str, Mapping]:
         """If services were selected by name, drop the resources that they don't use."""
@@ -63,13 +61,7 @@ def select_services(every: dict[str, Mapping], selection: Selection) -> Chosen:
     meant = with_dependencies(selection.services or enabled, enabled)
     kept, notes = _without_providers({name: enabled[name] for name in enabled if name in meant})
     unselected = tuple(name for name in every if name not in meant)
-    # A service that depends on the whole selection is its client, and not one of its servers.
-    skipped = tuple(
-        name
-        for name in enabled
-        if name not in meant and not with_dependencies([name], enabled) >= meant
-    )
-    return Chosen(kept, notes, bool(selection.services), unselected, skipped)
+    return Chosen(kept, notes, bool(selection.services), unselected)
 
 
 def inactive_services(every: dict[str, Mapping], profiles: set[str]) -> list[str]:

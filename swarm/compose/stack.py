@@ -80,8 +80,6 @@ class Stack:
     workflows: dict[str, Workflow]
     # The short names of the file's services that the user hasn't selected.
     unselected: tuple[str, ...]
-    # The unselected services that the selected ones may connect to.
-    skipped: tuple[str, ...]
     # The project's folder and the paths that are relative to it, as in `Project`. The specs have
     # bind mounts for them, until `apply_project_files` replaces these.
     folder: str
@@ -149,10 +147,7 @@ class Stack:
             spec.depends_on.extend(kept)
         builds = [build for build in self.builds if f"{self.name}_{build.service}" in names]
         others = tuple(short_name(self.name, name) for name in self.names if name not in names)
-        unselected, skipped = self.unselected + others, self.skipped + others
-        return replace(
-            self, services=services, builds=builds, unselected=unselected, skipped=skipped
-        )
+        return replace(self, services=services, builds=builds, unselected=self.unselected + others)
 
 
 def stack_of(project: Project, name: str) -> Stack:
@@ -201,7 +196,6 @@ def stack_of(project: Project, name: str) -> Stack:
         places,
         workflows,
         project.unselected,
-        project.skipped,
         project.folder,
         dict(project.relative_paths),
         project.own_paths,

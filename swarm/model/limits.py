@@ -430,7 +430,7 @@ FROM_USER = FieldLimits(
         "SaveImageRequest.references": IMAGE_NAMES_MAX,
         "EndpointSpec.ports": PORTS_PER_SERVICE_MAX,
         "DeployStackRequest.services": OBJECTS_PER_STACK_MAX,
-        "DeployStackRequest.skipped_services": OBJECTS_PER_STACK_MAX,
+        "PlanRequest.image_names": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.unselected_services": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.files": 100,
         "DeployStackRequest.secrets": OBJECTS_PER_STACK_MAX,

@@ -1172,16 +1172,22 @@ class PlanRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     CHANGES_FIELD_NUMBER: _builtins.int
+    IMAGE_NAMES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlannedChange]: ...
+    @_builtins.property
+    def image_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names that builds would give to images before the changes. They are only checked."""
+
     def __init__(
         self,
         *,
         changes: _abc.Iterable[Global___PlannedChange] | None = ...,
+        image_names: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "image_names", b"image_names"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2413,7 +2419,6 @@ class DeployStackRequest(_message.Message):
     REGISTRY_AUTHS_FIELD_NUMBER: _builtins.int
     NETWORKS_FIELD_NUMBER: _builtins.int
     UNSELECTED_SERVICES_FIELD_NUMBER: _builtins.int
-    SKIPPED_SERVICES_FIELD_NUMBER: _builtins.int
     COMMIT_FIELD_NUMBER: _builtins.int
     FILES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
@@ -2443,10 +2448,6 @@ class DeployStackRequest(_message.Message):
         """The short names of the file's services that the user hasn't selected. `prune` spares them."""
 
     @_builtins.property
-    def skipped_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Those of `unselected_services` that the deployed services may need."""
-
-    @_builtins.property
     def commit(self) -> _release_pb2.GitCommit: ...
     @_builtins.property
     def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -2466,13 +2467,12 @@ class DeployStackRequest(_message.Message):
         registry_auths: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         networks: _abc.Iterable[_network_pb2.NetworkSpec] | None = ...,
         unselected_services: _abc.Iterable[_builtins.str] | None = ...,
-        skipped_services: _abc.Iterable[_builtins.str] | None = ...,
         commit: _release_pb2.GitCommit | None = ...,
         files: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "commit", b"commit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "commit", b"commit", "configs", b"configs", "files", b"files", "name", b"name", "networks", b"networks", "plan", b"plan", "prune", b"prune", "registry_auths", b"registry_auths", "request_id", b"request_id", "secrets", b"secrets", "services", b"services", "skipped_services", b"skipped_services", "unselected_services", b"unselected_services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "commit", b"commit", "configs", b"configs", "files", b"files", "name", b"name", "networks", b"networks", "plan", b"plan", "prune", b"prune", "registry_auths", b"registry_auths", "request_id", b"request_id", "secrets", b"secrets", "services", b"services", "unselected_services", b"unselected_services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__check_index: _TypeAlias = _typing.Literal["check_index"]  # noqa: Y015
     _WhichOneofArgType__check_index: _TypeAlias = _typing.Literal["_check_index", b"_check_index"]  # noqa: Y015

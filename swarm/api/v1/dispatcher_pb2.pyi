@@ -366,21 +366,13 @@ class IngressService(_message.Message):
     ADDRESSES_FIELD_NUMBER: _builtins.int
     NETWORKS_FIELD_NUMBER: _builtins.int
     STACK_FIELD_NUMBER: _builtins.int
-    CREATED_AT_NS_FIELD_NUMBER: _builtins.int
-    FIRST_HOSTNAME_FIELD_NUMBER: _builtins.int
-    LATE_NAMES_FIELD_NUMBER: _builtins.int
-    CONFINED_FIELD_NUMBER: _builtins.int
+    PUBLIC_ALIASES_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service_name: _builtins.str
     each_task: _builtins.bool
     """If set, names resolve to each task's address (dnsrr mode) instead of one virtual address."""
     stack: _builtins.str
-    """The service's stack or Compose project, and its age. They decide who gets a shared name."""
-    created_at_ns: _builtins.int
-    first_hostname: _builtins.str
-    """The hostname of the service's first replica, if only the slot makes its hostnames differ."""
-    confined: _builtins.bool
-    """See ServiceSpec.confined."""
+    """The service's stack or Compose project."""
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.PortConfig]:
         """The ingress ports."""
@@ -394,8 +386,8 @@ class IngressService(_message.Message):
         """The service's networks, with its aliases on each."""
 
     @_builtins.property
-    def late_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """See Service.late_names."""
+    def public_aliases(self) -> _containers.RepeatedCompositeFieldContainer[Global___PublicAlias]:
+        """Other stacks get only these aliases."""
 
     def __init__(
         self,
@@ -407,18 +399,38 @@ class IngressService(_message.Message):
         addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
         networks: _abc.Iterable[_network_pb2.NetworkReference] | None = ...,
         stack: _builtins.str = ...,
-        created_at_ns: _builtins.int = ...,
-        first_hostname: _builtins.str = ...,
-        late_names: _abc.Iterable[_builtins.str] | None = ...,
-        confined: _builtins.bool = ...,
+        public_aliases: _abc.Iterable[Global___PublicAlias] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "confined", b"confined", "created_at_ns", b"created_at_ns", "each_task", b"each_task", "first_hostname", b"first_hostname", "late_names", b"late_names", "networks", b"networks", "ports", b"ports", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "each_task", b"each_task", "networks", b"networks", "ports", b"ports", "public_aliases", b"public_aliases", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___IngressService: _TypeAlias = IngressService  # noqa: Y015
+
+@_typing.final
+class PublicAlias(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NETWORK_ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    network_id: _builtins.str
+    name: _builtins.str
+    """The name is in lowercase."""
+    def __init__(
+        self,
+        *,
+        network_id: _builtins.str = ...,
+        name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "network_id", b"network_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PublicAlias: _TypeAlias = PublicAlias  # noqa: Y015
 
 @_typing.final
 class Routes(_message.Message):
@@ -449,7 +461,7 @@ class Routes(_message.Message):
     def removed_node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def networks(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.Network]:
-        """The networks' labels and options are left out."""
+        """The networks' options are left out, and so are their labels, except that of their stack."""
 
     @_builtins.property
     def removed_network_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...

@@ -1652,7 +1652,6 @@ class Service(_message.Message):
     SCALING_REASON_FIELD_NUMBER: _builtins.int
     NEEDS_MORE_REPLICAS_FIELD_NUMBER: _builtins.int
     NODE_ID_BY_PATH_FIELD_NUMBER: _builtins.int
-    LATE_NAMES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
     """The name is unique among services."""
@@ -1743,10 +1742,6 @@ class Service(_message.Message):
     def node_id_by_path(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Maps each path in its tasks' `found_paths` to the first node that has reported it."""
 
-    @_builtins.property
-    def late_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The names that were another stack's when this service gained them, each as "NETWORK_ID/name"."""
-
     def __init__(
         self,
         *,
@@ -1777,11 +1772,10 @@ class Service(_message.Message):
         scaling_reason: _builtins.str = ...,
         needs_more_replicas: _builtins.bool = ...,
         node_id_by_path: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
-        late_names: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "run", b"run", "schedule", b"schedule", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "late_names", b"late_names", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

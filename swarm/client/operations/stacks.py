@@ -61,7 +61,6 @@ def deploy_request(
         secrets=stack.secrets,
         configs=stack.configs,
         unselected_services=stack.unselected,
-        skipped_services=stack.skipped,
         prune=prune,
         files=stack.files,
         check_index=check_index,

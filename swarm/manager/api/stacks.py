@@ -7,7 +7,6 @@ from swarm.host.background import cooperative_iter
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.controlapi import canaries, releases, stack, stack_copies, stack_rollback
-from swarm.manager.core.controlapi.ambiguous_names import warn_of_unselected_services
 from swarm.manager.core.controlapi.node_support import warn_of_missing_names
 from swarm.manager.core.controlapi.release_result import specs_of
 from swarm.manager.core.controlapi.service import find_warnings_of_all
@@ -154,9 +153,6 @@ class StackMethods(ControlRequests):
         warnings += find_warnings_of_all(self.store, specs)
         for given, stored in zip(sent, specs, strict=True):
             warnings += warn_of_ignored_count(given, REPLICAS, replicas_in(stored))
-        warnings += warn_of_unselected_services(
-            self.store, request.name, specs, request.unselected_services
-        )
         warnings += warn_of_missing_names(self.store, sent)
         return api.DeployStackResponse(
             changes=changes or self._current_services(request.name),

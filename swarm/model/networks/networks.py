@@ -15,7 +15,6 @@ HOST = "host"
 NONE = "none"
 ALIAS = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 PREDEFINED = (HOST, NONE)
-_SLOT_PLACEHOLDER = re.compile(r"\{\{ *\.Task\.Slot *\}\}")
 
 LOCALHOST = "127.0.0.1"
 # In an /etc/hosts entry, this placeholder stands for the node's address as seen from the container.
@@ -109,27 +108,6 @@ def split_link(link: str) -> tuple[str, str]:
 
 def overlay_networks_of(task: api.TaskSpec) -> list[api.NetworkReference]:
     return [network for network in task.networks if network.network_id not in PREDEFINED]
-
-
-def first_hostname_of(spec: api.ServiceSpec) -> str:
-    """Return slot 1's hostname in lowercase, or "" if it has other placeholders than the slot."""
-    hostname = _SLOT_PLACEHOLDER.sub("1", spec.task.container.hostname)
-    return hostname.lower() if ALIAS.fullmatch(hostname) else ""
-
-
-def dns_names_of(spec: api.ServiceSpec) -> list[tuple[str, str]]:
-    """Return (network id, lowercase name) for a service's name, aliases and first hostname."""
-    own_names = spec.annotations.name, *filter(None, [first_hostname_of(spec)])
-    return [
-        (network.network_id, name)
-        for network in overlay_networks_of(spec.task)
-        for name in dict.fromkeys(map(str.lower, (*own_names, *network.aliases)))
-    ]
-
-
-def name_key(network_id: str, name: str) -> str:
-    """Return the entry of `Service.late_names` for a lowercase name."""
-    return f"{network_id}/{name}"
 
 
 def ingress_ports(ports: Iterable[api.PortConfig]) -> list[api.PortConfig]:

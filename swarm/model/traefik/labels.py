@@ -22,7 +22,10 @@ ROUTER, SERVICE, MIDDLEWARE = "http.routers", "http.services", "http.middlewares
 UNKNOWN = "label"
 # deploy/traefik.yml and Traefik's manual give these names to the entry point with TLS.
 TLS_ENTRY_POINTS = frozenset({"https", "websecure"})
+# Only admins can define middlewares with these names, and every stack may use them.
+SHARED_NAME = re.compile(r"traefik-[^@_]+|https-redirect")
 
+_PROVIDERS = ("swarm", "docker")
 _PROXY_PREFIXES = ("traefik.", "caddy")
 _KIND_BY_REFERENCE = {"service": SERVICE, "errors.service": SERVICE, "middlewares": MIDDLEWARE}
 _FLAGS = re.ASCII | re.IGNORECASE
@@ -75,10 +78,19 @@ class Definition:
     def references(self) -> list[Definition]:
         """The services and middlewares that this one uses, without their options."""
         return [
-            Definition(self.provider, kind, name.removesuffix(f"@{self.provider}").casefold())
+            _parse_reference(self.provider, kind, text)
             for option, kind in _KIND_BY_REFERENCE.items()
-            for name in self.list_option(option)
+            for text in self.list_option(option)
         ]
+
+    @property
+    def is_shared(self) -> bool:
+        return self.kind == MIDDLEWARE and bool(SHARED_NAME.fullmatch(self.name))
+
+    @property
+    def is_from_labels(self) -> bool:
+        """False for a reference to another provider, such as `auth@file`."""
+        return self.provider in _PROVIDERS
 
     @cached_property
     def hosts(self) -> list[str]:
@@ -109,20 +121,22 @@ class Definition:
 
 
 def definitions_of(spec: api.ServiceSpec) -> list[Definition]:
-    """Return what a service and its containers ask of a proxy."""
+    """Return what a service and its containers ask of a proxy. A mere use has no options."""
     name = spec.annotations.name
     definitions = [
         *read_labels(spec.annotations.labels, name),
         *read_labels(spec.task.container.labels, name, "docker"),
     ]
-    if definitions and spec.confined:
-        # The stacks shop and shop-pay may both have the name shop-pay. So a deployer reserves such
-        # a name by using it, and never reaches the other stack's definition.
-        own_name = re.compile(rf"{re.escape(name_prefix_of(spec))}([-_][^@]*)?")
-        defined = {Definition(one.provider, one.kind, one.name) for one in definitions}
-        used = dict.fromkeys(other for one in definitions for other in one.references)
-        definitions += (one for one in used if one not in defined and own_name.fullmatch(one.name))
-    return definitions
+    # A stack reserves a name by using it, and so never reaches another stack's definition.
+    defined = {Definition(one.provider, one.kind, one.name) for one in definitions}
+    used = dict.fromkeys(other for one in definitions for other in one.references)
+    reserved = (one for one in used if one.is_from_labels and not one.is_shared)
+    return [*definitions, *(one for one in reserved if one not in defined)]
+
+
+def _parse_reference(own_provider: str, kind: str, text: str) -> Definition:
+    name, _, provider = text.partition("@")
+    return Definition(provider or own_provider, kind, name.casefold())
 
 
 def read_labels(

@@ -283,9 +283,11 @@ class NodePorts:
             await self._proxy.run_command(Flush(), HANG_TIMEOUT_S)
 
     async def _bind_task_port(self, port: TaskPort) -> socket.socket:
-        wanted = _name_host_port(port)
+        wanted, is_forwarder = _name_host_port(port), port.host_port is None
+        if is_forwarder and ":" not in self._advertise_host:
+            # Only other nodes need this port. It must not open a service to clients on IPv6.
+            wanted = wanted._replace(ipv4_only=True)
         with suppress(OSError):
-            is_forwarder = port.host_port is None
             return self._bind_port(wanted._replace(port=port.preferred) if is_forwarder else wanted)
         await self._wait_for_proxy(wanted)
         try:

@@ -110,16 +110,18 @@ def test_stack_gets_its_own_service_on_a_shared_network(lab: Lab) -> None:
     """All tasks share a node, because Docker's own resolver knows the hostnames there."""
     lab.swarmctl("network create -d overlay proxy")
     shared = {"networks": {"proxy": {"external": True}}}
-    shop = {"db": describe_server(networks=["proxy"], hostname="db")}
+    shop = {"db": describe_server(networks={"proxy": {"aliases": ["orders"]}}, hostname="db")}
     wiki = {"app": describe_server(networks=["default", "proxy"]), "db": describe_server()}
     deploy(lab, "shop", json.dumps({"services": shop, **shared}))
 
-    printed = deploy(lab, "wiki", json.dumps({"services": wiki, **shared}))
+    deploy(lab, "wiki", json.dumps({"services": wiki, **shared}))
 
-    assert "also belongs to service shop_db on network proxy" in printed
     (app,), (own,) = lab.wait_for_tasks("wiki_app", 1), lab.wait_for_tasks("wiki_db", 1)
     assert app.resolve("db") == [lab.find_virtual_address("wiki_db", "wiki_default")]
-    assert app.resolve("db.proxy") == [lab.find_virtual_address("shop_db", "proxy")]
+    assert app.resolve("shop_db") == [lab.find_virtual_address("shop_db", "proxy")]
+    assert app.resolve("orders") == app.resolve("shop_db")
+    with pytest.raises(LookupFailedError):
+        app.resolve("db.proxy")
     hostname = lab.swarmctl("exec wiki_db.1 busybox hostname").strip()
     assert app.resolve(hostname) == [own.address_by_network["wiki_default"]]
 

@@ -51,7 +51,7 @@ ALWAYS_REFUSED = {
     volume(f"volume_{label('com.docker.swarm.service.id')}"): "label com.docker.swarm.service.id",
     "task {networks {network_id: 'bank_net'}}": "network bank_net",
     "task {networks {network_id: 'other'}}": "--network-add other ci",
-    "task {networks {network_id: 'proxy' aliases: 'db'}}": "alias db",
+    "task {networks {network_id: 'proxy' aliases: 'bank_db'}}": "name bank_db",
     container(label("caddy_0")): "label caddy_0",
     container(label("swarm.task.address")): "label swarm.task.address",
     container(label("com.docker.compose.project", "bank")): "stack bank",

@@ -24,7 +24,7 @@ def read_stack(files, service="", networks=""):
         ("", "unused: {}", ("shop_default", True, "web"), True),
         ("", "default: {internal: true}", ("shop_default", False, "web"), True),
         ("container_name: www", "", ("shop_default", True, "web", "www"), True),
-        ("networks: {a: {aliases: [b, web]}}", "a: {}", ("shop_a", False, "web", "b"), True),
+        ("networks: {a: {aliases: [b, web]}}", "a: {}", ("shop_a", False, "web", "b", "web"), True),
         ("networks: [a]", "a: {name: b, driver: bridge}", ("b", False, "web"), True),
         ("networks: [a]", "a: {external: true}", ("a", False, "web"), False),
         ("networks: [a]", "a: {external: {name: host}}", ("host", False), False),

@@ -144,7 +144,7 @@ def test_file_says_whether_a_service_follows_its_tag(files, keys, follows):
 
 def test_container_name_and_hostname_are_aliases(files):
     spec = read_web(files, "container_name: www, hostname: www.example")
-    assert spec.task.networks[0].aliases == ["web", "www", "www.example"]
+    assert spec.task.networks[0].aliases == ["web", "www.example", "www"]
     assert read_web(files, "hostname: '{{.Node.ID}}'").task.networks[0].aliases == ["web"]
 
 

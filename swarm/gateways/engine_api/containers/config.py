@@ -171,7 +171,7 @@ def network_reference(network: str, endpoint: Json) -> api.NetworkReference:
         raise ApiError("A fixed address needs a network that you created. Add --network.")
     return api.NetworkReference(
         network_id=network,
-        aliases=dict.fromkeys(values.get_texts(endpoint, "Aliases")),
+        aliases=values.get_texts(endpoint, "Aliases"),
         fixed_address=fixed_address,
         links=_parse_links(endpoint),
         driver_options=values.get_map(endpoint, "DriverOpts"),

@@ -19,7 +19,7 @@ def keep_entry_order(spec: api.ServiceSpec, earlier: api.ServiceSpec) -> None:
     aliases_by_network = {network.network_id: network.aliases for network in earlier.task.networks}
     for network in spec.task.networks:
         aliases = aliases_by_network.get(network.network_id, ())
-        if set(network.aliases) == set(aliases):
+        if sorted(network.aliases) == sorted(aliases):
             network.aliases[:] = list(aliases)
     lists = zip(_unordered_lists(spec), _unordered_lists(earlier), strict=True)
     for (entries, keys_of), (before, _) in lists:

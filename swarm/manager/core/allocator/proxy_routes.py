@@ -3,7 +3,7 @@
 These rules apply to admins too. `rights/proxy_labels.py` has the further rules for deployers.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import product
 from typing import NamedTuple
 
@@ -11,7 +11,7 @@ from swarm import api
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_granted_domain, by_proxy_name
-from swarm.model.stacks.stacks import owns_stack
+from swarm.model.stacks.stacks import owns_stack, stack_or_project_of
 from swarm.model.traefik.domains import is_domain
 from swarm.model.traefik.labels import UNKNOWN, Definition, definitions_of, owner_of
 from swarm.model.traefik.rules import ANY_HOST, PATH_END
@@ -25,10 +25,14 @@ class Held(NamedTuple):
 
 
 class ProxyRoutes:
-    """The definitions in the services' current specs. It is valid until the view changes."""
+    """The definitions in the services' current specs. It is valid until the view changes.
 
-    def __init__(self, view: View) -> None:
+    `new_rows` are the revisions that are about to be written together.
+    """
+
+    def __init__(self, view: View, new_rows: Iterable[api.ServiceRevision] = ()) -> None:
         self.view = view
+        self._new_row_by_service = {row.service_id: row for row in new_rows}
         self._definitions_by_revision: dict[str, list[Definition]] = {}
         self._kept_by_owner: dict[str, set[Definition]] = {}
 
@@ -73,13 +77,8 @@ class ProxyRoutes:
         yield from _find_crashes(own)
         for name in own.global_names:
             for holder in self.find_conflicts(row, name):
-                # Traefik accepts equal middlewares. A deployer's copy would block the next change.
-                is_copy = own.kind.endswith("middlewares") and own == holder.definition
-                if not is_copy or row.spec.confined:
-                    yield (
-                        f"{_name(holder.spec)} already has the Traefik {holder.definition}. "
-                        f"Give your {own} another name, such as {_name(row.spec)}."
-                    )
+                if problem := self._check_same_name(row.spec, own, holder):
+                    yield problem
         has_wildcard = any(match.host.startswith(ANY_HOST) for match in own.matches)
         for host in [None] if has_wildcard else own.hosts:
             for holder in self.find_conflicts(row, host):
@@ -87,6 +86,38 @@ class ProxyRoutes:
         for host in filter(is_domain, own.hosts):
             for holder in self.find_conflicts(row, host):
                 yield from self._check_sharing(row, own, holder, host)
+
+    def _check_same_name(self, spec: api.ServiceSpec, own: Definition, holder: Held) -> str:
+        """Describe why two stacks can't both have a name in Traefik, or return ""."""
+        other, is_middleware = holder.definition, own.kind.endswith("middlewares")
+        is_use = not (own.written and other.written)
+        if is_middleware and is_use:
+            # Services without a stack count as one stack.
+            if not (stack_or_project_of(spec) or stack_or_project_of(holder.spec)):
+                return ""
+            if not self._has_own_copy(spec, own):
+                return (
+                    f"{_name(holder.spec)} in another stack has the Traefik {other}. Define it in "
+                    f"your stack too, or let an admin share it as traefik-{other.name[:100]}."
+                )
+        # Traefik accepts equal middlewares, so each stack can have its own copy.
+        if is_middleware and (self._has_own_copy(holder.spec, own) if is_use else own == other):
+            return ""
+        return (
+            f"{_name(holder.spec)} already has the Traefik {other}. "
+            f"Give your {own} another name, such as {_name(spec)}."
+        )
+
+    def _has_own_copy(self, spec: api.ServiceSpec, middleware: Definition) -> bool:
+        """Return True if the spec's stack will define a middleware of this name."""
+        name = middleware.global_names[0]
+        rows = {row.service_id: row for _, row in self.view.find_current(by_proxy_name, name)}
+        return any(
+            one.written and name in one.global_names
+            for row in (rows | self._new_row_by_service).values()
+            if owner_of(row.spec) == owner_of(spec)
+            for one in self._read(row)
+        )
 
     def _check_sharing(
         self, row: api.ServiceRevision, own: Definition, holder: Held, host: str

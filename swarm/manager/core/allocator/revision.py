@@ -6,7 +6,6 @@ from swarm import api
 from swarm.manager.core.allocator import ports
 from swarm.manager.core.allocator.addresses import pick_service_addresses, reserve_addresses
 from swarm.manager.core.allocator.entry_order import keep_entry_order
-from swarm.manager.core.allocator.names import find_late_names
 from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.retention import prunable_revisions
@@ -228,7 +227,6 @@ def with_endpoints(view: View, current: api.Service, spec: api.ServiceSpec) -> a
         service.reserved_addresses.extend(reserve_addresses(view, current, spec))
     publishes = bool(ingress_ports(filled)) and not predefined_network_of(spec.task)
     service.addresses.extend(pick_service_addresses(view, current, spec, publishes=publishes))
-    service.late_names[:] = find_late_names(view, current, spec)
     return service
 
 

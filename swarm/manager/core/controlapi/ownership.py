@@ -9,6 +9,7 @@ from swarm.manager.core.store import StoreObject, View
 from swarm.manager.core.store.kinds import (
     KIND_BY_TABLE,
     by_granted_stack,
+    by_mounted_volume,
     by_owner_name,
     by_volume_name,
 )
@@ -54,11 +55,23 @@ def stack_of_service_name(view: View, name: str) -> str:
 
 
 def stack_of_volume(view: View, name: str) -> str:
-    """Return the stack in a volume's name, or that of a container's unnamed volume."""
+    """Return the stack in a volume's name, or that of a container's unnamed volume.
+
+    A volume that a Compose file calls pgdata belongs to the stack whose services declare it.
+    """
     if is_anonymous_name(name):
         datasets = view.find(api.Dataset, by_volume_name, name)
         return _common_stack(stack_of_owner(row.owner) for row in datasets)
-    return stack_of_name(name) if VOLUME_NAME.fullmatch(name) else ""
+    prefix = stack_of_name(name) if VOLUME_NAME.fullmatch(name) else ""
+    if prefix and find_known_stack(view, prefix) == prefix:
+        return prefix
+    declaring = (
+        stack_of(mount.volume_labels)
+        for _, row in view.find_current(by_mounted_volume, name)
+        for mount in row.spec.task.container.mounts
+        if mount.source == name
+    )
+    return _common_stack(filter(None, declaring)) or prefix
 
 
 def stack_of_owner(owner: api.DatasetOwner) -> str:
@@ -80,11 +93,19 @@ def stack_of_image_name(view: View, name: str) -> str:
     if slash:
         # A registry's address is no stack, even if a user's prefix such as "shop*" matches it.
         return "" if "." in stack or ":" in stack else stack
-    stack = name.partition(":")[0][: NAME_LENGTH_MAX + 1]
-    while stack := stack.rpartition("-")[0]:
-        if view.releases_of(stack) or any(users_of_stack(view, stack)):
-            return stack
-    return ""
+    return _find_longest_stack(view, name.partition(":")[0].rpartition("-")[0])
+
+
+def find_known_stack(view: View, name: str) -> str:
+    """Return the longest known stack that is the name, or its part before a "-" or "_", or ""."""
+    return _find_longest_stack(view, name.partition("_")[0])
+
+
+def _find_longest_stack(view: View, text: str) -> str:
+    stack = text[:NAME_LENGTH_MAX]
+    while stack and not (view.releases_of(stack) or any(users_of_stack(view, stack))):
+        stack = stack.rpartition("-")[0]
+    return stack
 
 
 def stack_of_row(view: View, row: StoreObject) -> str:

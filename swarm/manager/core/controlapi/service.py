@@ -22,10 +22,10 @@ from swarm.manager.core.controlapi import (
     volumes,
     writers,
 )
-from swarm.manager.core.controlapi.ambiguous_names import warn_of_ambiguous_names
 from swarm.manager.core.controlapi.backup_targets import warn_of_idle_labels
 from swarm.manager.core.controlapi.docker_socket import warn_of_worker_socket
 from swarm.manager.core.controlapi.proxy_warnings import warn_of_unserved_labels
+from swarm.manager.core.controlapi.shared_names import warn_of_shared_names
 from swarm.manager.core.errors import (
     ChangedSincePlan,
     FailedPrecondition,
@@ -189,7 +189,7 @@ def find_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
     """Return the warnings for a user who creates or updates a service with this spec."""
     return [
         *_list_own_warnings(view, spec),
-        *warn_of_ambiguous_names(view, [spec]),
+        *warn_of_shared_names(view, [spec]),
         *one_machine.warn_of_empty_folders(view, [spec]),
     ]
 
@@ -204,7 +204,7 @@ def find_warnings_of_all(view: View, specs: Sequence[api.ServiceSpec]) -> list[s
         *(f"{name_all('service', names)}: {text}" for text, names in names_by_text.items()),
         *one_machine.warn_of_memory_volumes(view, specs),
         *one_machine.warn_of_empty_folders(view, specs),
-        *warn_of_ambiguous_names(view, specs),
+        *warn_of_shared_names(view, specs),
     ]
 
 

@@ -15,7 +15,6 @@ from typing import TypeVar
 
 from swarm import api
 from swarm.manager.core.controlapi import (
-    ambiguous_names,
     networks,
     objects,
     releases,
@@ -92,7 +91,6 @@ def deploy(
     order = {spec.annotations.name: number for number, spec in enumerate(specs)}
     work.done.sort(key=lambda c: order.get(c.name, -1) if c.table == api.TABLE_SERVICE else -1)
     _check_dependencies(work.draft, request.name, specs)
-    ambiguous_names.check_skipped_services(work.draft, request)
     return work.to_transaction(), work.done
 
 

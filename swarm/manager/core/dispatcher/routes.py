@@ -20,10 +20,11 @@ from swarm.manager.core.store import RowKey, StoreChange, View, is_down
 from swarm.manager.core.store.address_index import addresses_held_by, subnets_overlap
 from swarm.manager.core.store.task_counts import add_count
 from swarm.model.cluster.scale import Scale
+from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.messages import copy_with
+from swarm.model.networks.names import list_public_names
 from swarm.model.networks.networks import (
     OVERLAP_OPTION,
-    first_hostname_of,
     ingress_ports,
     overlay_networks_of,
     parse_subnet,
@@ -31,7 +32,7 @@ from swarm.model.networks.networks import (
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.containers import compose_container_name, has_virtual_addresses
 from swarm.model.services.tasks import is_desired_running
-from swarm.model.stacks.stacks import project_of
+from swarm.model.stacks.stacks import PROJECT_LABEL, STACK_LABEL, project_of, stack_of
 
 _TO_EVERYONE = (EVERYONE,)
 
@@ -173,7 +174,7 @@ class RouteTable:
         for removed_id, subnet in list(self._subnet_by_removed_network.items()):
             if subnets_overlap(network.subnet, subnet):
                 self._withdraw_network(removed_id)
-        row = api.Routes(networks=[_without_labels(network)])
+        row = api.Routes(networks=[_describe_network(network)])
         self._put_row((api.TABLE_NETWORK, network.id), row, _TO_EVERYONE)
 
     def _withdraw_network(self, network_id: str) -> None:
@@ -270,13 +271,16 @@ def _task_inputs_of_node(node: object) -> object:
     return (node.number, is_down(node)) if isinstance(node, api.Node) else None
 
 
-def _without_labels(network: api.Network) -> api.Network:
+def _describe_network(network: api.Network) -> api.Network:
     bare = copy_with(network)
     bare.ClearField("meta")
     bare.spec.ClearField("options")
     if OVERLAP_OPTION in network.spec.options:
         bare.spec.options[OVERLAP_OPTION] = ""
+    labels = network.spec.annotations.labels
     bare.spec.annotations.ClearField("labels")
+    if stack := stack_of(labels) or labels.get(PROJECT_LABEL, ""):
+        bare.spec.annotations.labels[STACK_LABEL] = stack[:NAME_LENGTH_MAX]
     return bare
 
 
@@ -285,10 +289,6 @@ def _describe_service(service: api.Service, spec: api.ServiceSpec) -> api.Ingres
         service_id=service.id,
         service_name=service.name,
         stack=project_of(spec),
-        created_at_ns=service.meta.created_at_ns,
-        first_hostname=first_hostname_of(spec),
-        late_names=service.late_names,
-        confined=spec.confined,
         ports=ingress_ports(service.ports),
         networks=overlay_networks_of(spec.task),
         each_task=not has_virtual_addresses(spec),
@@ -296,6 +296,9 @@ def _describe_service(service: api.Service, spec: api.ServiceSpec) -> api.Ingres
     # Tasks can't reach each other over the ingress network, so its virtual IP needs no rules.
     joined = {reference.network_id for reference in row.networks}
     row.addresses.extend(each for each in service.addresses if each.network_id in joined)
+    for reference in row.networks:
+        for name in sorted({*list_public_names(spec, reference)} - {service.name.lower()}):
+            row.public_aliases.add(network_id=reference.network_id, name=name)
     if most_replicas(spec) == 1 and (alias := compose_container_name(spec, 1)):
         # The name of a single replica leads to the virtual IP, which outlives the task. Proxies
         # such as nginx look up a name only once.

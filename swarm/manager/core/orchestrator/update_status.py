@@ -216,7 +216,7 @@ def _roll_back(
         return f". It isn't rolled back, because a replica has written to its new volume at {path}"
     try:
         restored, row = next_revision(ctx.draft, service, previous, "reconciler", is_rollback=True)
-        ProxyRoutes(ctx.draft).admit_revision(row)
+        ProxyRoutes(ctx.draft, [row]).admit_revision(row)
     except (PortUnavailable, AddressUnavailable, FailedPrecondition) as error:
         return f". It can't be rolled back: {error}"
     restored.previous_revision = 0

@@ -79,8 +79,9 @@ def check_transaction(store: Store, user: api.User, transaction: api.Transaction
     rights.check_shares(store, user, transaction)
     writers.check_transaction(store, transaction)
     visible_data.check_transaction(store, transaction)
-    routes = ProxyRoutes(store)
-    for row in visible_data.new_revisions(transaction):
+    revisions = list(visible_data.new_revisions(transaction))
+    routes = ProxyRoutes(store, revisions)
+    for row in revisions:
         routes.admit_revision(row)
 
 

@@ -16,7 +16,8 @@ from swarm.model.calls.rejections import IMAGE_CONFLICT
 from swarm.model.docker.certificate_configs import is_certificate_config
 from swarm.model.images.reference import image_key
 from swarm.model.limits import REPORTED_IMAGES_MAX
-from swarm.model.networks.networks import dns_names_of, parse_subnet
+from swarm.model.networks.names import list_public_names
+from swarm.model.networks.networks import overlay_networks_of, parse_subnet
 from swarm.model.services.tasks import slot_key_of
 from swarm.model.services.updates import awaited_to_complete
 from swarm.model.stacks.stacks import stack_of
@@ -189,8 +190,13 @@ def by_mounted_volume(revision: api.ServiceRevision) -> list[str]:
     return [mount.source for mount in revision.spec.task.container.mounts if is_local_volume(mount)]
 
 
-def by_dns_name(revision: api.ServiceRevision) -> list[tuple[str, str]]:
-    return dns_names_of(revision.spec)
+def by_public_name(revision: api.ServiceRevision) -> list[tuple[str, str]]:
+    """Index a revision under (network id, name) for each name that other stacks get."""
+    return [
+        (network.network_id, name)
+        for network in overlay_networks_of(revision.spec.task)
+        for name in list_public_names(revision.spec, network)
+    ]
 
 
 def by_proxy_name(revision: api.ServiceRevision) -> list[Hashable]:
@@ -306,7 +312,7 @@ KINDS: Sequence[Kind[Any]] = (
             by_image,
             by_awaited_service,
             by_mounted_volume,
-            by_dns_name,
+            by_public_name,
             by_proxy_name,
             by_added_proxy_name,
             by_stack_label,

@@ -1,21 +1,20 @@
 """DNS records for services and tasks, and the choice between records of one name.
 
 Each record belongs to a network and is visible only to the tasks attached to that network.
-See docs/design/networks.md.
+Only full names and written aliases cross stacks. See docs/design/networks.md.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.networks.networks import ip_of, name_key, split_link
+from swarm.model.networks.networks import ip_of, split_link
 from swarm.model.services.containers import compose_container_name, resolves_to_itself
-from swarm.model.stacks.stacks import project_of
+from swarm.model.stacks.stacks import project_of, stack_of
 from swarm.worker.core.network.facts import DNS_ADDRESS, DOCKER_DNS_ADDRESS, LOCAL_NETWORK
 from swarm.worker.core.network.routes import Link, RouteChanges, RouteRows, TaskRoute
 from swarm.worker.core.network.subsets import TaskIndex
@@ -86,8 +85,6 @@ class _Record(NamedTuple):
     is_primary: bool = False
     # The values are virtual addresses that lead to no task at the moment.
     is_idle: bool = False
-    # Another stack had the name first.
-    is_late: bool = False
 
 
 class NameTable:
@@ -106,9 +103,6 @@ class NameTable:
         self._cached_records: dict[_Key, list[_Record]] = {}
         self._asker_by_address: dict[str, Asker] = {}
         self._asker_by_task: dict[str, Asker] = {}
-        # The names that a task's stack has lost while the task ran. No other stack gets them, so
-        # that the last requests of a stack that is being removed don't go to a foreign database.
-        self._lost_names_by_task: dict[str, set[_Key]] = {}
 
     def apply_changes(self, changes: RouteChanges) -> None:
         for service_id, service in changes.services.items():
@@ -129,8 +123,6 @@ class NameTable:
         if asker.addresses:
             self._asker_by_task[asker.task_id] = asker
             self._asker_by_address |= dict.fromkeys(map(ip_of, asker.addresses), asker)
-        else:
-            self._lost_names_by_task.pop(asker.task_id, None)
 
     def find_asker(self, address: str) -> Asker | None:
         """Return the local task with the given IP address, or None."""
@@ -139,7 +131,7 @@ class NameTable:
     def resolve_name(self, asker: Asker, name: str) -> list[str] | None:
         """Resolve a name on the asker's networks, or return None if it is unknown.
 
-        The values come from one stack and one network. A reverse lookup returns a task name.
+        The values come from one network. A reverse lookup returns a task name.
         """
         name = name.lower()
         keys = [
@@ -169,50 +161,41 @@ class NameTable:
 
     def _choose_values(self, asker: Asker, keys: Sequence[_Key]) -> list[str] | None:
         """Return the values of the best record, and of those that share the name with it."""
-        is_reserved = not self._lost_names_by_task.get(asker.task_id, set[_Key]()).isdisjoint(keys)
         found = [
             (key[0], record)
             for key in dict.fromkeys(keys)
             for record in self._find_records(key)
-            if record.service.stack == asker.stack
-            or not (
-                is_reserved or _is_private(key[1], record) or self._is_outranked_twin(asker, record)
-            )
+            if self._is_visible(asker, key, record)
         ]
         if not found:
             return None
 
         def rank(network_id: str, record: _Record) -> tuple[object, ...]:
-            distance, seniority = _rank_stack(asker, record)
             is_clear = not self._routes.networks[network_id].spec.encrypted
-            return distance, record.kind, seniority, is_clear, not record.is_primary
+            return record.service.stack != asker.stack, record.kind, is_clear, not record.is_primary
 
         best_network_id, best = min(found, key=lambda pair: rank(*pair))
-        sharing = [
-            record
-            for network_id, record in found
-            if network_id == best_network_id
-            and record.service.stack == best.service.stack
-            and record.kind <= max(best.kind, _Kind.ALIAS)
-        ]
+
+        def shares_name(record: _Record) -> bool:
+            if record.service.stack == best.service.stack:
+                return record.kind <= max(best.kind, _Kind.ALIAS)
+            # As in Docker, a third stack gets all stacks that have written the alias.
+            return best.service.stack != asker.stack and record.kind == best.kind == _Kind.ALIAS
+
+        sharing = [one for key, one in found if key == best_network_id and shares_name(one)]
         serving = (record for record in sharing if not record.is_idle)
         return _merge_values(asker, serving) or _merge_values(asker, sharing)
 
-    def _is_outranked_twin(self, asker: Asker, record: _Record) -> bool:
-        """Return True if a stack that the asker prefers has the same numbered hostnames.
-
-        If `mq-1` leads to one stack, `mq-2` must not lead to another, even if the first lacks it.
-        """
-        if record.kind != _Kind.HOSTNAME:
-            return False
-        name = record.service.first_hostname
-        twins = (
-            other
-            for link in asker.addresses
-            for other in self._find_records((link.network_id, name))
-        )
-        best = min(twins, key=lambda other: _rank_stack(asker, other), default=record)
-        return best.service.stack != record.service.stack
+    def _is_visible(self, asker: Asker, key: _Key, record: _Record) -> bool:
+        network_id, name = key
+        # A task without a stack, such as one from `swarmctl run`, is a guest on a stack's network.
+        stack = asker.stack or stack_of(self._routes.networks[network_id].spec.annotations.labels)
+        if record.service.stack in (asker.stack, stack):
+            return True
+        if record.kind == _Kind.ALIAS:
+            alias = api.PublicAlias(network_id=network_id, name=name.removeprefix("tasks."))
+            return alias in record.service.public_aliases
+        return record.kind != _Kind.HOSTNAME
 
     def _list_networks(self, asker: Asker) -> list[api.Network]:
         known = self._routes.networks
@@ -222,21 +205,13 @@ class NameTable:
         self, old: api.IngressService | None, new: api.IngressService | None
     ) -> None:
         if old is not None:
-            keys = _list_service_keys(old)
-            for key in keys:
+            for key in _list_service_keys(old):
                 self._service_ids_by_name[key].remove(old.service_id)
                 if not self._service_ids_by_name[key]:
                     del self._service_ids_by_name[key]
-            if old.stack and (new is None or new.networks != old.networks):
-                self._record_lost_names(old.stack, keys)
         if new is not None:
             for key in _list_service_keys(new):
                 self._service_ids_by_name.setdefault(key, set()).add(new.service_id)
-
-    def _record_lost_names(self, stack: str, keys: set[_Key]) -> None:
-        for asker in self._asker_by_task.values():
-            if asker.stack == stack:
-                self._lost_names_by_task.setdefault(asker.task_id, set()).update(keys)
 
     def _find_records(self, key: _Key) -> list[_Record]:
         """Return the record of each service that has this name, or whose tasks have it."""
@@ -264,7 +239,7 @@ class NameTable:
                     or _build_shared_record(service, network, name, named)
                     or _build_task_record(service, network, name, named)
                 ):
-                    yield record._replace(is_late=_is_late(key, record))
+                    yield record
 
 
 def list_service_names(service: api.IngressService) -> list[str]:
@@ -275,40 +250,6 @@ def list_service_names(service: api.IngressService) -> list[str]:
     """
     aliases = (alias for network in service.networks for alias in network.aliases)
     return sorted({name.lower() for name in (service.service_name, *aliases)})
-
-
-def _rank_stack(asker: Asker, record: _Record) -> tuple[int, tuple[bool, int]]:
-    """Return a sort key that puts the asker's stack first, then the name's owner, then the oldest.
-
-    Names that a deployer has chosen come last, so that they take no name from another stack.
-    """
-    service = record.service
-    if service.stack == asker.stack:
-        return 0, (False, 0)
-    is_chosen = service.confined and record.kind != _Kind.FULL_NAME
-    return 1 + is_chosen, (record.is_late, service.created_at_ns)
-
-
-def _is_late(key: _Key, record: _Record) -> bool:
-    network_id, name = key
-    service = record.service
-    if record.kind == _Kind.HOSTNAME:
-        # Managers haven't judged an older task's hostname, or one from other placeholders.
-        if re.sub(r"\d+", "1", name) != re.sub(r"\d+", "1", service.first_hostname):
-            return service.confined
-        name = service.first_hostname
-    return name_key(network_id, name.removeprefix("tasks.")) in service.late_names
-
-
-def _is_private(name: str, record: _Record) -> bool:
-    """Return True if only the service's own stack may get this record.
-
-    A deployer could otherwise answer for a host such as api.example.com, or for another stack's
-    service while that is deployed again.
-    """
-    is_chosen = record.kind in (_Kind.ALIAS, _Kind.HOSTNAME)
-    has_dot = "." in (name.removeprefix("tasks.") if record.kind == _Kind.ALIAS else name)
-    return record.service.confined and (record.is_late or (is_chosen and has_dot))
 
 
 def _rank_network(network: api.Network) -> tuple[bool, str]:
@@ -344,8 +285,7 @@ def _list_service_keys(service: api.IngressService) -> set[_Key]:
         (network.network_id, spelling)
         for network in service.networks
         for name in _list_kinds(service, network)
-        for spelling in (name, f"tasks.{name}", service.first_hostname.lower())
-        if spelling
+        for spelling in (name, f"tasks.{name}")
     }
 
 
@@ -399,11 +339,10 @@ def _build_shared_record(
             rank = kind, not task.ready, task.desired_state > api.TASK_STATE_RUNNING
             for link in task.list_links([network.network_id]):
                 links_by_rank.setdefault(rank, []).append(link)
-    if links_by_rank:
-        (kind, *_), links = min(links_by_rank.items())
-        return _Record(service, kind, [link.ip for link in links], is_primary=links[0].primary)
-    # This record exists even without a task, for `NameTable._is_outranked_twin`.
-    return _Record(service, _Kind.HOSTNAME, ()) if name == service.first_hostname.lower() else None
+    if not links_by_rank:
+        return None
+    (kind, *_), links = min(links_by_rank.items())
+    return _Record(service, kind, [link.ip for link in links], is_primary=links[0].primary)
 
 
 def _build_task_record(

@@ -115,15 +115,6 @@ def test_services_of_inactive_profiles_are_no_orphans(deployed, swarmctl):
     assert (deployed[-1].prune, deployed[-1].unselected_services) == (True, ["debug"])
 
 
-@pytest.mark.parametrize(
-    ("words", "skipped"), [("db", ""), ("--no-deps web", "db"), ("debug", "web db")]
-)
-def test_up_names_the_skipped_services_that_it_may_need(deployed, swarmctl, words, skipped):
-    Path("compose.yaml").write_text(SHOP + "  debug: {image: debug, profiles: [tools]}\n")
-    assert swarmctl("compose", "up", "-d", *words.split()).code == 0
-    assert deployed[-1].skipped_services == skipped.split()
-
-
 def test_create_starts_nothing_and_stops_nothing(deployed, swarmctl):
     swarmctl("compose", "up", "-d", "db")
     assert swarmctl("compose", "create").code == 0

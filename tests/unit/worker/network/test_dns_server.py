@@ -387,6 +387,7 @@ def test_own_names_lead_to_the_task_and_its_peers(table):
     front = api.NetworkReference(network_id="front", aliases=["WWW"])
     annotations = {"name": "shop_web", "labels": {COMPOSE_LABEL: "true", STACK_LABEL: "shop"}}
     web = build_service("web", ["front"], 2, [11, 12], aliases=["www"], stack="shop")
+    web.services[0].public_aliases.add(network_id="front", name="www")
     table.feed.send(web)
     spec = api.ServiceSpec(annotations=annotations, replicated={}, task={"networks": [front]})
     set_front_task(table, spec)

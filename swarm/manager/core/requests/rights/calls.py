@@ -315,6 +315,8 @@ def _image_names(view: View, request: Message) -> list[str]:
             return [request.push_name]
         case api.BuildImageRequest():
             texts = request.settings.names
+        case api.PlanRequest():
+            texts = request.image_names
         case api.PullImageRequest() if not is_own(view, request.reference):
             texts = [request.reference.partition("@")[0]]
         case api.PushImageRequest():

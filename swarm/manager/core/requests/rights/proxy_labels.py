@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 from swarm import api
 from swarm.manager.core.allocator.proxy_routes import ProxyRoutes
+from swarm.manager.core.controlapi.ownership import find_known_stack
 from swarm.manager.core.requests.rights.refusals import REMOVE_IT, Violation, ask_for
 from swarm.manager.core.store.kinds import by_granted_domain
 from swarm.model.stacks.stacks import owns_stack
@@ -16,6 +17,7 @@ from swarm.model.traefik.labels import (
     MIDDLEWARE,
     ROUTER,
     SERVICE,
+    SHARED_NAME,
     Definition,
     name_prefix_of,
     owner_of,
@@ -50,11 +52,8 @@ _ALLOWED_BY_KIND = {
 }
 # Repetitions, Unicode classes and many `$1` let a short regular expression use gigabytes.
 _COSTLY_PATTERN = re.compile(r".{300}|.*(\{\d|\\[pP])|([^$]*\$){10}", re.DOTALL)
-# Only admins can define these names, and every stack may use them.
-_SHARED_BY_KIND = {
-    SERVICE: r"noop@internal",
-    MIDDLEWARE: r"(traefik-[^@_]+|https-redirect)(@swarm|@docker)?|[^@]+@file",
-}
+# `x-domains` gives such names, as in bank_web-8000.
+_GENERATED_NAME = re.compile(r".+_.+-\d+")
 # These limit one change, because the leader checks it without a pause.
 _CHARACTERS_MAX = 64 << 10
 _MATCHES_MAX = 1000
@@ -117,7 +116,7 @@ class _Check:
             )
         for host in definition.hosts:
             yield from self._check_domain(host)
-        if not self._is_own_name(kind, name):
+        if not self._is_free_name(kind, name):
             remedy = f"Give it a name such as {self._prefix} or {self._prefix}_NAME."
             yield Violation(f"define the Traefik {definition}", remedy)
         for used in definition.references:
@@ -151,14 +150,23 @@ class _Check:
 
     def _check_reference(self, used: Definition) -> Iterator[Violation]:
         """Refuse other stacks' definitions, which may add a password or rely on a login."""
-        if used in self._kept_references or re.fullmatch(_SHARED_BY_KIND[used.kind], used.name):
-            return
-        if not self._is_own_name(used.kind, used.name):
+        if used.is_from_labels:
+            is_allowed = used.is_shared or self._is_free_name(used.kind, used.name)
+        elif used.kind == MIDDLEWARE:
+            is_allowed = used.provider == "file"
+        else:
+            is_allowed = (used.name, used.provider) == ("noop", "internal")
+        if not (is_allowed or used in self._kept_references):
             remedy = "Define your own. An admin can share a middleware by naming it traefik-NAME."
             yield Violation(f"use the Traefik {used}", remedy)
 
-    def _is_own_name(self, kind: str, name: str) -> bool:
+    def _is_free_name(self, kind: str, name: str) -> bool:
+        """Return True unless the name is a shared one, or one that another stack would choose."""
+        if (kind, name) in self._kept_names:
+            return True
+        if SHARED_NAME.fullmatch(name) or not re.fullmatch(r"[a-z0-9_-]+", name):
+            return False
         # The name shop-old_web belongs to the stack shop-old, and not to shop.
-        is_own = re.fullmatch(rf"{re.escape(self._prefix)}(_[a-z0-9_-]*|-[a-z0-9-]*)?", name)
-        is_shared = re.fullmatch(_SHARED_BY_KIND[MIDDLEWARE], name)
-        return bool(is_own and not is_shared) or (kind, name) in self._kept_names
+        if re.fullmatch(rf"{re.escape(self._prefix)}(_.*|-[^_]*)?", name):
+            return True
+        return not (_GENERATED_NAME.fullmatch(name) or find_known_stack(self._routes.view, name))

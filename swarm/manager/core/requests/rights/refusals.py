@@ -8,6 +8,7 @@ from swarm.model.stacks.stacks import owns_stack
 
 ASK_ADMIN = "Ask an admin to do it."
 REMOVE_IT = "Remove it, or ask an admin to deploy this."
+NAME_OUTSIDE_STACK = "Remove the key `name`, or let an admin deploy the file once."
 
 
 class Violation(NamedTuple):

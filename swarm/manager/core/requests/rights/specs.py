@@ -12,16 +12,24 @@ from typing import Any, NamedTuple
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.manager.core.controlapi.ownership import stack_of_row, stack_of_service_name
+from swarm.manager.core.controlapi.ownership import (
+    find_known_stack,
+    stack_of_row,
+    stack_of_service_name,
+    stack_of_volume,
+)
 from swarm.manager.core.requests.rights.refusals import (
+    NAME_OUTSIDE_STACK,
     REMOVE_IT,
     Violation,
     ask_for,
     describe_foreign,
 )
 from swarm.manager.core.store import StoreObject, View
+from swarm.manager.core.store.kinds import by_public_name
 from swarm.model.containers.security_options import format_security_options
 from swarm.model.docker import certificate_configs
+from swarm.model.networks.names import list_written_aliases
 from swarm.model.networks.networks import HOST, NONE
 from swarm.model.nodes.host_access import DEFAULT_CAPABILITIES
 from swarm.model.stacks.stacks import (
@@ -29,7 +37,6 @@ from swarm.model.stacks.stacks import (
     PROJECT_LABEL,
     STACK_LABEL,
     owns_stack,
-    short_name,
     stack_of_name,
 )
 from swarm.model.volumes import VOLUME_NAME
@@ -114,7 +121,7 @@ def _check_service(subject: Subject, spec: api.ServiceSpec) -> Iterator[Violatio
         if network.network_id == HOST:
             yield from subject.check_host_access("use the network host", "Use your own network")
         elif network.network_id != NONE and not owns_stack(user, stack):
-            yield from _check_shared_network(subject, network, spec.annotations.name)
+            yield from _check_shared_network(subject, network, spec)
     if not spec.task.networks and not user.spec.host_access:
         # A task without a network can reach all such tasks on its node.
         yield Violation(
@@ -124,7 +131,7 @@ def _check_service(subject: Subject, spec: api.ServiceSpec) -> Iterator[Violatio
 
 
 def _check_shared_network(
-    subject: Subject, network: api.NetworkReference, service_name: str
+    subject: Subject, network: api.NetworkReference, spec: api.ServiceSpec
 ) -> Iterator[Violation]:
     name = network.network_name
     if name not in subject.user.spec.networks:
@@ -135,13 +142,25 @@ def _check_shared_network(
             f"give {subject.name} a fixed address on the shared network {name}",
             "Leave the address out.",
         )
-    own_names = (service_name, short_name(stack_of_name(service_name), service_name))
-    for alias in network.aliases:
-        if alias not in own_names or "." in alias:
+    for alias in (spec.annotations.name, *list_written_aliases(spec, network)):
+        is_host = "." in alias and alias != spec.annotations.name
+        if is_host or not _is_free_name(subject, network.network_id, alias.lower()):
+            reason = "It could hide a real host" if is_host else "It belongs to another stack"
             yield Violation(
-                f"give {subject.name} the alias {alias} on the shared network {name}",
-                f"Remove the alias, and use the name {service_name}.",
+                f"give {subject.name} the name {alias} on the shared network {name}",
+                f"{reason}. Choose another alias or container_name.",
             )
+
+
+def _is_free_name(subject: Subject, network_id: str, name: str) -> bool:
+    """Return True if the user's stacks have this public name already, or no other stack has it."""
+    view = subject.view
+    holders = view.find_current(by_public_name, (network_id, name))
+    if stacks := {stack_of_row(view, service) for service, _ in holders}:
+        return any(owns_stack(subject.user, stack) for stack in stacks)
+    # Another stack may need its names bank_api and bank-api-1 later.
+    stack = find_known_stack(view, name)
+    return stack in ("", name) or owns_stack(subject.user, stack)
 
 
 def _check_container(subject: Subject, container: api.ContainerSpec) -> Iterator[Violation]:
@@ -193,7 +212,13 @@ def _check_mount(subject: Subject, mount: api.Mount) -> Iterator[Violation]:
         # No placeholder can change the text before it.
         start = mount.source.partition("{{")[0]
         stack = stack_of_name(start) if VOLUME_NAME.fullmatch(start) else ""
-        yield from subject.check_stack(stack, f"volume {mount.source}")
+        if not (owns_stack(subject.user, stack) or mount.source != start):
+            stack = stack_of_volume(subject.view, start)
+        for violation in subject.check_stack(stack, f"volume {mount.source}"):
+            # A node may have an older volume with this name, so only an admin can give it away.
+            yield (
+                violation._replace(remedy=NAME_OUTSIDE_STACK) if mount.volume_labels else violation
+            )
     stored = subject.view.get_by_name(api.Volume, mount.source) or api.Volume()
     has_options = mount.volume_options and mount.volume_options != stored.options
     if has_options or mount.volume_driver not in ("", "local"):

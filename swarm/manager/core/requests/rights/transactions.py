@@ -1,5 +1,6 @@
 """Checks a finished transaction against the rights of the user who asked for it."""
 
+import re
 from collections.abc import Mapping
 
 from swarm import api
@@ -9,6 +10,7 @@ from swarm.manager.core.controlapi.ownership import (
     RowChange,
     changed_image_names,
     check_not_nested,
+    find_known_stack,
     row_changes,
     stack_of_image_name,
     stack_of_owner,
@@ -17,6 +19,7 @@ from swarm.manager.core.controlapi.ownership import (
     stack_of_service_name,
     stack_of_volume,
 )
+from swarm.manager.core.controlapi.stack_versions import versions_by_name
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.requests.rights.callers import is_admin
 from swarm.manager.core.requests.rights.proxy_labels import find_proxy_violation
@@ -37,10 +40,18 @@ from swarm.model.images.reference import image_key
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 from swarm.model.services.tasks import is_terminal
-from swarm.model.stacks.stacks import owns_stack, stack_of_annotations, stack_of_name
+from swarm.model.stacks.stacks import (
+    VERSION_OF_LABEL,
+    owns_stack,
+    stack_of_annotations,
+    stack_of_name,
+)
+from swarm.model.traefik.domains import PUBLIC_NETWORK
 from swarm.model.transfers import ARCHIVE_SOURCE, is_move
 from swarm.model.units import truncate_id
 from swarm.model.volumes import describe_owner, describe_volume, is_anonymous_name, is_folder
+
+_NamedSpec = api.ServiceSpec | api.SecretSpec | api.ConfigSpec | api.NetworkSpec
 
 
 def check_transaction(view: View, user: api.User, transaction: api.Transaction) -> None:
@@ -165,11 +176,7 @@ def _check_revision(subject: Subject, row: api.ServiceRevision) -> None:
             require_no_violation(view, subject.user, view.spec(row.service_id, revision), action)
 
 
-def _check_spec(
-    subject: Subject,
-    old: api.Annotations | None,
-    spec: api.ServiceSpec | api.SecretSpec | api.ConfigSpec | api.NetworkSpec,
-) -> None:
+def _check_spec(subject: Subject, old: api.Annotations | None, spec: _NamedSpec) -> None:
     user, new = subject.user, spec.annotations
     stack = stack_of_annotations(new)
     # An object keeps the name that an admin has given it, even without the stack's prefix.
@@ -177,11 +184,30 @@ def _check_spec(
         if old is None and not owns_stack(user, stack):
             raise refuse_name(user, subject.name, is_service=isinstance(spec, api.ServiceSpec))
         require_stack(user, stack, f"write {subject.name}")
-        if stack_of_name(new.name) != stack:
+        if stack_of_name(new.name) != stack and not _may_have_name(subject.view, stack, spec):
             action = f"put {subject.name} into stack {stack}"
-            raise refuse(user, action, f"Give it a name that begins with {stack}_.")
+            remedy = f"Give it a name that begins with {stack}_, or let an admin deploy it once."
+            raise refuse(user, action, remedy)
     if violation := find_violation(subject, spec):
         raise refuse(user, *violation)
+
+
+def _may_have_name(view: View, stack: str, spec: _NamedSpec) -> bool:
+    """Return True if a new object may have a name without its stack's prefix."""
+    name = spec.annotations.name
+    if find_known_stack(view, name) not in ("", stack):
+        return False
+    if isinstance(spec, api.NetworkSpec):
+        # Other stacks join these networks by name.
+        granted = (one for user in view.rows(api.User) for one in user.spec.networks)
+        return name not in (PUBLIC_NETWORK, *granted)
+    if isinstance(spec, api.SecretSpec | api.ConfigSpec):
+        # Add-ons trust secrets by name. So this must be the next version of one from an admin.
+        row_type = api.Secret if isinstance(spec, api.SecretSpec) else api.Config
+        declared = spec.annotations.labels.get(VERSION_OF_LABEL, "")
+        is_version = re.fullmatch(rf"{re.escape(declared)}_v[0-9]+", name)
+        return bool(is_version) and declared in versions_by_name(view, row_type, stack)
+    return False
 
 
 def require_no_violation(

@@ -4,7 +4,6 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi import networks, service, stack
-from swarm.manager.core.controlapi.ambiguous_names import warn_of_unselected_services
 from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
@@ -444,14 +443,14 @@ def test_agents_get_docker_composes_container_names(routed, replicas, of_service
 
 
 @pytest.mark.parametrize(
-    ("template", "hostnames", "first"),
+    ("template", "hostnames"),
     [
-        ("MQ-{{ .Task.Slot }}", ["mq-1", "mq-2"], "mq-1"),
-        ("{{.Service.Name}}{{.Task.Slot}}", ["web1", "web2"], ""),
-        ("{{range 1000}}{{end}}slow", ["", ""], ""),
+        ("MQ-{{ .Task.Slot }}", ["mq-1", "mq-2"]),
+        ("{{.Service.Name}}{{.Task.Slot}}", ["web1", "web2"]),
+        ("{{range 1000}}{{end}}slow", ["", ""]),
     ],
 )
-def test_agents_get_hostnames_before_tasks_are_ready(routed, template, hostnames, first):
+def test_agents_get_hostnames_before_tasks_are_ready(routed, template, hostnames):
     create_network(routed, "back")
     spec = service_spec(routed, "web", "back", 2)
     spec.task.container.hostname = template
@@ -459,38 +458,25 @@ def test_agents_get_hostnames_before_tasks_are_ready(routed, template, hostnames
     web = routed.store.service_by_name("web").id
     agent = Agent(routed, routed.tasks(web)[0].node_id)
     assert sorted(row.hostname for row in agent.backends.values() if not row.ready) == hostnames
-    assert agent.services[web].first_hostname == first
 
 
-@pytest.mark.parametrize(
-    ("db_networks", "app_networks", "warning"),
-    [
-        ("back", "back", ""),
-        ("back", "back proxy", "Each stack gets its own."),
-        ("proxy", "proxy", "Each stack gets its own."),
-        ("back", "proxy", "wiki_app can't find yours under this name"),
-    ],
-)
-def test_name_of_another_stack_causes_a_warning(routed, db_networks, app_networks, warning):
-    def create(name, on):
-        stack_name, _, alias = name.rpartition("_")
-        spec = service_spec(routed, name, on, aliases=[alias])
-        spec.annotations.labels[STACK_LABEL] = stack_name
+def test_only_a_written_alias_is_public_and_causes_a_warning(routed):
+    def create(name, *aliases):
+        spec = service_spec(routed, name, "proxy", aliases=aliases)
+        spec.annotations.labels[STACK_LABEL] = name.partition("_")[0]
         commit(routed, service.create(routed.store, spec, routed.ids, ""))
-        return routed.store.spec(routed.store.service_by_name(name).id, 1)
+        key = routed.store.service_by_name(name).id
+        public = Agent(routed, routed.tasks(key)[0].node_id).services[key].public_aliases
+        warnings = service.find_warnings_of_all(routed.store, [routed.store.spec(key, 1)])
+        return [one.name for one in public], [text.partition(". ")[0] for text in warnings]
 
-    for network in ("back", "proxy"):
-        create_network(routed, network)
-    create("shop_db", "proxy")
-    specs = [create("wiki_db", db_networks), create("wiki_app", app_networks)]
-    found = service.find_warnings_of_all(routed.store, specs)
-    problem = "The name db of service wiki_db also belongs to service shop_db on network proxy."
-    assert [text.startswith(f"{problem} {warning}") for text in found] == [True] * bool(warning)
-    assert not [*warn_of_unselected_services(routed.store, "wiki", specs[1:], ["db"])]
-    found = warn_of_unselected_services(routed.store, "blog", [create("blog_app", "proxy")], ["db"])
-    assert "its name leads to service shop_db on network proxy" in next(found)
-    (text,) = service.find_warnings_of_all(routed.store, [create("db", "proxy")])
-    assert "stacks without their own reach yours" in text
+    create_network(routed, "proxy")
+    assert create("shop_db", "db", "db") == (["db"], [])
+    assert create("blog_db", "db") == ([], [])
+    assert create("wiki_pg", "pg", "DB") == (
+        ["db"],
+        ["The name db of service wiki_pg also belongs to service shop_db on network proxy"],
+    )
 
 
 def test_restarted_agent_keeps_its_port_for_other_nodes(routed):

@@ -566,19 +566,6 @@ def test_rollback_restores_the_newest_login_of_a_registry(shop):
     assert for_a not in str([*releases.history(shop.store, "shop", shop.now_ns)])
 
 
-def test_part_of_a_project_must_not_reach_a_foreign_db(shop):
-    report_path(shop, "a")
-    db, app = spec("shop_db"), spec("blog_app")
-    db.task.networks.add(network_name="proxy", aliases=["db"])
-    app.task.networks.add(network_name="proxy")
-    shop.deploy(db, networks=[{"annotations": {"name": "proxy"}}])
-    request = api.DeployStackRequest(name="blog", services=[app], unselected_services=["db"])
-    stack.deploy(shop.store, request, shop.ids, shop.now_ns, "ann")
-    request.skipped_services.append("db")
-    with pytest.raises(InvalidRequest, match="its name leads to service shop_db"):
-        stack.deploy(shop.store, request, shop.ids, shop.now_ns, "ann")
-
-
 def test_release_from_a_wrong_clock_still_has_its_trial() -> None:
     shop = ReleaseCluster()
     shop.clock_set_s += 3600

@@ -5,6 +5,7 @@ import itertools
 import pytest
 
 from swarm import api
+from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.worker.core.network.names import Asker, NameTable
 from tests.support.agent.routes import RouteFeed
 
@@ -28,16 +29,18 @@ def build_links(networks, host):
     ]
 
 
-def build_service(name, networks, host, *tasks, **fields):
-    """Return a service named STACK_ALIAS. `host` ends its virtual addresses, and is also its age.
+def build_service(name, networks, host, *tasks, is_written=False, **fields):
+    """Return a service named STACK_ALIAS. `host` ends its virtual addresses.
 
     Each task is a hostname and a state. The tasks' addresses end with the next numbers.
+    With `is_written`, a person has written the alias.
     """
     stack, _, alias = name.rpartition("_")
     service = api.IngressService(service_id=name, service_name=name, stack=stack, **fields)
-    service.created_at_ns = host
     for link in build_links(networks, host):
         service.networks.add(network_id=link.network_id, aliases=[alias])
+        if is_written:
+            service.public_aliases.add(network_id=link.network_id, name=alias)
         service.addresses.add(network_id=link.network_id, address=link.address)
     routes = api.Routes(services=[service])
     for number, (hostname, state) in enumerate(tasks, host + 1):
@@ -55,6 +58,7 @@ def build_table(services):
         api.Network(id=key, spec={"annotations": {"name": key}, "encrypted": key == "zvault"})
         for key in NUMBERS
     ]
+    networks[1].spec.annotations.labels[STACK_LABEL] = "shop"
     feed.send(*services, networks=networks)
     return table, feed
 
@@ -70,7 +74,8 @@ def resolve(name, services, asker="wiki_app", networks="proxy wiki zvault"):
     return answers[0]
 
 
-SHOP_DB, BLOG_DB = build_service("shop_db", "proxy", 10), build_service("blog_db", "proxy", 20)
+SHOP_DB = build_service("shop_db", "proxy", 10, is_written=True)
+BLOG_DB = build_service("blog_db", "proxy", 20, ("db", READY))
 WIKI_DB, PLAIN_DB = build_service("wiki_db", "wiki", 30), build_service("db", "proxy", 40)
 
 
@@ -84,13 +89,17 @@ WIKI_DB, PLAIN_DB = build_service("wiki_db", "wiki", 30), build_service("db", "p
         ("tasks.db", [build_service("shop_db", "proxy", 10, ("a", READY)), WIKI_DB], []),
         ("db", [SHOP_DB, BLOG_DB], ["10.0.1.10"]),
         ("db", [SHOP_DB, PLAIN_DB], ["10.0.1.40"]),
-        ("db", [BLOG_DB, build_service("shop_pg", "proxy", 10, ("db", READY))], ["10.0.1.20"]),
+        (
+            "db",
+            [SHOP_DB, build_service("bank_db", "proxy", 5, is_written=True)],
+            ["10.0.1.10", "10.0.1.5"],
+        ),
         ("db.proxy", [SHOP_DB, WIKI_DB], ["10.0.1.10"]),
         ("shop_db", [SHOP_DB, WIKI_DB], ["10.0.1.10"]),
         ("db", [build_service("wiki_db", "proxy zvault", 30)], ["10.0.4.30"]),
     ],
 )
-def test_own_stack_wins_and_stacks_never_mix(name, services, expected):
+def test_own_stack_wins_and_then_a_full_name(name, services, expected):
     assert resolve(name, services) == expected
 
 
@@ -116,25 +125,33 @@ def test_hostname_leads_to_the_primary_address():
     assert resolve("mq-1", [service], networks="proxy") == ["10.0.1.11"]
 
 
-def test_missing_replica_is_not_replaced_by_another_stacks():
-    theirs = build_service("shop_mq", "proxy", 10, ("mq-2", READY), first_hostname="mq-1")
-    ours = build_service("wiki_mq", "wiki", 20, first_hostname="mq-1")
-    assert resolve("mq-2", [theirs]) == ["10.0.1.11"]
-    assert resolve("mq-2", [theirs, ours]) == []
-    older = build_service("blog_mq", "proxy", 5, first_hostname="mq-1")
-    assert resolve("mq-2", [theirs, older]) == []
+def test_short_name_and_hostname_stay_in_their_stack():
+    mail = build_service("shop_mail", "proxy", 10, ("mail.example.com", READY), ("mq-2", READY))
+    for name in ("mail", "tasks.mail", "mail.proxy", "mail.example.com", "mq-2"):
+        assert resolve(name, [mail], "shop_web")
+        assert resolve(name, [mail], "wiki_app") == resolve(name, [mail], "tool") == []
 
 
-def test_running_task_never_gets_a_foreign_service_for_a_removed_one():
-    table, feed = build_table([SHOP_DB, WIKI_DB])
-    old, new = (Asker(key, build_links("proxy wiki", 250), stack="wiki") for key in "ab")
-    table.set_asker(old)
-    feed.send(removed_service_ids=["wiki_db"])
-    table.set_asker(new)
-    assert table.resolve_name(old, "db") is table.resolve_name(old, "tasks.db") is None
-    assert table.resolve_name(old, "db.proxy") == table.resolve_name(new, "db") == ["10.0.1.10"]
-    feed.send(WIKI_DB)
-    assert table.resolve_name(old, "db") == ["10.0.3.30"]
+def test_full_names_and_written_aliases_cross_stacks():
+    api_ = build_service("shop_api", "proxy", 10, ("a", READY), is_written=True)
+    api_.backends[0].alias = "shop-api-2"
+    for name in ("shop_api", "API", "api.proxy"):
+        assert resolve(name, [api_]) == ["10.0.1.10"]
+    for name in ("tasks.shop_api", "tasks.api", "shop-api-2"):
+        assert resolve(name, [api_]) == ["10.0.1.11"]
+
+
+def test_written_alias_counts_only_on_its_network():
+    db = build_service("shop_db", "proxy zvault", 10, is_written=True)
+    del db.services[0].public_aliases[1]
+    assert resolve("db", [db]) == ["10.0.1.10"]
+    assert resolve("db", [db], networks="zvault") == []
+
+
+def test_task_without_a_stack_gets_the_networks_own_names():
+    ours, guest = build_service("shop_db", "shop", 10), build_service("blog_db", "shop", 20)
+    assert resolve("db", [ours, guest], "psql", "shop") == ["10.0.2.10"]
+    assert resolve("db", [ours, guest], "wiki_app", "shop") == []
 
 
 @pytest.mark.parametrize(("state", "hosts"), [(READY, [10]), (STARTING, [10, 20])])
@@ -158,58 +175,6 @@ def test_only_replicas_see_their_starting_peers(name):
 def test_namesake_task_answers_while_none_is_ready(other, host):
     service = build_service("wiki_zk", "wiki", 10, ("zk", STARTING), ("zk", other), each_task=True)
     assert resolve("zk", [service]) == [f"10.0.3.{host}"]
-
-
-def test_deployer_takes_no_name_from_another_stack() -> None:
-    taker = build_service("shop_db", "proxy", 10, ("api.example.com", READY), confined=True)
-    taker.services[0].networks[0].aliases.extend(["mq-1", "blog_db", "pay.example.com"])
-    blog = build_service("blog_db", "proxy", 20, ("mq-1", READY))
-    for name, expected in ("db", 20), ("blog_db", 20), ("mq-1", 21), ("shop_db", 10):
-        assert resolve(name, [taker, blog]) == [f"10.0.1.{expected}"]
-    assert resolve("db", [taker]) == ["10.0.1.10"]
-    for name in ("api.example.com", "pay.example.com"):
-        assert resolve(name, [taker]) == []
-        assert resolve(name, [taker], "shop_web")
-
-
-@pytest.mark.parametrize("confined", [True, False])
-def test_older_service_does_not_get_a_late_name(confined: bool) -> None:
-    late = {"confined": confined, "late_names": ["proxy/api"]}
-    shop = build_service("shop_api", "proxy", 10, ("tasks.api", READY), **late)
-    bank = build_service("bank_api", "proxy", 20, ("b", READY), confined=confined)
-    assert resolve("API", [shop, bank]) == ["10.0.1.20"]
-    assert resolve("tasks.api", [shop, bank]) == ["10.0.1.21"]
-    assert resolve("api", [shop, bank], "shop_web") == ["10.0.1.10"]
-    for name in ("api", "tasks.api", "api.proxy"):
-        assert bool(resolve(name, [shop])) is not confined
-
-
-def test_placeholders_in_a_hostname_take_no_name() -> None:
-    tasks = ((name, READY) for name in ("mq", "tasks.api", "bank_api"))
-    shop = build_service("shop_app", "proxy", 10, *tasks, confined=True)
-    bank = build_service("bank_q", "proxy", 20, ("mq", READY), confined=True, first_hostname="mq")
-    assert resolve("mq", [shop, bank]) == ["10.0.1.21"]
-    assert resolve("tasks.api", [shop]) == resolve("bank_api", [shop]) == []
-    assert resolve("mq", [shop]) == []
-
-
-def test_stalled_update_does_not_free_an_old_hostname() -> None:
-    shop = build_service("shop_q", "proxy", 10, ("mq", READY), confined=True, first_hostname="new")
-    assert resolve("mq", [shop]) == []
-    assert resolve("mq", [shop], "shop_web")
-
-
-def test_only_the_own_stack_reserves_a_dropped_alias() -> None:
-    table, feed = build_table([SHOP_DB, build_service("wiki_db", "proxy", 5)])
-    wiki, blog = (Asker(key, build_links("proxy", 250), stack=key) for key in ("wiki", "blog"))
-    for asker in wiki, blog:
-        table.set_asker(asker)
-        assert table.resolve_name(asker, "db") == ["10.0.1.5"]
-    renamed = build_service("wiki_db", "proxy", 5)
-    renamed.services[0].networks[0].aliases[:] = ["pg"]
-    feed.send(renamed)
-    assert table.resolve_name(wiki, "db") is None
-    assert table.resolve_name(blog, "db") == ["10.0.1.10"]
 
 
 def test_task_finds_no_peers_in_another_stack() -> None:

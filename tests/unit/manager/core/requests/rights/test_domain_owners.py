@@ -179,9 +179,34 @@ def test_equal_middlewares_are_shared_until_one_changes(cluster: Sites) -> None:
         cluster.serve(ROOT, "blog", site_labels("blog") | {key: "http"})
     shop = cluster.add_deployer("shop", "*")
     with pytest.raises(FailedPrecondition, match="middleware shop-redirect"):
-        cluster.serve(shop, "shop", site_labels("shop") | {key: "https"})
-    with pytest.raises(FailedPrecondition, match="middleware shop-redirect"):
         cluster.serve(shop, "shop", site_labels("shop", middlewares="shop-redirect"))
+    cluster.serve(shop, "shop", site_labels("shop") | {key: "https"})
+
+
+@pytest.mark.parametrize("used", ["auth", "Auth@swarm"])
+def test_middleware_stays_inside_its_stack(cluster: Sites, used: str) -> None:
+    auth = {f"{MIDDLEWARES}.auth.basicauth.users": "a"}
+    cluster.serve(ROOT, "bank", site_labels("bank", middlewares="auth") | auth)
+    user = web_spec("shop", site_labels("shop", middlewares=used))
+    with pytest.raises(FailedPrecondition, match="Define it in your stack too"):
+        cluster.deploy(ROOT, "shop", user)
+    definer = spec_of("shop_auth")
+    definer.annotations.labels.update(site_labels("shop-auth") | auth)
+    cluster.deploy(ROOT, "shop", user, definer)
+    with pytest.raises(FailedPrecondition, match="Define it in your stack too"):
+        cluster.serve(ROOT, "bank", site_labels("bank", middlewares="auth"))
+
+
+def test_used_middleware_is_reserved_unless_it_is_shared(cluster: Sites) -> None:
+    cluster.serve(ROOT, "shop", site_labels("shop", middlewares="auth,traefik-sso,a@file"))
+    cluster.serve(ROOT, "bank", site_labels("bank") | {f"{MIDDLEWARES}.traefik-sso.compress": "1"})
+    with pytest.raises(FailedPrecondition, match="shop_web already has the Traefik middleware"):
+        cluster.serve(ROOT, "bank", site_labels("bank") | {f"{MIDDLEWARES}.auth.compress": "1"})
+
+
+def test_deployer_uses_any_name_that_is_free(cluster: Sites) -> None:
+    labels = site_labels("my_app", SHOP, middlewares="gzip") | {f"{MIDDLEWARES}.gzip.compress": "1"}
+    cluster.serve(cluster.add_deployer("shop", "*"), "shop", labels)
 
 
 def test_deployer_cannot_wait_for_another_stacks_name(cluster: Sites) -> None:

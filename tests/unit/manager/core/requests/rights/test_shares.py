@@ -17,7 +17,6 @@ from swarm.manager.core.requests.rights import check_shares
 from swarm.manager.core.store import capacity
 from swarm.model.limits import CERTIFICATES_MAX
 from swarm.model.messages import copy_with
-from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.stacks_with_users import StacksWithUsers, named, spec_of
 from tests.support.users import ROOT
 
@@ -237,42 +236,3 @@ async def test_concurrent_requests_get_one_share(cluster, hangs_up: bool) -> Non
 
 def remove(cluster: StacksWithUsers, name: str) -> None:
     cluster.write(ROOT, lambda: objects.remove(cluster.store, api.Service, cluster.id_of(name), ""))
-
-
-def join(cluster: StacksWithUsers, name: str, alias: str, text: str = "") -> list[str]:
-    """Deploy a service on the shared network, and return its late names."""
-    text += f"task {{networks {{network_id: 'proxy' aliases: '{alias}'}}}}"
-    cluster.deploy(ROOT, name.partition("_")[0], spec_of(name, text))
-    return [key.partition("/")[2] for key in cluster.store.service_by_name(name).late_names]
-
-
-def test_name_stays_with_the_stack_that_had_it_first(cluster) -> None:
-    assert join(cluster, "bank_web", "web", "replicated {replicas: 0}") == []
-    assert join(cluster, "shop_web", "WEB") == ["web"]
-    assert join(cluster, "blog_app", "app", "task {container {hostname: 'web'}}") == ["web"]
-    assert join(cluster, "bank_next", "web") == []
-    remove(cluster, "bank_web")
-    remove(cluster, "bank_next")
-    assert join(cluster, "shop_web", "web", "replicated {replicas: 2}") == ["web"]
-    assert join(cluster, "bank_web", "web") == []
-
-
-def test_no_alias_or_spelling_takes_a_full_name(cluster) -> None:
-    assert join(cluster, "shop_bank_api", "bank_api") == ["bank_api"]
-    assert join(cluster, "bank_api", "api") == []
-    assert join(cluster, "Bank_api", "other") == ["bank_api"]
-
-
-def test_name_is_free_after_its_owner_has_dropped_it(cluster) -> None:
-    join(cluster, "bank_web", "web")
-    join(cluster, "bank_web", "www")
-    assert join(cluster, "shop_web", "web") == []
-
-
-def test_service_always_gets_its_full_name(cluster) -> None:
-    join(cluster, "shop_web", "web")
-    for name in ("web", "old_web"):
-        spec = spec_of(name, labels({STACK_LABEL: "bank"}) + ON_PROXY)
-        cluster.request(service.create(cluster.store, spec, cluster.ids, ""))
-        late = [key.partition("/")[2] for key in cluster.store.service_by_name(name).late_names]
-        assert name not in late

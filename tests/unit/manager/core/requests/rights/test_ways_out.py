@@ -117,10 +117,62 @@ def test_service_needs_a_network_and_no_fixed_shared_address(cluster: StacksWith
     assert "without a network" in refusal(cluster, update(cluster, spec))
 
 
-def test_short_name_cannot_pose_as_a_domain(cluster: StacksWithUsers) -> None:
-    spec = spec_of("shop_pay.com", "task {networks {network_id: 'proxy' aliases: 'pay.com'}}")
-    with pytest.raises(Refused, match=r"alias pay\.com"):
-        cluster.deploy(cluster.deployer, "shop", spec)
+def on_proxy(name: str, *aliases: str) -> api.ServiceSpec:
+    spec = spec_of(name, "task {networks {network_id: 'proxy'}}")
+    spec.task.networks[0].aliases.extend(aliases)
+    return spec
+
+
+@pytest.mark.parametrize("alias", ["API", "bank_api", "bank_new", "bank-api-2", "pay.com"])
+def test_alias_takes_no_name_from_others(cluster: StacksWithUsers, alias: str) -> None:
+    cluster.deploy(ROOT, "bank", on_proxy("bank_api", "api", "api"))
+    with pytest.raises(Refused, match=f"the name {alias} on the shared network proxy"):
+        cluster.deploy(cluster.deployer, "shop", on_proxy("shop_web", "web", alias))
+
+
+def test_deployer_has_any_short_name_and_any_free_alias(cluster: StacksWithUsers) -> None:
+    cluster.deploy(ROOT, "bank", on_proxy("bank_api", "api", "api"), on_proxy("bank_db", "db"))
+    specs = on_proxy("shop_api", "api", "db", "my_app"), on_proxy("shop_pay.com", "pay.com")
+    cluster.deploy(cluster.deployer, "shop", *specs)
+    # An admin's later alias doesn't lock the deployer out.
+    cluster.deploy(ROOT, "bank", on_proxy("bank_db", "db", "db"))
+    cluster.deploy(cluster.deployer, "shop", on_proxy("shop_api", "api", "db"))
+
+
+def test_declared_volume_is_the_stacks_after_an_admins_deployment(cluster: StacksWithUsers) -> None:
+    def mounting(name: str, source: str, *, is_declared: bool = True) -> api.ServiceSpec:
+        spec = spec_of(name, volume(f"source: '{source}'"))
+        # Each spec differs from the last one, because nobody checks an unchanged service.
+        spec.task.force_update = cluster.store.store_version
+        if is_declared:
+            spec.task.container.mounts[0].volume_labels[STACK_LABEL] = name.partition("_")[0]
+        return spec
+
+    with pytest.raises(Refused, match="let an admin deploy the file once"):
+        cluster.deploy(cluster.deployer, "shop", mounting("shop_db", "pg_data"))
+    specs = [mounting("shop_db", "pg_data"), mounting("shop_a", "bank_new")]
+    cluster.deploy(ROOT, "shop", *specs, mounting("shop_b", "certs", is_declared=False))
+    cluster.deploy(cluster.deployer, "shop", mounting("shop_db", "pg_data"))
+    for name, source in (("shop_a", "bank_new"), ("shop_b", "certs")):
+        with pytest.raises(Refused, match=f"volume {source}"):
+            cluster.deploy(cluster.deployer, "shop", mounting(name, source))
+
+
+def test_network_and_secret_may_have_names_of_their_own(cluster: StacksWithUsers) -> None:
+    def deploy(caller: api.Caller, **objects_) -> None:
+        request = api.DeployStackRequest(name="shop", **objects_)
+        cluster.write(caller, lambda: stack.deploy(cluster.store, request, cluster.ids, 1, "")[0])
+
+    cluster.add_user("ops", stacks=["ops"], networks=["monitoring"])
+    deploy(cluster.deployer, networks=[{"annotations": {"name": "app_network"}}])
+    for name in ("traefik-public", "monitoring", "bank_new", "ops-net"):
+        with pytest.raises(Refused, match=f"put network {name} into stack shop"):
+            deploy(cluster.deployer, networks=[{"annotations": {"name": name}}])
+    key = {"annotations": {"name": "key"}}
+    with pytest.raises(Refused, match="let an admin deploy it once"):
+        deploy(cluster.deployer, secrets=[key | {"data": b"1"}])
+    deploy(ROOT, secrets=[key | {"data": b"1"}])
+    deploy(cluster.deployer, secrets=[key | {"data": b"2"}])
 
 
 def test_object_keeps_the_name_that_an_admin_gave_it(cluster: StacksWithUsers) -> None:
