@@ -628,9 +628,12 @@ class Cluster(_Calls):
         """Replace the root and the join tokens, without waiting for the nodes to renew."""
         self._connection.call(lambda s: s.control.RotateRoot, api.RotateRootRequest(force=force))
 
-    def plan(self, changes: Iterable[api.PlannedChange]) -> api.PlanResponse:
-        """Return what the changes would do, without applying them."""
-        return self._connection.call(lambda s: s.control.Plan, api.PlanRequest(changes=changes))
+    def plan(
+        self, changes: Iterable[api.PlannedChange], image_names: Iterable[str] = ()
+    ) -> api.PlanResponse:
+        """Return what the changes would do. Raise an error if they or these names are refused."""
+        request = api.PlanRequest(changes=changes, image_names=image_names)
+        return self._connection.call(lambda s: s.control.Plan, request)
 
     def end_canaries(self, request: api.EndCanariesRequest) -> api.EndCanariesResponse:
         """Promote or abort like the methods of `services` and `stacks`, with all options."""

@@ -38,6 +38,8 @@ class Build:
 
     service: str
     image: str
+    # A name such as "shop-web", which belongs to the stack whatever the file calls the image.
+    own_image: str
     context: str
     # The Dockerfile's path relative to the build context. It defaults to "Dockerfile".
     dockerfile: str
@@ -61,6 +63,8 @@ class Build:
     # A lazy build runs only if its inputs have changed, in spite of `no_cache` and `pull`. It keeps
     # an image that `compose build --build-arg` has made from the same files.
     is_lazy: bool = False
+    # The image of a one-off command takes no name from the deployed images.
+    is_one_off: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +77,8 @@ class Stack:
     secrets: list[api.SecretSpec]
     configs: list[api.ConfigSpec]
     builds: list[Build]
+    # Maps each image that the file builds, also for an unselected service, to `Build.own_image`.
+    own_images: dict[str, str]
     notes: list[Note]
     # The source location of each object, keyed by kind and name, as in "service shop_web".
     places: dict[str, Place]
@@ -192,6 +198,11 @@ def stack_of(project: Project, name: str) -> Stack:
         secrets,
         configs,
         builds,
+        {
+            image_of(key, node, name): _name_own_image(name, key)
+            for key, node in project.all_services.items()
+            if node.get("build") is not None
+        },
         notes,
         places,
         workflows,
@@ -214,6 +225,10 @@ def _awaited_services(services: dict[str, Mapping]) -> set[str]:
             if isinstance(condition, Scalar) and condition.text == _COMPLETED:
                 found.add(name)
     return found
+
+
+def _name_own_image(stack: str, service: str) -> str:
+    return f"{stack}-{service}".lower()
 
 
 def _parse_build(
@@ -251,6 +266,7 @@ def _parse_build(
     build = Build(
         service=key,
         image=image_of(key, node, stack),
+        own_image=_name_own_image(stack, key),
         context=fields.text("context"),
         dockerfile=fields.text("dockerfile"),
         inline=fields.text("dockerfile_inline"),

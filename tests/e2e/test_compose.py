@@ -189,6 +189,12 @@ def test_run_has_the_settings_of_its_service(project: Project):
     until(lambda: "->8000/tcp" in project.do("ps -a web"), saying="its port")
     pruned = project.do("up -d --remove-orphans")
     assert [line for line in pruned.splitlines() if "Removing" in line] == ["Removing service once"]
+    database = project.cluster.running("shop_db")
+    releases = len(project.cluster.rows("stack", "history", "shop"))
+    (project.folder / "key").write_text("unfinished")
+    assert project.do("run --rm web cat /run/secrets/key") == "new"
+    assert project.cluster.running("shop_db") == database
+    assert len(project.cluster.rows("stack", "history", "shop")) == releases
     assert name in project.do("down -t 0")
 
 

@@ -1,14 +1,15 @@
 """`swarmctl compose run`: runs a one-off container with the settings of a service.
 
 The container is deployed as an extra service in the stack, with the label that `swarmctl run` puts
-on its containers. Its dependencies, networks, secrets and configs are deployed with it.
+on its containers. If the stack exists, the container copies the deployed service, and nothing else
+changes. Otherwise its dependencies are deployed with it.
 """
 
 from __future__ import annotations
 
 import secrets
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import redirect_stdout
 from dataclasses import replace
 from typing import Any
@@ -26,7 +27,7 @@ from swarm.cli.compose.files import ComposeOptions
 from swarm.cli.compose.images import image_flags, read_image_flags
 from swarm.cli.container.run import await_start, run_in_foreground
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import STRING, docker_bool_option, ignored_option, list_option
 from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import CAPABILITY, ENV, PORT
@@ -36,17 +37,32 @@ from swarm.cli.service.values import merge_env, to_map, updated_capabilities
 from swarm.client import Client, SwarmError
 from swarm.client.operations.containers import remove_if_exists
 from swarm.client.operations.convergence import wait_for_dependencies
-from swarm.client.operations.service_states import get_existing
+from swarm.client.operations.digests import keep_image
+from swarm.client.operations.images import has_image
+from swarm.client.operations.service_states import ServiceState, get_existing, read_states
+from swarm.client.operations.services import services_of
 from swarm.client.operations.stacks import read_stack
 from swarm.compose.command_words import split_command
 from swarm.compose.errors import Place
 from swarm.compose.mounts import apply_volume
 from swarm.compose.names import Names
 from swarm.compose.project import Project, RelativePath
+from swarm.compose.stack import Stack
 from swarm.model.containers.detach_keys import DETACH_KEYS, DetachKeys
+from swarm.model.messages import copy_with
 from swarm.model.services.containers import REMOVE_AFTER_NS
 from swarm.model.services.settings import SCHEDULE
-from swarm.model.stacks.stacks import CONTAINER_NAME_LABEL, ONE_OFF_OF_LABEL, RUN_LABEL
+from swarm.model.services.tasks import has_process
+from swarm.model.stacks.project_files import sent_file_version
+from swarm.model.stacks.stacks import (
+    CONTAINER_NAME_LABEL,
+    IMAGE_LABEL,
+    ONE_OFF_OF_LABEL,
+    RUN_LABEL,
+    short_name,
+    stack_of,
+)
+from swarm.model.volumes import is_inside
 
 # A generated name is the service name plus "-run-" and 8 random characters. The service name is
 # truncated to this length, so that the result fits the limit of 63 characters.
@@ -96,18 +112,28 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
     project = options.load_project([service])
     stack = read_stack(project, project.name)
     original = f"{stack.name}_{service}"
-    stack = stack.only([original]) if flags["no_deps"] else stack
+    client = options.session.client
+    views = services_of(client, stack.name)
+    deployed = read_states(
+        client, [v for v in views if ONE_OFF_OF_LABEL not in v.spec.annotations.labels]
+    )
+    chosen = read_options(options.session, flags, **read_image_flags(flags))
+    if deployed:
+        stack = _select_one_service(
+            client, stack, original, {one.name: one for one in deployed}, flags
+        )
+    elif flags["no_deps"]:
+        stack = stack.only([original])
     one_off = _one_off_spec(stack.services[stack.names.index(original)], flags)
     _apply_command(one_off.task.container, command, flags["entrypoint"])
     _apply_settings(one_off.task.container, project, flags)
-    client, name = options.session.client, one_off.annotations.name
+    name = one_off.annotations.name
     _check_name_free(client, name, stack.names)
     specs = [one_off if spec.annotations.name == original else spec for spec in stack.services]
     relative = _find_relative_paths(service, flags["volume"])
     running = replace(stack, services=specs, relative_paths=relative | stack.relative_paths)
     # Send other output to stderr, because scripts expect only the container's output on stdout.
     with redirect_stdout(sys.stderr):
-        chosen = read_options(options.session, flags, **read_image_flags(flags))
         DeploymentDisplay(client, stack.name, quiet=flags["quiet"]).deploy(running, chosen)
     service_id = client.services.get(name).service.id
     try:
@@ -121,6 +147,94 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
         return 0
     keys = DetachKeys(DETACH_KEYS)
     return run_in_foreground(client, service_id, one_off, keys, rm=flags["rm"])
+
+
+def _select_one_service(
+    client: Client,
+    stack: Stack,
+    name: str,
+    deployed: Mapping[str, ServiceState],
+    flags: Mapping[str, Any],
+) -> Stack:
+    """Return a stack with only this service, whose deployment leaves the `deployed` ones alone."""
+    in_file = stack.services[stack.names.index(name)]
+    image = in_file.task.container.image
+    spec = _copy_serving_spec(deployed[name]) if name in deployed else copy_with(in_file)
+    _choose_dependencies(spec, deployed, no_deps=flags["no_deps"])
+    # The service's own build is the last one, because its dependencies come first.
+    builds = [one for one in stack.builds if flags["build"] and one.image == image][-1:]
+    if builds or (flags["pull"] == "always" and image not in stack.own_images):
+        spec.task.container.image = image
+        spec.task.placement.ClearField("platforms")
+    elif name not in deployed:
+        _choose_existing_image(client, stack, spec, deployed.values())
+    # A deployed service's secrets and configs exist, and its references have their ids.
+    container = spec.task.container
+    secret_names = {one.secret_name for one in container.secrets if not one.secret_id}
+    config_names = {one.config_name for one in container.configs if not one.config_id}
+    existing = {network.spec.annotations.name for network in client.networks.list()}
+    missing = {one.network_id for one in spec.task.networks} - existing
+    return replace(
+        stack,
+        services=[spec],
+        networks=[one for one in stack.networks if one.annotations.name in missing],
+        secrets=[one for one in stack.secrets if one.annotations.name in secret_names],
+        configs=[one for one in stack.configs if one.annotations.name in config_names],
+        builds=[replace(one, is_one_off=True) for one in builds],
+        unselected=tuple(one.short_name for one in deployed.values()),
+        own_paths={} if name in deployed else stack.own_paths,
+        notes=[] if name in deployed else stack.notes,
+        files=(),
+    )
+
+
+def _copy_serving_spec(state: ServiceState) -> api.ServiceSpec:
+    """Return a service's spec. During an unfinished update, return the one that still serves."""
+    for view in state.task_views:
+        if view.task.revision == state.view.service.stable_revision and has_process(view.task):
+            serving = copy_with(view.spec)
+            # This version needs neither the new migration nor the other updates.
+            serving.ClearField("depends_on")
+            return serving
+    return copy_with(state.view.spec)
+
+
+def _choose_dependencies(
+    spec: api.ServiceSpec, deployed: Mapping[str, ServiceState], *, no_deps: bool
+) -> None:
+    """Keep the dependencies that are worth a wait. Raise CliError if one isn't deployed."""
+    needed = [] if no_deps else [*spec.depends_on]
+    spec.ClearField("depends_on")
+    for dependency in needed:
+        state = deployed.get(dependency.service_name)
+        if state is None:
+            short = short_name(stack_of(spec.annotations.labels), dependency.service_name)
+            raise CliError(
+                f"The command needs service {short}, which isn't deployed. Deploy it with "
+                f"`swarmctl compose up -d {short}`, or add --no-deps."
+            )
+        if not state.is_scaled_to_zero:
+            spec.depends_on.append(dependency)
+        elif dependency.condition != api.DEPENDENCY_CONDITION_COMPLETED:
+            hint = f"If you need it, run `swarmctl compose start {state.short_name}`."
+            print_warnings([f"Service {state.short_name} is stopped. {hint}"])
+
+
+def _choose_existing_image(
+    client: Client, stack: Stack, spec: api.ServiceSpec, deployed: Iterable[ServiceState]
+) -> None:
+    """Give a service that isn't deployed the image that the stack runs under the same name.
+
+    Raise CliError if the image would have to be built.
+    """
+    image = spec.task.container.image
+    for other in map(_copy_serving_spec, deployed):
+        if other.annotations.labels.get(IMAGE_LABEL) == image:
+            keep_image(spec, other)
+            return
+    own = stack.own_images.get(image)
+    if own and not has_image(client, image, own):
+        raise CliError(f"The cluster doesn't have the image {image}. Add --build to build it.")
 
 
 def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.ServiceSpec:
@@ -186,6 +300,10 @@ def _apply_settings(container: api.ContainerSpec, project: Project, flags: dict[
         kept = [other for other in container.mounts if other.target != mount.target]
         container.ClearField("mounts")
         container.mounts.extend([*kept, mount])
+        # A deployed service has a secret for each file of a sent path.
+        for secret in [*container.secrets]:
+            if sent_file_version(secret.secret_name) and is_inside(secret.file.name, mount.target):
+                container.secrets.remove(secret)
 
 
 def _find_relative_paths(service: str, volumes: Sequence[str]) -> dict[str, RelativePath]:

@@ -14,14 +14,19 @@ from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.convergence import wait_for_removal, wait_for_services
 from swarm.client.operations.domains import wait_for_certificates
-from swarm.client.operations.images import find_image
+from swarm.client.operations.images import has_image
 from swarm.client.operations.imports import import_files
 from swarm.client.operations.local_disk import read_commit
 from swarm.client.operations.progress import Convergence
 from swarm.client.operations.project_files import describe_files, resolve_files
 from swarm.client.operations.service_states import read_states
 from swarm.client.operations.services import services_of
-from swarm.client.operations.stack_builds import UNBUILT_ID, build_stack, plan_builds
+from swarm.client.operations.stack_builds import (
+    UNBUILT_ID,
+    build_stack,
+    pin_own_images,
+    plan_builds,
+)
 from swarm.client.operations.stacks import (
     check_domains,
     deploy_request,
@@ -136,8 +141,8 @@ def plan_stack(
     """Return what `deploy_stack` would build and change. Change nothing."""
     stack, files = _prepare_stack(client, stack, options, observer)
     _resolve_images(client, stack, options, observer)
-    builds = plan_builds(client, stack)
-    answer = _plan_request(client, stack, _build_request(client, stack, options))
+    builds, names = plan_builds(client, stack)
+    answer = _plan_request(client, stack, _build_request(client, stack, options), sorted(names))
     answer.builds.extend(builds)
     answer.notes.extend(
         f"The volume {one.volume.name} gets the files of {stack.short_path(one.path)} first."
@@ -192,7 +197,9 @@ def _prepare_stack(
     stack = replace(stack, services=[*map(copy_with, stack.services)], secrets=[*stack.secrets])
     files = resolve_files(client, stack, options.imports)
     observer.on_notes(files.notes)
-    return replace(stack, builds=[*_select_builds(client, stack, options, observer)]), files
+    stack = replace(stack, builds=[*_select_builds(client, stack, options, observer)])
+    pin_own_images(client, stack)
+    return stack, files
 
 
 def _warn_of_missing_files(client: Client, stack: Stack) -> Iterator[str]:
@@ -213,7 +220,7 @@ def _select_builds(
         policy = stack.workflow_of(f"{stack.name}_{one.service}").pull_policy
         if options.build == "always" or policy == "build":
             yield one
-        elif Path(one.context).is_dir() or find_image(client, one.image) is None:
+        elif Path(one.context).is_dir() or not has_image(client, one.image, one.own_image):
             yield replace(one, is_lazy=True)
         else:
             observer.on_warnings(
@@ -262,7 +269,7 @@ def _build_request(client: Client, stack: Stack, options: DeployOptions) -> api.
 
 
 def _plan_request(
-    client: Client, stack: Stack, request: api.DeployStackRequest
+    client: Client, stack: Stack, request: api.DeployStackRequest, image_names: Sequence[str] = ()
 ) -> api.PlanResponse:
     with locate_errors(stack):
-        return client.cluster.plan([api.PlannedChange(deploy_stack=request)])
+        return client.cluster.plan([api.PlannedChange(deploy_stack=request)], image_names)

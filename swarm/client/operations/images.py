@@ -25,6 +25,11 @@ def find_image(client: Client, reference: str) -> api.GetImageResponse | None:
         return None
 
 
+def has_image(client: Client, *references: str) -> bool:
+    """Return True if the cluster stores an image under one of these names."""
+    return any(find_image(client, reference) for reference in references)
+
+
 def image_json(client: Client, reference: str) -> Json:
     found = client.images.get(reference)
     return image_to_json(found.image, found.config)

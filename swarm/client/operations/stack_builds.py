@@ -27,9 +27,11 @@ from swarm.client.operations.images import find_image
 from swarm.compose.stack import Build, Stack
 from swarm.model.images.reference import InvalidReference, parse, scope_build_digest
 from swarm.model.messages import copy_with
+from swarm.model.stacks.stacks import owns_stack, stack_of_annotations
 
 # A plan uses this id for an image that isn't built yet.
 UNBUILT_ID = f"sha256:{'0' * 64}"
+_ONE_OFF_TAG = "run"
 _OnOutput = Callable[[str], object]
 
 
@@ -63,28 +65,69 @@ def build_images(
                 on_build(f"Building image {job.names[0]}")
                 image_id = images.build_image(job, on_output)
                 on_output("")
-        images.id_by_name |= dict.fromkeys(job.names, image_id)
+        images.id_by_name |= dict.fromkeys(job.all_names, image_id)
+        images.ungiven_names |= job.all_names.difference(job.names)
         done.append((job.build, image_id))
     return done
 
 
-def plan_builds(client: Client, stack: Stack) -> list[api.PlannedBuild]:
-    """Return the builds that `build_stack` would run, without changing the cluster.
+def plan_builds(client: Client, stack: Stack) -> tuple[list[api.PlannedBuild], set[str]]:
+    """Return the builds that `build_stack` would run, and the image names that it would move.
 
     Pin the stack's services as it would, with `UNBUILT_ID` for the images of these builds.
     """
     images = _Images(client)
     planned: list[api.PlannedBuild] = []
+    moved: set[str] = set()
     done: list[tuple[Build, str]] = []
     for job in _read_jobs(client, stack.builds, {}):
         image_id = images.find_reusable(job)
         if not image_id:
             service, reason = f"{stack.name}_{job.build.service}", images.explain_build(job)
             planned.append(api.PlannedBuild(image=job.names[0], service=service, reason=reason))
+        moved.update(one for one in job.names if not image_id or images.find_named(one) != image_id)
         done.append((job.build, image_id or UNBUILT_ID))
-        images.id_by_name |= dict.fromkeys(job.names, image_id or UNBUILT_ID)
+        images.id_by_name |= dict.fromkeys(job.all_names, image_id or UNBUILT_ID)
     _pin_services(stack, done)
-    return planned
+    return planned, moved
+
+
+def pin_own_images(client: Client, stack: Stack) -> None:
+    """Pin a deployer's services to the images that earlier builds have left under its own names."""
+    built = {full_name(one.image) for one in stack.builds}
+    for written, own in stack.own_images.items():
+        name = full_name(written)
+        if name in built or name == full_name(own) or _may_give_name(client, name, own):
+            continue
+        found = find_image(client, own)
+        for container in (spec.task.container for spec in stack.services):
+            if found and full_name(container.image) == name:
+                container.image = f"{name}@{found.image.id}"
+
+
+def _choose_names(client: Client, build: Build) -> list[str]:
+    """Return the file's names for an image, with the stack's own name for each forbidden one."""
+    if build.is_one_off:
+        return [f"{build.own_image}:{_ONE_OFF_TAG}"]
+    written, own = map(normalize_tag, [build.image, *build.tags]), full_name(build.own_image)
+    chosen = (name if name == own or _may_give_name(client, name, own) else own for name in written)
+    return list(dict.fromkeys(chosen))
+
+
+def _may_give_name(client: Client, name: str, own: str) -> bool:
+    """Return False if the caller is a deployer, and other stacks may mean this image name too."""
+    user = client.users.get_caller().user
+    if user.spec.role == api.USER_ROLE_ADMIN:
+        return True
+    # Names such as shop/web:1 and shop-web:1 belong to the stack shop.
+    stack, slash, _ = name.partition("/")
+    if not (owns_stack(user, stack) if slash else name.partition(":")[0] == own.partition(":")[0]):
+        return False
+    return all(
+        owns_stack(user, stack_of_annotations(view.spec.annotations))
+        for view in client.services.list()
+        if full_name(view.spec.task.container.image.partition("@")[0]) == name
+    )
 
 
 def full_name(image: str) -> str:
@@ -120,7 +163,13 @@ class _Job:
 
     @property
     def names(self) -> Sequence[str]:
+        """The names that the image gets in the cluster."""
         return self.settings.names
+
+    @property
+    def all_names(self) -> set[str]:
+        """These names, and those by which the file's services and Dockerfiles mean the image."""
+        return {*self.names, *map(full_name, (self.build.image, *self.build.tags))}
 
     @property
     def is_forced(self) -> bool:
@@ -130,7 +179,7 @@ class _Job:
 def _read_jobs(client: Client, builds: Sequence[Build], arguments: Mapping[str, str]) -> list[_Job]:
     """Read all builds before the first one starts. Sort each after the builds of its bases."""
     jobs = [_read_job(client, build, arguments) for build in _with_needs(builds)]
-    index_by_name = {name: index for index, job in enumerate(jobs) for name in job.names}
+    index_by_name = {name: index for index, job in enumerate(jobs) for name in job.all_names}
     order = TopologicalSorter[int](dict.fromkeys(range(len(jobs)), ()))
     for index, job in enumerate(jobs):
         needed = [full_name(one.image) for one in job.build.needs]
@@ -154,7 +203,7 @@ def _with_needs(builds: Sequence[Build]) -> list[Build]:
     for build in found:
         for needed in build.needs:
             if all(one.service != needed.service for one in found):
-                found.append(replace(needed, is_lazy=build.is_lazy))
+                found.append(replace(needed, is_lazy=build.is_lazy, is_one_off=build.is_one_off))
     return found
 
 
@@ -164,6 +213,7 @@ def _read_job(client: Client, build: Build, arguments: Mapping[str, str]) -> _Jo
         raise SwarmError(f"{build.place}: the build context {build.context} is not a folder")
     with _locate_errors(build):
         settings = _to_settings(build, arguments)
+        settings.names.extend(_choose_names(client, build))
         file = str(context / build.dockerfile) if build.dockerfile else None
         source = read_source(context, file, build.inline)
         add_contexts(source, settings, build.contexts)
@@ -173,7 +223,6 @@ def _read_job(client: Client, build: Build, arguments: Mapping[str, str]) -> _Jo
 
 def _to_settings(build: Build, arguments: Mapping[str, str]) -> api.BuildSettings:
     return api.BuildSettings(
-        names=map(normalize_tag, [build.image, *build.tags]),
         build_args={**build.arguments, **arguments},
         labels=build.labels,
         target=build.target,
@@ -201,6 +250,8 @@ class _Images:
     client: Client
     # The names that these builds have given to images, and the bases that were looked up.
     id_by_name: dict[str, str] = field(default_factory=dict[str, str])
+    # The builder finds these images only by their ids, because the cluster lacks the file's names.
+    ungiven_names: set[str] = field(default_factory=set[str])
     # The images that these builds have made.
     _id_by_digest: dict[str, str] = field(default_factory=dict[str, str])
     _stored: Sequence[api.Image] | None = None
@@ -210,7 +261,7 @@ class _Images:
         # A deployer's digest counts only for one name, so each name needs it.
         fresh = sorted(self._digest_inputs(job) & self._id_by_digest.keys())
         for name in job.names:
-            if fresh or self._find_named(name) != image_id:
+            if fresh or self.find_named(name) != image_id:
                 self.client.images.tag(image_id, name, build_digests=fresh)
 
     def find_reusable(self, job: _Job) -> str:
@@ -220,7 +271,7 @@ class _Images:
             return self._id_by_digest[min(fresh)]
         if job.is_forced:
             return ""
-        current = self._find_named(job.names[0])
+        current = self.find_named(job.names[0])
         overridden = {_mark_overridden(digest) for digest in digests if job.build.is_lazy}
         found = [
             image
@@ -255,8 +306,11 @@ class _Images:
         # With its id, a service's image isn't looked up in a registry, even for `--pull`.
         settings = copy_with(job.settings)
         for context, name in job.settings.contexts.items():
-            if any(needed.image == name for needed in job.build.needs):
+            is_ungiven = full_name(name) in self.ungiven_names
+            if is_ungiven or any(needed.image == name for needed in job.build.needs):
                 settings.contexts[context] = f"{name}@{self.id_by_name[full_name(name)]}"
+        for base in self.ungiven_names.intersection(job.bases).difference(job.all_names):
+            settings.contexts.setdefault(base, f"{base}@{self.id_by_name[base]}")
         image = build_source(self.client, settings, job.source, watch_output)
         # The ONBUILD triggers of a base image can read files that the Dockerfile doesn't name.
         before, after = (
@@ -269,6 +323,7 @@ class _Images:
             self._id_by_digest[digests[0]] = image.id
             if job.settings.build_args != job.build.arguments:
                 as_in_file = replace(job, settings=_to_settings(job.build, {}))
+                as_in_file.settings.names.extend(job.names)
                 as_in_file.settings.contexts.update(job.settings.contexts)
                 digests.append(_mark_overridden(self._digest_build(as_in_file, before)))
             self.client.images.tag(image.id, job.names[0], build_digests=digests)
@@ -282,18 +337,18 @@ class _Images:
 
     def _digest_build(self, job: _Job, context_digest: str) -> str:
         # An image that has its base's name would otherwise change its own inputs.
-        bases = {base: self._find_base(base) for base in job.bases if base not in job.names}
+        bases = {base: self._find_base(base) for base in job.bases if base not in job.all_names}
         return digest_build(context_digest, job.settings, bases)
 
     def _find_base(self, name: str) -> str:
         """Return the id of a base image, or "" if the builder pulls it from a registry."""
-        if not self._find_named(name) and name not in self.id_by_name:
+        if not self.find_named(name) and name not in self.id_by_name:
             # Only the managers know the other ways to name an image, such as by their registry.
             found = find_image(self.client, name) if _is_valid(name) else None
             self.id_by_name[name] = found.image.id if found else ""
-        return self._find_named(name)
+        return self.find_named(name)
 
-    def _find_named(self, name: str) -> str:
+    def find_named(self, name: str) -> str:
         named = (image.id for image in self._list_images() if name in image.names)
         return self.id_by_name.get(name) or next(named, "")
 

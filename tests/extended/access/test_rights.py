@@ -338,6 +338,16 @@ def test_build_reaches_no_other_build_and_no_task(cluster: Cluster, deployer: Us
     assert "image name bank/app" in deployer.run("build -t bank/app context", 1)
     cluster.do("service", "rm", "lone")
 
+    # A stack's build may have any name in its file, and replaces no other stack's image.
+    banks = cluster.do("image", "inspect", "--format", "{{.Id}}", "bank/app")
+    (folder / "Dockerfile").write_text("FROM base\nRUN echo shop >/owner")
+    named = "services: {app: {build: context, image: bank/app, command: sleep 999, init: true}}"
+    (deployer.home / "named.yml").write_text(named)
+    deployer.run("stack deploy -c named.yml shop")
+    assert cluster.do("exec", "shop_app", "cat", "/owner") == "shop\n"
+    assert cluster.do("image", "inspect", "--format", "{{.Id}}", "bank/app") == banks
+    cluster.do("service", "rm", "shop_app")
+
 
 def test_volume_keeps_no_options_from_an_admin(cluster: Cluster, deployer: User) -> None:
     check_inherits_no_options(cluster, deployer)

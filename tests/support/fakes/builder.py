@@ -14,11 +14,15 @@ from tests.support.cores.small_cluster import SmallCluster
 class Builder:
     """Keeps images and services in a real store. Every build gives a new image."""
 
+    CALLS = ("BuildImage", "ListImages", "GetImage", "TagImage", "DeployStack", "Plan", "GetCaller")
+
     def __init__(self, swarmctl) -> None:
         self.swarmctl = swarmctl
         self.cluster = SmallCluster()
         self.cluster.add_node("m1")
         self.built: list[api.BuildSettings] = []
+        self.user = api.User(spec={"role": api.USER_ROLE_ADMIN})
+        self.planned_names: list[str] = []
         self.lost: set[str] = set()
         self.failing = self.output = ""
         self.while_building = lambda: None
@@ -82,6 +86,10 @@ class Builder:
         )
         return api.DeployStackResponse()
 
+    def GetCaller(self, _request, _context):
+        return api.GetCallerResponse(user=self.user)
+
     def Plan(self, request, _context):
+        self.planned_names = [*request.image_names]
         copy = Store.from_image(self.cluster.store.snapshot(0, 0, api.ConfState()))
         return plan(copy, request.changes, self.cluster.ids, 1)

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from swarm import api
 from swarm.client.operations import build_digests
 from swarm.manager.core.controlapi import images
 from tests.support.fakes.builder import Builder
@@ -32,7 +33,7 @@ UP = ("compose", "up", "--no-start")
 @pytest.fixture
 def builder(tmp_path, monkeypatch, manager_class, request) -> Builder:
     made = Builder(lambda *words: request.getfixturevalue("swarmctl")(*words))
-    for name in ("BuildImage", "ListImages", "GetImage", "TagImage", "DeployStack", "Plan"):
+    for name in Builder.CALLS:
         monkeypatch.setattr(manager_class, name, getattr(made, name))
     request.getfixturevalue("manager")
     for name, text in FILES.items():
@@ -244,3 +245,44 @@ def test_large_unchanged_file_is_read_only_once(builder, tmp_path, monkeypatch):
     os.utime("web/main.py", (1, 1))
     assert builder.run(*DEPLOY) == ["web"]
     assert read == {"main.py", "web/main.py"}
+
+
+NAMED = """\
+name: shop
+services:
+  db: {build: {context: ., dockerfile: db/Dockerfile, tags: [shop/db, bank/db]}, image: base}
+  web: {build: web, image: postgres:17}
+  job: {image: postgres:17}
+"""
+
+
+@pytest.fixture
+def become_deployer(builder, manager_class, monkeypatch):
+    """Return a function after which the caller is the deployer of shop."""
+    Path("compose.yaml").write_text(NAMED)
+    Path("web/Dockerfile").write_text("FROM base\nCOPY . /app\n")
+    builder.user.spec.stacks.append("shop")
+    return lambda: setattr(builder.user.spec, "role", api.USER_ROLE_DEPLOYER)
+
+
+def test_deployers_images_get_only_the_stacks_names(builder, become_deployer):
+    become_deployer()
+    real = builder.add_image("postgres:17")
+    builder.run(*DEPLOY)
+    base, web = builder.built
+    assert (base.names, web.names) == (["shop-db:latest", "shop/db:latest"], ["shop-web:latest"])
+    assert web.bases == [f"base:latest@{builder.image_of('db')}"]
+    assert builder.image_of("job") == builder.image_of("web") != real.id
+    assert images.resolve(builder.cluster.store, "postgres:17").id == real.id
+    assert builder.plan(*DEPLOY) == ([], [])
+
+
+def test_deployer_continues_an_admins_deployment(builder, become_deployer):
+    builder.run(*DEPLOY)
+    become_deployer()
+    assert builder.plan(*DEPLOY) == ([], [])
+    assert builder.planned_names == ["shop-db:latest", "shop-web:latest"]
+    Path("web/main.py").write_text("2")
+    assert builder.run("compose", "build") == ["web"]
+    builder.run(*UP, "--no-build", "job")
+    assert builder.image_of("job") == images.resolve(builder.cluster.store, "shop-web").id

@@ -520,3 +520,9 @@ def test_deployer_lets_only_own_services_leave_a_folder(cluster: StacksWithUsers
     for caller, change in (cluster.deployer, objects.delete_row), (other, objects.replace):
         with pytest.raises(Refused):
             rights.check_transaction(store, cluster.user_of(caller), change(stored, ""))
+
+
+def test_plan_foresees_the_refusal_of_an_image_name(cluster: StacksWithUsers) -> None:
+    call(cluster, api.PlanRequest(image_names=["shop-web:latest"]))
+    with pytest.raises(Refused, match="image name bank/app:latest"):
+        call(cluster, api.PlanRequest(image_names=["bank/app"]))
