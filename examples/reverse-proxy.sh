@@ -5,7 +5,7 @@ set -eu
 
 swarmctl network create --driver overlay traefik-public
 
-swarmctl stack deploy --detach=false -c - shop <<'END'
+swarmctl stack deploy -c - shop <<'END'
 services:
   web:
     image: swarm/demo
@@ -15,7 +15,7 @@ networks:
   traefik-public: {external: true}
 END
 
-swarmctl stack deploy --detach=false -c - proxy <<'END'
+swarmctl stack deploy -c - proxy <<'END'
 services:
   proxy:
     image: swarm/demo

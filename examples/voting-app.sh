@@ -2,7 +2,7 @@
 # Five services run on two networks. Only the worker is on both.
 set -eu
 
-swarmctl stack deploy --detach=false -c "$(dirname "$0")/voting-app.yaml" voting
+swarmctl stack deploy -c "$(dirname "$0")/voting-app.yaml" voting
 
 curl -fsS --retry 5 --retry-all-errors http://127.0.0.1:5000/
 curl -fsS --retry 5 --retry-all-errors http://127.0.0.1:5001/

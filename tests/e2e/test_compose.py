@@ -73,6 +73,7 @@ def test_up_shows_output_and_ends_with_its_services(project: Project):
           fails:
             <<: *demo
             command: sh -c 'exit 3'
+            restart: 'no'
             depends_on: {hello: {condition: service_completed_successfully}}
         """)
     for _ in range(2):
@@ -113,12 +114,12 @@ def test_exit_code_from_stops_the_other_services(project: Project):
         (
             "healthcheck: {test: 'false', interval: 100ms, retries: 1}",
             "service_healthy",
-            "dependency failed to start: container db-1 is unhealthy",
+            "Service shop_db runs, but fails its health check.",
         ),
         (
             "command: sh -c 'exit 4'",
             "service_completed_successfully",
-            'service "db" didn\'t complete successfully: exit 4',
+            "Service shop_db: a task ended and won't be restarted (task: non-zero exit (4)).",
         ),
     ],
     ids=["unhealthy", "failed"],
@@ -132,7 +133,7 @@ def test_up_and_run_end_if_a_dependency_fails(project: Project, keys, condition,
     for line in ("up -d", "run web true"):
         done = project.run(line)
         assert done.returncode == 1
-        assert error in done.stderr.splitlines()
+        assert error in done.stderr
     assert project.do("ps -a -q web") == ""
 
 
@@ -203,7 +204,7 @@ def test_stack_needs_no_files_on_its_nodes(project: Project):
         (project.folder / name).mkdir()
         (project.folder / name / "a").write_text(f"{name} ")
     project.write("services: {web: {<<: *demo, volumes: [./site:/site:ro, ./data:/data]}}")
-    deploy = ("stack", "deploy", "-c", str(project.folder / "compose.yaml"), "shop")
+    deploy = ("stack", "deploy", "-d", "-c", str(project.folder / "compose.yaml"), "shop")
     assert "pass --import ./data" in project.cluster.run(*deploy).stderr
     project.cluster.do(*deploy, "--import", "./data")
     for name in ("site", "data"):
@@ -237,8 +238,10 @@ def test_fixed_address_follows_its_service_to_a_node(project: Project):
               db:
                 <<: *demo
                 networks: {{own: {{ipv4_address: 172.28.5.9}}}}
-                deploy: {{placement: {{constraints: [node.hostname=={node}]}}}}
-              web: {{<<: *demo, networks: [own, outside]}}
+                deploy:
+                  placement: {{constraints: [node.hostname=={node}]}}
+                  update_config: &quick {{monitor: 1ms}}
+              web: {{<<: *demo, networks: [own, outside], deploy: {{update_config: *quick}}}}
             networks:
               own: {{ipam: {{config: [subnet: 172.28.5.0/24]}}}}
               outside: {{external: true}}

@@ -25,9 +25,7 @@ services:
 def test_job_runs_by_hand_and_on_its_schedule(cluster: Cluster, sdk: Client, tmp_path: Path):
     def deploy(schedule: str, code: int) -> str:
         (tmp_path / "stack.yaml").write_text(FILE.format(schedule=schedule, code=code))
-        return cluster.do(
-            "stack", "deploy", "--detach=false", "-c", str(tmp_path / "stack.yaml"), "shop"
-        )
+        return cluster.do("stack", "deploy", "-c", str(tmp_path / "stack.yaml"), "shop")
 
     assert "The next run is at" in deploy("0 0 29 2 *", code=3)
     assert not sdk.tasks.list()

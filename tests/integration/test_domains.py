@@ -16,8 +16,8 @@ from tests.support.loopback.one_manager import OneManager
 FILE = "services:\n  web:\n    image: swarm/demo\n    scale: 0\n    x-domains: [a.org:80]\n"
 YEAR_2100_S = 4102444800
 COMMANDS = (
-    "stack deploy --detach=false -c compose.yaml shop",
-    "compose -p shop up --wait",
+    "stack deploy -c compose.yaml shop",
+    "compose -p shop up -d",
     "service update --domain-add a.org:80 shop_web",
 )
 
@@ -50,7 +50,7 @@ async def test_domain_needs_the_addon_and_a_certificate(swarmctl, monkeypatch) -
         write_status(client, "a.org", valid_until=1, error="No A record.")
         with monkeypatch.context() as patch:
             # This watch ends after the first statuses, as if the time were up.
-            patch.setattr(domains, "_watch_certificate_configs", lambda c: c.configs.list())
+            patch.setattr(domains, "_watch_certificate_configs", lambda c, _: c.configs.list())
             for line in (COMMANDS[0], *COMMANDS):
                 code, text = swarmctl(line)
                 assert "https://a.org has no certificate. No A record." in text
@@ -60,7 +60,13 @@ async def test_domain_needs_the_addon_and_a_certificate(swarmctl, monkeypatch) -
         write_status(client, "a.org", valid_until=YEAR_2100_S)
         for line in COMMANDS:
             code, text = swarmctl(line)
-            assert "https://a.org has a certificate, valid until 2100-01-01." in text
+            is_service = line.startswith("service")
+            said = (
+                "has a certificate, valid until 2100-01-01."
+                if is_service
+                else "serves https://a.org"
+            )
+            assert said in text
             assert code == 0
 
     with Client.from_env() as client:
@@ -75,10 +81,10 @@ async def test_refused_domain_is_reported_with_its_line(swarmctl, monkeypatch) -
         stranger = swarmctl(f"user create eve {rights} --domain b.org")[1].split()[0]
         owner = swarmctl(f"user create ci {rights} --domain a.org")[1].split()[0]
         monkeypatch.setenv("SWARM_TOKEN", stranger)
-        assert "compose.yaml:5: " in swarmctl("stack deploy -c compose.yaml My.shop")[1]
+        assert "compose.yaml:5: " in swarmctl("stack deploy -d My.shop")[1]
         monkeypatch.setenv("SWARM_TOKEN", owner)
-        assert "Creating service" in swarmctl("stack deploy -c compose.yaml My.shop")[1]
-        assert "compose.yaml:5: " in swarmctl("stack deploy -c compose.yaml blog")[1]
+        assert "Creating service" in swarmctl("stack deploy -d My.shop")[1]
+        assert "compose.yaml:5: " in swarmctl("stack deploy -d blog")[1]
 
     await asyncio.to_thread(run)
 

@@ -60,7 +60,7 @@ def test_tag_that_is_pushed_again_is_deployed(
     image = f"{registry.address}/app:latest"
     file = tmp_path / "stack.yml"
     file.write_text(STACK.format(image=image))
-    deploy = ("stack", "deploy", "-c", str(file))
+    deploy = ("stack", "deploy", "--detach", "-c", str(file))
     update = ("service", "update", "-d", "--update-parallelism=0", "--image", image, "app")
     # Docker's client deploys the stack `one`, and swarmctl deploys `two`.
     services = ("app", "one_app", "two_app")
@@ -72,7 +72,7 @@ def test_tag_that_is_pushed_again_is_deployed(
     assert [versions(cluster, name, 1) for name in services] == [["v1"]] * 3
 
     pinned = push(tmp_path, "v2", image)
-    assert "Unchanged service" in cluster.do(*deploy, "--resolve-image=changed", "two")
+    assert "nothing has changed" in cluster.do(*deploy, "--resolve-image=changed", "two")
     docker.do(*update)
     docker.do(*deploy, "one")
     cluster.do(*deploy, "two")

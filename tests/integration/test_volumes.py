@@ -60,7 +60,7 @@ services:
     image: swarm/demo
     entrypoint: sh -c "echo kept > /v/file; sleep 1000"
     stop_grace_period: 1s
-    deploy: {placement: {constraints: [node.role==manager]}}
+    deploy: {placement: {constraints: [node.role==manager]}, update_config: {monitor: 1ms}}
     volumes: ["rows:/v", "theirs:/theirs"]
 volumes:
   rows:

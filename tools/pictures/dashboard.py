@@ -69,7 +69,7 @@ def deploy_shop(cluster: Cluster, scratch: Path) -> Path:
     password = f"--password-file={scratch / 'password'}"
     cluster.do("backup", "target", "add", password, "offsite", "node:manager-3")
     cluster.do("swarm", "update", "--failover", "off")  # The recording is shorter than a lease.
-    cluster.do("stack", "deploy", "--detach=false", "-c", str(compose), "shop")
+    cluster.do("stack", "deploy", "-c", str(compose), "shop")
     cluster.do("backup", "create")
     cluster.do("service", "run", "shop_report")
     return shop
@@ -78,7 +78,7 @@ def deploy_shop(cluster: Cluster, scratch: Path) -> Path:
 def start_canary(cluster: Cluster, shop: Path) -> None:
     source = shop / "app" / "web.py"
     source.write_text(source.read_text().replace('"The shop"', '"The new shop"'))
-    cluster.do("stack", "deploy", "--detach=false", "-c", str(shop / "compose.yaml"), "shop")
+    cluster.do("stack", "deploy", "-c", str(shop / "compose.yaml"), "shop")
 
 
 @contextmanager

@@ -78,12 +78,24 @@ class AttachedUp:
                 if self._abort_code is not None:
                     break
                 monitor.ingest_states(states, time.time_ns())
-                monitor.check_services(state.name for state in states if _may_fail_to_start(state))
+                monitor.check_services(state.name for state in states if self._is_judged(state))
                 if all(state.is_stopped for state in states if state.name in self.awaited):
                     return 0
         click.echo("Aborting on container exit...", err=True)
         self._stop_owned()
         return self._selected_code if self._selected_code is not None else self._abort_code or 0
+
+    def _is_judged(self, state: ServiceState) -> bool:
+        """Return True until the service has run, or if its update has failed.
+
+        Any other exit of a container is only shown, as in Docker Compose.
+        """
+        service = state.view.service
+        was_running = any(old.name == state.name and old.running_tasks for old in self.before)
+        if was_running and (is_paused(service) or is_rolling_back(service)):
+            return True
+        tasks = (task for task in state.tasks if task.revision == service.task_revision)
+        return not any(task.running_at_ns or has_exited(task) for task in tasks)
 
     def _show_states(self, states: Sequence[ServiceState]) -> None:
         with self._lock:
@@ -116,11 +128,3 @@ class AttachedUp:
             states = next(changes)
         self._show_states(states)
         return [state for state in states if state.name in self.owned]
-
-
-def _may_fail_to_start(state: ServiceState) -> bool:
-    """Return False once the service's new version has run, because its exits are only shown."""
-    service = state.view.service
-    tasks = (task for task in state.tasks if task.revision == service.task_revision)
-    has_run = any(task.running_at_ns or has_exited(task) for task in tasks)
-    return is_paused(service) or is_rolling_back(service) or not has_run

@@ -313,7 +313,7 @@ services:
     image: registry.example.com/db
 END
 # Start all services of a Compose file, or update those that have changed
-swarmctl stack deploy -c compose.yaml shop
+swarmctl stack deploy shop
 # Show what the next deployment would change
 swarmctl stack diff -c compose.yaml shop
 # Check a Compose file, and show it with all variables filled in

@@ -216,30 +216,33 @@ def _describe_slots(
 
 
 def describe_status(progress: Convergence) -> str:
-    """Return a line about a service, such as "1 of 2 running, waits for its health check"."""
+    """Return a line about a service, such as "1 of 2 new tasks run, starting"."""
     view, health = progress.view, progress.health
     if view.schedule:
         return view.schedule
     if health.phase is Phase.HELD:
-        return view.message
+        return view.message.replace("waits", "waiting", 1)
     if problem := describe_problem(progress):
         return problem
     has_ended = {replica.state for replica in health.replicas} == {ReplicaState.COMPLETE}
-    count = f"{view.running} of {view.total} {'completed' if view.job or has_ended else 'running'}"
+    count = f"{view.running} of {view.total}"
+    if view.job or has_ended:
+        is_skipped = progress.converged and view.total and not health.replicas
+        return "not run again" if is_skipped else f"{count} completed"
     if progress.converged:
-        return f"{count}, as a canary" if progress.canary else count
+        return f"{count} running, with a canary" if progress.canary else f"{count} running"
+    step = next((one.error or one.state for one in view.slots if one.state != "running"), "")
     if view.verify_seconds is not None:
-        return f"{count}, checking for {view.verify_seconds} s that they stay up"
-    # A job's task that runs is still under way.
-    steps = (s.error or s.state for s in view.slots if view.job or s.state != "running")
-    return ", ".join(filter(None, (count, view.message or next(filter(None, steps), ""))))
+        step = f"checking for {view.verify_seconds} s that they stay up"
+    return ", ".join(filter(None, (f"{count} new tasks run", view.message or step)))
 
 
 def describe_problem(progress: Convergence) -> str:
     """Say in one line why a service doesn't get on, or return "" if it does."""
     view = progress.view
     unplaced = view.message if progress.health.phase is Phase.UNPLACED else ""
-    text = "rolling back" if view.rollback_message else progress.failure or unplaced
+    paused = "the update is paused" if progress.health.phase is Phase.PAUSED else ""
+    text = "rolling back" if view.rollback_message else progress.failure or paused or unplaced
     return "" if progress.converged else blank_unprintable(" ".join(text.split()))
 
 

@@ -83,9 +83,9 @@ def test_each_person_sees_and_changes_only_their_own(
     cluster = clusters.up(1, 0, "oci")
     (tmp_path / "key").write_text(MARKER)
     (tmp_path / "bank.yaml").write_text(STACK)
-    cluster.do("stack", "deploy", "-c", str(tmp_path / "bank.yaml"), "bank")
+    cluster.do("stack", "deploy", "-d", "-c", str(tmp_path / "bank.yaml"), "bank")
     (tmp_path / "shop.yaml").write_text("services: {web: {image: swarm/demo}}")
-    cluster.do("stack", "deploy", "-c", str(tmp_path / "shop.yaml"), "shop")
+    cluster.do("stack", "deploy", "-d", "-c", str(tmp_path / "shop.yaml"), "shop")
     until(lambda: MARKER in cluster.do("service", "ps", "--no-trunc", "bank_broken"))
     [task] = until(lambda: cluster.running("bank_web"))
     calls = {

@@ -167,7 +167,7 @@ def viewer(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> User:
 
 def deploy(user: User, version: str) -> None:
     (user.home / "compose.yml").write_text(SHOP % version)
-    user.run("stack deploy -q --detach=false -c compose.yml shop")
+    user.run("stack deploy -q -c compose.yml shop")
 
 
 def count_refusals(cluster: Cluster) -> int:
@@ -374,10 +374,10 @@ def test_deployer_runs_the_shop_and_its_backups(
     text = (folder / "compose.yaml").read_text()
     placed = "deploy:\n      placement: {constraints: [node.role==manager]}\n"
     (folder / "compose.yaml").write_text(text.replace("deploy:\n", placed, 1))
-    line = "stack deploy --detach=false -c example/compose.yaml shop"
+    line = "stack deploy -c example/compose.yaml shop"
     deployer.run(line)
     assert read_title(cluster.address("manager-1"))
-    assert "Image shop-web:latest is up to date" in deployer.run(line)
+    assert "Building image" not in deployer.run(line)
     deployer.run("backup create shop_data")
     assert len(deployer.run("backup ls -q shop_data").split()) == 1
     deployer.run("backup restore --force shop_data")

@@ -70,7 +70,7 @@ def test_service_follows_its_load(clusters: Clusters, tmp_path: Path) -> None:
 
     (tmp_path / "burn").write_text(BURN)
     set_percent(70)
-    cluster.do("stack", "deploy", "--detach=false", "-c", write_stack(1), "shop")
+    cluster.do("stack", "deploy", "-c", write_stack(1), "shop")
     with cluster.connect() as client:
         until(lambda: share_load(70) == 4, timeout_s=150)
         until(lambda: len(cluster.running("shop_web")) == 4)
@@ -82,7 +82,7 @@ def test_service_follows_its_load(clusters: Clusters, tmp_path: Path) -> None:
         assert not docker.run("service", "update", "--quiet", "shop_web").stderr
         assert client.services.get("shop_web").service.revision == 1
 
-        cluster.do("stack", "deploy", "--detach=false", "-c", write_stack(2), "shop")
+        cluster.do("stack", "deploy", "-c", write_stack(2), "shop")
         assert len(cluster.running("shop_web")) == 4
         cluster.do("local", "kill", cluster.leader())
         hold_load(2.5 * DOWN_AFTER_S)

@@ -47,7 +47,7 @@ class Shop:
         command = "exit 3" if crashes else "exec /bin/demo"
         values = {"version": version, "canaries": canaries, "parallelism": 1 if crashes else 3}
         self._path.write_text(STACK_FILE.format(command=command, port=PORT, **values))
-        done = self.cluster.run("stack", "deploy", "-c", str(self._path), "--detach=false", "shop")
+        done = self.cluster.run("stack", "deploy", "-c", str(self._path), "shop")
         assert done.returncode == int(crashes), done.stdout + done.stderr
         return done.stdout + done.stderr
 

@@ -37,7 +37,7 @@ def test_labels_work_and_a_typo_changes_nothing(
     def deploy(version: int, max_label: str = "max") -> tuple[int, str]:
         (tmp_path / "stack.yaml").write_text(STACK_FILE.format(version=version, max=max_label))
         run = docker.run if program == "docker" else cluster.run
-        done = run("stack", "deploy", "-c", str(tmp_path / "stack.yaml"), "shop")
+        done = run("stack", "deploy", "--detach", "-c", str(tmp_path / "stack.yaml"), "shop")
         return done.returncode, done.stderr
 
     assert deploy(1)[0] == 0

@@ -63,7 +63,7 @@ def deploy_blog(lab: Lab) -> None:
     }
     file = lab.outside.path("/run/blog.yml")
     file.write_text(json.dumps({"services": services, "volumes": {"data": {}, "uploads": {}}}))
-    lab.swarmctl(f"stack deploy --detach=false -c {file} blog")
+    lab.swarmctl(f"stack deploy -c {file} blog")
 
 
 def read_rows(data: Path, work: Path) -> set[str]:

@@ -25,7 +25,7 @@ def test_rollback_skips_release_whose_worker_exits(page, cluster, tmp_path):
         }
         file = tmp_path / "compose.yaml"
         file.write_text(json.dumps({"services": services}))
-        return cluster.run("stack", "deploy", "--detach=false", "-c", str(file), "shop")
+        return cluster.run("stack", "deploy", "-c", str(file), "shop")
 
     def results() -> list[str]:
         rows = cluster.rows("stack", "history", "shop")

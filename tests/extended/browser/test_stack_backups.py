@@ -43,7 +43,7 @@ def test_stack_is_backed_up_and_restored(clusters, open_dashboard, tmp_path):
     cluster = clusters.up(1, 2, "oci", detects_failures=True)
     cluster.do("node", "update", "--label-add", "blog=yes", "worker-2")
     (tmp_path / "blog.yaml").write_text(BLOG)
-    cluster.do("stack", "deploy", "--detach=false", "-c", str(tmp_path / "blog.yaml"), "blog")
+    cluster.do("stack", "deploy", "-c", str(tmp_path / "blog.yaml"), "blog")
     cluster.do("node", "update", "--label-add", "blog=yes", "worker-1")
     write_both(cluster, "old")
     (tmp_path / "password").write_text("only for this test")

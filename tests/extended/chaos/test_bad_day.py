@@ -132,7 +132,7 @@ class Day:
         via = self._random.choice([node for node in self._lab.nodes if node.name != victim])
         match self._random.choices(["deploy", "rollback", "drain"], [2, 1, 3])[0]:
             case "deploy":
-                self._order(via, self.write_release())
+                self._order(via, f"{self.write_release()} --detach")
             case "rollback":
                 self._order(via, "stack rollback -d shop")
             case _:
@@ -246,7 +246,7 @@ def test_bad_day_loses_only_the_writes_that_it_reports(tmp_path: Path, seed: int
         for node in lab.nodes:
             expose_identity(node)
         day, uploads = Day(lab, project, seed), Uploads(lab)
-        lab.swarmctl(f"{day.write_release()} --detach=false")
+        lab.swarmctl(day.write_release())
         with uploads.running():
             uploads.await_acks()
             add_target = target_command(lab, "offsite", s3.location)

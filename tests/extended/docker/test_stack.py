@@ -77,8 +77,8 @@ def test_the_textbook_example_on_docker(clusters: Clusters, tmp_path: Path) -> N
     asyncio.run(write_demo_image(folder / "base.tar", "python:3.8-slim"))
     cluster.do("image", "load", "-i", str(folder / "base.tar"))
     file = str(folder / "docker-compose.yml")
-    said = cluster.do("stack", "deploy", "--detach=false", "-c", file, "shop")
-    assert "Creating service shop_api" in said
+    said = cluster.do("stack", "deploy", "-c", file, "shop")
+    assert "Creating services shop_api, shop_web" in said
     rows = {row["Name"]: row["Replicas"] for row in cluster.rows("stack", "services", "shop")}
     assert rows == {"shop_api": "2/2", "shop_web": "1/1"}
     # The front end may answer before its node can reach the API.

@@ -77,7 +77,7 @@ def deploy_shop(site: HttpsSite, folder: Path) -> None:
         dockerfile.write("USER root\n")
     (shop / "more.yaml").write_text(_ADDITIONS.replace("DOMAIN", DOMAIN))
     files = f"-c {shop}/compose.yaml -c {shop}/more.yaml"
-    note(site.lab.swarmctl(f"stack deploy -q --detach=false {files} shop 2>&1"))
+    note(site.lab.swarmctl(f"stack deploy -q {files} shop 2>&1"))
 
 
 def lose_machine(lab: Lab, customers: Customers, name: str) -> None:

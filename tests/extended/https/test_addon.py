@@ -59,7 +59,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HttpsSite]:
         values = f"ACME_DIRECTORY={PEBBLE_URL}\nDOMAIN_EMAIL=a@example.com"
         (files / "deploy/.env").write_text(values)
         lab.swarmctl(f"secret create certificates-key {files}/key")
-        lab.swarmctl(f"stack deploy -c {files}/deploy/traefik.yml --detach=false traefik")
+        lab.swarmctl(f"stack deploy -c {files}/deploy/traefik.yml traefik")
         site.deploy_application()
         targets = 6 * site.list_targets(trust_pebble(site))
         wait_until_balanced(targets, lab.wait_for_tasks("shop_web", 3))
@@ -69,7 +69,9 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HttpsSite]:
 def test_exported_stack_keeps_its_certificates_and_values(site: HttpsSite) -> None:
     lab, before = site.lab, read_certificates(site)
     with send_traffic(site.list_targets(trust_pebble(site)), 10, WAIT_S) as outcomes:
-        assert lab.swarmctl("addon enable https --yes").count("Updating service") == 2
+        lines = lab.swarmctl("addon enable https --yes 2>&1").splitlines()
+        assert "Updating services traefik_traefik, traefik_certificates" in lines
+        assert len(lines) <= 15, lines
         wait_for_more(outcomes, 20)
     assert [outcome for outcome in outcomes if outcome.error] == []
     variables = lab.client.services.get("traefik_certificates").spec.task.container.env

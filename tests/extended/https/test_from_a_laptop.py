@@ -19,7 +19,7 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.timeout(1200), pytest.mark.xdist_group("laptop")]
 
-DEPLOY = "swarmctl stack deploy --detach=false -c stack.yaml"
+DEPLOY = "swarmctl stack deploy -c stack.yaml"
 LIST_SERVICES = "swarmctl service ls --quiet"
 
 
@@ -65,8 +65,8 @@ def site() -> Iterator[SshSite]:
         assert "swarmctl addon enable https" in refuse_stack(site, DOMAIN)
         screen = site.run(f"echo y | script -qec {shlex.quote(enable)} /dev/null")
         assert "accept the terms of Let's Encrypt" in screen
-        assert "Successfully installed acme-" in screen
-        assert f"https://{DOMAIN} has a certificate, valid until" in site.run("".join(others))
+        assert "Building image swarm-certificates" in screen
+        assert f"serves https://{DOMAIN} after" in site.run("".join(others))
         site.run("""swarmctl user create ben --role admin >token
             rm -r .ssh
             swarmctl context create direct --token-stdin <token
@@ -107,7 +107,7 @@ def test_second_enable_replaces_no_task(site: SshSite) -> None:
     list_tasks = "swarmctl stack ps --quiet --filter desired-state=running traefik"
     before, enable = site.run(list_tasks), "swarmctl addon enable https"
     for output in (site.run(enable), site["n2"].shell(enable)):
-        assert output.count("Unchanged service") == 2
+        assert "nothing has changed" in output
     assert site.run(list_tasks) == before
 
 

@@ -142,7 +142,7 @@ def _deploy_marked_services(cluster: MeasuredCluster) -> None:
         secret.write_text(MARKER)
         stack.write_text(STACK)
         cluster.do("secret", "create", "--label", pair, "password", str(secret))
-        cluster.do("stack", "deploy", "--detach=false", "-c", str(stack), "shop")
+        cluster.do("stack", "deploy", "-c", str(stack), "shop")
     finally:
         secret.unlink()
         stack.unlink()

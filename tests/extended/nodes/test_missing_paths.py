@@ -33,7 +33,7 @@ def test_no_node_creates_an_empty_folder_in_silence(runtime: str, tmp_path: Path
         (tmp_path / "compose.yaml").write_text(COMPOSE)
 
         lab.swarmctl("node update --availability pause n2")
-        said = lab.swarmctl(f"stack deploy --detach=false -c {tmp_path}/compose.yaml shop 2>&1")
+        said = lab.swarmctl(f"stack deploy -c {tmp_path}/compose.yaml shop 2>&1")
         assert said.count("A node that lacks /srv/site, /srv/site.conf may mount") == 1
         lab.swarmctl("node update --availability active n2")
 

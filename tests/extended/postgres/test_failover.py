@@ -24,7 +24,7 @@ from tests.support.waiting import until
 pytestmark = [needs("wg", "wireguard-go", *TRANSFERS), pytest.mark.timeout(1500)]
 
 EXAMPLE = EXAMPLES / "postgres"
-DEPLOY = f"stack deploy -q --detach=false -c {EXAMPLE}/compose.yaml postgres 2>&1"
+DEPLOY = f"stack deploy -q -c {EXAMPLE}/compose.yaml postgres 2>&1"
 # This limit only catches hangs.
 FAILOVER_TIMEOUT_S = 240.0
 

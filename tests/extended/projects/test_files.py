@@ -90,7 +90,7 @@ class Checkout:
         return output
 
     def deploy(self, flags: str = "", code: int = 0) -> str:
-        return self.run(f"stack deploy --detach=false -c compose.yaml {flags} shop", code)
+        return self.run(f"stack deploy -c compose.yaml {flags} shop", code)
 
     def remove(self) -> None:
         services = (view.service for view in self.lab.client.services.list())
@@ -157,7 +157,7 @@ def test_changed_files_are_planned_sent_and_rolled_back(shop: Checkout, token, t
     assert "- File ./site/old/page.html" in plan
     shop.deploy()
     assert shop.read_pages("") | shop.read_pages("old/page.html") == {"second", "missing"}
-    assert "WARNING" not in shop.run("stack rollback --detach=false shop")
+    assert "WARNING" not in shop.run("stack rollback shop")
     assert shop.read_pages("") | shop.read_pages("old/page.html") == {"first", "old"}
     assert list_task_ids(lab, "shop_db") == database
 
@@ -191,13 +191,13 @@ def test_data_survives_backup_move_and_a_stale_laptop(shop: Checkout):
 
     count = "exec copy_db.1 psql -h /tmp -U shop -Atc 'SELECT count(*) FROM t'"
     assert shop.run(count) == "1\n"
-    shop.run("stack deploy --detach=false -c compose.yaml copy")
+    shop.run("stack deploy -c compose.yaml copy")
     assert shop.run(count) == "1\n"
 
 
 def test_folder_of_an_absolute_path_stays_until_it_is_copied(shop: Checkout):
     shop.write({"compose.yaml": COMPOSE.replace("./data", f"{shop.folder}/data")})
-    shop.lab.swarmctl(f"stack deploy --detach=false -c {shop.folder}/compose.yaml shop")
+    shop.lab.swarmctl(f"stack deploy -c {shop.folder}/compose.yaml shop")
     shop.query("INSERT INTO t VALUES (2)")
     shop.write({"compose.yaml": COMPOSE})
     shop.deploy()

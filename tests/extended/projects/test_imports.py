@@ -54,7 +54,7 @@ def test_failed_write_names_the_import_that_is_backed_up(tmp_path: Path, monkeyp
         volumes: [./conf:/conf]
       album: {image: swarm/demo, container_name: album, volumes: ['./photos:/photos:ro']}
     """)
-    deploy = "stack deploy --detach=false -c c.yml --import photos"
+    deploy = "stack deploy -c c.yml --import photos"
     with start_lab("oci", managers=1, workers=0) as lab, serve_s3(lab, tmp_path) as s3:
         assert "pass --import ./conf." in refusal_of(lab, f"{deploy} shop")
         lab.swarmctl(f"{deploy} --import conf shop")

@@ -54,7 +54,7 @@ def test_quickstart_without_containers_names_the_remedy(clusters: Clusters) -> N
         "exec web.1 true",
         "pull alpine",
         "service create --mount source=data,target=/data swarm/demo",
-        f"stack deploy --detach=false -c {ROOT}/examples/visits/compose.yaml visits",
+        f"stack deploy -c {ROOT}/examples/visits/compose.yaml visits",
     ):
         done = cluster.run(*command.split())
         assert done.returncode != 0

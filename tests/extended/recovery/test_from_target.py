@@ -88,7 +88,7 @@ def deploy_stack(node: Node, stack: str, outside: Node) -> None:
     (folder / "key").write_text(f"secret of {stack}\n")
     (folder / "stack.yml").write_text(COMPOSE_FILE % {"stack": stack, "outside": outside.address})
     run(node, f"swarmctl image load </srv/{stack}/image.tar")
-    run(node, f"swarmctl stack deploy --detach=false -q -c /srv/{stack}/stack.yml {stack}")
+    run(node, f"swarmctl stack deploy -q -c /srv/{stack}/stack.yml {stack}")
     for name in (f"{stack}_web", f"{stack}_db"):
         run(node, f"swarmctl exec {name}.1 sh -c 'echo data of {name} >/data/file'")
 

@@ -45,9 +45,7 @@ def test_bad_releases_fail_no_request(clusters: Clusters, tmp_path: Path, comman
         good = cluster.do("stack", "history", "-q", "shop").split()[0]
 
         shop.folder, shop.host = copy_shop(tmp_path / "clone", shop.folder), cluster.hosts()[1]
-        # As in Docker Compose, `up` runs a service again that has ended.
-        again = {"shop_migrate"} if command == COMPOSE_UP else set[str]()
-        assert shop.release(builds=False)[0] == again
+        assert shop.release(builds=False)[0] == set()
 
         # This version's page would fail without the migration.
         slow = "SELECT pg_sleep(3); CREATE VIEW offers AS SELECT * FROM products"

@@ -18,7 +18,7 @@ DEPLOY_WITH_BUILD = """
 mkdir app; cd app
 printf '%s\\n' 'FROM swarm/demo' 'RUN echo built here >/note' >Dockerfile
 echo 'services: {web: {build: ., deploy: {mode: global}, ports: [8080:8000]}}' >compose.yaml
-swarmctl stack deploy -q -c compose.yaml --detach=false app
+swarmctl stack deploy -q -c compose.yaml app
 """
 
 

@@ -11,7 +11,7 @@ def test_limits_survive_a_reload_of_systemd(manager: Machine, node: Machine) -> 
           placement: {{constraints: [node.hostname=={node.name}]}}
           resources: {{limits: {{memory: 64M, pids: 50}}}}"""
     deploy = """token=$(swarmctl user create ci$$ --role deployer --stack team)
-        SWARM_TOKEN=$token swarmctl stack deploy -q --detach=false -c - team"""
+        SWARM_TOKEN=$token swarmctl stack deploy -q -c - team"""
     manager.run(deploy, stdin=stack.encode())
     # systemd writes its own values only when the next unit starts.
     pids, memory, *own = node.run("""systemctl daemon-reload

@@ -29,7 +29,7 @@ NAMED = f"""{UNNAMED}
 volumes: {{data: {{}}}}
 """
 UP = "swarmctl compose up --wait"
-ROLL_BACK = "swarmctl stack rollback --detach=false shop"
+ROLL_BACK = "swarmctl stack rollback shop"
 ENTER = "swarmctl exec shop_db.1"
 
 

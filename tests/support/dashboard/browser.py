@@ -81,7 +81,7 @@ def create(cluster, name, *flags, replicas=2, command=()):
 def deploy_wiki(cluster, folder, name="wiki"):
     (folder / "key").write_text("secret")
     (folder / "wiki.yaml").write_text(WIKI)
-    cluster.do("stack", "deploy", "--detach=false", "-c", str(folder / "wiki.yaml"), name)
+    cluster.do("stack", "deploy", "-c", str(folder / "wiki.yaml"), name)
 
 
 def edit_definition(page, old, new):

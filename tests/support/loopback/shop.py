@@ -22,7 +22,7 @@ from tests.support.waiting import until
 
 PORT = 8091
 SHOP_MARKS = [needs("dockerd", "postgresql", "python3-psycopg2"), pytest.mark.timeout(600)]
-STACK_DEPLOY = "stack deploy -q --detach=false -c {folder}/compose.yaml shop"
+STACK_DEPLOY = "stack deploy -q -c {folder}/compose.yaml shop"
 APP = {"shop_migrate", "shop_web"}
 
 

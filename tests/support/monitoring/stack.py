@@ -117,7 +117,7 @@ def deploy_stack(lab: Lab, scratch: Path) -> None:
     (copy / "alerts.yml").write_text(_shorten_times((copy / "alerts.yml").read_text()))
     (copy / "password").write_text(GRAFANA_PASSWORD)
     lab.swarmctl(f"secret create grafana-password {copy}/password")
-    lab.swarmctl(f"stack deploy -c {copy}/stack.yml monitoring")
+    lab.swarmctl(f"stack deploy -d -c {copy}/stack.yml monitoring")
 
 
 def _shorten_times(rules: str) -> str:

@@ -387,4 +387,4 @@ def deploy(lab: Lab, stack: str, text: str) -> str:
     """Deploy a Compose file, wait for its services, and return what swarmctl has printed."""
     file = lab.outside.path(f"{STATE}/compose.yaml")
     file.write_text(text)
-    return lab.swarmctl(f"stack deploy --quiet --detach=false -c {file} {stack} 2>&1")
+    return lab.swarmctl(f"stack deploy --quiet -c {file} {stack} 2>&1")

@@ -85,8 +85,8 @@ swarmctl backup target add --password-file passphrase --schedule manual spare no
 echo json://localhost:9 | swarmctl notify add ops
 swarmctl user create anna --role deployer --stack shop --publish 8080 --host-access \\
   --expiry {_LIFETIME} >token
-RELEASE=1 swarmctl stack deploy -c compose.yaml --detach=false shop
-RELEASE=2 swarmctl stack deploy -c compose.yaml --detach=false shop
+RELEASE=1 swarmctl stack deploy -c compose.yaml shop
+RELEASE=2 swarmctl stack deploy -c compose.yaml shop
 swarmctl exec shop_db.1 sh -c 'echo three books >/data/orders'
 swarmctl backup create shop
 swarmctl swarm unlock-key --quiet >unlock-key

@@ -46,7 +46,7 @@ class ShopInLab:
 
     def deploy(self) -> str:
         files = f"-c {self._folder}/compose.yaml -c {self._folder}/placement.yaml"
-        return self.lab.swarmctl(f"stack deploy -q --detach=false {files} shop 2>&1")
+        return self.lab.swarmctl(f"stack deploy -q {files} shop 2>&1")
 
     def refusal_of(self, arguments: str) -> str:
         """Run swarmctl, and return its output followed by its exit code."""
