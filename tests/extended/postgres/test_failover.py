@@ -73,7 +73,7 @@ class Database:
         assert "warning" not in lab.swarmctl(DEPLOY)
         lab.swarmctl("node update --availability active n4")
         self.query("SET ROLE app; CREATE TABLE commits (key text)")
-        (settings,) = re.findall(r"host=db [^\"]*", (EXAMPLE / "README.md").read_text())
+        (settings,) = re.findall(r"host=postgres_db [^\"]*", (EXAMPLE / "README.md").read_text())
         self.writer = start_writer(lab, "app", lab.nodes[3], DATABASE=settings)
 
     def find_primary(self) -> Task:

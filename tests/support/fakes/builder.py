@@ -14,7 +14,15 @@ from tests.support.cores.small_cluster import SmallCluster
 class Builder:
     """Keeps images and services in a real store. Every build gives a new image."""
 
-    CALLS = ("BuildImage", "ListImages", "GetImage", "TagImage", "DeployStack", "Plan", "GetCaller")
+    served_calls = (
+        "BuildImage",
+        "ListImages",
+        "GetImage",
+        "TagImage",
+        "DeployStack",
+        "Plan",
+        "GetCaller",
+    )
 
     def __init__(self, swarmctl) -> None:
         self.swarmctl = swarmctl

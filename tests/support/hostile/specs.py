@@ -45,7 +45,7 @@ ALWAYS_REFUSED = {
     volume("source: 'bank_data'"): "volume bank_data",
     volume("source: 'data'"): "volume data, which belongs to no stack",
     volume("source: 'shop_/../bank_data'"): "no stack",
-    volume("source: '{{.Service.Name}}'"): "no stack",
+    volume("source: '{{.Node.Hostname}}'"): "no stack",
     volume("source: 'pr-{{\"\"}}_x'"): "no stack",
     volume(f"source: '{'a' * 64}'"): "no stack",
     volume(f"volume_{label('com.docker.swarm.service.id')}"): "label com.docker.swarm.service.id",

@@ -34,7 +34,13 @@ volumes: {data: }
 
 
 class Shop(Builder):
-    CALLS = (*Builder.CALLS, "ListServices", "GetService", "ListNetworks", "ListVolumes")
+    served_calls = (
+        *Builder.served_calls,
+        "ListServices",
+        "GetService",
+        "ListNetworks",
+        "ListVolumes",
+    )
 
     def list_views(self) -> list[api.ServiceView]:
         store = self.cluster.store
@@ -76,7 +82,7 @@ class Shop(Builder):
 def shop(tmp_path, monkeypatch, manager_class, request) -> Shop:
     """Deploy the stack, and then change everything in its folder."""
     made = Shop(lambda *words: request.getfixturevalue("swarmctl")(*words))
-    for name in Shop.CALLS:
+    for name in Shop.served_calls:
         monkeypatch.setattr(manager_class, name, getattr(made, name))
     for name in ("wait_for_dependencies", "await_start"):
         monkeypatch.setattr(run, name, lambda *_: None)

@@ -33,7 +33,7 @@ UP = ("compose", "up", "--no-start")
 @pytest.fixture
 def builder(tmp_path, monkeypatch, manager_class, request) -> Builder:
     made = Builder(lambda *words: request.getfixturevalue("swarmctl")(*words))
-    for name in Builder.CALLS:
+    for name in Builder.served_calls:
         monkeypatch.setattr(manager_class, name, getattr(made, name))
     request.getfixturevalue("manager")
     for name, text in FILES.items():

@@ -50,6 +50,7 @@ _RESERVED_LABELS = (
     "swarm.task",
     "swarm.written-volumes",
 )
+_LEADING_SERVICE_NAME = re.compile(r"\A\{\{ *\.Service\.Name *\}\}")
 _NETWORK_SYSCTL = re.compile(r"net(\.[\w-]+)+")
 # The other drivers send logs from the node's own network, or write to its journal.
 _LOG_DRIVERS = ("", "json-file", "local", "none")
@@ -122,12 +123,31 @@ def _check_service(subject: Subject, spec: api.ServiceSpec) -> Iterator[Violatio
             yield from subject.check_host_access("use the network host", "Use your own network")
         elif network.network_id != NONE and not owns_stack(user, stack):
             yield from _check_shared_network(subject, network, spec)
+    for mount in spec.task.container.mounts:
+        if mount.type == api.MOUNT_TYPE_VOLUME and mount.source:
+            yield from _check_volume_name(subject, mount, spec.annotations.name)
     if not spec.task.networks and not user.spec.host_access:
         # A task without a network can reach all such tasks on its node.
         yield Violation(
             f"run {subject.name} without a network",
             "Give it a network of your stack with --network, or the network none.",
         )
+
+
+def _check_volume_name(
+    subject: Subject, mount: api.Mount, service_name: str
+) -> Iterator[Violation]:
+    # No placeholder can change the text before it.
+    start, placeholder, _ = _LEADING_SERVICE_NAME.sub(
+        lambda _: service_name, mount.source
+    ).partition("{{")
+    stack = stack_of_name(start) if VOLUME_NAME.fullmatch(start) else ""
+    if not (placeholder or owns_stack(subject.user, stack)):
+        stack = stack_of_volume(subject.view, start)
+    for violation in subject.check_stack(stack, f"volume {mount.source}"):
+        # A node may have an older volume with this name, so only an admin can give it away.
+        is_declared = mount.volume_labels and not placeholder
+        yield violation._replace(remedy=NAME_OUTSIDE_STACK) if is_declared else violation
 
 
 def _check_shared_network(
@@ -208,17 +228,6 @@ def _check_mount(subject: Subject, mount: api.Mount) -> Iterator[Violation]:
         action = f"mount the node's folder {mount.source}"
         yield from subject.check_host_access(action, "Remove it, use a volume")
         return
-    if mount.source:
-        # No placeholder can change the text before it.
-        start = mount.source.partition("{{")[0]
-        stack = stack_of_name(start) if VOLUME_NAME.fullmatch(start) else ""
-        if not (owns_stack(subject.user, stack) or mount.source != start):
-            stack = stack_of_volume(subject.view, start)
-        for violation in subject.check_stack(stack, f"volume {mount.source}"):
-            # A node may have an older volume with this name, so only an admin can give it away.
-            yield (
-                violation._replace(remedy=NAME_OUTSIDE_STACK) if mount.volume_labels else violation
-            )
     stored = subject.view.get_by_name(api.Volume, mount.source) or api.Volume()
     has_options = mount.volume_options and mount.volume_options != stored.options
     if has_options or mount.volume_driver not in ("", "local"):

@@ -33,6 +33,7 @@ from tests.support.users import ROOT
 
 ALLOWED = [
     volume("source: 'shop_data{{.Task.Slot}}' volume_driver: 'local'"),
+    volume("source: '{{.Service.Name}}-{{.Task.Slot}}'"),
     volume(""),
     container("ulimits {name: 'nofile' soft: 99 hard: 99}"),
     "endpoint {ports {target_port: 80 published_port: 8000}}",
