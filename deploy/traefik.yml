@@ -95,6 +95,12 @@ services:
         - traefik.http.routers.traefik-ping.entryPoints=traefik
         - traefik.http.routers.traefik-ping.service=ping@internal
         - traefik.http.routers.traefik-ping.middlewares=certificates-loaded@http
+        # The cluster's own visits must tell a domain without a route from an application's 404.
+        - traefik.http.routers.traefik-no-route.rule=Header(`User-Agent`, `swarm-site-check`)
+        - traefik.http.routers.traefik-no-route.priority=1
+        - traefik.http.routers.traefik-no-route.service=noop@internal
+        - traefik.http.routers.traefik-no-route.middlewares=traefik-no-route
+        - traefik.http.middlewares.traefik-no-route.headers.customResponseHeaders.Swarm-No-Route=true
         # Traefik ignores the labels of a service that names no port.
         - traefik.http.services.traefik.loadbalancer.server.port=8080
 

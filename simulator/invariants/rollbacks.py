@@ -9,6 +9,7 @@ from simulator.invariants import terms
 from simulator.invariants.mirror import Mirror
 from simulator.violation import Violation
 from simulator.world.containers import JOB_IMAGE
+from simulator.world.sites import BROKEN_SITE
 from swarm import api
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.messages import copy_with
@@ -99,6 +100,8 @@ class RollbackInvariants:
         spec = mirror.revisions[entry.service_id, entry.revision].spec
         if not replicas_in(spec) or has_schedule(spec):
             return True
+        if BROKEN_SITE in spec.task.container.labels:
+            return False
         tasks = [
             task
             for task in mirror.task_by_id.values()
@@ -184,7 +187,9 @@ def _list_targets(kept: Mapping[int, api.Release]) -> list[int]:
 
 
 def release_problem(view: View, now_ns: int) -> str | None:
-    """Describe a release that still has no result, although all of its tasks have passed."""
+    """Describe a release without a result although its tasks have passed, or a site's failure."""
+    for service in (row for row in view.services() if row.HasField("site_failure")):
+        return f"the site of {service.name} still counts as down"
     for release in view.rows(api.Release):
         has_passed = all(_has_passed(view, entry, now_ns) for entry in release.services)
         if has_passed and not release.HasField("result"):

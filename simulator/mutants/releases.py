@@ -7,6 +7,7 @@ from typing import Any
 
 from simulator.patching import Real, mutant, stub
 from swarm import api
+from swarm.manager.core.leader.site_checker import SiteChecker
 from swarm.manager.core.orchestrator import depends_on
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.model.services import health
@@ -28,3 +29,9 @@ def only_first_release_waits(real: Real, view: Any, old: api.Service, *rest: Any
 
 # This planted bug takes a replica that keeps failing for one that has done its work.
 stub("failing-release-succeeds", health._is_complete, returns=True)
+
+
+@mutant(SiteChecker.has_answered)
+def release_needs_no_visit(real: Real, self: SiteChecker, service_id: str, after: int) -> bool:
+    """Plant a bug that lets a release succeed before its site has answered."""
+    return True

@@ -14,6 +14,7 @@ from swarm.manager.core.alerts.problems import kind_of
 from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.controlapi import channels, objects
 from swarm.manager.core.store import Ids, View
+from swarm.model.cluster.problems import drop_effects
 
 SENT_ONCE = "a notice is repeated only if its leader was lost"
 # Faults last for seconds here, so a problem is reported after a second or two.
@@ -44,9 +45,10 @@ class Receiver:
 
     def find_fault(self, leader: ManagerHost) -> str | None:
         """Return a message if a cluster at rest has a problem that the receiver doesn't know."""
-        current = {problem.id for problem in _list_problems(ProblemTracker(), leader)}
+        problems = _list_problems(ProblemTracker(), leader)
+        current, causes = ({one.id for one in some} for some in (problems, drop_effects(problems)))
         told = {n.problem_id for row in leader.store.rows(api.Channel) for n in row.notices}
-        if current == told and current <= self._open.keys():
+        if causes <= told <= current and told <= self._open.keys():
             return None
         return f"the problems are {sorted(current)}, but the receiver has {sorted(self._open)}"
 

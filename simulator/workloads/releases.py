@@ -17,12 +17,14 @@ from simulator.workloads.stack_user import StackUser
 from simulator.world import control
 from simulator.world.cluster import Cluster
 from simulator.world.containers import BROKEN_IMAGE, JOB_IMAGE
+from simulator.world.sites import BROKEN_SITE
 from swarm import api
 from swarm.manager.core.controlapi import releases, stack, stack_rollback
 from swarm.manager.core.store import Ids, View
 from swarm.model.units import NS_PER_SECOND
 
 _WEB, _WORKER = f"{STACK}_web", f"{STACK}_worker"
+_SITE_RULE = "Host(`releases.example`)"
 
 
 class ReleaseUser(StackUser):
@@ -31,6 +33,8 @@ class ReleaseUser(StackUser):
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster, STACK)
         self._is_job = self._rng.random() < 0.5
+        self._site_rng = cluster.streams.of("sites")
+        self._has_site = self._site_rng.random() < 0.5
         self._releases: list[list[api.ServiceSpec]] = []
 
     def run(self, until: float) -> control.Steps:
@@ -104,9 +108,19 @@ class ReleaseUser(StackUser):
             migration.ClearField("update")
         # Each release has its own content of the secret, and only some have a worker.
         web.task.container.secrets.add(secret_name=f"{STACK}_key").file.name = release_of(web)
+        if self._has_site:
+            self._add_site(web, failure_rate)
         workers = [self._draw_spec(_WORKER, "image:0", 0.0)] if rng.random() < 0.3 else []
         self._releases.append([migration, *workers, web])
         return self._releases[-1]
+
+    def _add_site(self, web: api.ServiceSpec, failure_rate: float) -> None:
+        """Give the service a domain, for which it is its own proxy."""
+        labels = web.annotations.labels
+        labels["traefik.enable"], labels[f"traefik.http.routers.{STACK}.rule"] = "true", _SITE_RULE
+        web.endpoint.ports.add(published_port=80, target_port=80)
+        if self._site_rng.random() < 2 * failure_rate:
+            web.task.container.labels[BROKEN_SITE] = ""
 
     def _draw_spec(self, name: str, image: str, failure_rate: float) -> api.ServiceSpec:
         spec = specs.new_spec(name, BROKEN_IMAGE if self._rng.random() < failure_rate else image)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from simulator.violation import Violation
 from simulator.world.disk import Disk
 from simulator.world.loop import Process, Restartable, Running, Signal, spawn
+from simulator.world.sites import visit_sites
 from swarm import api
 from swarm.host.disk import CorruptFileError, FatalDiskError, NoSpaceError
 from swarm.manager.core import effects as fx
@@ -274,6 +275,8 @@ class ManagerHost(Restartable):
             case fx.MeasureLoad():
                 answer = self.cluster.loads.measure_tasks(effect, self.store)
                 self.call_later(0.01, self.submit, answer)
+            case fx.VisitSites(visit):
+                self.call_later(0.05, self.submit, visit_sites(self.cluster, visit, self.store))
             case fx.Yield():
                 self.call_later(0.0001, self.submit, ev.Resume())
             case fx.Stop(reason):

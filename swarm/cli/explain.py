@@ -12,15 +12,24 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import failed_times, time_ago, time_left
 from swarm.cli.service.plan import replica_name, waiting_lines
 from swarm.client import Client
+from swarm.client.operations.history import describe_result, describe_role
 from swarm.client.operations.logs import read_tail, suggest_import
 from swarm.model import units
-from swarm.model.cluster.problems import describe_problem
+from swarm.model.cluster.problems import describe_problem, drop_effects
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, TASK_STATE
 from swarm.model.nodes.conditions import conditions_of
+from swarm.model.services.sites import describe_answers
+from swarm.model.stacks.releases import name_release
 
 _LOG_LINES = 5
 # Show the logs of at most this many failing replicas.
 _LOGS_MAX = 3
+_WORDS_BY_STATE = {
+    api.RELEASE_STATE_SUCCEEDED: "works",
+    api.RELEASE_STATE_IN_PROGRESS: "isn't ready",
+    api.RELEASE_STATE_FAILED: "doesn't work as deployed",
+    api.RELEASE_STATE_UNFINISHED: "is stopped",
+}
 
 
 explain = DockerGroup("explain", help="Find out why something doesn't run")
@@ -29,8 +38,26 @@ explain = DockerGroup("explain", help="Find out why something doesn't run")
 @explain.command("cluster", help="List everything that needs attention")
 @click.pass_obj
 def cluster(session: Session) -> None:
-    problems = next(session.client.cluster.watch_problems()).problems
+    problems = drop_effects(next(session.client.cluster.watch_problems()).problems)
     click.echo("\n".join(map(describe_problem, problems)) or "Nothing needs attention.")
+
+
+@explain.command("stack", help="Show whether a stack works now, and why not")
+@click.argument("name", metavar="STACK")
+@click.pass_obj
+def stack(session: Session, name: str) -> None:
+    answer = session.client.cluster.check_health(api.CheckHealthRequest(stack=name))
+    state = _WORDS_BY_STATE[answer.result.state]
+    lines = [": ".join(filter(None, [f"stack {name} {state}", answer.result.reason]))]
+    lines += [f"  {describe_answers([site])}" for site in answer.sites]
+    for view in reversed(answer.releases):
+        words = f"{describe_result(view.release)}, {describe_role(view)}"
+        lines.append(f"  {name_release(view.release)}: {words}")
+    for number, problem in enumerate(answer.problems):
+        lines += ["", describe_problem(problem)]
+        if problem.task_id and number < _LOGS_MAX:
+            lines += _last_lines(session.client, problem.task_id)
+    click.echo("\n".join(lines))
 
 
 @explain.command("service", help="Show where the tasks of a service run, and why others don't")

@@ -642,6 +642,10 @@ class Cluster(_Calls):
     def explain(self, request: api.ExplainRequest) -> api.ExplainResponse:
         return self._connection.call(lambda s: s.control.Explain, request)
 
+    def check_health(self, request: api.CheckHealthRequest) -> api.CheckHealthResponse:
+        """Say whether a stack or a service works now. Each of its domains gets a request."""
+        return self._connection.call(lambda s: s.control.CheckHealth, request)
+
     def drill(self, request: api.DrillRequest) -> Iterator[api.DrillResponse]:
         """Yield an overview, and then what each loss of nodes would break."""
         return self._connection.follow(lambda s: s.control.Drill, request, resume=False)

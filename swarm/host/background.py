@@ -2,12 +2,15 @@
 
 import asyncio
 import logging
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import aclosing
 from typing import Any, TypeVar
 
 # Yield to the event loop after this many rows (a few ms), so that Raft's heartbeats aren't late.
 _ROWS_PER_TURN = 500
+# Raft gets a turn on the event loop at least this often.
+_TURN_S = 0.003
 _Row = TypeVar("_Row")
 _Result = TypeVar("_Result")
 
@@ -87,3 +90,12 @@ async def cooperative_iter(
         yield row
         if taken % per_turn == 0:
             await asyncio.sleep(0)
+
+
+async def run_cooperatively(steps: Iterable[None]) -> None:
+    """Run all steps, and yield to the event loop every few milliseconds."""
+    turn_ends = time.monotonic() + _TURN_S
+    for _ in steps:
+        if time.monotonic() > turn_ends:
+            await asyncio.sleep(0)
+            turn_ends = time.monotonic() + _TURN_S

@@ -15,7 +15,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from itertools import islice
 from typing import TYPE_CHECKING, TypeVar
 
@@ -24,6 +24,7 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.disk_pb2_grpc import DiskNodeStub
 from swarm.api.v1.network_pb2_grpc import NetworkNodeStub
+from swarm.api.v1.site_pb2_grpc import SiteNodeStub
 from swarm.api.v1.usage_pb2_grpc import TaskNodeStub, UsageNodeStub
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.host.background import Background
@@ -32,8 +33,15 @@ from swarm.manager.core import events as ev
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.manager import Manager
 from swarm.model.calls.message_limits import clamp_message
-from swarm.model.limits import AGENT_MESSAGE_BYTES_MAX, FROM_NODE, USAGE_REPORTS_MAX
+from swarm.model.limits import (
+    AGENT_MESSAGE_BYTES_MAX,
+    FROM_NODE,
+    USAGE_REPORTS_MAX,
+    VISIT_TIMEOUT_S,
+)
 from swarm.model.networks.networks import has_networks
+from swarm.model.services.sites import Visit
+from swarm.model.units import blank_unprintable
 
 if TYPE_CHECKING:
     from swarm.api.v1.volume_pb2_grpc import VolumeNodeAsyncStub
@@ -63,6 +71,8 @@ _PROGRESS_TIMEOUT_S = 1.0
 _EXAMINE_TIMEOUT_S = 20.0
 # A node that needs longer to measure its files keeps the result for the next request.
 _DISK_TIMEOUT_S = 20.0
+# The node must have time to report that a site hasn't answered.
+_VISIT_TIMEOUT_S = VISIT_TIMEOUT_S + 2
 
 
 class Agents:
@@ -317,3 +327,22 @@ async def examine_networks(
         return report
 
     return await agents.ask(addresses, ask, _EXAMINE_TIMEOUT_S)
+
+
+async def visit_sites(agents: Agents, visit: Visit) -> list[api.SiteAnswer]:
+    """Return an answer for each of the visit's sites, even if no node can be reached."""
+    urls = visit.request.urls
+    for node_id, address in agents.addresses(visit.node_ids).items():
+        async with agents.open_channel(address, node_id) as channel:
+            with suppress(grpc.aio.AioRpcError):
+                found = await SiteNodeStub(channel).Visit(visit.request, timeout=_VISIT_TIMEOUT_S)
+                if len(found.answers) == len(urls):
+                    return [
+                        api.SiteAnswer(
+                            url=url,
+                            status=one.status,
+                            error=blank_unprintable(one.error[:_ERROR_LENGTH_MAX]),
+                        )
+                        for url, one in zip(urls, found.answers, strict=True)
+                    ]
+    return visit.answer_with_error()

@@ -35,6 +35,7 @@ from swarm.manager.storage.raft_disk import RaftDisk
 from swarm.manager.transport import RelayStream, Transport
 from swarm.manager.watches import Watches
 from swarm.model.messages import copy_with
+from swarm.model.services.sites import Visit
 
 log = logging.getLogger(__name__)
 
@@ -98,6 +99,7 @@ class Manager:
         self.metrics: Recorder | None = None
         # The owner sets this, because the nodes are reached through objects that need the manager.
         self.sample_load: Callable[[fx.MeasureLoad], Awaitable[ev.LoadMeasured]] | None = None
+        self.visit_sites: Callable[[Visit], Awaitable[list[api.SiteAnswer]]] | None = None
         # The sets of reachable Raft members from the last few timer ticks.
         self._reachable_before: deque[frozenset[int]] = deque()
         self.new_rows = NewRows()
@@ -385,6 +387,8 @@ class Manager:
                 self.disk.compact(index)
             case fx.MeasureLoad():
                 self._tasks.spawn(self._measure_load(effect))
+            case fx.VisitSites(visit):
+                self._tasks.spawn(self._visit_sites(visit))
             case fx.Yield():
                 asyncio.get_running_loop().call_soon(self.submit, ev.Resume())
             case fx.Notice(text, error):
@@ -434,6 +438,10 @@ class Manager:
     async def _measure_load(self, effect: fx.MeasureLoad) -> None:
         if self.sample_load is not None:
             self.submit(await self.sample_load(effect))
+
+    async def _visit_sites(self, visit: Visit) -> None:
+        if self.visit_sites is not None:
+            self.submit(ev.SitesVisited(visit.service_id, await self.visit_sites(visit)))
 
     async def _send_snapshot(self, message: api.Message) -> None:
         pieces = self.disk.files.read_snapshot(message.snapshot.index)

@@ -381,6 +381,9 @@ CHANNELS_MAX = 16
 CHANNEL_URL_LENGTH_MAX = 4 << 10
 # A list of problems, and a channel's row, hold at most this many.
 PROBLEMS_MAX = 1_000
+# A visit tries at most this many domains of a service, and waits this long for their answers.
+SITES_PER_SERVICE_MAX = 50
+VISIT_TIMEOUT_S = 10.0
 COMMIT_SUBJECT_LENGTH_MAX = 200
 
 FROM_USER = FieldLimits(

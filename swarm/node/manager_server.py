@@ -15,7 +15,7 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
 from swarm.host.background import Background
-from swarm.manager.agents import Agents, NodeVolumes, UsageReports, Usages
+from swarm.manager.agents import Agents, NodeVolumes, UsageReports, Usages, visit_sites
 from swarm.manager.alerts.monitor import ProblemMonitor
 from swarm.manager.alerts.notifier import Notifier
 from swarm.manager.api.authorization import check_certificates
@@ -110,6 +110,7 @@ class ManagerServer:
         agents = Agents(self.manager, self._open_node_channel)
         usages = Usages(agents)
         self.manager.sample_load = usages.sample_load
+        self.manager.visit_sites = partial(visit_sites, agents)
         self._image_nodes = ImageNodes(self.manager, agents, self._bundle, is_agent_starting)
         self._background = Background()
         dry_runner = DryRunner(self.manager)

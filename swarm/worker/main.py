@@ -54,6 +54,7 @@ from swarm.worker.api.images import ImageNode
 from swarm.worker.api.local_control import LocalControl
 from swarm.worker.api.networks import NetworkNode
 from swarm.worker.api.server import AgentServer, Service
+from swarm.worker.api.sites import SiteNode
 from swarm.worker.api.usage import TaskNode, UsageNode
 from swarm.worker.api.volumes import VolumeNode
 from swarm.worker.core import effects, events
@@ -310,6 +311,7 @@ class Process:
             DiskNode(disk),
             ImageNode(runtime, images),
             ImagePeer(runtime, images.store, guard),
+            SiteNode(),
             TaskNode(runtime),
             UsageNode(usage),
             VolumeNode(steps, sizes, rescan, guard),

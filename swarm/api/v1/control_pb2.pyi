@@ -22,6 +22,7 @@ from swarm.api.v1 import problem_pb2 as _problem_pb2
 from swarm.api.v1 import release_pb2 as _release_pb2
 from swarm.api.v1 import secret_pb2 as _secret_pb2
 from swarm.api.v1 import service_pb2 as _service_pb2
+from swarm.api.v1 import site_pb2 as _site_pb2
 from swarm.api.v1 import store_pb2 as _store_pb2
 from swarm.api.v1 import task_pb2 as _task_pb2
 from swarm.api.v1 import usage_pb2 as _usage_pb2
@@ -1703,6 +1704,70 @@ class ExplainResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ExplainResponse: _TypeAlias = ExplainResponse  # noqa: Y015
+
+@_typing.final
+class CheckHealthRequest(_message.Message):
+    """Asks whether a stack or a single service works now. Its sites get a request for this."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STACK_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    stack: _builtins.str
+    service: _builtins.str
+    def __init__(
+        self,
+        *,
+        stack: _builtins.str = ...,
+        service: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["reference", b"reference", "service", b"service", "stack", b"stack"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["reference", b"reference", "service", b"service", "stack", b"stack"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_reference: _TypeAlias = _typing.Literal["stack", "service"]  # noqa: Y015
+    _WhichOneofArgType_reference: _TypeAlias = _typing.Literal["reference", b"reference"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_reference) -> _WhichOneofReturnType_reference | None: ...
+
+Global___CheckHealthRequest: _TypeAlias = CheckHealthRequest  # noqa: Y015
+
+@_typing.final
+class CheckHealthResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RESULT_FIELD_NUMBER: _builtins.int
+    SITES_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
+    RELEASES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def result(self) -> _release_pb2.ReleaseResult:
+        """The present state, whatever result a release has stored. It has succeeded if everything works."""
+
+    @_builtins.property
+    def sites(self) -> _containers.RepeatedCompositeFieldContainer[_site_pb2.SiteAnswer]: ...
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedCompositeFieldContainer[_problem_pb2.Problem]:
+        """The worst come first. Problems that another one mentions are left out."""
+
+    @_builtins.property
+    def releases(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReleaseView]:
+        """The stack's serving releases and its newest one, as in ListReleasesResponse."""
+
+    def __init__(
+        self,
+        *,
+        result: _release_pb2.ReleaseResult | None = ...,
+        sites: _abc.Iterable[_site_pb2.SiteAnswer] | None = ...,
+        problems: _abc.Iterable[_problem_pb2.Problem] | None = ...,
+        releases: _abc.Iterable[Global___ReleaseView] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["result", b"result"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["problems", b"problems", "releases", b"releases", "result", b"result", "sites", b"sites"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckHealthResponse: _TypeAlias = CheckHealthResponse  # noqa: Y015
 
 @_typing.final
 class CreateSecretRequest(_message.Message):

@@ -197,6 +197,11 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ExplainRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ExplainResponse.FromString,
                 _registered_method=True)
+        self.CheckHealth = channel.unary_unary(
+                '/swarm.api.v1.Control/CheckHealth',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.CheckHealthRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.CheckHealthResponse.FromString,
+                _registered_method=True)
         self.Drill = channel.unary_stream(
                 '/swarm.api.v1.Control/Drill',
                 request_serializer=swarm_dot_api_dot_v1_dot_drill__pb2.DrillRequest.SerializeToString,
@@ -792,6 +797,12 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Explain(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CheckHealth(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1455,6 +1466,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.Explain,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ExplainRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ExplainResponse.SerializeToString,
+            ),
+            'CheckHealth': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckHealth,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.CheckHealthRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.CheckHealthResponse.SerializeToString,
             ),
             'Drill': grpc.unary_stream_rpc_method_handler(
                     servicer.Drill,
@@ -2677,6 +2693,33 @@ class Control:
             '/swarm.api.v1.Control/Explain',
             swarm_dot_api_dot_v1_dot_control__pb2.ExplainRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.ExplainResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckHealth(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/CheckHealth',
+            swarm_dot_api_dot_v1_dot_control__pb2.CheckHealthRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.CheckHealthResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -81,6 +81,7 @@ class ControlStub:
     ServiceHistory: _grpc.UnaryUnaryMultiCallable[_control_pb2.ServiceHistoryRequest, _control_pb2.ServiceHistoryResponse]
     Plan: _grpc.UnaryUnaryMultiCallable[_control_pb2.PlanRequest, _control_pb2.PlanResponse]
     Explain: _grpc.UnaryUnaryMultiCallable[_control_pb2.ExplainRequest, _control_pb2.ExplainResponse]
+    CheckHealth: _grpc.UnaryUnaryMultiCallable[_control_pb2.CheckHealthRequest, _control_pb2.CheckHealthResponse]
     Drill: _grpc.UnaryStreamMultiCallable[_drill_pb2.DrillRequest, _drill_pb2.DrillResponse]
     WatchProblems: _grpc.UnaryStreamMultiCallable[_problem_pb2.WatchProblemsRequest, _problem_pb2.WatchProblemsResponse]
     """Streams the list of problems, at first and whenever it changes."""
@@ -217,6 +218,7 @@ class ControlAsyncStub(ControlStub):
     ServiceHistory: _aio.UnaryUnaryMultiCallable[_control_pb2.ServiceHistoryRequest, _control_pb2.ServiceHistoryResponse]  # type: ignore[assignment]
     Plan: _aio.UnaryUnaryMultiCallable[_control_pb2.PlanRequest, _control_pb2.PlanResponse]  # type: ignore[assignment]
     Explain: _aio.UnaryUnaryMultiCallable[_control_pb2.ExplainRequest, _control_pb2.ExplainResponse]  # type: ignore[assignment]
+    CheckHealth: _aio.UnaryUnaryMultiCallable[_control_pb2.CheckHealthRequest, _control_pb2.CheckHealthResponse]  # type: ignore[assignment]
     Drill: _aio.UnaryStreamMultiCallable[_drill_pb2.DrillRequest, _drill_pb2.DrillResponse]  # type: ignore[assignment]
     WatchProblems: _aio.UnaryStreamMultiCallable[_problem_pb2.WatchProblemsRequest, _problem_pb2.WatchProblemsResponse]  # type: ignore[assignment]
     """Streams the list of problems, at first and whenever it changes."""
@@ -530,6 +532,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.ExplainRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.ExplainResponse, _abc.Awaitable[_control_pb2.ExplainResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def CheckHealth(
+        self,
+        request: _control_pb2.CheckHealthRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.CheckHealthResponse, _abc.Awaitable[_control_pb2.CheckHealthResponse]]: ...
 
     @_abc_1.abstractmethod
     def Drill(

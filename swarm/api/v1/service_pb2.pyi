@@ -9,6 +9,7 @@ from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import network_pb2 as _network_pb2
+from swarm.api.v1 import site_pb2 as _site_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -1651,6 +1652,7 @@ class Service(_message.Message):
     SCALED_REPLICAS_FIELD_NUMBER: _builtins.int
     SCALING_REASON_FIELD_NUMBER: _builtins.int
     NEEDS_MORE_REPLICAS_FIELD_NUMBER: _builtins.int
+    SITE_FAILURE_FIELD_NUMBER: _builtins.int
     NODE_ID_BY_PATH_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
@@ -1739,6 +1741,10 @@ class Service(_message.Message):
         """The fixed addresses in the spec. Nobody else gets them, even while the service has no task."""
 
     @_builtins.property
+    def site_failure(self) -> _site_pb2.SiteFailure:
+        """Set while one of the service's domains is down for visitors."""
+
+    @_builtins.property
     def node_id_by_path(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Maps each path in its tasks' `found_paths` to the first node that has reported it."""
 
@@ -1771,11 +1777,12 @@ class Service(_message.Message):
         scaled_replicas: _builtins.int = ...,
         scaling_reason: _builtins.str = ...,
         needs_more_replicas: _builtins.bool = ...,
+        site_failure: _site_pb2.SiteFailure | None = ...,
         node_id_by_path: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "run", b"run", "schedule", b"schedule", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "run", b"run", "schedule", b"schedule", "site_failure", b"site_failure", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "site_failure", b"site_failure", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -129,6 +129,7 @@ class DeploymentDisplay(Observer):
             with explain_interrupt(f"stack ps {self._stack}"):
                 progress_by_name = wait_for_deployment(
                     self._client,
+                    self._stack,
                     [spec.annotations.name for spec in specs],
                     changes,
                     self,
@@ -180,6 +181,11 @@ class DeploymentDisplay(Observer):
                 if name in fitting
             ]
         )
+
+    def on_waiting(self, reason: str) -> None:
+        if (self._stack, reason) not in self._logged:
+            self._logged.add((self._stack, reason))
+            self.on_step(f"{self._stack}: waiting, because {reason}")
 
     def _log_steps(self, progress_by_name: Mapping[str, Convergence]) -> None:
         names_by_text: dict[str, list[str]] = {}

@@ -29,6 +29,7 @@ from swarm.client.endpoints import SshAddress, parse_ssh_address, user_config_di
 from swarm.client.machines import admission, software, upgrades
 from swarm.client.machines.machine import SSH_LABEL, Machine
 from swarm.client.machines.upgrades import is_outdated, is_up, name_of, version_of
+from swarm.client.operations.health import list_broken_stacks
 from swarm.client.tokens import cluster_id_of
 from swarm.model.units import join_names
 
@@ -108,6 +109,7 @@ class _Upgrade:
         # This has the nodes that are yet to be upgraded.
         self._machine_by_node_id: dict[str, Machine] = {}
         self._name_width = 0
+        self._broken_stacks: dict[str, str] = {}
 
     def reach_managers(self, *, may_repair: bool) -> None:
         """Raise SwarmError unless the managers answer.
@@ -227,6 +229,11 @@ class _Upgrade:
         stop_at(problems, "No node was restarted. Fix that, and run this command again.")
 
     def switch_nodes(self, unlock_key: str) -> None:
+        self._broken_stacks = list_broken_stacks(self._client)
+        print_warnings(
+            f"The upgrade won't check stack {name}, which doesn't work already: {why}."
+            for name, why in self._broken_stacks.items()
+        )
         while True:
             # The leader may have changed, or another manager may have failed.
             nodes = upgrades.sort_nodes(self._client.nodes.list())
@@ -265,6 +272,13 @@ class _Upgrade:
                 f"{broken} failed after the restart. See `swarmctl node ps {machine.name}`. "
                 "Make sure that this version isn't the cause, because the next run continues."
             )
+        wait_for(machine, self._find_broken_stack)
+
+    def _find_broken_stack(self) -> str:
+        """Name a stack that doesn't work, although it did when the upgrade began."""
+        found = list_broken_stacks(self._client).items()
+        new = (f"stack {name} ({why})" for name, why in found if name not in self._broken_stacks)
+        return next(new, "")
 
     def print_node(self, view: api.NodeView, status: str) -> None:
         change = f"{version_of(view)} -> {self.version}"

@@ -1,5 +1,6 @@
 """Show the progress of services until they have converged."""
 
+import math
 import shutil
 import sys
 from collections.abc import Collection, Generator, Mapping
@@ -16,9 +17,11 @@ from swarm.client import Client
 from swarm.client.operations.convergence import check_stopped, wait_for_service
 from swarm.client.operations.deployment_monitor import describe_halted_update
 from swarm.client.operations.domains import wait_for_certificates
+from swarm.client.operations.health import wait_until_working
 from swarm.client.operations.progress import Convergence
 from swarm.model.services.modes import is_scaled_to_zero
-from swarm.model.services.updates import is_rolling_back
+from swarm.model.services.updates import has_canary, is_rolling_back
+from swarm.model.traefik.addresses import list_sites
 from swarm.model.traefik.short_form import list_certified
 
 
@@ -41,6 +44,9 @@ def report_change(
     warn_of_unused_timeout(timeout_ns, detach=flags["detach"])
     if not flags["detach"]:
         show_progress(client, view, name, quiet=quiet, timeout_ns=timeout_ns, scaling=scaling)
+        if list_sites(view.spec) and not (scaling or has_canary(view.service)):
+            request = api.CheckHealthRequest(service=view.service.id)
+            wait_until_working(client, request, wait_limit_s(timeout_ns) or math.inf)
         awaited = [domain for domain in list_certified(view.spec) if domain in domains]
         show_certificates(client, awaited, quiet=quiet, timeout_ns=timeout_ns)
     elif scaling:

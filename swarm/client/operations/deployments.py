@@ -5,6 +5,8 @@ See docs/design/deployments.md.
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -14,6 +16,7 @@ from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.convergence import wait_for_removal, wait_for_services
 from swarm.client.operations.domains import wait_for_certificates
+from swarm.client.operations.health import wait_until_working
 from swarm.client.operations.images import has_image
 from swarm.client.operations.imports import import_files
 from swarm.client.operations.local_disk import read_commit
@@ -38,8 +41,10 @@ from swarm.compose.persistent_paths import Import
 from swarm.compose.project import Note
 from swarm.compose.project_files import ProjectFiles
 from swarm.compose.stack import Build, Stack
+from swarm.model.cluster.problems import describe_problem
 from swarm.model.messages import copy_with
 from swarm.model.networks.ports import is_server
+from swarm.model.services.updates import has_canary
 from swarm.model.units import join_names
 
 
@@ -88,6 +93,9 @@ class Observer:
 
     def on_progress(self, progress_by_name: Mapping[str, Convergence]) -> None:
         """Receive the services' progress, each time that it may have changed."""
+
+    def on_waiting(self, reason: str) -> None:
+        """Receive the reason why the stack doesn't work yet, although its services are up."""
 
 
 _DEFAULTS, _NOBODY = DeployOptions(), Observer()
@@ -157,6 +165,7 @@ def plan_stack(
 
 def wait_for_deployment(
     client: Client,
+    stack: str,
     names: Sequence[str],
     changes: Sequence[api.StackChange],
     observer: Observer = _NOBODY,
@@ -168,9 +177,10 @@ def wait_for_deployment(
     """Wait until a deployment or a rollback works, and return the progress of its services.
 
     `names` are the services that it was asked for, and `changes` its answer. Raise SwarmError as
-    soon as a service fails, or after `timeout_s`. The certificates for `domains` get two more
-    minutes. `Criteria` describes `forgives_broken_checks`.
+    soon as one of the stack's services or sites fails, or after `timeout_s`. The certificates for
+    `domains` get two more minutes. `Criteria` describes `forgives_broken_checks`.
     """
+    deadline = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
     changed = [change for change in changes if change.table == api.TABLE_SERVICE]
     # An unchanged service may still show the rollback that ended an earlier deployment.
     unchanged = set(names) - {one.name for one in changed if one.action == api.STACK_ACTION_UPDATED}
@@ -183,6 +193,12 @@ def wait_for_deployment(
         on_progress=observer.on_progress,
     )
     wait_for_removal(client, [one.id for one in changed if one.action == api.STACK_ACTION_REMOVED])
+    views = services_of(client, stack)
+    # A release with a canary has no result until somebody promotes or aborts it.
+    if views and not any(has_canary(view.service) for view in views):
+        request, left_s = api.CheckHealthRequest(stack=stack), deadline - time.monotonic()
+        problems = wait_until_working(client, request, left_s, observer.on_waiting).problems
+        observer.on_warnings([describe_problem(one) for one in problems if not one.is_warning])
     list(wait_for_certificates(client, domains, timeout_s, observer.on_step))
     return progress_by_name
 

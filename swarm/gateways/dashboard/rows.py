@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from swarm import api
-from swarm.client.operations.history import describe_result, find_differences
+from swarm.client.operations.history import describe_result, describe_role, find_differences
 from swarm.client.operations.plans import VERB_BY_ACTION
 from swarm.model.cluster.users import describe_rights, role_name
 from swarm.model.docker.enum_names import (
@@ -43,6 +43,7 @@ from swarm.model.services.updates import (
     has_canary,
     writes_data,
 )
+from swarm.model.stacks.releases import name_commit
 from swarm.model.stacks.stacks import SERVICE_LABEL, stack_of, stack_of_annotations, stack_of_name
 from swarm.model.traefik.addresses import describe_certificate, find_urls, is_of_certificates
 from swarm.model.units import NS_PER_MS, ellipsis
@@ -271,6 +272,9 @@ def release_row(view: api.ReleaseView) -> Json:
         "result": describe_result(release),
         "reason": release.result.reason,
         "rollbackTo": release.rollback_to,
+        "commit": name_commit(release.commit),
+        "role": describe_role(view),
+        "isServing": view.is_serving,
         "changes": changes,
     }
 

@@ -5,7 +5,7 @@ import logging
 import time
 
 from swarm import api
-from swarm.host.background import Background
+from swarm.host.background import Background, run_cooperatively
 from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.dry_runner import DryRunner
@@ -13,8 +13,6 @@ from swarm.manager.manager import Manager
 
 log = logging.getLogger(__name__)
 
-# Raft gets a turn on the event loop at least this often.
-_TURN_S = 0.003
 # Drills that nobody has typed take at most a hundredth of the time.
 _DRILL_PAUSE_FACTOR = 100
 _DRILL_PAUSE_MIN_S = 5.0
@@ -37,11 +35,7 @@ class ProblemMonitor:
     async def list_problems(self) -> list[api.Problem]:
         """Return the problems in this manager's store, worst first. This needs no leader."""
         async with self._lock:
-            turn_ends = time.monotonic() + _TURN_S
-            for _ in self._tracker.refresh(self._manager.store, time.time_ns()):
-                if time.monotonic() > turn_ends:
-                    await asyncio.sleep(0)
-                    turn_ends = time.monotonic() + _TURN_S
+            await run_cooperatively(self._tracker.refresh(self._manager.store, time.time_ns()))
             return self._tracker.list_problems()
 
     def get_drill(self) -> api.DrillResponse | None:

@@ -1,10 +1,13 @@
-"""Control API methods for problems and notification channels. A channel's URL is never returned."""
+"""Control API methods for health, problems and channels. A channel's URL is never returned."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from swarm import api
+from swarm.host.background import run_cooperatively
+from swarm.manager.agents import Agents, visit_sites
 from swarm.manager.alerts.monitor import ProblemMonitor
 from swarm.manager.alerts.sender import check_url, send_message
 from swarm.manager.api.callers import CallContext
@@ -12,6 +15,7 @@ from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.alerts.problems import DRILL, kind_of
 from swarm.manager.core.controlapi import channels, resolve
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
+from swarm.manager.core.planning.health_check import HealthCheck
 from swarm.manager.core.store import redacted
 from swarm.model.limits import PROBLEMS_MAX
 
@@ -22,6 +26,16 @@ _WATCH_PERIOD_S = 0.5
 @dataclass
 class ProblemMethods(ControlRequests):
     problems: ProblemMonitor
+    agents: Agents
+
+    async def CheckHealth(
+        self, request: api.CheckHealthRequest, context: CallContext
+    ) -> api.CheckHealthResponse:
+        await self.read(context)
+        check = HealthCheck(self.store, request, time.time_ns())
+        await run_cooperatively(check.examine_tasks())
+        visits = (visit_sites(self.agents, visit) for visit in check.judgement.visits)
+        return check.conclude([one for answers in await asyncio.gather(*visits) for one in answers])
 
     async def WatchProblems(
         self, request: api.WatchProblemsRequest, context: CallContext

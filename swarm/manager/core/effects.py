@@ -9,6 +9,7 @@ from typing import Any
 
 from swarm import api
 from swarm.manager.core.store import StoreChange
+from swarm.model.services.sites import Visit
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +162,13 @@ class MeasureLoad:
 
 
 @dataclass(frozen=True, slots=True)
+class VisitSites:
+    """Have a node send a request to each site of a service. The reply is `SitesVisited`."""
+
+    visit: Visit
+
+
+@dataclass(frozen=True, slots=True)
 class Yield:
     """Request a `Resume` event after the event loop has handled other work."""
 
@@ -188,6 +196,7 @@ Effect = (
     | MembersChanged
     | RoleChanged
     | MeasureLoad
+    | VisitSites
     | Notice
     | Yield
     | Stop

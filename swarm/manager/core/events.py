@@ -152,6 +152,14 @@ class LoadMeasured:
     usages: Sequence[api.TaskUsage]
 
 
+@dataclass(frozen=True, slots=True)
+class SitesVisited:
+    """`VisitSites` has ended, with an answer for each site."""
+
+    service_id: str
+    answers: Sequence[api.SiteAnswer]
+
+
 # These events carry external input, so an error in handling one must not crash the manager.
 Request = (
     Propose
@@ -162,6 +170,7 @@ Request = (
     | SessionClosed
     | JoinRaft
     | LoadMeasured
+    | SitesVisited
 )
 # An exception while handling a Raft event ends the process, as Raft's state may be corrupt.
 RaftEvent = (

@@ -215,6 +215,9 @@ class ManagerCore:
             case ev.LoadMeasured():
                 if self._leadership is not None:
                     self._leadership.record_load(event)
+            case ev.SitesVisited():
+                if self._leadership is not None:
+                    self._leadership.record_visit(event)
             case ev.JoinRaft() if self._leadership is not None:
                 self._leadership.add_learner(event, now_ns, out)
             case ev.JoinRaft():

@@ -1,5 +1,7 @@
 """Show a problem in the same way in messages and in swarmctl."""
 
+from collections.abc import Sequence
+
 from swarm import api
 
 
@@ -7,3 +9,9 @@ def describe_problem(problem: api.Problem) -> str:
     """Return a line such as "Node n2: This node went down."."""
     name = "" if problem.subject == "cluster" else f" {problem.name}"
     return f"{problem.subject.capitalize()}{name}: {problem.text}"
+
+
+def drop_effects(problems: Sequence[api.Problem]) -> list[api.Problem]:
+    """Leave out each problem whose cause is in the list, because the cause mentions it."""
+    ids = {problem.id for problem in problems}
+    return [problem for problem in problems if problem.cause_id not in ids]

@@ -30,6 +30,7 @@ _ACTION_BY_METHOD = {
     "RemoveStolenNode": "node rm --stolen",
     "RotateRoot": "ca --rotate",
     "SendArchive": "volume create --from",
+    "CheckHealth": "explain stack",
     "ServiceHistory": "service history",
     "ServiceLogs": "service logs",
     "StackHistory": "stack history",

@@ -208,9 +208,9 @@ def _overriding_phase(criteria: Criteria) -> Phase | None:
 
 def _runs_nowhere(criteria: Criteria, replicas: Sequence[Replica]) -> bool:
     """Return True if no node has a global service's newest spec, although one should."""
-    # Constraints that match no node are meant for nodes that get their labels later.
-    is_for_later = criteria.view.constraints_unmet and not criteria.must_complete
-    if is_for_later or not is_per_node(criteria.view.spec):
+    # Constraints that match no node may be meant for nodes that get their labels later.
+    is_needed = criteria.must_complete or is_server(criteria.view.spec)
+    if (criteria.view.constraints_unmet and not is_needed) or not is_per_node(criteria.view.spec):
         return False
     return all(criteria.is_left_as_is(replica.task) for replica in replicas)
 

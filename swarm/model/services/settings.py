@@ -31,6 +31,7 @@ _WINDOW_NS_MAX = 24 * 3600 * NS_PER_SECOND
 # A longer pause is an outage, and a dump is then the better choice.
 _PAUSE_NS_MAX = 600 * NS_PER_SECOND
 _TARGET_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,63}")
+_SITE_PATH = re.compile(r"/[-\w./~%?&=]{0,200}", re.ASCII)
 _KEEP_RULE = re.compile(r"(last|hourly|daily|weekly|monthly|yearly)=([1-9][0-9]{0,3})")
 
 
@@ -129,6 +130,12 @@ def _parse_keep(text: str) -> dict[str, int]:
     return counts
 
 
+def _parse_site_path(text: str) -> str:
+    if text != NO_SITE_CHECK and not _SITE_PATH.fullmatch(text):
+        raise ValueError("it must be off, or a path that begins with a slash")
+    return text
+
+
 def _parse_pause_ns(text: str) -> int:
     pause_ns = _parse_delay_ns(text)
     if pause_ns > _PAUSE_NS_MAX:
@@ -170,6 +177,9 @@ AUTOSCALE_MAX = Setting("swarm.autoscale.max", "", _parse_replicas, "10", ("repl
 AUTOSCALE_DOWN_AFTER = Setting(
     "swarm.autoscale.down-after", "5m", _parse_window_ns, modes=("replicated",)
 )
+# The path that is asked for on each of the service's domains, or NO_SITE_CHECK.
+SITE_CHECK = Setting("swarm.site.check", "/", _parse_site_path, "/healthz")
+NO_SITE_CHECK = "off"
 # Without this label, the cluster's setting says whether the service's data fails over.
 FAILOVER = Setting("swarm.failover", AUTO, _one_of(*MODES), "manual")
 # The target that gets the service's local volumes in place of the default target, or NO_BACKUP.
@@ -202,6 +212,7 @@ _SETTINGS: tuple[Setting[Any], ...] = (
     AUTOSCALE_MIN,
     AUTOSCALE_MAX,
     AUTOSCALE_DOWN_AFTER,
+    SITE_CHECK,
     FAILOVER,
     BACKUP,
     BACKUP_FOLDERS,

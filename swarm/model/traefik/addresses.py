@@ -10,9 +10,11 @@ from itertools import islice
 from swarm import api
 from swarm.model.docker import certificate_configs
 from swarm.model.docker.json_values import Json
+from swarm.model.limits import SITES_PER_SERVICE_MAX
 from swarm.model.networks.ports import uses_traefik
+from swarm.model.services.settings import NO_SITE_CHECK, SITE_CHECK
 from swarm.model.traefik.labels import ROUTER, TLS_ENTRY_POINTS, read_labels
-from swarm.model.traefik.rules import PATH_END
+from swarm.model.traefik.rules import PATH_END, Match
 
 # The page has no room for more, and a label can name thousands.
 _URLS_MAX = 20
@@ -25,18 +27,38 @@ _STATUS = re.compile(r"(?:Valid until ([-\d]{10} [:\d]{8}) UTC\. ?)?(.*)", re.DO
 
 def find_urls(labels: Mapping[str, str]) -> list[str]:
     """Return the URLs that a service's labels ask Traefik to serve."""
-    routers = (one for one in read_labels(labels, "") if one.kind == ROUTER)
     scheme_by_place: dict[str, str] = {}
-    for router in islice(routers, _URLS_MAX) if uses_traefik(labels) else ():
+    for scheme, match in _find_routes(labels):
+        path = match.prefix.rstrip(f"/{PATH_END}")
+        place = match.host + (path if _PATH.fullmatch(path) else "")
+        scheme_by_place.setdefault(place, scheme)
+    return [f"{scheme}://{place}" for place, scheme in scheme_by_place.items()][:_URLS_MAX]
+
+
+def list_sites(spec: api.ServiceSpec) -> list[str]:
+    """Return one URL for each of the service's domains, with which a visit tries that domain."""
+    wanted, url_by_host = SITE_CHECK.value_in(spec), dict[str, str]()
+    routes = () if wanted == NO_SITE_CHECK else _find_routes(spec.annotations.labels)
+    for scheme, match in sorted(routes, key=lambda route: len(route[1].prefix)):
+        own = match.prefix.removesuffix(PATH_END)
+        # A visit can't meet a rule's other conditions, such as a header.
+        if _PATH.fullmatch(own) and not (match.is_partial or own.startswith(match.excluded)):
+            path = wanted if SITE_CHECK.label in spec.annotations.labels else own
+            url_by_host.setdefault(match.host, f"{scheme}://{match.host}{path}")
+    return sorted(url_by_host.values())[:SITES_PER_SERVICE_MAX]
+
+
+def _find_routes(labels: Mapping[str, str]) -> list[tuple[str, Match]]:
+    """Return the scheme and the match of each rule for one host, those with TLS first."""
+    routers = (one for one in read_labels(labels, "") if one.kind == ROUTER)
+    routes: list[tuple[str, Match]] = []
+    for router in islice(routers, SITES_PER_SERVICE_MAX) if uses_traefik(labels) else ():
         has_tls = any(k.startswith("tls") and v != "false" for k, v in router.options.items())
         has_tls = has_tls or not TLS_ENTRY_POINTS.isdisjoint(router.list_option("entrypoints"))
-        for match in router.matches:
-            path = match.prefix.rstrip(f"/{PATH_END}")
-            place = match.host + (path if _PATH.fullmatch(path) else "")
-            # Many stacks have a second router that only redirects to HTTPS.
-            if _HOST.fullmatch(match.host) and (has_tls or place not in scheme_by_place):
-                scheme_by_place[place] = "https" if has_tls else "http"
-    return [f"{scheme}://{place}" for place, scheme in scheme_by_place.items()][:_URLS_MAX]
+        matches = (match for match in router.matches if _HOST.fullmatch(match.host))
+        routes += (("https" if has_tls else "http", match) for match in matches)
+    # Many stacks have a second router that only redirects to HTTPS.
+    return sorted(routes, key=lambda route: route[0] == "http")
 
 
 def is_of_certificates(annotations: api.Annotations) -> bool:

@@ -4,6 +4,10 @@ import re
 
 PUBLIC_NETWORK = "traefik-public"
 CERTIFICATES_NETWORK = "traefik-certificates"
+# Traefik's own 404 looks like an application's. So if a request with this user agent matches no
+# route, deploy/traefik.yml answers it with this header.
+VISIT_USER_AGENT = "swarm-site-check"
+NO_ROUTE_HEADER = "Swarm-No-Route"
 
 # gateways/certificates/domains.py has the same pattern, because its image lacks this package.
 _DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"

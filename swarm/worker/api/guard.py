@@ -56,6 +56,7 @@ _RULE_BY_METHOD: Final = {
     "/swarm.api.v1.ImagePeer/SavePulled": _NODE_WITH_TICKET,
     "/swarm.api.v1.ImagePeer/WatchPieces": _NODE_WITH_TICKET,
     "/swarm.api.v1.NetworkNode/Examine": _ANY_MANAGER,
+    "/swarm.api.v1.SiteNode/Visit": _ANY_MANAGER,
     "/swarm.api.v1.TaskNode/Measure": _ANY_MANAGER,
     "/swarm.api.v1.UsageNode/Report": _ANY_MANAGER,
     "/swarm.api.v1.VolumeNode/DumpBackup": _OWN_MANAGER,

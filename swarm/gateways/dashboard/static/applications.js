@@ -55,6 +55,19 @@ export function statusOf(/** @type {Service[]} */ services) {
     ? `${listWords(clauses, SERVICES_NAMED)}.`
     : (!running && services.length === 1 && services[0].schedule) ||
       `${count(running, "task")} ${running === 1 ? "is" : "are"} running.`;
+  const broken = services.filter((one) => healthOfService(one).isSiteDown);
+  if (broken.length) {
+    const sites = listWords(
+      broken.flatMap((one) => specOfService(one).urls),
+      SERVICES_NAMED,
+    );
+    const isPartly = services.some((one) => specOfService(one).urls.length && !broken.includes(one));
+    return {
+      level: "bad",
+      word: isPartly ? "Partly down" : "Down",
+      text: `Visitors get errors from ${sites}.`,
+    };
+  }
   // A service that waits for a broken one won't start by itself.
   const isBad = (service) => healthOfService(service).level === "bad";
   // Visitors reach only the services with an address. A database that runs is of no use to them.

@@ -25,7 +25,7 @@ import {
  * @typedef {{level: Level, text: string}} Health
  * @typedef {{key: string, current: Task, tasks: Task[]}} Slot Newest task first.
  * @typedef {Health & {running: number, desired: number, shouldRun: boolean, serves: boolean, slots: Slot[], failure?: Task,
- *   remark?: string}} ServiceHealth
+ *   isSiteDown: boolean, remark?: string}} ServiceHealth
  */
 
 /** Sorting by these numbers puts problems first. */
@@ -83,6 +83,7 @@ function examineService(service) {
     desired,
     shouldRun: isWanted && !hasEnded && !spec.mode.endsWith("job"),
     serves: wanted.some((task) => isRunning(task) && !task.isUnhealthy),
+    isSiteDown: problems.some((problem) => problem.id.startsWith("site:")),
     slots,
     failure: cluster.tasks.get(worst?.taskId ?? ""),
   };

@@ -45,6 +45,7 @@ from swarm.model.services.health import (
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.schedules import describe_failed_run, describe_left_out, is_idle
 from swarm.model.services.settings import BACKUP_FOLDERS, SHARED_VOLUMES
+from swarm.model.services.sites import describe_answers
 from swarm.model.services.tasks import (
     is_desired_running,
     is_terminal,
@@ -75,6 +76,8 @@ from swarm.model.units import (
 NODE_ALERT_DELAY_NS = NS_PER_MINUTE
 # This leaves time to pull an image, or to replace the tasks of a node that is down.
 SERVICE_ALERT_DELAY_NS = 2 * NS_PER_MINUTE
+# With the minute between two visits, a site's message still arrives within two minutes.
+SITE_ALERT_DELAY_NS = 30 * NS_PER_SECOND
 # A drill's finding may be gone once a deployment has ended and its images are copied.
 _DRILL_ALERT_DELAY_NS = 10 * NS_PER_MINUTE
 _EXPIRY_WARNING_NS = 14 * 24 * NS_PER_HOUR
@@ -84,7 +87,7 @@ _TRANSFER_ALERT_DELAY_NS = 6 * NS_PER_HOUR
 _UPGRADE_ALERT_DELAY_NS = NS_PER_HOUR
 _ERROR_WIDTH_MAX = 300
 # The ids of these kinds of problems start with these words.
-TASKS, DRILL = "tasks", "drill"
+TASKS, UPDATE, SITE, DRILL = "tasks", "update", "site", "drill"
 
 
 def problems_of_node(view: View, node: api.Node) -> list[api.Problem]:
@@ -246,12 +249,14 @@ def _examine_tokens(view: View, now_ns: int) -> Iterator[api.Problem]:
 
 
 def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[api.Problem]:
+    if service.site_failure.answers:
+        yield _describe_site(view, service)
     if service.HasField("quarantine"):
         yield _problem("quarantine", f"This service is {service.quarantine.reason}")
         return
     if is_paused(service) or _was_rolled_back_automatically(view, service):
         make = _problem if is_paused(service) else _warning
-        problem = make("update", f"Status of the last update: {service.update.message}")
+        problem = make(UPDATE, f"Status of the last update: {service.update.message}")
         # A rollback that pauses has the start time of its update, and is news too.
         problem.episode = service.update.started_at_ns + is_paused(service)
         blamed = last_of_update(service, view.tasks_of_service(service.id))
@@ -267,6 +272,17 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
         yield _warning("autoscale", describe_autoscaling(service), SERVICE_ALERT_DELAY_NS)
     if (problem := _examine_tasks(view, service, now_ns)) is not None:
         yield problem
+
+
+def _describe_site(view: View, service: api.Service) -> api.Problem:
+    failure = service.site_failure
+    problem = _problem(
+        SITE, describe_answers(failure.answers), SITE_ALERT_DELAY_NS, failure.since_ns
+    )
+    # If the proxy itself has failed, the application's log says nothing.
+    if failure.answers[0].status:
+        problem.task_id = next((task.id for task in reversed(view.running_tasks(service.id))), "")
+    return problem
 
 
 def _was_rolled_back_automatically(view: View, service: api.Service) -> bool:

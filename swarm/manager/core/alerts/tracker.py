@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
 from swarm import api
 from swarm.manager.core.alerts import problems
+from swarm.manager.core.alerts.causes import describe_releases, link_causes
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.policy import is_reconfigured
 from swarm.manager.core.datasets.standbys import on_standby
 from swarm.manager.core.orchestrator.health_criteria import is_global_without_tasks
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.store import Store, StoreChange, View, is_down
+from swarm.model.messages import copy_with
 from swarm.model.stacks.stacks import project_of
 from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
@@ -28,13 +31,17 @@ _DRILL: _Subject = (api.TABLE_UNSPECIFIED, "")
 class ProblemTracker:
     def __init__(self) -> None:
         self._problems_by_subject: dict[_Subject, list[api.Problem]] = {}
+        # These copies have their causes, and replace the services' problems in the list.
+        self._linked_by_stack: dict[str, list[api.Problem]] = {}
         self._dirty: dict[_Subject, None] = {}
+        self._dirty_stacks: dict[str, None] = {}
         self._store_version: int | None = None
         self._rechecked_at_ns = 0
 
     def list_problems(self) -> list[api.Problem]:
         """Return the problems as of the last refresh, worst first."""
-        found = (problem for each in self._problems_by_subject.values() for problem in each)
+        linked = {p.id: p for each in self._linked_by_stack.values() for p in each}
+        found = (linked.get(p.id, p) for each in self._problems_by_subject.values() for p in each)
         return sorted(found, key=lambda p: (p.is_warning, p.subject, p.name, p.id))
 
     def refresh(self, store: Store, now_ns: int) -> Iterator[None]:
@@ -64,6 +71,9 @@ class ProblemTracker:
                 self._problems_by_subject[subject] = []
             del self._dirty[subject]
             yield
+        for stack in list(self._dirty_stacks):
+            self._link_stack(store, stack, now_ns)
+            yield
 
     def record_drill(self, view: View, losses: Iterable[api.Loss], now_ns: int) -> None:
         self._record(_DRILL, problems.problems_of_drill(view, losses), now_ns)
@@ -71,8 +81,21 @@ class ProblemTracker:
     def _mark_dirty(self, subjects: Iterable[_Subject]) -> None:
         self._dirty.update(dict.fromkeys(subjects))
 
+    def _link_stack(self, view: View, stack: str, now_ns: int) -> None:
+        del self._dirty_stacks[stack]
+        self._linked_by_stack.pop(stack, None)
+        subjects = ((api.TABLE_SERVICE, row.id) for row in view.services_of_stack(stack))
+        found = [copy_with(p) for one in subjects for p in self._problems_by_subject.get(one, ())]
+        # One bad object must not hide the problems, which are then listed without their causes.
+        with suppress(Exception):
+            for problem in link_causes(view, stack, found):
+                problem.text = " ".join([problem.text, *describe_releases(view, stack, now_ns)])
+                self._linked_by_stack[stack] = found
+
     def _record(self, subject: _Subject, found: list[api.Problem], now_ns: int) -> None:
         old = self._problems_by_subject.pop(subject, ())
+        if subject[0] == api.TABLE_SERVICE:
+            self._dirty_stacks |= {p.stack: None for p in (*old, *found) if p.stack}
         since_by_id = {problem.id: problem.since_ns for problem in old}
         for problem in found:
             # Count from the first sight if the store has no start time, or one in the future.

@@ -1,4 +1,4 @@
-"""Judge whether a stack's release has succeeded, by the services and tasks in the store."""
+"""Judge whether a stack's release has succeeded, by its services, tasks and sites."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from dataclasses import replace
 from swarm import api
 from swarm.manager.core.allocator.revision import run_the_same
 from swarm.manager.core.orchestrator.health_criteria import criteria_of
+from swarm.manager.core.orchestrator.visits import plan_visit
 from swarm.manager.core.store import View
 from swarm.model.messages import copy_with
 from swarm.model.services.health import (
@@ -22,6 +23,7 @@ from swarm.model.services.health import (
 from swarm.model.services.modes import is_job, is_scaled_to_zero
 from swarm.model.services.schedules import is_scheduled
 from swarm.model.services.settings import has_schedule
+from swarm.model.services.sites import Visit, describe_answers, tolerated_ns
 from swarm.model.services.tasks import SlotKey, slot_key, why_ended
 from swarm.model.services.updates import awaited_to_complete, has_canary
 from swarm.model.units import blank_unprintable, ellipsis
@@ -53,21 +55,28 @@ def result_of(view: View, release: api.Release, now_ns: int) -> api.ReleaseResul
     judgement = Judgement(release, now_ns)
     for _ in judgement.examine_tasks(view):
         pass
-    return judgement.result
+    # The leader stores the success as soon as its visits have proved it.
+    is_unproved = judgement.result == _SUCCEEDED and judgement.visits
+    return _in_progress("its sites haven't answered yet") if is_unproved else judgement.result
 
 
 class Judgement:
-    """A release's present result, and the time at which its last trial ends."""
+    """A release's present result, and the time at which its last trial ends.
+
+    Sites count as working unless a failure is stored. `visits` would show whether they do.
+    """
 
     def __init__(self, release: api.Release, now_ns: int) -> None:
         self.release, self.now_ns = release, now_ns
         self.result, self.trial_ends_ns = _SUCCEEDED, 0
         # The name of the first service that was found not to have succeeded.
         self.blocker = ""
+        self.visits: list[Visit] = []
 
     def examine_tasks(self, view: View, first: str = "") -> Iterator[None]:
         """Find the result, starting with the service named `first`. Yield after each task."""
-        specs, released_ns = specs_of(view, self.release), self.release.meta.created_at_ns
+        specs, changed_ns = specs_of(view, self.release), self.release.meta.created_at_ns
+        failures: list[api.SiteFailure] = []
         if specs and all(map(is_scaled_to_zero, specs.values())):
             # `compose create` proves nothing, and a rollback to its release would stop the stack.
             self.result = _STARTED_NOTHING
@@ -76,8 +85,7 @@ class Judgement:
             if service is None or released is None or is_scaled_to_zero(released):
                 continue
             criteria = criteria_of(view, service, self.now_ns)
-            # Like its deployment, a release ignores the health checks of the tasks that it keeps.
-            criteria = replace(criteria, checked_since_ns=released_ns, forgives_broken_checks=True)
+            criteria = replace(criteria, forgives_broken_checks=True)
             replica_by_slot: dict[SlotKey, Replica] = {}
             for key in map(slot_key, list(view.tasks_of_service(service.id))):
                 if key not in replica_by_slot and (tasks := list(view.tasks_of_slot(*key))):
@@ -88,7 +96,17 @@ class Judgement:
             result = _describe_health(criteria, health, released)
             if result != _SUCCEEDED:
                 self.blocker = self.blocker or entry.name
-            self.result = min(self.result, result, key=lambda one: _WORST_FIRST.index(one.state))
+            self.result = _worse(self.result, result)
+            changed_ns = max(changed_ns, service.update.completed_at_ns)
+            if visit := plan_visit(view, service):
+                self.visits.append(visit)
+                failures += [service.site_failure] if service.site_failure.answers else []
+                changed_ns = max([changed_ns, *(one.task.running_at_ns for one in health.replicas)])
+        # A site may be down only because a service isn't ready, so the sites come last.
+        for failure in failures if self.result == _SUCCEEDED else ():
+            is_late = self.now_ns - max(failure.since_ns, changed_ns) >= tolerated_ns(failure)
+            reason = describe_answers(failure.answers)
+            self.result = _worse(self.result, (_failed if is_late else _in_progress)(reason))
 
 
 def specs_of(view: View, release: api.Release) -> dict[str, api.ServiceSpec]:
@@ -143,6 +161,10 @@ def _describe_health(
         return _in_progress(f"the canary of {name} isn't promoted")
     starting = "{} hasn't completed" if criteria.must_complete else "{} isn't ready"
     return _in_progress(_PROGRESS_BY_PHASE.get(phase, starting).format(name))
+
+
+def _worse(one: api.ReleaseResult, other: api.ReleaseResult) -> api.ReleaseResult:
+    return min(one, other, key=lambda result: _WORST_FIRST.index(result.state))
 
 
 def _failed(reason: str) -> api.ReleaseResult:

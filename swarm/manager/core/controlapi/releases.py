@@ -132,7 +132,7 @@ def _with_final_result(view: View, release: api.Release, now_ns: int) -> api.Rel
 
 def _is_up(view: View, service: api.Service, now_ns: int) -> bool:
     health = judge_service(criteria_of(view, service, now_ns), view.tasks_of_service(service.id))
-    return health.phase in _ALL_UP and not has_canary(service)
+    return health.phase in _ALL_UP and not (has_canary(service) or service.HasField("site_failure"))
 
 
 def _has_succeeded(release: api.Release) -> bool:

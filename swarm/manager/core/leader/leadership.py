@@ -14,8 +14,8 @@ from swarm.manager.core.cluster.roles import ProposeConfChange
 from swarm.manager.core.consensus.consensus import AppliedEntry, Consensus, EntryTooLarge
 from swarm.manager.core.consensus.proposer import NOBODY, Proposer
 from swarm.manager.core.dispatcher.reports import supersedes
-from swarm.manager.core.effects import Effect, JoinAnswer, MeasureLoad, Notice, Yield
-from swarm.manager.core.events import JoinRaft, LoadMeasured
+from swarm.manager.core.effects import Effect, JoinAnswer, MeasureLoad, Notice, VisitSites, Yield
+from swarm.manager.core.events import JoinRaft, LoadMeasured, SitesVisited
 from swarm.manager.core.leader.reconciler import Budget, Reconciler, ReconcilerOutput
 from swarm.manager.core.quarantine import Failure, reason_of
 from swarm.manager.core.store import Ids, StoreChange
@@ -156,6 +156,10 @@ class Leadership:
         self._reconciler.autoscaler.record_usages(event.tasks_by_service, event.usages)
         self._wake_at = float("-inf")
 
+    def record_visit(self, event: SitesVisited) -> None:
+        self._reconciler.record_answers(event.service_id, event.answers)
+        self._wake_at = float("-inf")
+
     def add_learner(self, event: JoinRaft, now_ns: int, out: list[Effect]) -> None:
         """Propose adding a node as a Raft learner, and reply once the change is applied."""
         node = self.consensus.store.node(event.node_id)
@@ -204,6 +208,7 @@ class Leadership:
         out.extend(failure.to_notice(self.consensus.store) for failure in output.failures)
         if output.to_measure:
             out.append(MeasureLoad(output.to_measure))
+        out.extend(map(VisitSites, output.visits))
         self._change_membership(output, out)
 
     def _restart_if_failed(self, now: float, out: list[Effect]) -> None:

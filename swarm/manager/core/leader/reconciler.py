@@ -19,6 +19,7 @@ from swarm.manager.core.consensus.raft import Status
 from swarm.manager.core.dispatcher.liveness import Liveness
 from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.leader.release_recorder import ReleaseRecorder
+from swarm.manager.core.leader.site_checker import SiteChecker
 from swarm.manager.core.leader.suspension import Suspension
 from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator.autoscale import Autoscaler, TasksByService
@@ -55,6 +56,7 @@ from swarm.model.calls.rate_limit import RateLimit
 from swarm.model.cluster.scale import Scale
 from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
 from swarm.model.services.modes import is_per_node
+from swarm.model.services.sites import Visit
 from swarm.model.services.tasks import SlotKey, is_terminal, slot_key
 from swarm.model.services.updates import in_progress
 from swarm.model.time.timers import Wakeups
@@ -97,6 +99,8 @@ class ReconcilerOutput:
     failures: list[Failure] = field(default_factory=list[Failure])
     # The caller measures these tasks, and passes the result to `Autoscaler.record_usages`.
     to_measure: TasksByService = field(default_factory=dict[str, Sequence[api.Task]])
+    # The caller performs these, and passes each result to `Reconciler.record_answers`.
+    visits: list[Visit] = field(default_factory=list[Visit])
     # The monotonic time at which to call `handle` again, even if the store hasn't changed.
     next_wakeup: float | None = None
 
@@ -131,6 +135,8 @@ class Reconciler:
         self._rollouts = Rollouts(autopilot=autopilot)
         self._drains = Drains()
         self.autoscaler = Autoscaler()
+        self._sites = SiteChecker()
+        self._releases = ReleaseRecorder(self._sites)
         # The controllers of a stage run in this order.
         self._controllers: dict[Controller, Stage] = {
             ImagePlacement(self._quarantine): Stage.BEFORE_ORCHESTRATORS,
@@ -149,7 +155,8 @@ class Reconciler:
                 StandbyKeeper(): Stage.AFTER_SCHEDULER,
                 CaRotation(): Stage.AFTER_SCHEDULER,
                 FeatureLevel(): Stage.AFTER_SCHEDULER,
-                ReleaseRecorder(): Stage.AFTER_SCHEDULER,
+                self._releases: Stage.AFTER_SCHEDULER,
+                self._sites: Stage.AFTER_SCHEDULER,
             }
         self._suspension = Suspension(
             self._quarantine, self._work_queue, self._scheduler, self._rollouts, self._drains
@@ -257,6 +264,11 @@ class Reconciler:
                 self.liveness.record_restart(heartbeat.node_id, at, heartbeat.session_id)
             else:
                 self.liveness.record_heartbeat(heartbeat.node_id, at, heartbeat.session_id)
+
+    def record_answers(self, service_id: str, answers: Sequence[api.SiteAnswer]) -> None:
+        """Record the result of a visit to the service's sites."""
+        self._sites.record_answers(service_id, answers)
+        self._releases.mark_service(service_id)
 
     def quarantine_objects(self, failures: Sequence[Failure]) -> None:
         """Quarantine objects that raised exceptions outside the reconciler."""
@@ -598,6 +610,7 @@ class Reconciler:
         self._scheduler.run(draft, now_ns, self._budget.changes)
         self._scheduler.write_reasons(draft)
         self._run_controllers(ctx, Stage.AFTER_SCHEDULER)
+        output.visits = self._sites.pop_visits()
         for service_id in self._prune:
             with ctx.guard_service(service_id):
                 prune_releases(ctx, service_id)

@@ -5,6 +5,7 @@ from itertools import islice, takewhile
 
 from swarm import api
 from swarm.manager.core.controlapi.release_result import Judgement
+from swarm.manager.core.leader.site_checker import SiteChecker
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import StoreChange, StoreObject, View, is_down, precondition
@@ -18,7 +19,10 @@ _TASKS_PER_PASS = 200
 class ReleaseRecorder(Controller):
     """Judges a stack's newest release again after each change, until it has a result."""
 
-    def __init__(self) -> None:
+    def __init__(self, sites: SiteChecker) -> None:
+        self._sites = sites
+        # Maps a release's id to the number of visits that had begun when its tasks were ready.
+        self._visit_count_by_release: dict[str, int] = {}
         # Only the services of releases that have no result yet are listed.
         self._stack_by_service: dict[str, str] = {}
         self._dirty_stacks: dict[str, None] = {}
@@ -39,15 +43,19 @@ class ReleaseRecorder(Controller):
     def retry_row(self, row: StoreObject, view: View) -> None:
         if isinstance(row, api.Release):
             self._dirty_stacks[row.stack] = None
+            self._visit_count_by_release.pop(row.id, None)
             for entry in row.services:
                 self._stack_by_service.pop(entry.service_id, None)
         elif isinstance(row, api.Node) and is_down(row):
             for task in view.tasks_of_node(row.id):
                 self.retry_row(task, view)
         elif isinstance(row, api.Task | api.Service):
-            service_id = row.service_id if isinstance(row, api.Task) else row.id
-            if stack := self._stack_by_service.get(service_id):
-                self._dirty_stacks[stack] = None
+            self.mark_service(row.service_id if isinstance(row, api.Task) else row.id)
+
+    def mark_service(self, service_id: str) -> None:
+        """Have the service's release judged again, if it has no result yet."""
+        if stack := self._stack_by_service.get(service_id):
+            self._dirty_stacks[stack] = None
 
     def next_wakeup(self, ctx: PassContext) -> float | None:
         has_work = self._current or self._dirty_stacks
@@ -81,11 +89,17 @@ class ReleaseRecorder(Controller):
     def _record(self, ctx: PassContext, judgement: Judgement) -> None:
         release = judgement.release
         self._blocker_by_stack[release.stack] = judgement.blocker
+        visit_count = self._visit_count_by_release.pop(release.id, self._sites.visit_count)
         if judgement.trial_ends_ns > judgement.now_ns:
             self._trial_ends.set(release.stack, judgement.trial_ends_ns)
-        elif judgement.result.state == api.RELEASE_STATE_SUCCEEDED and (
-            release in ctx.draft.releases_of(release.stack)
-        ):
+            return
+        is_stored = release in ctx.draft.releases_of(release.stack)
+        if judgement.result.state != api.RELEASE_STATE_SUCCEEDED or not is_stored:
+            return
+        # Only a visit after the whole deployment counts, because any service can break a site.
+        if [v for v in judgement.visits if not self._sites.has_answered(v.service_id, visit_count)]:
+            self._visit_count_by_release[release.id] = visit_count
+        else:
             proved = copy_with(release)
             proved.result.CopyFrom(judgement.result)
             with ctx.draft.group(("releases", release.stack), [precondition(release)]):

@@ -222,12 +222,12 @@ def test_release_that_is_replaced_on_trial_is_no_target(shop):
     assert shop.rollback_target() == 1
 
 
-def test_task_that_was_unhealthy_before_fails_no_release(shop):
+def test_unhealthy_task_that_a_release_keeps_fails_it(shop):
     shop.release(*app("sickens:20"))
     shop.pass_time(30)
     shop.deploy("shop", *app("sickens:20"), service("web"))
     shop.pass_time(5)
-    assert shop.result().state == SUCCEEDED
+    assert (shop.result().state, shop.result().reason) == (FAILED, "app is unhealthy")
 
 
 def test_one_passed_health_check_proves_no_release(shop):

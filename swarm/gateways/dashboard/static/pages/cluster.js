@@ -41,8 +41,8 @@ export function ClusterPage() {
 
 function Attention() {
   const ids = new Set(cluster.problems?.map((one) => one.id));
-  // A cause names its effects, and the next section tells of a quorum that is at risk.
-  const listed = (cluster.problems ?? []).filter((one) => !ids.has(one.causeId) && !isAboutQuorum(one));
+  // The next section tells of a quorum that is at risk.
+  const listed = (cluster.problems ?? []).filter((one) => !isAboutQuorum(one));
   // The map learns of a dead node a moment before the list does.
   const justDown = [...cluster.nodes.keys()]
     .filter((id) => isDown(id) && !ids.has(`down:${id}`))

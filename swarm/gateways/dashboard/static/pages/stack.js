@@ -58,7 +58,7 @@ export function StackPage({ name }) {
     <${Summary} health=${{ level: status.level, text: `${status.word}. ${status.text}` }} />
     <${Canaries} services=${services} stack=${name} />
     <${Standbys} stack=${name} volumes=${volumes.own} />
-    ${problems.length > 0 && html`<section><h2>Needs attention</h2><${Problems} problems=${problems} /></section>`}
+    ${problems.length > 0 && html`<section><h2>Needs attention</h2><${Problems} problems=${problems} showsLogs=${isOwnStack(name)} /></section>`}
     <${RestoreOffer} stack=${name} volumes=${volumes.own} />
     <section>
       <h2>Addresses</h2>

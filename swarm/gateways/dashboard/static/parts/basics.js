@@ -1,12 +1,15 @@
 // Small components that several pages use.
 
-import { useEffect, useRef } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { compareText, removeDigests } from "../format.js";
 import { stateOfTask } from "../health.js";
-import { html } from "../hooks.js";
+import { html, useStream } from "../hooks.js";
 import { cluster, nameOfNode, pathOfNode, pathOfService } from "../store.js";
+import { removeColours } from "./ansi.js";
 
 const PROBLEMS_SHOWN = 4;
+const LOG_LINES_SHOWN = 5;
+const LOG_LINE_LENGTH_MAX = 300;
 const USERS_SHOWN = 20;
 
 /** A message of the managers, with its `commands` set as code. @param {{text: string}} props */
@@ -31,10 +34,16 @@ export function TaskState({ task }) {
 export const Notices = ({ texts }) =>
   texts.map((text) => text && html`<p class="notice"><${Message} text=${text} /></p>`);
 
-/** The managers' problems, each with a link to its subject. @param {{problems: import("../store.js").Problem[]}} props */
-export function Problems({ problems }) {
+/**
+ * The managers' problems, each with a link to its subject. A problem whose cause is among them is
+ * left out, because the cause mentions it.
+ * @param {{problems: import("../store.js").Problem[], showsLogs?: boolean}} props
+ */
+export function Problems({ problems: all, showsLogs }) {
+  const ids = new Set(all.map((one) => one.id));
+  const problems = all.filter((one) => !ids.has(one.causeId));
   const list = (some) =>
-    html`<ul class="problems">${some.map((one) => html`<${Problem} key=${one.id} ...${one} />`)}</ul>`;
+    html`<ul class="problems">${some.map((one) => html`<${Problem} key=${one.id} ...${one} showsLog=${showsLogs} />`)}</ul>`;
   const others = problems.slice(PROBLEMS_SHOWN);
   return html`
     ${list(problems.slice(0, PROBLEMS_SHOWN))}
@@ -42,13 +51,27 @@ export function Problems({ problems }) {
   `;
 }
 
-const Problem = ({ subjectId, text, isWarning }) => html`
+const Problem = ({ subjectId, taskId, text, isWarning, showsLog }) => html`
   <li class="summary ${isWarning ? "busy" : "bad"}">
     ${cluster.services.has(subjectId) && html`<${ServiceLink} service=${cluster.services.get(subjectId)} />`}
     ${cluster.nodes.has(subjectId) && html`<${NodeLink} id=${subjectId} />`}
     ${" "}<span><${Message} text=${text} /></span>
+    ${showsLog && taskId && html`<${LastLines} taskId=${taskId} />`}
   </li>
 `;
+
+/** The end of a task's log, if the task has one. @param {{taskId: string}} props */
+export function LastLines({ taskId }) {
+  const [lines, setLines] = useState([]);
+  const request = { references: [taskId], options: { tail: LOG_LINES_SHOWN, stdout: true, stderr: true } };
+  const append = (answer) => setLines((old) => [...old, ...answer.lines].slice(-LOG_LINES_SHOWN));
+  useStream("ServiceLogs", request, append, () => setLines([]));
+  const texts = lines.map(([, , text]) => removeColours(text).trimEnd().slice(0, LOG_LINE_LENGTH_MAX));
+  return (
+    texts.length > 0 &&
+    html`<pre class="last-lines" aria-label="The last lines of its log">${texts.join("\n")}</pre>`
+  );
+}
 
 /** @param {{addresses: import("../applications.js").Address[], most?: number}} props */
 export const AddressLinks = ({ addresses, most = 2 }) => [

@@ -19,10 +19,11 @@ export function Revisions({ service }) {
   const entries = revisions?.map(({ revision, createdAt, author, differences }) => ({
     title: `Revision ${revision}`,
     origin: `${revision === 1 ? "created" : "changed"} ${ago(createdAt)} by ${author}`,
-    isCurrent: revision === service.revision,
+    role: revision === service.revision && "current",
     gist: differences.length > 0 && count(differences.length, "change"),
     changes: [{ differences }],
     button:
+      revision !== service.revision &&
       canChange(service.id) &&
       html`<${ChangeButton} class="small" title="Go back to revision ${revision} of ${service.name}"
         change=${{ kind: "rollback", id: service.id, revision }}>Go back to this one<//>`,
@@ -42,15 +43,17 @@ export function Releases({ stack, services }) {
   const releases = useAnswer("Releases", { stack }, `${state} ${round}`)?.releases;
   isOpen.current = releases?.[0]?.result === "in progress";
   const entries = releases?.map(
-    ({ number, createdAt, author, result, reason, rollbackTo, changes }, index) => ({
+    ({ number, createdAt, author, result, reason, rollbackTo, commit, role, isServing, changes }, index) => ({
       title: `Release ${number}`,
+      commit,
       badge: html`<${Badge} level=${LEVEL_BY_RESULT[result]}>${result}<//>`,
       origin: `${rollbackTo ? `a rollback to release ${rollbackTo}, made` : "deployed"} ${ago(createdAt)} by ${author}`,
       reason,
-      isCurrent: index === 0,
+      role: (isServing || role === "only tried") && role,
       gist: summarizeChanges(changes),
       changes,
       button:
+        index > 0 &&
         canChangeStack(stack) &&
         html`<${ChangeButton} class="small" title="Roll back to release ${number} of ${stack}"
         change=${{ kind: "rollbackStack", stack, release: number }}>Roll back to this one<//>`,
@@ -81,12 +84,13 @@ function History({ title, entries }) {
     <div class="heading"><h2>${title}</h2><${DigestsChoice} checked=${showsDigests} onChange=${setShowsDigests} /></div>
     <ol class="history" aria-label=${title} hidden=${!entries.length}>
       ${(showsAll ? entries : entries.slice(0, ENTRIES_SHOWN)).map(
-        ({ title, badge, origin, reason, isCurrent, gist, changes, button }) => html`
+        ({ title, badge, origin, commit, reason, role, gist, changes, button }) => html`
         <li key=${title}>
           <div>
             <span><strong>${title}</strong> ${badge} <span class="quiet">${origin}</span></span>
-            ${isCurrent ? html`<strong>current</strong>` : button}
+            <span class="role">${role && html`<strong>${role}</strong>`} ${button}</span>
           </div>
+          ${commit && html`<p><code>${commit}</code></p>`}
           ${reason && html`<p>Reason: ${sentence(reason)}</p>`}
           <details hidden=${!gist}>
             <summary>${gist}</summary>

@@ -45,7 +45,7 @@ _METHODS_BY_ROLE = {
         GetSecret ListSecrets GetConfig ListConfigs GetNetwork ListNetworks DiagnoseNetworks
         GetImage ListImages ListVolumes ListGenerations ListBackups ListCoverage ListTransfers
         ListBackupTargets ListReleases
-        Stats GetUsage DiskUsage Watch WatchProblems Events RemoveToken
+        Stats GetUsage DiskUsage Watch WatchProblems CheckHealth Events RemoveToken
     """,
     api.USER_ROLE_DEPLOYER: """
         CreateService UpdateService RunService RemoveService Plan
@@ -175,6 +175,8 @@ def _find_named(view: View, request: Message) -> Iterator[_Named]:
             yield _Named(request.stack, f"change stack {request.stack}")
         case api.StackHistoryRequest():
             yield _Named(request.name, f"read stack {request.name}")
+        case api.CheckHealthRequest() if not request.HasField("service"):
+            yield _Named(request.stack, f"read stack {request.stack}")
         case api.CreateTransferRequest():
             yield from _find_transferred(view, request)
         case api.ListBackupsRequest():
@@ -215,7 +217,7 @@ def _find_read(view: View, request: Message) -> Iterator[tuple[str, StoreObject]
             yield from (("read the logs of", row) for row in rows)
         case api.ServiceHistoryRequest():
             yield "read", resolve.service(view, request.reference)
-        case api.ExplainRequest() if request.HasField("service"):
+        case api.ExplainRequest() | api.CheckHealthRequest() if request.HasField("service"):
             yield "read", resolve.service(view, request.service)
         case api.ExplainRequest() if request.HasField("task"):
             yield "read", resolve.task(view, request.task)
@@ -243,7 +245,7 @@ def _pin_references(view: View, request: Message) -> None:
             request.references[:] = ids
         case api.ServiceHistoryRequest():
             request.reference = ids[0]
-        case api.ExplainRequest() if ids:
+        case api.ExplainRequest() | api.CheckHealthRequest() if ids:
             setattr(request, request.WhichOneof("reference") or "", ids[0])
         case api.AttachInput() if ids:
             request.start.reference = ids[0]

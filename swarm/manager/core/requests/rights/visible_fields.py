@@ -50,7 +50,7 @@ PUBLIC_TYPES: frozenset[type[Message]] = frozenset({
     # The handlers of these answers return only what concerns the caller.
     api.GetCallerResponse, api.AuditResponse, api.ListCoverageResponse, api.GenerationView,
     # `check_call` has made sure that these parts are about the caller's own objects.
-    api.VolumeBackup, api.VolumeRemoval, api.ResolvedImage,
+    api.CheckHealthResponse, api.VolumeBackup, api.VolumeRemoval, api.ResolvedImage,
     api.AttachOutput, api.PathStat, api.ProcessRow, api.ContextQuery,
 })  # fmt: skip
 

@@ -1,0 +1,72 @@
+"""Wait until the managers say that a whole stack or a service works, with its sites."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+from swarm import api
+from swarm.client import Client, NotFoundError
+from swarm.client.operations.convergence import quote_log
+from swarm.client.operations.deployment_monitor import DeploymentError
+from swarm.model.services.settings import SITE_CHECK
+from swarm.model.services.sites import is_silent, list_failed
+from swarm.model.stacks.stacks import stack_of
+
+# The answer is usually a moment away. If not, each question costs the sites a request.
+_FIRST_PAUSE_S, _PAUSE_MAX_S = 0.02, 1.0
+_PORT_ADVICE = "Check the domain's port. If the program starts slowly, give it a health check."
+_LABEL_ADVICE = f"To try another path, add the label {SITE_CHECK.label}=/PATH."
+
+
+def wait_until_working(
+    client: Client,
+    request: api.CheckHealthRequest,
+    timeout_s: float = math.inf,
+    on_waiting: Callable[[str], object] = lambda _: None,
+) -> api.CheckHealthResponse:
+    """Return the managers' answer as soon as it says that everything works, or is stopped.
+
+    If that takes over a second, `on_waiting` gets each reason. Raise DeploymentError if something
+    has failed, or after `timeout_s`. The error names the cause, and ends with a task's log.
+    """
+    deadline = time.monotonic() + timeout_s
+    pause_s = _FIRST_PAUSE_S
+    with quote_log(client):
+        while True:
+            answer = client.cluster.check_health(request)
+            if answer.result.state == api.RELEASE_STATE_FAILED:
+                raise _build_error(client, answer)
+            if answer.result.state != api.RELEASE_STATE_IN_PROGRESS:
+                return answer
+            if time.monotonic() >= deadline:
+                raise DeploymentError(f"Stopped waiting, because {answer.result.reason}.")
+            if pause_s == _PAUSE_MAX_S:
+                on_waiting(answer.result.reason)
+            time.sleep(pause_s)
+            pause_s = min(2 * pause_s, _PAUSE_MAX_S)
+
+
+def list_broken_stacks(client: Client) -> dict[str, str]:
+    """Map the name of each stack that doesn't work now to the reason. A stopped one is left out."""
+    names = {stack_of(view.spec.annotations.labels) for view in client.services.list()}
+    reason_by_name: dict[str, str] = {}
+    for name in sorted(names - {""}):
+        with suppress(NotFoundError):
+            result = client.cluster.check_health(api.CheckHealthRequest(stack=name)).result
+            if result.state in (api.RELEASE_STATE_IN_PROGRESS, api.RELEASE_STATE_FAILED):
+                reason_by_name[name] = result.reason
+    return reason_by_name
+
+
+def _build_error(client: Client, answer: api.CheckHealthResponse) -> DeploymentError:
+    if not answer.problems or answer.problems[0].is_warning:
+        return DeploymentError(f"The deployment has failed, because {answer.result.reason}.")
+    problem, failed = answer.problems[0], list_failed(answer.sites)
+    lines = [problem.text]
+    if failed and failed[0].status:
+        lines.append(_PORT_ADVICE if is_silent(failed[0]) else _LABEL_ADVICE)
+    task = client.tasks.get(problem.task_id).task if problem.task_id else None
+    return DeploymentError("\n".join(lines), task)

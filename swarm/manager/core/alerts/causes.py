@@ -1,0 +1,126 @@
+"""Make one problem of those in a stack that have one cause, and say which release is serving.
+
+The other problems stay in the list, with a `cause_id`. So a channel that has heard of one isn't
+told that it is resolved.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from swarm import api
+from swarm.manager.core.alerts.problems import SITE, SITE_ALERT_DELAY_NS, TASKS, UPDATE, kind_of
+from swarm.manager.core.controlapi.release_result import result_of, specs_of
+from swarm.manager.core.controlapi.releases import rollback_target
+from swarm.manager.core.controlapi.serving import serving_releases
+from swarm.manager.core.store import View
+from swarm.model.services.modes import is_scaled_to_zero, replicas_in
+from swarm.model.stacks.releases import name_release
+from swarm.model.units import join_names
+
+
+def link_causes(view: View, stack: str, problems: Sequence[api.Problem]) -> list[api.Problem]:
+    """Add causes to the problems of a stack's services, in place. Return the main problems."""
+    sites = sorted((p for p in problems if kind_of(p.id) == SITE), key=lambda p: (p.since_ns, p.id))
+    roots = _find_roots(view, [p for p in problems if kind_of(p.id) in (TASKS, UPDATE)])
+    # A service that has lost its node may well be why others fail, also without `depends_on`.
+    site_ids = {site.subject_id for site in sites}
+    roots.sort(key=lambda p: (p.is_warning, not p.cause_id, p.subject_id in site_ids, p.name))
+    causes = [root for root in roots if kind_of(root.id) == TASKS or not root.is_warning]
+    heads = _merge_sites(view, stack, sites, causes)
+    return heads + [root for root in roots[:1] if root.cause_id not in {one.id for one in heads}]
+
+
+def describe_releases(view: View, stack: str, now_ns: int) -> Iterator[str]:
+    """Yield sentences that say whether the newest release has failed, and which one is serving."""
+    serving = serving_releases(view, stack)
+    names = " and ".join(map(name_release, serving))
+    verb = "are" if len(serving) > 1 else "is"
+    newest = next(reversed(view.releases_of(stack)), None)
+    if newest is None or result_of(view, newest, now_ns).state != api.RELEASE_STATE_FAILED:
+        yield from [f"R{names[1:]} {verb} serving."] if serving else ()
+        return
+    failure = f"R{name_release(newest)[1:]} has failed"
+    if serving == [newest]:
+        yield f"{failure}, and is serving."
+    else:
+        yield f"{failure}, and {names} {verb} still serving." if serving else f"{failure}."
+    if newest in serving and rollback_target(view, stack):
+        yield f"Undo it with `swarmctl stack rollback {stack}`."
+
+
+def _find_roots(view: View, problems: Sequence[api.Problem]) -> list[api.Problem]:
+    """Link each problem to the one that explains it. Return those that none explains."""
+    # A failed update comes before the failures of its tasks.
+    first_by_name = {p.name: p for p in sorted(problems, key=lambda p: kind_of(p.id) == UPDATE)}
+    affected_by_id: dict[str, list[str]] = {}
+    roots: list[api.Problem] = []
+    for problem in problems:
+        first = first_by_name[problem.name]
+        needed = filter(None, map(first_by_name.get, _list_dependencies(view, problem.name)))
+        # A service's old version keeps running after a failed update, and so breaks no other.
+        blamed = [one for one in needed if problem.is_warning or kind_of(one.id) == TASKS]
+        if blamed and (problem.is_warning or not blamed[-1].is_warning):
+            problem.cause_id = blamed[-1].id
+            affected_by_id.setdefault(problem.cause_id, []).append(problem.name)
+        elif first is not problem and _revision_of(view, first) == _revision_of(view, problem):
+            problem.cause_id = first.id
+        else:
+            roots.append(problem)
+    for problem in problems:
+        if names := affected_by_id.get(problem.id):
+            problem.text += f" This also affects {join_names(sorted(set(names)))}."
+    return roots
+
+
+def _list_dependencies(view: View, name: str) -> list[str]:
+    """Return the names of the services that one depends on, the most indirect ones last."""
+    names = [name]
+    for service in filter(None, map(view.service_by_name, names)):
+        needed = (one.service_name for one in view.current_spec(service.id).depends_on)
+        names += [one for one in needed if one not in names]
+    return names[1:]
+
+
+def _revision_of(view: View, problem: api.Problem) -> int | str:
+    """Return the revision of the problem's task, or else a value that equals no other."""
+    task = view.task(problem.task_id)
+    return task.revision if task is not None else problem.id
+
+
+def _merge_sites(
+    view: View, stack: str, sites: Sequence[api.Problem], causes: Sequence[api.Problem]
+) -> list[api.Problem]:
+    """Return one problem for the sites that went down together, with the likely cause."""
+    heads: list[api.Problem] = []
+    for site in sites:
+        # A site that goes down after the others' message needs one of its own.
+        if heads and site.since_ns - heads[-1].since_ns < SITE_ALERT_DELAY_NS:
+            site.cause_id = heads[-1].id
+            heads[-1].text += f" {site.text}"
+        else:
+            heads.append(site)
+    stopped = next(_describe_stopped(view, stack), "")
+    for head in heads:
+        if stopped:
+            head.text += f" {stopped}"
+        elif causes:
+            head.text += f" The likely cause is {causes[0].name}. {causes[0].text}"
+            head.task_id = causes[0].task_id or head.task_id
+    for cause in causes if heads else ():
+        is_own = any(cause.subject_id == site.subject_id for site in sites)
+        if is_own or (cause is causes[0] and not stopped):
+            cause.cause_id = heads[0].id
+    return heads
+
+
+def _describe_stopped(view: View, stack: str) -> Iterator[str]:
+    """Yield two sentences for each service that somebody has stopped since the last release."""
+    for release in view.releases_of(stack)[-1:]:
+        for name, released in specs_of(view, release).items():
+            service = view.service_by_name(name)
+            if service is None:
+                yield f"Service {name} was removed. Deploy the stack again."
+            elif is_scaled_to_zero(view.current_spec(service.id)) and replicas_in(released):
+                start = f"swarmctl service scale {name}={replicas_in(released)}"
+                yield f"Service {name} is stopped. Start it with `{start}`."

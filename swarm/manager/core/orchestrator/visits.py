@@ -1,0 +1,57 @@
+"""Plan the visit to a service's sites: which URLs, through which proxy, and from which nodes."""
+
+from __future__ import annotations
+
+from swarm import api
+from swarm.manager.core.orchestrator.health_criteria import is_on_down_node
+from swarm.manager.core.store import View
+from swarm.model.services.modes import is_job, is_scaled_to_zero
+from swarm.model.services.sites import Visit
+from swarm.model.traefik.addresses import list_sites
+from swarm.model.traefik.labels import definitions_of
+from swarm.model.traefik.short_form import read_domains
+from swarm.model.units import NS_PER_SECOND
+
+# Traefik reads the labels every five seconds, and may delay a change by two more.
+_ROUTES_DELAY_NS = 7 * NS_PER_SECOND
+# The timeouts of more nodes would outlast a client's call.
+_NODES_MAX = 2
+
+
+def plan_visit(view: View, service: api.Service) -> Visit | None:
+    """Return None if the service has no site, or if it is stopped on purpose."""
+    spec = view.current_spec(service.id)
+    is_off = is_scaled_to_zero(spec) or is_job(spec) or service.run_skipped
+    if is_off or not (urls := list_sites(spec)):
+        return None
+    number = 443 if any(url.startswith("https:") for url in urls) else 80
+    request = api.VisitRequest(urls=urls)
+    if (found := _find_proxy(view, number)) is None:
+        # Many Compose files have labels for a proxy that this cluster doesn't run.
+        error = f"no service publishes port {number}"
+        return Visit(service.id, request, (), error) if read_domains(spec) else None
+    proxy, port = found
+    request.address = port.host_ip or "127.0.0.1"
+    tasks = (task for task in view.running_tasks(proxy.id) if not is_on_down_node(view, task))
+    node_ids = sorted({task.node_id for task in tasks})[:_NODES_MAX]
+    error = f"the nodes of {proxy.name} are silent" if node_ids else f"{proxy.name} isn't running"
+    return Visit(service.id, request, node_ids, error)
+
+
+def _find_proxy(view: View, number: int) -> tuple[api.Service, api.PortConfig] | None:
+    for mode in (api.PUBLISH_MODE_INGRESS, api.PUBLISH_MODE_HOST):
+        holder_ids = sorted(view.port_holders(mode, api.PROTOCOL_TCP, number))
+        for service in filter(None, map(view.service, holder_ids)):
+            return service, next(port for port in service.ports if port.published_port == number)
+    return None
+
+
+def routes_delay_ns(view: View, service: api.Service, now_ns: int) -> int:
+    """Return how much longer the proxy may use the service's old routes."""
+    row = view.revision_row(service.id, service.revision)
+    if row is None or not 0 <= now_ns - row.meta.created_at_ns < _ROUTES_DELAY_NS:
+        return 0
+    old = view.spec(service.id, service.revision - 1)
+    if old is not None and definitions_of(old) == definitions_of(row.spec):
+        return 0
+    return row.meta.created_at_ns + _ROUTES_DELAY_NS - now_ns

@@ -1,0 +1,56 @@
+"""Judge and describe what a service's sites have answered (docs/design/deployments.md)."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from swarm import api
+from swarm.model.units import NS_PER_SECOND, join_names
+
+# An application may answer with errors until its database accepts clients.
+_ERRORS_TOLERATED_NS = 15 * NS_PER_SECOND
+# A program without a health check counts as running long before it listens.
+SILENCE_TOLERATED_NS = 60 * NS_PER_SECOND
+_FIRST_SERVER_ERROR = 500
+# A proxy answers with one of these if it can't reach the application.
+_OF_PROXY = (502, 503, 504)
+
+
+@dataclass(frozen=True, slots=True)
+class Visit:
+    """The first of `node_ids` that can be reached sends `request`.
+
+    If none can, all sites get `error` as their answer.
+    """
+
+    service_id: str
+    request: api.VisitRequest
+    node_ids: Sequence[str]
+    error: str
+
+    def answer_with_error(self) -> list[api.SiteAnswer]:
+        return [api.SiteAnswer(url=url, error=self.error) for url in self.request.urls]
+
+
+def list_failed(answers: Iterable[api.SiteAnswer]) -> list[api.SiteAnswer]:
+    """Return the answers that show a site to be down. A 401, a 404 and a redirect are fine."""
+    return [one for one in answers if not 0 < one.status < _FIRST_SERVER_ERROR]
+
+
+def is_silent(answer: api.SiteAnswer) -> bool:
+    """Return True if the request probably hasn't reached the application."""
+    return not answer.status or answer.status in _OF_PROXY
+
+
+def tolerated_ns(failure: api.SiteFailure) -> int:
+    """Return how long a new release's sites may answer like this before the release has failed."""
+    return SILENCE_TOLERATED_NS if all(map(is_silent, failure.answers)) else _ERRORS_TOLERATED_NS
+
+
+def describe_answers(answers: Sequence[api.SiteAnswer]) -> str:
+    """Return a text such as "https://shop.example.com answers 500". The first answer decides."""
+    first = answers[0]
+    urls = [one.url.removesuffix("/") for one in answers if one.status == first.status]
+    if first.status:
+        return f"{join_names(urls)} {'answers' if len(urls) == 1 else 'answer'} {first.status}"
+    verb = "doesn't" if len(urls) == 1 else "don't"
+    return f"{join_names(urls)} {verb} answer, because {first.error}"

@@ -1,0 +1,211 @@
+"""A stack works only if its sites answer. Its problems have one cause and name the release."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.alerts.notifications import Notifications
+from swarm.manager.core.alerts.tracker import ProblemTracker
+from swarm.manager.core.controlapi import releases
+from swarm.manager.core.errors import InvalidRequest
+from swarm.model.cluster.problems import drop_effects
+from swarm.model.traefik.addresses import list_sites
+from tests.support.cores.releases import FAILED, SUCCEEDED, reason, spec, with_migration
+from tests.support.cores.sites import SiteCluster, site
+
+IN_PROGRESS = api.RELEASE_STATE_IN_PROGRESS
+DOWN = "https://shop.example.com answers 500"
+
+
+@pytest.fixture
+def shop() -> SiteCluster:
+    cluster = SiteCluster()
+    cluster.deploy(spec("db"), site("web"))
+    return cluster
+
+
+def texts(shop: SiteCluster) -> list[str]:
+    tracker = ProblemTracker()
+    list(tracker.refresh(shop.store, shop.now_ns))
+    found = [problem.text for problem in drop_effects(tracker.list_problems()) if problem.stack]
+    # The other list leaves the releases to its own field.
+    assert [text.partition(" Release ")[0] for text in found] == [
+        p.text for p in shop.check().problems
+    ]
+    return found
+
+
+@pytest.mark.parametrize("status", [200, 302, 401, 404, 499])
+def test_release_succeeds_if_its_site_answers(shop, status):
+    shop.deploy(site("web", f"answers-{status}"))
+    assert shop.results() == {1: SUCCEEDED, 2: SUCCEEDED}
+    assert (shop.check().result.state, texts(shop)) == (SUCCEEDED, [])
+
+
+def test_release_that_answers_500_fails_and_is_undone(shop):
+    shop.deploy(site("web", "answers-500"), seconds=12)
+    assert (shop.results()[2], reason(shop)) == (IN_PROGRESS, DOWN)
+    assert shop.check().result == api.ReleaseResult(reason=DOWN)
+    shop.pass_time(10)
+    assert shop.check().result == api.ReleaseResult(state=FAILED, reason=DOWN)
+    undo = "Undo it with `swarmctl stack rollback shop`."
+    assert texts(shop) == [f"{DOWN}. Release 2 has failed, and is serving. {undo}"]
+    assert shop.check().problems[0].task_id == shop.running(shop.row("web").id)[0].id
+    assert shop.rollback().rollback_to == 1
+    assert (shop.results(), texts(shop)) == ({1: SUCCEEDED, 2: FAILED, 3: SUCCEEDED}, [])
+
+
+def test_program_gets_a_minute_to_start_listening(shop):
+    shop.deploy(site("web", "answers-502"), seconds=58)
+    assert shop.results()[2] == IN_PROGRESS
+    shop.pass_time(10)
+    assert shop.results()[2] == FAILED
+    shop.forced_status = 200
+    assert shop.check().result.state == IN_PROGRESS
+    shop.pass_time(11)
+    assert shop.results()[2] == SUCCEEDED
+
+
+def test_release_that_changes_only_the_database_needs_a_visit(shop):
+    shop.forced_status = 500
+    shop.deploy(spec("db", "v2"), seconds=30)
+    assert shop.results()[2] == FAILED
+
+
+def test_release_is_unproved_until_a_later_visit_has_ended(shop):
+    shop.holds_visits = True
+    shop.deploy(spec("db", "v2"))
+    assert (shop.results()[2], reason(shop)) == (IN_PROGRESS, "its sites haven't answered yet")
+    assert shop.check().result.state == IN_PROGRESS
+    # This visit began during the trial, and a new leader must also make its own.
+    shop.end_visits()
+    shop.run()
+    assert shop.results()[2] == IN_PROGRESS
+    shop.fail_over()
+    shop.holds_visits = False
+    shop.pass_time(1)
+    assert shop.results()[2] == SUCCEEDED
+
+
+def test_rollback_skips_a_short_release_whose_site_failed(shop):
+    shop.deploy(site("web", "answers-500"), seconds=4)
+    shop.deploy(site("web", "bad"))
+    assert releases.rollback_target(shop.store, "shop").number == 1
+
+
+def test_visit_waits_until_the_proxy_knows_a_new_route(shop):
+    shop.visited.clear()
+    shop.deploy(site("web", port=81), seconds=6)
+    assert (shop.visited, shop.results()[2]) == ([], IN_PROGRESS)
+    assert shop.check().result.reason == "the proxy is loading its routes"
+    shop.pass_time(2)
+    assert shop.results()[2] == SUCCEEDED
+
+
+def test_working_site_costs_one_visit_a_minute_and_no_write(shop):
+    shop.visited.clear()
+    version = shop.store.store_version
+    shop.pass_time(300)
+    assert (len(shop.visited), shop.store.store_version) == (5, version)
+
+
+@pytest.mark.parametrize("offset_s", [0, 20, 41])
+def test_message_names_the_site_within_two_minutes(shop, offset_s):
+    shop.pass_time(offset_s)
+    shop.forced_status = 500
+    assert shop.check().result == api.ReleaseResult(reason=DOWN)
+    tracker, notifications, began, message = ProblemTracker(), Notifications(), shop.now, None
+    while message is None and shop.now < began + 110:
+        shop.pass_time(1)
+        list(tracker.refresh(shop.store, shop.now_ns))
+        message = notifications.write_message(api.Channel(), tracker.list_problems(), shop.now_ns)
+    assert message is not None
+    assert message.body == f"Service web: {DOWN}. Release 1 is serving."
+    assert (shop.results(), shop.check().result.state) == ({1: SUCCEEDED}, FAILED)
+
+
+def test_stopped_database_is_named_as_the_cause(shop):
+    shop.forced_status = 500
+    shop.update(spec("db", replicas=0))
+    start = "Start it with `swarmctl service scale db=1`."
+    assert texts(shop) == [f"{DOWN}. Service db is stopped. {start} Release 1 is serving."]
+
+
+def test_sites_with_one_cause_are_one_problem(shop):
+    database = spec("db")
+    database.task.placement.constraints.append("node.id==b")
+    shop.add_node("b")
+    sites = [site("web"), site("api", domain="api.example.com")]
+    for one in sites:
+        one.task.placement.constraints.append("node.id==a")
+    shop.deploy(database, *sites)
+    shop.forced_status = 500
+    shop.silent.add("b")
+    shop.pass_time(70)
+    (text,) = texts(shop)
+    assert DOWN in text
+    assert "https://api.example.com answers 500" in text
+    assert "The likely cause is db. 1 task is without a node" in text
+    assert text.endswith("Release 2 is serving.")
+
+
+def test_failed_migration_is_one_problem_and_names_both_releases():
+    shop = SiteCluster()
+    worker = spec("worker", depends_on=with_migration("v1")[-1].depends_on)
+    shop.deploy(*with_migration("v1"), worker)
+    worker.task.container.image = "v2"
+    shop.deploy(*with_migration("v2", "bad"), worker)
+    (text,) = texts(shop)
+    assert text == (
+        "migrate.1 failed on a: it failed. It isn't restarted. This also affects web, worker. "
+        "Release 2 has failed, and release 1 is still serving."
+    )
+
+
+def test_paused_update_is_one_problem(shop):
+    shop.deploy(site("web", "bad", replicas=2))
+    (text,) = texts(shop)
+    assert text.startswith("Status of the last update: update paused")
+
+
+def test_domain_fails_without_its_proxy(shop):
+    shop.remove_service("proxy")
+    shop.pass_time(61)
+    assert "doesn't answer, because no service publishes port 443." in texts(shop)[0]
+
+
+def test_labels_for_an_absent_proxy_are_ignored(shop):
+    shop.remove_service("proxy")
+    shop.deploy(site("web", "answers-500", router="own"))
+    assert (shop.results()[2], texts(shop)) == (SUCCEEDED, [])
+
+
+@pytest.mark.parametrize("change", [{"replicas": 0}, {"check": "off"}])
+def test_failure_ends_when_the_site_is_switched_off(shop, change):
+    shop.deploy(site("web", "answers-500"))
+    shop.update(site("web", "answers-500", **change))
+    assert texts(shop) == []
+
+
+def test_single_service_and_missing_stack_are_judged(shop):
+    assert shop.check(service="web").result.state == SUCCEEDED
+    with pytest.raises(InvalidRequest, match="Nothing found in stack: blog"):
+        shop.check(stack="blog")
+
+
+@pytest.mark.parametrize(
+    ("rule", "check", "urls"),
+    [
+        ("Host(`a.org`) || Host(`b.org`)", None, ["https://a.org/", "https://b.org/"]),
+        ("Host(`a.org`) && PathPrefix(`/api/`)", None, ["https://a.org/api/"]),
+        ("Host(`a.org`) && Path(`/x`) || Host(`a.org`)", None, ["https://a.org/"]),
+        ("Host(`a.org`) && Header(`a`, `b`)", None, []),
+        ("Host(`a.org`) && !PathPrefix(`/`)", None, []),
+        ("HostRegexp(`.+`)", None, []),
+        ("Host(`a.org`)", "/up?full=1", ["https://a.org/up?full=1"]),
+        ("Host(`a.org`)", "off", []),
+    ],
+)
+def test_each_domain_gets_one_request_that_its_rule_accepts(rule, check, urls):
+    made = site("web", router="own", check=check)
+    made.annotations.labels["traefik.http.routers.own.rule"] = rule
+    assert list_sites(made) == urls
