@@ -66,6 +66,8 @@ swarmctl service logs --tail 3 web
 swarmctl service inspect --pretty web
 # Show who changed a service, when, and what
 swarmctl history service web
+# Find out whether an application works, and why not
+swarmctl explain stack shop
 # Find out why a service doesn't run
 swarmctl explain service web
 # Find out why one copy of a service doesn't run

@@ -52,6 +52,10 @@ class Node(Caller):
     def on_machine(cls, machine: Machine) -> Node:
         return cls(Path(f"/proc/{machine.init}"), machine.name, machine.address, machine)
 
+    @property
+    def socket(self) -> Path:
+        return self.path(_SOCKET)
+
     def path(self, path: str) -> Path:
         """Return the path under which the tests can open one of this machine's files."""
         return self.process / "root" / path.lstrip("/")

@@ -335,6 +335,9 @@ class Manager(ControlServicer, DaemonServicer):
             context.abort(CODES.NOT_FOUND, f"Stack {request.name} has no releases.")
         return api.StackHistoryResponse(releases=self.cluster.releases)
 
+    def CheckHealth(self, request: Any, context: Any) -> Any:
+        return api.CheckHealthResponse(result={"state": api.RELEASE_STATE_SUCCEEDED})
+
     def ListReleases(self, request: Any, context: Any) -> Any:
         return api.ListReleasesResponse()
 
