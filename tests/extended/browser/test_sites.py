@@ -42,8 +42,9 @@ class Shop:
     def deploy(self, status=200, port=8000, migration="true", labels=()) -> tuple[int, str]:
         """Return the command's exit code and output."""
         common = {"image": IMAGE, "volumes": ["/usr:/usr:ro"], "stop_signal": "SIGKILL"}
+        common["environment"] = {"TASK_ID": "any"}
         after_migration = {"migrate": {"condition": "service_completed_successfully"}}
-        app = common | {"environment": {"STATUS": status, "M": migration}}
+        app = common | {"environment": {"STATUS": status, "TASK_ID": migration}}
         app |= {"depends_on": after_migration}
         services = {
             "db": common | {"deploy": {"placement": {"constraints": ["node.hostname==n4"]}}},
