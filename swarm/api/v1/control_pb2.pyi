@@ -112,6 +112,7 @@ class NodeView(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     MANAGER_FIELD_NUMBER: _builtins.int
     VOLUMES_TO_MOVE_FIELD_NUMBER: _builtins.int
+    MOVABLE_VOLUMES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def node(self) -> _node_pb2.Node: ...
     @_builtins.property
@@ -122,16 +123,21 @@ class NodeView(_message.Message):
     def volumes_to_move(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The volumes that the node's drain has yet to move."""
 
+    @_builtins.property
+    def movable_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The volumes on a drained node that --move-volumes would move."""
+
     def __init__(
         self,
         *,
         node: _node_pb2.Node | None = ...,
         manager: Global___ManagerView | None = ...,
         volumes_to_move: _abc.Iterable[_builtins.str] | None = ...,
+        movable_volumes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["manager", b"manager", "node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["manager", b"manager", "node", b"node", "volumes_to_move", b"volumes_to_move"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["manager", b"manager", "movable_volumes", b"movable_volumes", "node", b"node", "volumes_to_move", b"volumes_to_move"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

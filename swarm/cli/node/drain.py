@@ -47,7 +47,13 @@ def wait_for_drain(
     with explain_interrupt(f"node ps {name}"):
         moved = _poll_drain(client, node_id, name, moves, quiet, timeout_s)
     show_restart(client, moved, quiet=quiet)
-    click.echo(f"verify: Node {name} is empty")
+    if left := client.nodes.get(node_id).movable_volumes:
+        click.echo(
+            f"verify: Node {name} has no tasks, but still has the data of {name_volumes(left)}. "
+            "To move it, drain the node with --move-volumes."
+        )
+    else:
+        click.echo(f"verify: Node {name} is empty")
 
 
 def _poll_drain(

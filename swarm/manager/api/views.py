@@ -2,12 +2,12 @@
 
 from swarm import api
 from swarm.manager.api.short_specs import is_small, shorten_spec
-from swarm.manager.core.datasets.rows import list_ties
+from swarm.manager.core.datasets.rows import list_ties, on_node
 from swarm.manager.core.orchestrator.depends_on import describe_wait, is_migration, waited_for
 from swarm.manager.core.orchestrator.health_criteria import is_left_as_is, is_on_down_node
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, View, redacted
-from swarm.manager.core.transfers.drains import find_unmoved
+from swarm.manager.core.transfers.drains import find_unmoved, is_leaving, is_movable
 from swarm.manager.manager import Manager
 from swarm.model.limits import LISTED_LABELS_BYTES_MAX
 from swarm.model.services.modes import desired_tasks, is_job
@@ -17,12 +17,14 @@ from swarm.model.services.tasks import is_desired_running
 
 def node_view(node: api.Node, manager: Manager) -> api.NodeView:
     member = _member_of(manager.store, node.id)
+    movable = filter(is_movable, on_node(manager.store, node.id) if is_leaving(node) else ())
     return api.NodeView(
         node=node,
         manager=None if member is None else manager_view(member, manager),
         volumes_to_move=sorted(
             volume.name for row in find_unmoved(manager.store, node) for volume in row.volumes
         ),
+        movable_volumes=sorted(volume.name for row in movable for volume in row.volumes),
     )
 
 

@@ -58,7 +58,7 @@ def find_unmoved(view: View, node: api.Node) -> list[api.Dataset]:
         row
         for row in (rows.on_node(view, node.id) if is_leaving(node) else ())
         if standbys.goes_to_standby(view, row, node)
-        or (node.spec.drain.move_volumes and _has_files(row))
+        or (node.spec.drain.move_volumes and is_movable(row))
     ]
 
 
@@ -66,7 +66,7 @@ def is_leaving(node: api.Node) -> bool:
     return node.spec.availability == api.NODE_AVAILABILITY_DRAIN or is_shutting_down(node)
 
 
-def _has_files(dataset: api.Dataset) -> bool:
+def is_movable(dataset: api.Dataset) -> bool:
     has_volumes = not all(is_folder(volume.name) for volume in dataset.volumes)
     return has_volumes and not rows.is_per_node_dataset(dataset)
 

@@ -299,6 +299,8 @@ def test_rolling_drain_waits_until_the_node_is_empty(manager, cluster, swarmctl)
     for task in cluster.tasks.values():
         task.node_id = "w1"
     assert swarmctl(*words, "alpha").out == "alpha\nverify: Node alpha is empty\n"
+    cluster.nodes["m1"].movable_volumes.append("rows")
+    assert "has no tasks, but still has the data of rows." in swarmctl(*words, "alpha").out
     assert swarmctl(*words, "-d", "beta").out == "beta\n"
     assert swarmctl("node", "update", "--label-add", "a=b", "beta").code == 0
     assert cluster.nodes["w1"].node.spec.drain.max_unavailable == 2

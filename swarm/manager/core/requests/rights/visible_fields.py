@@ -98,7 +98,7 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.ClusterView: "cluster managers nodes leader_node_id",
     api.Cluster: "id meta spec root_certificate_pem former_roots incarnation feature_level network "
     "is_test_restore",
-    api.NodeView: "node manager volumes_to_move",
+    api.NodeView: "node manager volumes_to_move movable_volumes",
     api.Node: "id meta spec description status role certificate_pem number",
     api.NodeDescription: "hostname platform resources engine images data_path port_faults "
     "routes conditions root_ids pool",
