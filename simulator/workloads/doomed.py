@@ -33,7 +33,7 @@ def draw_doomed(rng: random.Random, view: View, ids: Ids) -> api.Transaction:
 
 def _recreate_service(old: api.Service, ids: Ids) -> list[api.Change]:
     changed = deepcopy(old)
-    changed.registry_auth = "another"
+    changed.start_error = "another"
     namesake = deepcopy(old)
     namesake.id = ids.new()
     return [

@@ -489,7 +489,7 @@ async def test_answers_to_users_and_nodes_contain_no_secret(manager: OneManager)
         request = a_service("pulled")
         request.registry_auth = "a-login-to-a-registry"
         made = await stub.CreateService(request)
-        (stored,) = manager.store.services()
+        (stored,) = manager.store.rows(api.RegistryLogin)
         assert stored.registry_auth == request.registry_auth
         history = api.ServiceHistoryRequest(reference="pulled")
         shown = [
@@ -531,7 +531,7 @@ async def test_stored_login_is_only_for_the_images_registry(manager: OneManager)
             registry_auths={"shop_deployed": header},
         )
         await stub.DeployStack(stack)
-    stored = [service.registry_auth for service in manager.store.services()]
+    stored = [row.registry_auth for row in manager.store.rows(api.RegistryLogin)]
     login = Login(identity_token="secret")
     assert [Login.from_header(one, "ours.example") for one in stored] == [login] * 3
     assert [Login.from_header(one, "theirs.example") for one in stored] == [None] * 3

@@ -374,7 +374,7 @@ class Exposure(_message.Message):
 
     @_builtins.property
     def registry_logins(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The services that have a registry login."""
+        """The stacks and services that have a registry login."""
 
     @_builtins.property
     def channels(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...

@@ -28,6 +28,7 @@ from swarm.api.v1 import image_pb2 as swarm_dot_api_dot_v1_dot_image__pb2
 from swarm.api.v1 import logs_pb2 as swarm_dot_api_dot_v1_dot_logs__pb2
 from swarm.api.v1 import network_pb2 as swarm_dot_api_dot_v1_dot_network__pb2
 from swarm.api.v1 import node_pb2 as swarm_dot_api_dot_v1_dot_node__pb2
+from swarm.api.v1 import registry_pb2 as swarm_dot_api_dot_v1_dot_registry__pb2
 from swarm.api.v1 import secret_pb2 as swarm_dot_api_dot_v1_dot_secret__pb2
 from swarm.api.v1 import service_pb2 as swarm_dot_api_dot_v1_dot_service__pb2
 from swarm.api.v1 import standby_pb2 as swarm_dot_api_dot_v1_dot_standby__pb2
@@ -36,49 +37,47 @@ from swarm.api.v1 import transfer_pb2 as swarm_dot_api_dot_v1_dot_transfer__pb2
 from swarm.api.v1 import types_pb2 as swarm_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dswarm/api/v1/dispatcher.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/attach.proto\x1a\x19swarm/api/v1/config.proto\x1a\x18swarm/api/v1/image.proto\x1a\x17swarm/api/v1/logs.proto\x1a\x1aswarm/api/v1/network.proto\x1a\x17swarm/api/v1/node.proto\x1a\x19swarm/api/v1/secret.proto\x1a\x1aswarm/api/v1/service.proto\x1a\x1aswarm/api/v1/standby.proto\x1a\x17swarm/api/v1/task.proto\x1a\x1bswarm/api/v1/transfer.proto\x1a\x18swarm/api/v1/types.proto\"\xd0\x01\n\x0cSessionHello\x12\x32\n\x0b\x64\x65scription\x18\x01 \x01(\x0b\x32\x1d.swarm.api.v1.NodeDescription\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\x12\x15\n\rstore_version\x18\x04 \x01(\x04\x12\x17\n\x0eroutes_version\x18\x8e\x02 \x01(\x04\x12\x36\n\x0frouted_networks\x18\x8f\x02 \x01(\x0b\x32\x1c.swarm.api.v1.RoutedNetworks\"\x1d\n\x0eRoutedNetworks\x12\x0b\n\x03ids\x18\x01 \x03(\t\"M\n\x10TaskStatusUpdate\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12(\n\x06status\x18\x02 \x01(\x0b\x32\x18.swarm.api.v1.TaskStatus\"?\n\x0cStatusReport\x12/\n\x07updates\x18\x01 \x03(\x0b\x32\x1e.swarm.api.v1.TaskStatusUpdate\"\x12\n\x10SessionHeartbeat\"\x10\n\x0eSessionGoodbye\"\xf3\x02\n\x0c\x41gentMessage\x12+\n\x05hello\x18\x01 \x01(\x0b\x32\x1a.swarm.api.v1.SessionHelloH\x00\x12\x33\n\theartbeat\x18\x02 \x01(\x0b\x32\x1e.swarm.api.v1.SessionHeartbeatH\x00\x12.\n\x08statuses\x18\x03 \x01(\x0b\x32\x1a.swarm.api.v1.StatusReportH\x00\x12&\n\x04logs\x18\x04 \x01(\x0b\x32\x16.swarm.api.v1.LogBatchH\x00\x12\x34\n\x0b\x64\x65scription\x18\x05 \x01(\x0b\x32\x1d.swarm.api.v1.NodeDescriptionH\x00\x12/\n\x07goodbye\x18\x06 \x01(\x0b\x32\x1c.swarm.api.v1.SessionGoodbyeH\x00\x12&\n\x06leases\x18\x07 \x01(\x0b\x32\x14.swarm.api.v1.LeasesH\x00\x12\x12\n\nrestarting\x18P \x01(\x08\x42\x06\n\x04kind\"2\n\x0eManagerAddress\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\xd7\x01\n\x0bSessionInfo\x12\x12\n\nsession_id\x18\x01 \x01(\t\x12\x1b\n\x13heartbeat_period_ns\x18\x02 \x01(\x03\x12.\n\x08managers\x18\x03 \x03(\x0b\x32\x1c.swarm.api.v1.ManagerAddress\x12 \n\x04node\x18\x04 \x01(\x0b\x32\x12.swarm.api.v1.Node\x12\x11\n\x08root_ids\x18\xf0\x01 \x03(\t\x12\x14\n\x0bmanager_ids\x18\xf1\x01 \x03(\t\x12\x1c\n\x13reconnect_spread_ns\x18\x8e\x02 \x01(\x03\"\xaa\x02\n\x0eIngressBackend\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x13\n\nservice_id\x18\x8e\x02 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12-\n\tendpoints\x18\x03 \x03(\x0b\x32\x1a.swarm.api.v1.PortEndpoint\x12\x13\n\x0bnode_number\x18\x04 \x01(\r\x12/\n\taddresses\x18\x05 \x03(\x0b\x32\x1c.swarm.api.v1.NetworkAddress\x12\r\n\x05ready\x18\x06 \x01(\x08\x12\x0c\n\x04slot\x18\x07 \x01(\x04\x12\r\n\x05\x61lias\x18\x08 \x01(\t\x12\x10\n\x08hostname\x18Z \x01(\t\x12.\n\rdesired_state\x18[ \x01(\x0e\x32\x17.swarm.api.v1.TaskState\"\x9b\x02\n\x0eIngressService\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x14\n\x0cservice_name\x18\x02 \x01(\t\x12\'\n\x05ports\x18\x03 \x03(\x0b\x32\x18.swarm.api.v1.PortConfig\x12\x11\n\teach_task\x18* \x01(\x08\x12/\n\taddresses\x18\x05 \x03(\x0b\x32\x1c.swarm.api.v1.NetworkAddress\x12\x30\n\x08networks\x18\x06 \x03(\x0b\x32\x1e.swarm.api.v1.NetworkReference\x12\r\n\x05stack\x18Z \x01(\t\x12\x31\n\x0epublic_aliases\x18[ \x03(\x0b\x32\x19.swarm.api.v1.PublicAlias\"/\n\x0bPublicAlias\x12\x12\n\nnetwork_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"\xb8\x02\n\x06Routes\x12\x10\n\x08\x63omplete\x18\x01 \x01(\x08\x12%\n\x05nodes\x18\x02 \x03(\x0b\x32\x16.swarm.api.v1.PeerNode\x12\x18\n\x10removed_node_ids\x18\x03 \x03(\t\x12\'\n\x08networks\x18\x04 \x03(\x0b\x32\x15.swarm.api.v1.Network\x12\x1b\n\x13removed_network_ids\x18\x05 \x03(\t\x12.\n\x08services\x18\x06 \x03(\x0b\x32\x1c.swarm.api.v1.IngressService\x12\x1b\n\x13removed_service_ids\x18\x07 \x03(\t\x12.\n\x08\x62\x61\x63kends\x18\x08 \x03(\x0b\x32\x1c.swarm.api.v1.IngressBackend\x12\x18\n\x10removed_task_ids\x18\t \x03(\t\":\n\rRegistryLogin\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x15\n\rregistry_auth\x18\x02 \x01(\t\"\x89\x01\n\x0c\x44\x65pendencies\x12%\n\x07secrets\x18\x01 \x03(\x0b\x32\x14.swarm.api.v1.Secret\x12%\n\x07\x63onfigs\x18\x02 \x03(\x0b\x32\x14.swarm.api.v1.Config\x12+\n\x06logins\x18\x03 \x03(\x0b\x32\x1b.swarm.api.v1.RegistryLogin\"\x92\x03\n\x0b\x41ssignments\x12\x13\n\x0bincarnation\x18\x01 \x01(\x04\x12\x15\n\rstore_version\x18\x02 \x01(\x04\x12\x10\n\x08\x63omplete\x18\x03 \x01(\x08\x12!\n\x05tasks\x18\x04 \x03(\x0b\x32\x12.swarm.api.v1.Task\x12\x18\n\x10removed_task_ids\x18\x05 \x03(\t\x12\x30\n\trevisions\x18\x06 \x03(\x0b\x32\x1d.swarm.api.v1.ServiceRevision\x12%\n\x06routes\x18\x8e\x02 \x01(\x0b\x32\x14.swarm.api.v1.Routes\x12\x16\n\rlate_task_ids\x18\x8f\x02 \x03(\t\x12\x1a\n\x12removed_secret_ids\x18\x14 \x03(\t\x12\x1a\n\x12removed_config_ids\x18\x15 \x03(\t\x12\x19\n\x11removed_login_ids\x18\x16 \x03(\t\x12\x16\n\x0e\x64\x61ta_path_port\x18\x0c \x01(\r\x12,\n\x04\x64\x61ta\x18\xbe\x01 \x01(\x0b\x32\x1d.swarm.api.v1.DataAssignments\"<\n\tStatusAck\x12/\n\x07updates\x18\x01 \x03(\x0b\x32\x1e.swarm.api.v1.TaskStatusUpdate\"\xb1\x04\n\x0eManagerMessage\x12)\n\x04info\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.SessionInfoH\x00\x12\x30\n\x0b\x61ssignments\x18\x02 \x01(\x0b\x32\x19.swarm.api.v1.AssignmentsH\x00\x12/\n\x0c\x61\x63knowledged\x18\x03 \x01(\x0b\x32\x17.swarm.api.v1.StatusAckH\x00\x12\x39\n\x10log_subscription\x18\x04 \x01(\x0b\x32\x1d.swarm.api.v1.LogSubscriptionH\x00\x12\x19\n\x0flog_unsubscribe\x18\x05 \x01(\tH\x00\x12&\n\x06leases\x18\x06 \x01(\x0b\x32\x14.swarm.api.v1.LeasesH\x00\x12\x32\n\x0c\x64\x65pendencies\x18\x14 \x01(\x0b\x32\x1a.swarm.api.v1.DependenciesH\x00\x12\x31\n\x0cimage_duties\x18\x1e \x01(\x0b\x32\x19.swarm.api.v1.ImageDutiesH\x00\x12-\n\x06\x61ttach\x18( \x01(\x0b\x32\x1b.swarm.api.v1.AttachRequestH\x00\x12\x10\n\x06\x64\x65tach\x18) \x01(\tH\x00\x12\x12\n\nsent_at_ns\x18< \x01(\x03\x12\x17\n\x0eroutes_version\x18\x8e\x02 \x01(\x04\x12\x36\n\x0frouted_networks\x18\x8f\x02 \x01(\x0b\x32\x1c.swarm.api.v1.RoutedNetworksB\x06\n\x04kind2\xc2\x02\n\nDispatcher\x12G\n\x07Session\x12\x1a.swarm.api.v1.AgentMessage\x1a\x1c.swarm.api.v1.ManagerMessage(\x01\x30\x01\x12L\n\tFindImage\x12\x1e.swarm.api.v1.FindImageRequest\x1a\x1f.swarm.api.v1.FindImageResponse\x12X\n\rReleaseImages\x12\".swarm.api.v1.ReleaseImagesRequest\x1a#.swarm.api.v1.ReleaseImagesResponse\x12\x43\n\x06\x41ttach\x12\x1a.swarm.api.v1.AttachOutput\x1a\x19.swarm.api.v1.AttachInput(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dswarm/api/v1/dispatcher.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/attach.proto\x1a\x19swarm/api/v1/config.proto\x1a\x18swarm/api/v1/image.proto\x1a\x17swarm/api/v1/logs.proto\x1a\x1aswarm/api/v1/network.proto\x1a\x17swarm/api/v1/node.proto\x1a\x1bswarm/api/v1/registry.proto\x1a\x19swarm/api/v1/secret.proto\x1a\x1aswarm/api/v1/service.proto\x1a\x1aswarm/api/v1/standby.proto\x1a\x17swarm/api/v1/task.proto\x1a\x1bswarm/api/v1/transfer.proto\x1a\x18swarm/api/v1/types.proto\"\xd0\x01\n\x0cSessionHello\x12\x32\n\x0b\x64\x65scription\x18\x01 \x01(\x0b\x32\x1d.swarm.api.v1.NodeDescription\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\x12\x15\n\rstore_version\x18\x04 \x01(\x04\x12\x17\n\x0eroutes_version\x18\x8e\x02 \x01(\x04\x12\x36\n\x0frouted_networks\x18\x8f\x02 \x01(\x0b\x32\x1c.swarm.api.v1.RoutedNetworks\"\x1d\n\x0eRoutedNetworks\x12\x0b\n\x03ids\x18\x01 \x03(\t\"M\n\x10TaskStatusUpdate\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12(\n\x06status\x18\x02 \x01(\x0b\x32\x18.swarm.api.v1.TaskStatus\"?\n\x0cStatusReport\x12/\n\x07updates\x18\x01 \x03(\x0b\x32\x1e.swarm.api.v1.TaskStatusUpdate\"\x12\n\x10SessionHeartbeat\"\x10\n\x0eSessionGoodbye\"\xf3\x02\n\x0c\x41gentMessage\x12+\n\x05hello\x18\x01 \x01(\x0b\x32\x1a.swarm.api.v1.SessionHelloH\x00\x12\x33\n\theartbeat\x18\x02 \x01(\x0b\x32\x1e.swarm.api.v1.SessionHeartbeatH\x00\x12.\n\x08statuses\x18\x03 \x01(\x0b\x32\x1a.swarm.api.v1.StatusReportH\x00\x12&\n\x04logs\x18\x04 \x01(\x0b\x32\x16.swarm.api.v1.LogBatchH\x00\x12\x34\n\x0b\x64\x65scription\x18\x05 \x01(\x0b\x32\x1d.swarm.api.v1.NodeDescriptionH\x00\x12/\n\x07goodbye\x18\x06 \x01(\x0b\x32\x1c.swarm.api.v1.SessionGoodbyeH\x00\x12&\n\x06leases\x18\x07 \x01(\x0b\x32\x14.swarm.api.v1.LeasesH\x00\x12\x12\n\nrestarting\x18P \x01(\x08\x42\x06\n\x04kind\"2\n\x0eManagerAddress\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\xd7\x01\n\x0bSessionInfo\x12\x12\n\nsession_id\x18\x01 \x01(\t\x12\x1b\n\x13heartbeat_period_ns\x18\x02 \x01(\x03\x12.\n\x08managers\x18\x03 \x03(\x0b\x32\x1c.swarm.api.v1.ManagerAddress\x12 \n\x04node\x18\x04 \x01(\x0b\x32\x12.swarm.api.v1.Node\x12\x11\n\x08root_ids\x18\xf0\x01 \x03(\t\x12\x14\n\x0bmanager_ids\x18\xf1\x01 \x03(\t\x12\x1c\n\x13reconnect_spread_ns\x18\x8e\x02 \x01(\x03\"\xaa\x02\n\x0eIngressBackend\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x13\n\nservice_id\x18\x8e\x02 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12-\n\tendpoints\x18\x03 \x03(\x0b\x32\x1a.swarm.api.v1.PortEndpoint\x12\x13\n\x0bnode_number\x18\x04 \x01(\r\x12/\n\taddresses\x18\x05 \x03(\x0b\x32\x1c.swarm.api.v1.NetworkAddress\x12\r\n\x05ready\x18\x06 \x01(\x08\x12\x0c\n\x04slot\x18\x07 \x01(\x04\x12\r\n\x05\x61lias\x18\x08 \x01(\t\x12\x10\n\x08hostname\x18Z \x01(\t\x12.\n\rdesired_state\x18[ \x01(\x0e\x32\x17.swarm.api.v1.TaskState\"\x9b\x02\n\x0eIngressService\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x14\n\x0cservice_name\x18\x02 \x01(\t\x12\'\n\x05ports\x18\x03 \x03(\x0b\x32\x18.swarm.api.v1.PortConfig\x12\x11\n\teach_task\x18* \x01(\x08\x12/\n\taddresses\x18\x05 \x03(\x0b\x32\x1c.swarm.api.v1.NetworkAddress\x12\x30\n\x08networks\x18\x06 \x03(\x0b\x32\x1e.swarm.api.v1.NetworkReference\x12\r\n\x05stack\x18Z \x01(\t\x12\x31\n\x0epublic_aliases\x18[ \x03(\x0b\x32\x19.swarm.api.v1.PublicAlias\"/\n\x0bPublicAlias\x12\x12\n\nnetwork_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"\xb8\x02\n\x06Routes\x12\x10\n\x08\x63omplete\x18\x01 \x01(\x08\x12%\n\x05nodes\x18\x02 \x03(\x0b\x32\x16.swarm.api.v1.PeerNode\x12\x18\n\x10removed_node_ids\x18\x03 \x03(\t\x12\'\n\x08networks\x18\x04 \x03(\x0b\x32\x15.swarm.api.v1.Network\x12\x1b\n\x13removed_network_ids\x18\x05 \x03(\t\x12.\n\x08services\x18\x06 \x03(\x0b\x32\x1c.swarm.api.v1.IngressService\x12\x1b\n\x13removed_service_ids\x18\x07 \x03(\t\x12.\n\x08\x62\x61\x63kends\x18\x08 \x03(\x0b\x32\x1c.swarm.api.v1.IngressBackend\x12\x18\n\x10removed_task_ids\x18\t \x03(\t\"\x89\x01\n\x0c\x44\x65pendencies\x12%\n\x07secrets\x18\x01 \x03(\x0b\x32\x14.swarm.api.v1.Secret\x12%\n\x07\x63onfigs\x18\x02 \x03(\x0b\x32\x14.swarm.api.v1.Config\x12+\n\x06logins\x18\x03 \x03(\x0b\x32\x1b.swarm.api.v1.RegistryLogin\"\x92\x03\n\x0b\x41ssignments\x12\x13\n\x0bincarnation\x18\x01 \x01(\x04\x12\x15\n\rstore_version\x18\x02 \x01(\x04\x12\x10\n\x08\x63omplete\x18\x03 \x01(\x08\x12!\n\x05tasks\x18\x04 \x03(\x0b\x32\x12.swarm.api.v1.Task\x12\x18\n\x10removed_task_ids\x18\x05 \x03(\t\x12\x30\n\trevisions\x18\x06 \x03(\x0b\x32\x1d.swarm.api.v1.ServiceRevision\x12%\n\x06routes\x18\x8e\x02 \x01(\x0b\x32\x14.swarm.api.v1.Routes\x12\x16\n\rlate_task_ids\x18\x8f\x02 \x03(\t\x12\x1a\n\x12removed_secret_ids\x18\x14 \x03(\t\x12\x1a\n\x12removed_config_ids\x18\x15 \x03(\t\x12\x19\n\x11removed_login_ids\x18\x16 \x03(\t\x12\x16\n\x0e\x64\x61ta_path_port\x18\x0c \x01(\r\x12,\n\x04\x64\x61ta\x18\xbe\x01 \x01(\x0b\x32\x1d.swarm.api.v1.DataAssignments\"<\n\tStatusAck\x12/\n\x07updates\x18\x01 \x03(\x0b\x32\x1e.swarm.api.v1.TaskStatusUpdate\"\xb1\x04\n\x0eManagerMessage\x12)\n\x04info\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.SessionInfoH\x00\x12\x30\n\x0b\x61ssignments\x18\x02 \x01(\x0b\x32\x19.swarm.api.v1.AssignmentsH\x00\x12/\n\x0c\x61\x63knowledged\x18\x03 \x01(\x0b\x32\x17.swarm.api.v1.StatusAckH\x00\x12\x39\n\x10log_subscription\x18\x04 \x01(\x0b\x32\x1d.swarm.api.v1.LogSubscriptionH\x00\x12\x19\n\x0flog_unsubscribe\x18\x05 \x01(\tH\x00\x12&\n\x06leases\x18\x06 \x01(\x0b\x32\x14.swarm.api.v1.LeasesH\x00\x12\x32\n\x0c\x64\x65pendencies\x18\x14 \x01(\x0b\x32\x1a.swarm.api.v1.DependenciesH\x00\x12\x31\n\x0cimage_duties\x18\x1e \x01(\x0b\x32\x19.swarm.api.v1.ImageDutiesH\x00\x12-\n\x06\x61ttach\x18( \x01(\x0b\x32\x1b.swarm.api.v1.AttachRequestH\x00\x12\x10\n\x06\x64\x65tach\x18) \x01(\tH\x00\x12\x12\n\nsent_at_ns\x18< \x01(\x03\x12\x17\n\x0eroutes_version\x18\x8e\x02 \x01(\x04\x12\x36\n\x0frouted_networks\x18\x8f\x02 \x01(\x0b\x32\x1c.swarm.api.v1.RoutedNetworksB\x06\n\x04kind2\xc2\x02\n\nDispatcher\x12G\n\x07Session\x12\x1a.swarm.api.v1.AgentMessage\x1a\x1c.swarm.api.v1.ManagerMessage(\x01\x30\x01\x12L\n\tFindImage\x12\x1e.swarm.api.v1.FindImageRequest\x1a\x1f.swarm.api.v1.FindImageResponse\x12X\n\rReleaseImages\x12\".swarm.api.v1.ReleaseImagesRequest\x1a#.swarm.api.v1.ReleaseImagesResponse\x12\x43\n\x06\x41ttach\x12\x1a.swarm.api.v1.AttachOutput\x1a\x19.swarm.api.v1.AttachInput(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.dispatcher_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_SESSIONHELLO']._serialized_start=369
-  _globals['_SESSIONHELLO']._serialized_end=577
-  _globals['_ROUTEDNETWORKS']._serialized_start=579
-  _globals['_ROUTEDNETWORKS']._serialized_end=608
-  _globals['_TASKSTATUSUPDATE']._serialized_start=610
-  _globals['_TASKSTATUSUPDATE']._serialized_end=687
-  _globals['_STATUSREPORT']._serialized_start=689
-  _globals['_STATUSREPORT']._serialized_end=752
-  _globals['_SESSIONHEARTBEAT']._serialized_start=754
-  _globals['_SESSIONHEARTBEAT']._serialized_end=772
-  _globals['_SESSIONGOODBYE']._serialized_start=774
-  _globals['_SESSIONGOODBYE']._serialized_end=790
-  _globals['_AGENTMESSAGE']._serialized_start=793
-  _globals['_AGENTMESSAGE']._serialized_end=1164
-  _globals['_MANAGERADDRESS']._serialized_start=1166
-  _globals['_MANAGERADDRESS']._serialized_end=1216
-  _globals['_SESSIONINFO']._serialized_start=1219
-  _globals['_SESSIONINFO']._serialized_end=1434
-  _globals['_INGRESSBACKEND']._serialized_start=1437
-  _globals['_INGRESSBACKEND']._serialized_end=1735
-  _globals['_INGRESSSERVICE']._serialized_start=1738
-  _globals['_INGRESSSERVICE']._serialized_end=2021
-  _globals['_PUBLICALIAS']._serialized_start=2023
-  _globals['_PUBLICALIAS']._serialized_end=2070
-  _globals['_ROUTES']._serialized_start=2073
-  _globals['_ROUTES']._serialized_end=2385
-  _globals['_REGISTRYLOGIN']._serialized_start=2387
-  _globals['_REGISTRYLOGIN']._serialized_end=2445
-  _globals['_DEPENDENCIES']._serialized_start=2448
-  _globals['_DEPENDENCIES']._serialized_end=2585
-  _globals['_ASSIGNMENTS']._serialized_start=2588
-  _globals['_ASSIGNMENTS']._serialized_end=2990
-  _globals['_STATUSACK']._serialized_start=2992
-  _globals['_STATUSACK']._serialized_end=3052
-  _globals['_MANAGERMESSAGE']._serialized_start=3055
-  _globals['_MANAGERMESSAGE']._serialized_end=3616
-  _globals['_DISPATCHER']._serialized_start=3619
-  _globals['_DISPATCHER']._serialized_end=3941
+  _globals['_SESSIONHELLO']._serialized_start=398
+  _globals['_SESSIONHELLO']._serialized_end=606
+  _globals['_ROUTEDNETWORKS']._serialized_start=608
+  _globals['_ROUTEDNETWORKS']._serialized_end=637
+  _globals['_TASKSTATUSUPDATE']._serialized_start=639
+  _globals['_TASKSTATUSUPDATE']._serialized_end=716
+  _globals['_STATUSREPORT']._serialized_start=718
+  _globals['_STATUSREPORT']._serialized_end=781
+  _globals['_SESSIONHEARTBEAT']._serialized_start=783
+  _globals['_SESSIONHEARTBEAT']._serialized_end=801
+  _globals['_SESSIONGOODBYE']._serialized_start=803
+  _globals['_SESSIONGOODBYE']._serialized_end=819
+  _globals['_AGENTMESSAGE']._serialized_start=822
+  _globals['_AGENTMESSAGE']._serialized_end=1193
+  _globals['_MANAGERADDRESS']._serialized_start=1195
+  _globals['_MANAGERADDRESS']._serialized_end=1245
+  _globals['_SESSIONINFO']._serialized_start=1248
+  _globals['_SESSIONINFO']._serialized_end=1463
+  _globals['_INGRESSBACKEND']._serialized_start=1466
+  _globals['_INGRESSBACKEND']._serialized_end=1764
+  _globals['_INGRESSSERVICE']._serialized_start=1767
+  _globals['_INGRESSSERVICE']._serialized_end=2050
+  _globals['_PUBLICALIAS']._serialized_start=2052
+  _globals['_PUBLICALIAS']._serialized_end=2099
+  _globals['_ROUTES']._serialized_start=2102
+  _globals['_ROUTES']._serialized_end=2414
+  _globals['_DEPENDENCIES']._serialized_start=2417
+  _globals['_DEPENDENCIES']._serialized_end=2554
+  _globals['_ASSIGNMENTS']._serialized_start=2557
+  _globals['_ASSIGNMENTS']._serialized_end=2959
+  _globals['_STATUSACK']._serialized_start=2961
+  _globals['_STATUSACK']._serialized_end=3021
+  _globals['_MANAGERMESSAGE']._serialized_start=3024
+  _globals['_MANAGERMESSAGE']._serialized_end=3585
+  _globals['_DISPATCHER']._serialized_start=3588
+  _globals['_DISPATCHER']._serialized_end=3910
 # @@protoc_insertion_point(module_scope)

@@ -13,6 +13,7 @@ from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import logs_pb2 as _logs_pb2
 from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import node_pb2 as _node_pb2
+from swarm.api.v1 import registry_pb2 as _registry_pb2
 from swarm.api.v1 import secret_pb2 as _secret_pb2
 from swarm.api.v1 import service_pb2 as _service_pb2
 from swarm.api.v1 import standby_pb2 as _standby_pb2
@@ -495,31 +496,6 @@ class Routes(_message.Message):
 Global___Routes: _TypeAlias = Routes  # noqa: Y015
 
 @_typing.final
-class RegistryLogin(_message.Message):
-    """The credentials for pulling a service's image."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    SERVICE_ID_FIELD_NUMBER: _builtins.int
-    REGISTRY_AUTH_FIELD_NUMBER: _builtins.int
-    service_id: _builtins.str
-    registry_auth: _builtins.str
-    """Secret registry credentials, in the format of Docker's X-Registry-Auth header."""
-    def __init__(
-        self,
-        *,
-        service_id: _builtins.str = ...,
-        registry_auth: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["registry_auth", b"registry_auth", "service_id", b"service_id"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RegistryLogin: _TypeAlias = RegistryLogin  # noqa: Y015
-
-@_typing.final
 class Dependencies(_message.Message):
     """Secrets and configs for the tasks in the next Assignments message. Each is sent once per session
     and is never written to the node's disk.
@@ -535,13 +511,13 @@ class Dependencies(_message.Message):
     @_builtins.property
     def configs(self) -> _containers.RepeatedCompositeFieldContainer[_config_pb2.Config]: ...
     @_builtins.property
-    def logins(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegistryLogin]: ...
+    def logins(self) -> _containers.RepeatedCompositeFieldContainer[_registry_pb2.RegistryLogin]: ...
     def __init__(
         self,
         *,
         secrets: _abc.Iterable[_secret_pb2.Secret] | None = ...,
         configs: _abc.Iterable[_config_pb2.Config] | None = ...,
-        logins: _abc.Iterable[Global___RegistryLogin] | None = ...,
+        logins: _abc.Iterable[_registry_pb2.RegistryLogin] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
@@ -601,7 +577,7 @@ class Assignments(_message.Message):
     def removed_config_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def removed_login_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Ids of the services whose registry credentials the node no longer needs."""
+        """Ids of the registry logins that the node no longer needs."""
 
     @_builtins.property
     def data(self) -> _transfer_pb2.DataAssignments:

@@ -22,31 +22,34 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from swarm.api.v1 import types_pb2 as swarm_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bswarm/api/v1/registry.proto\x12\x0cswarm.api.v1\"!\n\x10RegistrySettings\x12\r\n\x05hosts\x18\x01 \x03(\t\"\x14\n\x12GetRegistryRequest\"F\n\x13GetRegistryResponse\x12\x11\n\taddresses\x18\x01 \x03(\t\x12\x1c\n\x14root_certificate_pem\x18\x03 \x01(\x0c\"T\n\x15UpdateRegistryRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x11\n\tadd_hosts\x18\x02 \x03(\t\x12\x14\n\x0cremove_hosts\x18\x03 \x03(\t\"\x18\n\x16UpdateRegistryResponse\"/\n\x1a\x43heckRegistryAccessRequest\x12\x11\n\tpush_name\x18\x01 \x01(\t\".\n\x1b\x43heckRegistryAccessResponse\x12\x0f\n\x07user_id\x18\x01 \x01(\t\"3\n CreateRegistryCertificateRequest\x12\x0f\n\x07\x63sr_pem\x18\x01 \x01(\x0c\"<\n!CreateRegistryCertificateResponse\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bswarm/api/v1/registry.proto\x12\x0cswarm.api.v1\x1a\x18swarm/api/v1/types.proto\"\x96\x01\n\rRegistryLogin\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\x0f\n\x05stack\x18\x03 \x01(\tH\x00\x12\x14\n\nservice_id\x18\x04 \x01(\tH\x00\x12\x10\n\x08registry\x18\x05 \x01(\t\x12\x15\n\rregistry_auth\x18\x06 \x01(\tB\x07\n\x05owner\"!\n\x10RegistrySettings\x12\r\n\x05hosts\x18\x01 \x03(\t\"\x14\n\x12GetRegistryRequest\"F\n\x13GetRegistryResponse\x12\x11\n\taddresses\x18\x01 \x03(\t\x12\x1c\n\x14root_certificate_pem\x18\x03 \x01(\x0c\"T\n\x15UpdateRegistryRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x11\n\tadd_hosts\x18\x02 \x03(\t\x12\x14\n\x0cremove_hosts\x18\x03 \x03(\t\"\x18\n\x16UpdateRegistryResponse\"/\n\x1a\x43heckRegistryAccessRequest\x12\x11\n\tpush_name\x18\x01 \x01(\t\".\n\x1b\x43heckRegistryAccessResponse\x12\x0f\n\x07user_id\x18\x01 \x01(\t\"3\n CreateRegistryCertificateRequest\x12\x0f\n\x07\x63sr_pem\x18\x01 \x01(\x0c\"<\n!CreateRegistryCertificateResponse\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.registry_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_REGISTRYSETTINGS']._serialized_start=45
-  _globals['_REGISTRYSETTINGS']._serialized_end=78
-  _globals['_GETREGISTRYREQUEST']._serialized_start=80
-  _globals['_GETREGISTRYREQUEST']._serialized_end=100
-  _globals['_GETREGISTRYRESPONSE']._serialized_start=102
-  _globals['_GETREGISTRYRESPONSE']._serialized_end=172
-  _globals['_UPDATEREGISTRYREQUEST']._serialized_start=174
-  _globals['_UPDATEREGISTRYREQUEST']._serialized_end=258
-  _globals['_UPDATEREGISTRYRESPONSE']._serialized_start=260
-  _globals['_UPDATEREGISTRYRESPONSE']._serialized_end=284
-  _globals['_CHECKREGISTRYACCESSREQUEST']._serialized_start=286
-  _globals['_CHECKREGISTRYACCESSREQUEST']._serialized_end=333
-  _globals['_CHECKREGISTRYACCESSRESPONSE']._serialized_start=335
-  _globals['_CHECKREGISTRYACCESSRESPONSE']._serialized_end=381
-  _globals['_CREATEREGISTRYCERTIFICATEREQUEST']._serialized_start=383
-  _globals['_CREATEREGISTRYCERTIFICATEREQUEST']._serialized_end=434
-  _globals['_CREATEREGISTRYCERTIFICATERESPONSE']._serialized_start=436
-  _globals['_CREATEREGISTRYCERTIFICATERESPONSE']._serialized_end=496
+  _globals['_REGISTRYLOGIN']._serialized_start=72
+  _globals['_REGISTRYLOGIN']._serialized_end=222
+  _globals['_REGISTRYSETTINGS']._serialized_start=224
+  _globals['_REGISTRYSETTINGS']._serialized_end=257
+  _globals['_GETREGISTRYREQUEST']._serialized_start=259
+  _globals['_GETREGISTRYREQUEST']._serialized_end=279
+  _globals['_GETREGISTRYRESPONSE']._serialized_start=281
+  _globals['_GETREGISTRYRESPONSE']._serialized_end=351
+  _globals['_UPDATEREGISTRYREQUEST']._serialized_start=353
+  _globals['_UPDATEREGISTRYREQUEST']._serialized_end=437
+  _globals['_UPDATEREGISTRYRESPONSE']._serialized_start=439
+  _globals['_UPDATEREGISTRYRESPONSE']._serialized_end=463
+  _globals['_CHECKREGISTRYACCESSREQUEST']._serialized_start=465
+  _globals['_CHECKREGISTRYACCESSREQUEST']._serialized_end=512
+  _globals['_CHECKREGISTRYACCESSRESPONSE']._serialized_start=514
+  _globals['_CHECKREGISTRYACCESSRESPONSE']._serialized_end=560
+  _globals['_CREATEREGISTRYCERTIFICATEREQUEST']._serialized_start=562
+  _globals['_CREATEREGISTRYCERTIFICATEREQUEST']._serialized_end=613
+  _globals['_CREATEREGISTRYCERTIFICATERESPONSE']._serialized_start=615
+  _globals['_CREATEREGISTRYCERTIFICATERESPONSE']._serialized_end=675
 # @@protoc_insertion_point(module_scope)

@@ -129,26 +129,6 @@ class Release(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
-    @_typing.final
-    class RegistryAuthsEntry(_message.Message):
-        DESCRIPTOR: _descriptor.Descriptor
-
-        KEY_FIELD_NUMBER: _builtins.int
-        VALUE_FIELD_NUMBER: _builtins.int
-        key: _builtins.str
-        value: _builtins.str
-        def __init__(
-            self,
-            *,
-            key: _builtins.str = ...,
-            value: _builtins.str = ...,
-        ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
-        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
-
     ID_FIELD_NUMBER: _builtins.int
     META_FIELD_NUMBER: _builtins.int
     STACK_FIELD_NUMBER: _builtins.int
@@ -157,7 +137,6 @@ class Release(_message.Message):
     SERVICES_FIELD_NUMBER: _builtins.int
     ROLLBACK_TO_FIELD_NUMBER: _builtins.int
     RESULT_FIELD_NUMBER: _builtins.int
-    REGISTRY_AUTHS_FIELD_NUMBER: _builtins.int
     COMMIT_FIELD_NUMBER: _builtins.int
     WAS_UP_FIELD_NUMBER: _builtins.int
     FILES_FIELD_NUMBER: _builtins.int
@@ -187,10 +166,6 @@ class Release(_message.Message):
         """
 
     @_builtins.property
-    def registry_auths(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """Maps service names to their registry logins, for a rollback. The API never returns them."""
-
-    @_builtins.property
     def commit(self) -> Global___GitCommit:
         """Unset if the project wasn't in Git. A rollback has the commit of the release that it restored."""
 
@@ -211,14 +186,13 @@ class Release(_message.Message):
         services: _abc.Iterable[Global___ReleasedService] | None = ...,
         rollback_to: _builtins.int = ...,
         result: Global___ReleaseResult | None = ...,
-        registry_auths: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         commit: Global___GitCommit | None = ...,
         was_up: _builtins.bool = ...,
         files: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "meta", b"meta", "result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "files", b"files", "id", b"id", "meta", b"meta", "number", b"number", "registry_auths", b"registry_auths", "result", b"result", "rollback_to", b"rollback_to", "services", b"services", "stack", b"stack", "was_up", b"was_up", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "files", b"files", "id", b"id", "meta", b"meta", "number", b"number", "result", b"result", "rollback_to", b"rollback_to", "services", b"services", "stack", b"stack", "was_up", b"was_up", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1643,7 +1643,6 @@ class Service(_message.Message):
     RUN_SKIPPED_FIELD_NUMBER: _builtins.int
     SCHEDULE_FIELD_NUMBER: _builtins.int
     RUN_FIELD_NUMBER: _builtins.int
-    REGISTRY_AUTH_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
     RESERVED_ADDRESSES_FIELD_NUMBER: _builtins.int
@@ -1681,10 +1680,6 @@ class Service(_message.Message):
     """True if a stack's rollback has restored this job. It has succeeded with this spec before, so it
     counts as complete and doesn't run again until an update changes its tasks. A test restore also
     sets it for the services that it leaves out.
-    """
-    registry_auth: _builtins.str
-    """Registry credentials (Docker's X-Registry-Auth), kept until they are replaced. They are hidden
-    from users and sent only to nodes that run the service.
     """
     transition: Global___Transition.ValueType
     """Only containers have a transition."""
@@ -1768,7 +1763,6 @@ class Service(_message.Message):
         run_skipped: _builtins.bool = ...,
         schedule: Global___Schedule | None = ...,
         run: Global___Run | None = ...,
-        registry_auth: _builtins.str = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
         addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
         reserved_addresses: _abc.Iterable[_builtins.str] | None = ...,
@@ -1782,7 +1776,7 @@ class Service(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "run", b"run", "schedule", b"schedule", "site_failure", b"site_failure", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "site_failure", b"site_failure", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "site_failure", b"site_failure", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

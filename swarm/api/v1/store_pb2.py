@@ -31,6 +31,7 @@ from swarm.api.v1 import network_pb2 as swarm_dot_api_dot_v1_dot_network__pb2
 from swarm.api.v1 import node_pb2 as swarm_dot_api_dot_v1_dot_node__pb2
 from swarm.api.v1 import problem_pb2 as swarm_dot_api_dot_v1_dot_problem__pb2
 from swarm.api.v1 import raft_pb2 as swarm_dot_api_dot_v1_dot_raft__pb2
+from swarm.api.v1 import registry_pb2 as swarm_dot_api_dot_v1_dot_registry__pb2
 from swarm.api.v1 import release_pb2 as swarm_dot_api_dot_v1_dot_release__pb2
 from swarm.api.v1 import secret_pb2 as swarm_dot_api_dot_v1_dot_secret__pb2
 from swarm.api.v1 import service_pb2 as swarm_dot_api_dot_v1_dot_service__pb2
@@ -40,39 +41,39 @@ from swarm.api.v1 import user_pb2 as swarm_dot_api_dot_v1_dot_user__pb2
 from swarm.api.v1 import volume_pb2 as swarm_dot_api_dot_v1_dot_volume__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18swarm/api/v1/store.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/backup.proto\x1a\x1aswarm/api/v1/cluster.proto\x1a\x19swarm/api/v1/config.proto\x1a\x1aswarm/api/v1/dataset.proto\x1a\x18swarm/api/v1/image.proto\x1a\x1aswarm/api/v1/network.proto\x1a\x17swarm/api/v1/node.proto\x1a\x1aswarm/api/v1/problem.proto\x1a\x17swarm/api/v1/raft.proto\x1a\x1aswarm/api/v1/release.proto\x1a\x19swarm/api/v1/secret.proto\x1a\x1aswarm/api/v1/service.proto\x1a\x17swarm/api/v1/task.proto\x1a\x1bswarm/api/v1/transfer.proto\x1a\x17swarm/api/v1/user.proto\x1a\x19swarm/api/v1/volume.proto\"\xda\x05\n\x06Object\x12(\n\x07\x63luster\x18\x01 \x01(\x0b\x32\x15.swarm.api.v1.ClusterH\x00\x12\"\n\x04node\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.NodeH\x00\x12(\n\x07service\x18\x03 \x01(\x0b\x32\x15.swarm.api.v1.ServiceH\x00\x12\x39\n\x10service_revision\x18\x04 \x01(\x0b\x32\x1d.swarm.api.v1.ServiceRevisionH\x00\x12\"\n\x04task\x18\x05 \x01(\x0b\x32\x12.swarm.api.v1.TaskH\x00\x12&\n\x06member\x18\x06 \x01(\x0b\x32\x14.swarm.api.v1.MemberH\x00\x12(\n\x07network\x18\x07 \x01(\x0b\x32\x15.swarm.api.v1.NetworkH\x00\x12&\n\x06volume\x18\x08 \x01(\x0b\x32\x14.swarm.api.v1.VolumeH\x00\x12(\n\x07release\x18\t \x01(\x0b\x32\x15.swarm.api.v1.ReleaseH\x00\x12(\n\x07\x64\x61taset\x18\n \x01(\x0b\x32\x15.swarm.api.v1.DatasetH\x00\x12(\n\x07\x63hannel\x18\x0b \x01(\x0b\x32\x15.swarm.api.v1.ChannelH\x00\x12\x33\n\rbackup_target\x18\x0c \x01(\x0b\x32\x1a.swarm.api.v1.BackupTargetH\x00\x12*\n\x08transfer\x18\r \x01(\x0b\x32\x16.swarm.api.v1.TransferH\x00\x12\"\n\x04user\x18\x0e \x01(\x0b\x32\x12.swarm.api.v1.UserH\x00\x12&\n\x06secret\x18\x14 \x01(\x0b\x32\x14.swarm.api.v1.SecretH\x00\x12&\n\x06\x63onfig\x18\x15 \x01(\x0b\x32\x14.swarm.api.v1.ConfigH\x00\x12$\n\x05image\x18\x1e \x01(\x0b\x32\x13.swarm.api.v1.ImageH\x00\x42\x06\n\x04kind\":\n\x08\x44\x65letion\x12\"\n\x05table\x18\x01 \x01(\x0e\x32\x13.swarm.api.v1.Table\x12\n\n\x02id\x18\x02 \x01(\t\"M\n\x10TaskStatusChange\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12(\n\x06status\x18\x02 \x01(\x0b\x32\x18.swarm.api.v1.TaskStatus\"\xe1\x01\n\x06\x43hange\x12&\n\x06\x63reate\x18\x01 \x01(\x0b\x32\x14.swarm.api.v1.ObjectH\x00\x12\'\n\x07replace\x18\x02 \x01(\x0b\x32\x14.swarm.api.v1.ObjectH\x00\x12(\n\x06\x64\x65lete\x18\x03 \x01(\x0b\x32\x16.swarm.api.v1.DeletionH\x00\x12\x35\n\x0btask_status\x18\x04 \x01(\x0b\x32\x1e.swarm.api.v1.TaskStatusChangeH\x00\x12\x18\n\x10\x65xpected_version\x18\x05 \x01(\x04\x42\x0b\n\toperation\"O\n\x0cPrecondition\x12\"\n\x05table\x18\x01 \x01(\x0e\x32\x13.swarm.api.v1.Table\x12\n\n\x02id\x18\x02 \x01(\t\x12\x0f\n\x07version\x18\x03 \x01(\x04\"\xdb\x01\n\x0bTransaction\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0b\n\x03who\x18\x02 \x01(\t\x12\x31\n\rpreconditions\x18\x03 \x03(\x0b\x32\x1a.swarm.api.v1.Precondition\x12%\n\x07\x63hanges\x18\x04 \x03(\x0b\x32\x14.swarm.api.v1.Change\x12\'\n\trejection\x18\x05 \x01(\x0b\x32\x14.swarm.api.v1.Result\x12(\n\x05\x61udit\x18\x06 \x01(\x0b\x32\x19.swarm.api.v1.AuditRecord\"k\n\nLogPayload\x12\x16\n\x0eproposed_at_ns\x18\x01 \x01(\x03\x12\x14\n\x0conly_in_term\x18\x02 \x01(\x04\x12/\n\x0ctransactions\x18\x03 \x03(\x0b\x32\x19.swarm.api.v1.Transaction\"j\n\x06Result\x12&\n\x04\x63ode\x18\x01 \x01(\x0e\x32\x18.swarm.api.v1.ResultCode\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x15\n\rstore_version\x18\x03 \x01(\x04\x12\x10\n\x08rejected\x18\x04 \x01(\x08\"`\n\x0cMemberChange\x12$\n\x06member\x18\x01 \x01(\x0b\x32\x14.swarm.api.v1.Member\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\x16\n\x0eproposed_at_ns\x18\x03 \x01(\x03\"[\n\x10RememberedResult\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12$\n\x06result\x18\x02 \x01(\x0b\x32\x14.swarm.api.v1.Result\x12\r\n\x05\x61t_ns\x18\x03 \x01(\x03\"\xc7\x01\n\rSnapshotPiece\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.swarm.api.v1.SnapshotHeader\x12%\n\x07objects\x18\x02 \x03(\x0b\x32\x14.swarm.api.v1.Object\x12/\n\x07results\x18\x03 \x03(\x0b\x32\x1e.swarm.api.v1.RememberedResult\x12\x30\n\raudit_records\x18\x04 \x03(\x0b\x32\x19.swarm.api.v1.AuditRecord\"\x98\x01\n\x0eSnapshotHeader\x12\x0e\n\x06\x66ormat\x18\x01 \x01(\r\x12\r\n\x05index\x18\x02 \x01(\x04\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x15\n\rstore_version\x18\x04 \x01(\x04\x12\x15\n\rfeature_level\x18\x05 \x01(\x04\x12+\n\nconf_state\x18\x06 \x01(\x0b\x32\x17.swarm.api.v1.ConfState*\xe2\x02\n\x05Table\x12\x15\n\x11TABLE_UNSPECIFIED\x10\x00\x12\x11\n\rTABLE_CLUSTER\x10\x01\x12\x0e\n\nTABLE_NODE\x10\x02\x12\x11\n\rTABLE_SERVICE\x10\x03\x12\x1a\n\x16TABLE_SERVICE_REVISION\x10\x04\x12\x0e\n\nTABLE_TASK\x10\x05\x12\x10\n\x0cTABLE_MEMBER\x10\x06\x12\x11\n\rTABLE_NETWORK\x10\x07\x12\x10\n\x0cTABLE_VOLUME\x10\x08\x12\x11\n\rTABLE_RELEASE\x10\t\x12\x11\n\rTABLE_DATASET\x10\n\x12\x11\n\rTABLE_CHANNEL\x10\x0b\x12\x17\n\x13TABLE_BACKUP_TARGET\x10\x0c\x12\x12\n\x0eTABLE_TRANSFER\x10\r\x12\x0e\n\nTABLE_USER\x10\x0e\x12\x10\n\x0cTABLE_SECRET\x10\x14\x12\x10\n\x0cTABLE_CONFIG\x10\x15\x12\x0f\n\x0bTABLE_IMAGE\x10\x1e*\xf7\x01\n\nResultCode\x12\r\n\tRESULT_OK\x10\x00\x12\x11\n\rRESULT_EXISTS\x10\x01\x12\x14\n\x10RESULT_NOT_FOUND\x10\x02\x12\x12\n\x0eRESULT_VERSION\x10\x03\x12\x15\n\x11RESULT_NAME_TAKEN\x10\x04\x12\x15\n\x11RESULT_PORT_TAKEN\x10\x05\x12\x15\n\x11RESULT_STALE_TERM\x10\x06\x12\x18\n\x14RESULT_ADDRESS_TAKEN\x10\x07\x12\x11\n\rRESULT_IN_USE\x10\x14\x12\x17\n\x13RESULT_PRECONDITION\x10\x15\x12\x12\n\x0eRESULT_REFUSED\x10\x16\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18swarm/api/v1/store.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/backup.proto\x1a\x1aswarm/api/v1/cluster.proto\x1a\x19swarm/api/v1/config.proto\x1a\x1aswarm/api/v1/dataset.proto\x1a\x18swarm/api/v1/image.proto\x1a\x1aswarm/api/v1/network.proto\x1a\x17swarm/api/v1/node.proto\x1a\x1aswarm/api/v1/problem.proto\x1a\x17swarm/api/v1/raft.proto\x1a\x1bswarm/api/v1/registry.proto\x1a\x1aswarm/api/v1/release.proto\x1a\x19swarm/api/v1/secret.proto\x1a\x1aswarm/api/v1/service.proto\x1a\x17swarm/api/v1/task.proto\x1a\x1bswarm/api/v1/transfer.proto\x1a\x17swarm/api/v1/user.proto\x1a\x19swarm/api/v1/volume.proto\"\x91\x06\n\x06Object\x12(\n\x07\x63luster\x18\x01 \x01(\x0b\x32\x15.swarm.api.v1.ClusterH\x00\x12\"\n\x04node\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.NodeH\x00\x12(\n\x07service\x18\x03 \x01(\x0b\x32\x15.swarm.api.v1.ServiceH\x00\x12\x39\n\x10service_revision\x18\x04 \x01(\x0b\x32\x1d.swarm.api.v1.ServiceRevisionH\x00\x12\"\n\x04task\x18\x05 \x01(\x0b\x32\x12.swarm.api.v1.TaskH\x00\x12&\n\x06member\x18\x06 \x01(\x0b\x32\x14.swarm.api.v1.MemberH\x00\x12(\n\x07network\x18\x07 \x01(\x0b\x32\x15.swarm.api.v1.NetworkH\x00\x12&\n\x06volume\x18\x08 \x01(\x0b\x32\x14.swarm.api.v1.VolumeH\x00\x12(\n\x07release\x18\t \x01(\x0b\x32\x15.swarm.api.v1.ReleaseH\x00\x12(\n\x07\x64\x61taset\x18\n \x01(\x0b\x32\x15.swarm.api.v1.DatasetH\x00\x12(\n\x07\x63hannel\x18\x0b \x01(\x0b\x32\x15.swarm.api.v1.ChannelH\x00\x12\x33\n\rbackup_target\x18\x0c \x01(\x0b\x32\x1a.swarm.api.v1.BackupTargetH\x00\x12*\n\x08transfer\x18\r \x01(\x0b\x32\x16.swarm.api.v1.TransferH\x00\x12\"\n\x04user\x18\x0e \x01(\x0b\x32\x12.swarm.api.v1.UserH\x00\x12\x35\n\x0eregistry_login\x18\x0f \x01(\x0b\x32\x1b.swarm.api.v1.RegistryLoginH\x00\x12&\n\x06secret\x18\x14 \x01(\x0b\x32\x14.swarm.api.v1.SecretH\x00\x12&\n\x06\x63onfig\x18\x15 \x01(\x0b\x32\x14.swarm.api.v1.ConfigH\x00\x12$\n\x05image\x18\x1e \x01(\x0b\x32\x13.swarm.api.v1.ImageH\x00\x42\x06\n\x04kind\":\n\x08\x44\x65letion\x12\"\n\x05table\x18\x01 \x01(\x0e\x32\x13.swarm.api.v1.Table\x12\n\n\x02id\x18\x02 \x01(\t\"M\n\x10TaskStatusChange\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12(\n\x06status\x18\x02 \x01(\x0b\x32\x18.swarm.api.v1.TaskStatus\"\xe1\x01\n\x06\x43hange\x12&\n\x06\x63reate\x18\x01 \x01(\x0b\x32\x14.swarm.api.v1.ObjectH\x00\x12\'\n\x07replace\x18\x02 \x01(\x0b\x32\x14.swarm.api.v1.ObjectH\x00\x12(\n\x06\x64\x65lete\x18\x03 \x01(\x0b\x32\x16.swarm.api.v1.DeletionH\x00\x12\x35\n\x0btask_status\x18\x04 \x01(\x0b\x32\x1e.swarm.api.v1.TaskStatusChangeH\x00\x12\x18\n\x10\x65xpected_version\x18\x05 \x01(\x04\x42\x0b\n\toperation\"O\n\x0cPrecondition\x12\"\n\x05table\x18\x01 \x01(\x0e\x32\x13.swarm.api.v1.Table\x12\n\n\x02id\x18\x02 \x01(\t\x12\x0f\n\x07version\x18\x03 \x01(\x04\"\xdb\x01\n\x0bTransaction\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0b\n\x03who\x18\x02 \x01(\t\x12\x31\n\rpreconditions\x18\x03 \x03(\x0b\x32\x1a.swarm.api.v1.Precondition\x12%\n\x07\x63hanges\x18\x04 \x03(\x0b\x32\x14.swarm.api.v1.Change\x12\'\n\trejection\x18\x05 \x01(\x0b\x32\x14.swarm.api.v1.Result\x12(\n\x05\x61udit\x18\x06 \x01(\x0b\x32\x19.swarm.api.v1.AuditRecord\"k\n\nLogPayload\x12\x16\n\x0eproposed_at_ns\x18\x01 \x01(\x03\x12\x14\n\x0conly_in_term\x18\x02 \x01(\x04\x12/\n\x0ctransactions\x18\x03 \x03(\x0b\x32\x19.swarm.api.v1.Transaction\"j\n\x06Result\x12&\n\x04\x63ode\x18\x01 \x01(\x0e\x32\x18.swarm.api.v1.ResultCode\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x15\n\rstore_version\x18\x03 \x01(\x04\x12\x10\n\x08rejected\x18\x04 \x01(\x08\"`\n\x0cMemberChange\x12$\n\x06member\x18\x01 \x01(\x0b\x32\x14.swarm.api.v1.Member\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\x16\n\x0eproposed_at_ns\x18\x03 \x01(\x03\"[\n\x10RememberedResult\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12$\n\x06result\x18\x02 \x01(\x0b\x32\x14.swarm.api.v1.Result\x12\r\n\x05\x61t_ns\x18\x03 \x01(\x03\"\xc7\x01\n\rSnapshotPiece\x12,\n\x06header\x18\x01 \x01(\x0b\x32\x1c.swarm.api.v1.SnapshotHeader\x12%\n\x07objects\x18\x02 \x03(\x0b\x32\x14.swarm.api.v1.Object\x12/\n\x07results\x18\x03 \x03(\x0b\x32\x1e.swarm.api.v1.RememberedResult\x12\x30\n\raudit_records\x18\x04 \x03(\x0b\x32\x19.swarm.api.v1.AuditRecord\"\x98\x01\n\x0eSnapshotHeader\x12\x0e\n\x06\x66ormat\x18\x01 \x01(\r\x12\r\n\x05index\x18\x02 \x01(\x04\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x15\n\rstore_version\x18\x04 \x01(\x04\x12\x15\n\rfeature_level\x18\x05 \x01(\x04\x12+\n\nconf_state\x18\x06 \x01(\x0b\x32\x17.swarm.api.v1.ConfState*\xfc\x02\n\x05Table\x12\x15\n\x11TABLE_UNSPECIFIED\x10\x00\x12\x11\n\rTABLE_CLUSTER\x10\x01\x12\x0e\n\nTABLE_NODE\x10\x02\x12\x11\n\rTABLE_SERVICE\x10\x03\x12\x1a\n\x16TABLE_SERVICE_REVISION\x10\x04\x12\x0e\n\nTABLE_TASK\x10\x05\x12\x10\n\x0cTABLE_MEMBER\x10\x06\x12\x11\n\rTABLE_NETWORK\x10\x07\x12\x10\n\x0cTABLE_VOLUME\x10\x08\x12\x11\n\rTABLE_RELEASE\x10\t\x12\x11\n\rTABLE_DATASET\x10\n\x12\x11\n\rTABLE_CHANNEL\x10\x0b\x12\x17\n\x13TABLE_BACKUP_TARGET\x10\x0c\x12\x12\n\x0eTABLE_TRANSFER\x10\r\x12\x0e\n\nTABLE_USER\x10\x0e\x12\x18\n\x14TABLE_REGISTRY_LOGIN\x10\x0f\x12\x10\n\x0cTABLE_SECRET\x10\x14\x12\x10\n\x0cTABLE_CONFIG\x10\x15\x12\x0f\n\x0bTABLE_IMAGE\x10\x1e*\xf7\x01\n\nResultCode\x12\r\n\tRESULT_OK\x10\x00\x12\x11\n\rRESULT_EXISTS\x10\x01\x12\x14\n\x10RESULT_NOT_FOUND\x10\x02\x12\x12\n\x0eRESULT_VERSION\x10\x03\x12\x15\n\x11RESULT_NAME_TAKEN\x10\x04\x12\x15\n\x11RESULT_PORT_TAKEN\x10\x05\x12\x15\n\x11RESULT_STALE_TERM\x10\x06\x12\x18\n\x14RESULT_ADDRESS_TAKEN\x10\x07\x12\x11\n\rRESULT_IN_USE\x10\x14\x12\x17\n\x13RESULT_PRECONDITION\x10\x15\x12\x12\n\x0eRESULT_REFUSED\x10\x16\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.store_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_TABLE']._serialized_start=2642
-  _globals['_TABLE']._serialized_end=2996
-  _globals['_RESULTCODE']._serialized_start=2999
-  _globals['_RESULTCODE']._serialized_end=3246
-  _globals['_OBJECT']._serialized_start=474
-  _globals['_OBJECT']._serialized_end=1204
-  _globals['_DELETION']._serialized_start=1206
-  _globals['_DELETION']._serialized_end=1264
-  _globals['_TASKSTATUSCHANGE']._serialized_start=1266
-  _globals['_TASKSTATUSCHANGE']._serialized_end=1343
-  _globals['_CHANGE']._serialized_start=1346
-  _globals['_CHANGE']._serialized_end=1571
-  _globals['_PRECONDITION']._serialized_start=1573
-  _globals['_PRECONDITION']._serialized_end=1652
-  _globals['_TRANSACTION']._serialized_start=1655
-  _globals['_TRANSACTION']._serialized_end=1874
-  _globals['_LOGPAYLOAD']._serialized_start=1876
-  _globals['_LOGPAYLOAD']._serialized_end=1983
-  _globals['_RESULT']._serialized_start=1985
-  _globals['_RESULT']._serialized_end=2091
-  _globals['_MEMBERCHANGE']._serialized_start=2093
-  _globals['_MEMBERCHANGE']._serialized_end=2189
-  _globals['_REMEMBEREDRESULT']._serialized_start=2191
-  _globals['_REMEMBEREDRESULT']._serialized_end=2282
-  _globals['_SNAPSHOTPIECE']._serialized_start=2285
-  _globals['_SNAPSHOTPIECE']._serialized_end=2484
-  _globals['_SNAPSHOTHEADER']._serialized_start=2487
-  _globals['_SNAPSHOTHEADER']._serialized_end=2639
+  _globals['_TABLE']._serialized_start=2726
+  _globals['_TABLE']._serialized_end=3106
+  _globals['_RESULTCODE']._serialized_start=3109
+  _globals['_RESULTCODE']._serialized_end=3356
+  _globals['_OBJECT']._serialized_start=503
+  _globals['_OBJECT']._serialized_end=1288
+  _globals['_DELETION']._serialized_start=1290
+  _globals['_DELETION']._serialized_end=1348
+  _globals['_TASKSTATUSCHANGE']._serialized_start=1350
+  _globals['_TASKSTATUSCHANGE']._serialized_end=1427
+  _globals['_CHANGE']._serialized_start=1430
+  _globals['_CHANGE']._serialized_end=1655
+  _globals['_PRECONDITION']._serialized_start=1657
+  _globals['_PRECONDITION']._serialized_end=1736
+  _globals['_TRANSACTION']._serialized_start=1739
+  _globals['_TRANSACTION']._serialized_end=1958
+  _globals['_LOGPAYLOAD']._serialized_start=1960
+  _globals['_LOGPAYLOAD']._serialized_end=2067
+  _globals['_RESULT']._serialized_start=2069
+  _globals['_RESULT']._serialized_end=2175
+  _globals['_MEMBERCHANGE']._serialized_start=2177
+  _globals['_MEMBERCHANGE']._serialized_end=2273
+  _globals['_REMEMBEREDRESULT']._serialized_start=2275
+  _globals['_REMEMBEREDRESULT']._serialized_end=2366
+  _globals['_SNAPSHOTPIECE']._serialized_start=2369
+  _globals['_SNAPSHOTPIECE']._serialized_end=2568
+  _globals['_SNAPSHOTHEADER']._serialized_start=2571
+  _globals['_SNAPSHOTHEADER']._serialized_end=2723
 # @@protoc_insertion_point(module_scope)

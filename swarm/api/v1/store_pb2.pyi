@@ -19,6 +19,7 @@ from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import node_pb2 as _node_pb2
 from swarm.api.v1 import problem_pb2 as _problem_pb2
 from swarm.api.v1 import raft_pb2 as _raft_pb2
+from swarm.api.v1 import registry_pb2 as _registry_pb2
 from swarm.api.v1 import release_pb2 as _release_pb2
 from swarm.api.v1 import secret_pb2 as _secret_pb2
 from swarm.api.v1 import service_pb2 as _service_pb2
@@ -58,6 +59,7 @@ class _TableEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Table.ValueType
     TABLE_BACKUP_TARGET: _Table.ValueType  # 12
     TABLE_TRANSFER: _Table.ValueType  # 13
     TABLE_USER: _Table.ValueType  # 14
+    TABLE_REGISTRY_LOGIN: _Table.ValueType  # 15
     TABLE_SECRET: _Table.ValueType  # 20
     TABLE_CONFIG: _Table.ValueType  # 21
     TABLE_IMAGE: _Table.ValueType  # 30
@@ -79,6 +81,7 @@ TABLE_CHANNEL: Table.ValueType  # 11
 TABLE_BACKUP_TARGET: Table.ValueType  # 12
 TABLE_TRANSFER: Table.ValueType  # 13
 TABLE_USER: Table.ValueType  # 14
+TABLE_REGISTRY_LOGIN: Table.ValueType  # 15
 TABLE_SECRET: Table.ValueType  # 20
 TABLE_CONFIG: Table.ValueType  # 21
 TABLE_IMAGE: Table.ValueType  # 30
@@ -141,6 +144,7 @@ class Object(_message.Message):
     BACKUP_TARGET_FIELD_NUMBER: _builtins.int
     TRANSFER_FIELD_NUMBER: _builtins.int
     USER_FIELD_NUMBER: _builtins.int
+    REGISTRY_LOGIN_FIELD_NUMBER: _builtins.int
     SECRET_FIELD_NUMBER: _builtins.int
     CONFIG_FIELD_NUMBER: _builtins.int
     IMAGE_FIELD_NUMBER: _builtins.int
@@ -173,6 +177,8 @@ class Object(_message.Message):
     @_builtins.property
     def user(self) -> _user_pb2.User: ...
     @_builtins.property
+    def registry_login(self) -> _registry_pb2.RegistryLogin: ...
+    @_builtins.property
     def secret(self) -> _secret_pb2.Secret: ...
     @_builtins.property
     def config(self) -> _config_pb2.Config: ...
@@ -195,15 +201,16 @@ class Object(_message.Message):
         backup_target: _backup_pb2.BackupTarget | None = ...,
         transfer: _transfer_pb2.Transfer | None = ...,
         user: _user_pb2.User | None = ...,
+        registry_login: _registry_pb2.RegistryLogin | None = ...,
         secret: _secret_pb2.Secret | None = ...,
         config: _config_pb2.Config | None = ...,
         image: _image_pb2.Image | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "channel", b"channel", "cluster", b"cluster", "config", b"config", "dataset", b"dataset", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "transfer", b"transfer", "user", b"user", "volume", b"volume"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "channel", b"channel", "cluster", b"cluster", "config", b"config", "dataset", b"dataset", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "registry_login", b"registry_login", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "transfer", b"transfer", "user", b"user", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "channel", b"channel", "cluster", b"cluster", "config", b"config", "dataset", b"dataset", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "transfer", b"transfer", "user", b"user", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "channel", b"channel", "cluster", b"cluster", "config", b"config", "dataset", b"dataset", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "registry_login", b"registry_login", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "transfer", b"transfer", "user", b"user", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["cluster", "node", "service", "service_revision", "task", "member", "network", "volume", "release", "dataset", "channel", "backup_target", "transfer", "user", "secret", "config", "image"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["cluster", "node", "service", "service_revision", "task", "member", "network", "volume", "release", "dataset", "channel", "backup_target", "transfer", "user", "registry_login", "secret", "config", "image"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 

@@ -20,7 +20,7 @@ _HEADINGS = {
     "secrets": "Change these secrets",
     "configs": "Change any passwords and keys in these configs",
     "environments": "Change any passwords in the variables of these services",
-    "registry_logins": "Change the registry passwords of these services",
+    "registry_logins": "Change the registry passwords of these stacks and services",
     "channels": "Revoke the URLs of these notification channels",
     "backup_passwords": "Replace these backup targets, with a new location and password",
     "s3_keys": "Revoke the S3 keys of these backup targets",

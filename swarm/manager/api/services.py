@@ -9,13 +9,12 @@ from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, index_of, on_leader
 from swarm.manager.api.views import service_view
 from swarm.manager.core.controlapi import objects, resolve, service
+from swarm.manager.core.controlapi.logins import attach_login
 from swarm.manager.core.controlapi.node_support import why_no_network
 from swarm.manager.core.requests.requests import RequestIds
 from swarm.manager.core.scheduler.demand import demand_with_image
 from swarm.manager.core.scheduler.explain import describe_port_faults, why_no_node
-from swarm.manager.core.store import redacted
 from swarm.manager.core.store.kinds import by_port_fault
-from swarm.model.images.login import restrict_to_registry
 from swarm.model.limits import UNSHORTENED_SPEC_BYTES_MAX
 from swarm.model.services.autoscaling import warn_of_ignored_count
 from swarm.model.services.defaults import REPLICAS
@@ -34,8 +33,7 @@ class ServiceMethods(ControlRequests):
         def build() -> api.Transaction:
             ids = RequestIds(request.request_id)
             transaction = service.create(self.store, request.spec, ids, caller.who)
-            service.attach_login(transaction, _login_to_store(request))
-            return transaction
+            return attach_login(self.store, transaction, request.spec, request.registry_auth)
 
         warnings = await self.change_services(caller, request.request_id, build)
         created = self._current_view(RequestIds(request.request_id).new())
@@ -71,7 +69,7 @@ class ServiceMethods(ControlRequests):
         found = resolve.service(store, request.reference)
         rows = [store.revision_row(found.id, n) for n in store.revisions_of_service(found.id)]
         kept = [row for row in rows if row is not None]
-        return api.ServiceHistoryResponse(service=redacted(found), revisions=kept)
+        return api.ServiceHistoryResponse(service=found, revisions=kept)
 
     async def ListServices(
         self, request: api.ListServicesRequest, context: CallContext
@@ -99,8 +97,7 @@ class ServiceMethods(ControlRequests):
                 to = request.rollback_to
                 return service.rollback(store, key, version, now_ns, caller.who, to, index)
             transaction = service.update(store, key, version, request.spec, caller.who, index)
-            service.attach_login(transaction, _login_to_store(request))
-            return transaction
+            return attach_login(store, transaction, request.spec, request.registry_auth)
 
         before = self.store.service(request.service_id) or api.Service()
         old_spec = self.store.spec(before.id, before.revision) or api.ServiceSpec()
@@ -146,7 +143,3 @@ class ServiceMethods(ControlRequests):
         """Return the service's API representation, which is empty if the service was removed."""
         found = self.store.service(service_id)
         return api.ServiceView() if found is None else service_view(found, self.store)
-
-
-def _login_to_store(request: api.CreateServiceRequest | api.UpdateServiceRequest) -> str:
-    return restrict_to_registry(request.registry_auth, request.spec.task.container.image)

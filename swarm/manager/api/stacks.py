@@ -11,8 +11,6 @@ from swarm.manager.core.controlapi.node_support import warn_of_missing_names
 from swarm.manager.core.controlapi.release_result import specs_of
 from swarm.manager.core.controlapi.service import find_warnings_of_all
 from swarm.manager.core.requests.requests import RequestIds
-from swarm.manager.core.store.kinds import redacted
-from swarm.model.images.login import restrict_to_registry
 from swarm.model.services.autoscaling import warn_of_ignored_count
 from swarm.model.services.defaults import REPLICAS
 from swarm.model.services.modes import replicas_in
@@ -22,7 +20,6 @@ class StackMethods(ControlRequests):
     async def DeployStack(
         self, request: api.DeployStackRequest, context: CallContext
     ) -> api.DeployStackResponse:
-        _restrict_logins(request)
         if request.plan:
             await self.read(context)
             store, ids = self.store, RequestIds(request.request_id)
@@ -64,7 +61,7 @@ class StackMethods(ControlRequests):
             return transaction
 
         warnings = await self.change_services(caller, request.request_id, build)
-        newest = redacted(releases.require_releases(self.store, request.name)[-1])
+        newest = releases.require_releases(self.store, request.name)[-1]
         if answers:
             answers[-1].warnings.extend(warnings)
             answers[-1].release.CopyFrom(newest)
@@ -157,7 +154,7 @@ class StackMethods(ControlRequests):
         return api.DeployStackResponse(
             changes=changes or self._current_services(request.name),
             warnings=warnings,
-            release=next(map(redacted, self.store.releases_of(request.name)[-1:]), None),
+            release=next(reversed(self.store.releases_of(request.name)), None),
         )
 
     def _current_services(self, name: str) -> list[api.StackChange]:
@@ -169,11 +166,3 @@ class StackMethods(ControlRequests):
             api.StackChange(table=api.TABLE_SERVICE, id=row.id, name=row.name)
             for row in self.store.services_of_stack(name)
         ]
-
-
-def _restrict_logins(request: api.DeployStackRequest) -> None:
-    """Restrict each service's login to the registry of its image."""
-    for spec in request.services:
-        name, image = spec.annotations.name, spec.task.container.image
-        if header := request.registry_auths.get(name):
-            request.registry_auths[name] = restrict_to_registry(header, image)

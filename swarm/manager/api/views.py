@@ -50,7 +50,7 @@ def service_view(service: api.Service, store: Store, *, short: bool = False) -> 
     spec = store.spec(service.id, service.revision)
     count = store.task_count(service.id)
     answer = api.ServiceView(
-        service=redacted(service),
+        service=service,
         spec=shorten_spec(spec, LISTED_LABELS_BYTES_MAX) if short and spec else spec,
         running_tasks=count.running,
     )

@@ -5,10 +5,13 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from swarm import api
 from swarm.model.images.reference import parse, server_of
+from swarm.model.stacks.stacks import stack_of
 
 
 @dataclass(frozen=True)
@@ -55,12 +58,23 @@ class Login:
         return base64.b64encode(f"{self.username}:{self.password}".encode()).decode()
 
 
+def login_for(service_id: str, spec: api.ServiceSpec) -> api.RegistryLogin:
+    """Return the id, owner and registry of the login with which a spec's image is pulled."""
+    row = api.RegistryLogin(service_id=service_id)
+    if stack := stack_of(spec.annotations.labels):
+        row.stack = stack
+    with suppress(ValueError):
+        row.registry = server_of(parse(spec.task.container.image).domain)
+    # A stack may have any name, also a service's id.
+    row.id = f"{'stack/' + stack if stack else service_id}@{row.registry}"
+    return row
+
+
 def restrict_to_registry(header: str, image: str) -> str:
     """Add the image's registry to an X-Registry-Auth header that names no registry.
 
-    Call this before a login is stored with a service. The service may later get an image from
-    another registry, which must not receive the login. docker-py and Ansible, for example, send
-    identity tokens without a server address.
+    No other registry must receive the login. docker-py and Ansible, for example, send identity
+    tokens without a server address.
     """
     try:
         login, server = _decode_header(header)

@@ -8,6 +8,7 @@ from typing import Literal
 
 from swarm import api
 from swarm.model.containers import templated_values
+from swarm.model.images.login import login_for
 from swarm.model.images.reference import is_demo
 from swarm.model.limits import DEPLOYER_LOG_OPTIONS_MAX
 from swarm.model.networks.networks import (
@@ -151,7 +152,7 @@ def task_run(
         log_driver=_limit_log(spec.task.log_driver) if spec.confined else spec.task.log_driver,
         files=files,
         ports=tuple(dict.fromkeys(port for port, _, _ in published_ports(spec))),
-        registry_auth=dependencies.logins.get(task.service_id, ""),
+        registry_auth=dependencies.logins.get(login_for(task.service_id, spec).id, ""),
         volumes=volumes,
         has_scratch_volumes=has_scratch_volumes(spec),
         required_paths=dict(task.required_paths),

@@ -51,7 +51,7 @@ class Dependencies:
 
     @property
     def logins(self) -> Mapping[str, str]:
-        """Registry credentials in Docker's X-Registry-Auth format, keyed by service ID."""
+        """Registry credentials in Docker's X-Registry-Auth format, keyed by the login's id."""
         return self._logins
 
     def stage_message(self, message: api.Dependencies) -> None:
@@ -67,13 +67,13 @@ class Dependencies:
             self._secrets, self._configs, self._logins = {}, {}, {}
         self._secrets |= {secret.id: secret for secret in self._staged.secrets}
         self._configs |= {config.id: config for config in self._staged.configs}
-        self._logins |= {row.service_id: row.registry_auth for row in self._staged.logins}
+        self._logins |= {row.id: row.registry_auth for row in self._staged.logins}
         for secret_id in assignments.removed_secret_ids:
             self._secrets.pop(secret_id, None)
         for config_id in assignments.removed_config_ids:
             self._configs.pop(config_id, None)
-        for service_id in assignments.removed_login_ids:
-            self._logins.pop(service_id, None)
+        for login_id in assignments.removed_login_ids:
+            self._logins.pop(login_id, None)
         self._staged = api.Dependencies()
 
 

@@ -18,6 +18,7 @@ from swarm.model.images.reference import InvalidReference, Reference, is_demo, p
 from swarm.model.limits import BUILD_DIGESTS_MAX, IMAGE_NAMES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.nodes.runtimes import DEMO_RUNTIME, PROCESS_RUNTIME
+from swarm.model.stacks.stacks import STACK_LABEL, stack_of_name
 from swarm.model.units import truncate_id
 
 _SHORTEST_ID = 4
@@ -116,9 +117,13 @@ def _as_resolved(image: api.Image) -> api.ResolvedImage:
 
 
 def with_stored_login(view: View, query: api.ImageQuery) -> api.ImageQuery:
-    """Return the query, with the service's stored registry credentials if the query has none."""
-    service = view.service_by_name(query.service_name)
-    stored = service.registry_auth if service is not None else ""
+    """Return the query, with the login of the service or its stack if the query has none."""
+    service = view.service_by_name(query.service_name) or api.Service()
+    spec = api.ServiceSpec(annotations=view.current_spec(service.id).annotations)
+    spec.task.container.image = query.reference
+    if not service.id:
+        spec.annotations.labels[STACK_LABEL] = stack_of_name(query.service_name)
+    stored = view.registry_auth(service.id, spec)
     return api.ImageQuery(reference=query.reference, registry_auth=query.registry_auth or stored)
 
 

@@ -125,7 +125,9 @@ def stack_of_row(view: View, row: StoreObject) -> str:
             return stack_of_owner(row.owner)
         case api.Image():
             return _common_stack(stack_of_image_name(view, name) for name in row.names)
-        case api.Release():
+        case api.RegistryLogin() if row.service_id:
+            return stack_of_service(view, row.service_id)
+        case api.Release() | api.RegistryLogin():
             return row.stack
         case _:
             return ""

@@ -16,7 +16,6 @@ from swarm.manager.core.controlapi.serving import serving_releases
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.orchestrator.health_criteria import criteria_of
 from swarm.manager.core.store import View
-from swarm.manager.core.store.kinds import redacted
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
 from swarm.model.messages import copy_with
 from swarm.model.services.health import Phase, judge_service
@@ -44,7 +43,6 @@ def new_release(
         for row in sorted(services, key=lambda row: row.name)
         if not is_one_off(after.spec(row.id, row.revision))
     ]
-    logins = {row.name: row.registry_auth for row in services if row.registry_auth}
     return api.Release(
         id=f"{stack}.{number}",
         stack=stack,
@@ -52,7 +50,6 @@ def new_release(
         who=who,
         services=entries,
         rollback_to=rollback_to,
-        registry_auths=logins,
     )
 
 
@@ -211,7 +208,7 @@ def summarize(view: View, stack: str, now_ns: int) -> Iterator[api.ReleaseView]:
 def _view_of(
     view: View, release: api.Release, serving: Collection[api.Release], now_ns: int
 ) -> api.ReleaseView:
-    shown = api.ReleaseView(release=redacted(release), is_serving=release in serving)
+    shown = api.ReleaseView(release=release, is_serving=release in serving)
     shown.serves_partly = shown.is_serving and len(serving) > 1
     shown.release.result.CopyFrom(result_of(view, release, now_ns))
     return shown

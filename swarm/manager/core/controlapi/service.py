@@ -48,8 +48,6 @@ from swarm.model.services.settings import CANARY, SCHEDULE, SCHEDULE_OVERLAP
 from swarm.model.services.updates import has_canary
 from swarm.model.units import name_all
 
-_LOGIN_BYTES_MAX = 64 << 10
-
 
 def create(view: View, spec: api.ServiceSpec, ids: Ids, who: str) -> api.Transaction:
     """Build a transaction that creates a service and its first revision.
@@ -336,19 +334,3 @@ def _check_fits_canary(current: api.Service, old: api.ServiceSpec, new: api.Serv
             "A canary can't try other ports or networks, because they belong to the whole "
             f"service. Set the label {CANARY.label} to 0 for this update."
         )
-
-
-def attach_login(transaction: api.Transaction, registry_auth: str) -> None:
-    """Add registry credentials to the service in the transaction.
-
-    Credentials are not part of the spec, so changing them doesn't replace tasks. An empty string
-    keeps the current ones. Raise InvalidRequest if the new ones are too large.
-    """
-    if not registry_auth:
-        return
-    if len(registry_auth) > _LOGIN_BYTES_MAX:
-        raise InvalidRequest(f"the registry login is larger than {_LOGIN_BYTES_MAX >> 10} KiB")
-    for change in transaction.changes:
-        row = change.create if change.HasField("create") else change.replace
-        if row.HasField("service"):
-            row.service.registry_auth = registry_auth

@@ -15,6 +15,7 @@ from typing import TypeVar
 
 from swarm import api
 from swarm.manager.core.controlapi import (
+    logins,
     networks,
     objects,
     releases,
@@ -81,9 +82,8 @@ def deploy(
         renames.check_single_writer(view, specs, orphans)
     work.prepare_endpoints(specs)
     for spec in specs:
-        name = spec.annotations.name
-        with prefix_errors(f"service {name}"):
-            work.deploy_service(spec, request.registry_auths.get(name, ""))
+        with prefix_errors(f"service {spec.annotations.name}"):
+            work.deploy_service(spec)
     commit = releases.checked_commit(request.commit) if request.commit.ByteSize() else None
     work.record_release(now_ns, commit, files=request.files)
     if work.changes:
@@ -91,7 +91,10 @@ def deploy(
     order = {spec.annotations.name: number for number, spec in enumerate(specs)}
     work.done.sort(key=lambda c: order.get(c.name, -1) if c.table == api.TABLE_SERVICE else -1)
     _check_dependencies(work.draft, request.name, specs)
-    return work.to_transaction(), work.done
+    transaction, headers = work.to_transaction(), request.registry_auths
+    given = (logins.new_login("", spec, headers.get(spec.annotations.name, "")) for spec in specs)
+    logins.store_logins(view, transaction, given)
+    return transaction, work.done
 
 
 def _find_orphans(view: View, request: api.DeployStackRequest) -> list[api.Service]:
@@ -336,15 +339,13 @@ class Deployment:
         self._check_ours("service", row.name, spec.annotations.labels.get(STACK_LABEL))
         return spec
 
-    def deploy_service(self, spec: api.ServiceSpec, registry_auth: str) -> None:
+    def deploy_service(self, spec: api.ServiceSpec) -> None:
         stack_versions.rewrite_references(spec.task.container, self.secrets, self.configs)
         name = spec.annotations.name
         old = self.draft.service_by_name(name)
         if old is None:
             assert self.ids is not None, "only a deployment creates"
-            made = service.create(self.draft, spec, self.ids, self.who)
-            service.attach_login(made, registry_auth)
-            self.add_part(made)
+            self.add_part(service.create(self.draft, spec, self.ids, self.who))
             return
         before = self.require_own_spec(old)
         # Preserve the counter that `service update --force` increments, to avoid a needless update.
@@ -353,13 +354,10 @@ class Deployment:
         is_halted = is_paused(old) or is_held_by_failure(self.view, old)
         if _must_run_again(self.view, old, before, normal):
             spec.task.force_update += 1
-        elif normal == before and registry_auth in ("", old.registry_auth) and not is_halted:
+        elif normal == before and not is_halted:
             self.record_action(old.id, api.TABLE_SERVICE, name, api.STACK_ACTION_UNCHANGED)
             return
-        version = old.meta.version
-        update = service.update(self.draft, old.id, version, spec, self.who)
-        service.attach_login(update, registry_auth)
-        self.add_part(update)
+        self.add_part(service.update(self.draft, old.id, old.meta.version, spec, self.who))
 
     def remove_service(self, old: api.Service) -> None:
         self.add_part(objects.remove(self.draft, api.Service, old.id, self.who))

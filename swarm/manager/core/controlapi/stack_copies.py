@@ -13,7 +13,7 @@ from collections.abc import Collection, MutableMapping
 from swarm import api
 from swarm.manager.core.controlapi import stack
 from swarm.manager.core.controlapi.releases import is_one_off
-from swarm.manager.core.controlapi.stack_rollback import find_login, read_release
+from swarm.manager.core.controlapi.stack_rollback import read_release
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Ids, View
@@ -123,7 +123,7 @@ class _Copy:
             elif mount.type == api.MOUNT_TYPE_VOLUME:
                 self._detach_volume(mount, name)
         self.request.services.append(spec)
-        if login := find_login(self._view, self._original, original):
+        if login := self._view.registry_auth("", original):
             self.request.registry_auths[spec.annotations.name] = login
 
     def _rename(self, name: str) -> str:

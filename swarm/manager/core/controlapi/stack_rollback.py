@@ -7,7 +7,6 @@ its jobs don't run again, because an old migration can damage a newer schema.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import replace
 
 from swarm import api
@@ -17,8 +16,6 @@ from swarm.manager.core.errors import ChangedSincePlan, FailedPrecondition
 from swarm.manager.core.orchestrator.health_criteria import criteria_of
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.kinds import image_id_of
-from swarm.model.images.login import Login
-from swarm.model.images.reference import parse
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import overlay_networks_of
 from swarm.model.services.health import Phase, judge_service
@@ -158,21 +155,7 @@ def _restore_service(
         row.run_skipped = is_one_shot
         # The bad release's tasks must not stay while the service waits for its dependencies.
         row.held = row.held and not is_one_shot and not _has_running_task(draft, row)
-    service.attach_login(part, find_login(work.view, work.stack, spec))
     work.add_part(part)
-
-
-def find_login(view: View, stack_name: str, spec: api.ServiceSpec) -> str:
-    """Return the newest login that the service has had for its image's registry, or ""."""
-    name = spec.annotations.name
-    headers = [release.registry_auths.get(name, "") for release in view.releases_of(stack_name)]
-    if row := view.service_by_name(name):
-        headers.append(row.registry_auth)
-    for header in reversed(headers):
-        with suppress(ValueError):
-            if Login.from_header(header, parse(spec.task.container.image).domain):
-                return header
-    return ""
 
 
 def _is_settled(view: View, row: api.Service, *, is_one_shot: bool) -> bool:

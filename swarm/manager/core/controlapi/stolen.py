@@ -16,6 +16,7 @@ from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequ
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import Row, by_node
 from swarm.manager.core.store.objects import deletion_of, hostname_of, replacement_of
+from swarm.manager.core.store.retention import list_logins
 from swarm.model.limits import STOLEN_NODES_MAX
 from swarm.model.messages import copy_with
 
@@ -122,9 +123,8 @@ def find_exposure(view: View, stolen: api.StolenNode, now_ns: int) -> api.Exposu
     saved = {name for row in data if has_backup(view, row) for name in row.backup.last.volumes}
     names = {volume.name for row in data for volume in row.volumes}
     exposure = api.Exposure(restorable_volumes=sorted(names & saved), volumes=sorted(names - saved))
-    with_login: set[str] = set()
+    logins = old_rows(api.RegistryLogin)
     if stolen.was_manager:
-        with_login.update(name for row in old_rows(api.Release) for name in row.registry_auths)
         exposure.channels.extend(_sort_names(row.name for row in old_rows(api.Channel)))
         exposure.backup_passwords.extend(_sort_names(row.name for row in targets))
         exposure.tokens.extend(
@@ -137,6 +137,8 @@ def find_exposure(view: View, stolen: api.StolenNode, now_ns: int) -> api.Exposu
         services = [row for row in services if row.id in stolen.service_ids]
         secrets = [row for row in secrets if row.id in stolen.secret_ids]
         configs = [row for row in configs if row.id in stolen.config_ids]
+        used = {login.id for row in services for login in list_logins(view, row.id)}
+        logins = [row for row in logins if row.id in used]
         # A worker gets keys for each backup and restore, and no row records a restore's target.
         targets = targets if stolen.had_data else []
         exposure.repositories.extend(stolen.repositories)
@@ -144,8 +146,8 @@ def find_exposure(view: View, stolen: api.StolenNode, now_ns: int) -> api.Exposu
     exposure.secrets.extend(_sort_names(row.spec.annotations.name for row in secrets))
     exposure.configs.extend(_sort_names(row.spec.annotations.name for row in configs))
     exposure.environments.extend(_sort_names(with_variables))
-    with_login.update(row.name for row in services if row.registry_auth)
-    exposure.registry_logins.extend(_sort_names(with_login))
+    owners = (row.stack or view.current_spec(row.service_id).annotations.name for row in logins)
+    exposure.registry_logins.extend(_sort_names(filter(None, owners)))
     exposure.s3_keys.extend(_sort_names(row.name for row in targets if row.secrets.environment))
     return exposure
 

@@ -1,8 +1,7 @@
 """Track the secrets, configs and registry credentials that an agent needs for its tasks.
 
 They are sent once, and only to nodes that need them. They are revoked when the last task that uses
-them has ended or been told to stop. Registry credentials are keyed by service id, and updated
-credentials are sent with the service's next task.
+them has ended or been told to stop. A changed registry login is sent with the node's next task.
 """
 
 from __future__ import annotations
@@ -13,6 +12,7 @@ from swarm import api
 from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.store import RowKey, View, files_of_container
 from swarm.manager.core.store.reverse_index import ReverseIndex
+from swarm.model.images.login import login_for
 
 # Secrets and configs are sent in batches of about this size, to avoid blocking the stream.
 MESSAGE_BYTES = 1 << 20
@@ -25,7 +25,8 @@ def needed_by(task: api.Task, view: View) -> tuple[RowKey, ...]:
     spec = view.spec(task.service_id, task.revision)
     if spec is None:
         return ()
-    login = [(api.TABLE_SERVICE, task.service_id)] if _registry_auth(view, task.service_id) else []
+    row = view.get(api.RegistryLogin, login_for(task.service_id, spec).id)
+    login = [(api.TABLE_REGISTRY_LOGIN, row.id)] if row is not None else []
     return tuple(dict.fromkeys([*files_of_container(spec.task.container), *login]))
 
 
@@ -69,7 +70,7 @@ class SentDependencies:
         return (
             _ids_in_table(gone, api.TABLE_SECRET),
             _ids_in_table(gone, api.TABLE_CONFIG),
-            _ids_in_table(gone, api.TABLE_SERVICE),
+            _ids_in_table(gone, api.TABLE_REGISTRY_LOGIN),
         )
 
 
@@ -81,18 +82,13 @@ def _add_dependency(message: api.Dependencies, key: RowKey, view: View) -> None:
     elif table == api.TABLE_CONFIG and (config := view.config(row_id)):
         message.configs.append(config)
     elif login := _login_of(key, view):
-        message.logins.append(api.RegistryLogin(service_id=row_id, registry_auth=login))
+        message.logins.append(api.RegistryLogin(id=row_id, registry_auth=login))
 
 
 def _login_of(key: RowKey, view: View) -> str:
     table, row_id = key
-    return _registry_auth(view, row_id) if table == api.TABLE_SERVICE else ""
-
-
-def _registry_auth(view: View, service_id: str) -> str:
-    """Return the service's registry credentials, or "" if there are none."""
-    service = view.service(service_id)
-    return service.registry_auth if service is not None else ""
+    row = view.get(api.RegistryLogin, row_id) if table == api.TABLE_REGISTRY_LOGIN else None
+    return row.registry_auth if row is not None else ""
 
 
 def _ids_in_table(keys: Iterable[RowKey], wanted: api.Table.ValueType) -> list[str]:

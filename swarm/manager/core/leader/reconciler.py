@@ -30,7 +30,7 @@ from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.eviction import Eviction, find_reasons
 from swarm.manager.core.orchestrator.global_ import slot_on
 from swarm.manager.core.orchestrator.image_placement import ImagePlacement
-from swarm.manager.core.orchestrator.reaper import prune_releases, prune_revisions
+from swarm.manager.core.orchestrator.reaper import prune_logins, prune_releases, prune_revisions
 from swarm.manager.core.orchestrator.rebalance import Rebalancer
 from swarm.manager.core.orchestrator.schedule import Schedules
 from swarm.manager.core.orchestrator.services import (
@@ -613,6 +613,7 @@ class Reconciler:
         output.visits = self._sites.pop_visits()
         for service_id in self._prune:
             with ctx.guard_service(service_id):
+                prune_logins(ctx, service_id)
                 prune_releases(ctx, service_id)
                 prune_revisions(ctx, view, service_id)
         self._prune.clear()

@@ -1,4 +1,4 @@
-"""Delete old tasks, unused service revisions and the releases of removed stacks."""
+"""Delete old tasks, unused revisions and logins, and the releases of removed stacks."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View, precondition, revision_id
-from swarm.manager.core.store.retention import prunable_revisions
+from swarm.manager.core.store.retention import prunable_revisions, unused_logins
 from swarm.model.services.restart import first_failure
 from swarm.model.services.tasks import is_desired_running, is_terminal
 
@@ -55,6 +55,14 @@ def prune_revisions(ctx: PassContext, committed: View, service_id: str) -> None:
         for revision in revisions:
             ctx.changes += 1
             ctx.draft.delete(api.TABLE_SERVICE_REVISION, revision_id(service_id, revision))
+
+
+def prune_logins(ctx: PassContext, service_id: str) -> None:
+    """Delete the registry logins that a change or a removal of this service has left unused."""
+    for row in list(unused_logins(ctx.draft, service_id)):
+        with ctx.draft.group(("login", row.id), [precondition(row)]):
+            ctx.changes += 1
+            ctx.draft.delete(api.TABLE_REGISTRY_LOGIN, row.id)
 
 
 def prune_releases(ctx: PassContext, service_id: str) -> None:

@@ -152,6 +152,11 @@ def _describe_change(view: View, change: RowChange, new_specs: Mapping[str, Any]
         return ""
     if isinstance(row, api.Image):
         return _describe_image(change, row)
+    if isinstance(row, api.RegistryLogin):
+        is_changed = (
+            not isinstance(old, api.RegistryLogin) or old.registry_auth != row.registry_auth
+        )
+        return f"login to {row.registry} stored" if is_changed else ""
     name = _name_of(row)
     if new is None or isinstance(row, api.Task):
         return f"{name}: removed" if new is None else name
@@ -176,9 +181,6 @@ def _describe_row(
             key = revision_id(new.id, new.revision)
             spec = new_specs.get(key) or view.spec(new.id, new.revision) or api.ServiceSpec()
             yield from _describe_spec(old and view.spec(old.id, old.revision), spec)
-            # The row's other fields are the managers' own notes.
-            if old is not None and old.registry_auth != new.registry_auth:
-                yield "registry login changed"
         case api.User() | None, api.User():
             yield from _describe_user(old or api.User(), new)
         case None, _:

@@ -85,7 +85,7 @@ def claim_of_row(row: StoreObject | None) -> Claim:
         case api.Transfer():
             holder = row.owner.name if row.owner.is_stack else stack_of_name(row.owner.name)
             return Claim(holder, {Pool(Resource.TRANSFERS, str(row.kind)): 1})
-        case api.Release():
+        case api.Release() | api.RegistryLogin():
             holder = row.stack
         case api.Image():
             holder = holder_of_images(row.user_id)

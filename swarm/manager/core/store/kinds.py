@@ -38,6 +38,7 @@ StoreObject = (
     | api.Volume
     | api.Dataset
     | api.Release
+    | api.RegistryLogin
     | api.Channel
     | api.BackupTarget
     | api.Transfer
@@ -214,6 +215,10 @@ def by_stack(release: api.Release) -> tuple[str]:
     return (release.stack,)
 
 
+def by_login_owner(login: api.RegistryLogin) -> tuple[tuple[str, str]]:
+    return ((login.stack, login.service_id),)
+
+
 def by_revision(release: api.Release) -> list[tuple[str, int]]:
     return [(entry.service_id, entry.revision) for entry in release.services]
 
@@ -301,7 +306,6 @@ KINDS: Sequence[Kind[Any]] = (
         api.TABLE_SERVICE,
         indexes=[by_port],
         names=lambda service: [service.name],
-        hidden_field="registry_auth",
         name_taken="service {name} already exists. Choose another name, or update that service.",
     ),
     Kind(
@@ -363,7 +367,12 @@ KINDS: Sequence[Kind[Any]] = (
         api.Release,
         api.TABLE_RELEASE,
         indexes=[by_stack, by_revision],
-        hidden_field="registry_auths",
+    ),
+    Kind(
+        api.RegistryLogin,
+        api.TABLE_REGISTRY_LOGIN,
+        indexes=[by_login_owner],
+        hidden_field="registry_auth",
     ),
     Kind(api.Channel, api.TABLE_CHANNEL, names=lambda channel: [channel.name], hidden_field="url"),
     Kind(

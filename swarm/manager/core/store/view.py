@@ -25,6 +25,7 @@ from swarm.manager.core.store.kinds import (
     by_used_object,
 )
 from swarm.manager.core.store.objects import hostname_of, revision_id
+from swarm.model.images.login import login_for
 from swarm.model.services.tasks import SlotKey
 
 
@@ -253,6 +254,11 @@ class View(ABC):
     def releases_with(self, service_id: str, revision: int) -> Collection[api.Release]:
         """Return the releases that contain this revision of a service."""
         return self.find(api.Release, by_revision, (service_id, revision))
+
+    def registry_auth(self, service_id: str, spec: api.ServiceSpec) -> str:
+        """Return the stored login for pulling the image of a service's spec, or ""."""
+        row = self.get(api.RegistryLogin, login_for(service_id, spec).id)
+        return row.registry_auth if row is not None else ""
 
     def is_needed_by_release(self, table: api.Table.ValueType, key: str) -> bool:
         """Return True if a stack's rollback could need the object, such as an image."""

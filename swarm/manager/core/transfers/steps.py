@@ -75,7 +75,10 @@ def _build_pair(view: View, dataset: api.Dataset) -> api.StandbyPair:
 
 def _fetch_images(view: View, dataset: api.Dataset) -> api.FetchImagesStep:
     replicas = rows.list_replicas(view, dataset)
-    images = {one.spec.task.container.image: one.service.registry_auth for one in replicas}
+    images = {
+        one.spec.task.container.image: view.registry_auth(one.service.id, one.spec)
+        for one in replicas
+    }
     return api.FetchImagesStep(images=images)
 
 

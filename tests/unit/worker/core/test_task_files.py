@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarm import api
+from swarm.model.images.login import login_for
 from swarm.worker.core import effects
 from swarm.worker.core.secrets_configs import GOLANG, Dependencies, task_files
 from swarm.worker.runtime.driver import RuntimeRefused
@@ -171,7 +172,7 @@ def test_secret_reaches_the_task_but_not_the_database(world) -> None:
 
 def test_registry_login_is_used_but_never_saved(world) -> None:
     held = api.Dependencies()
-    held.logins.add(service_id="svc-t2", registry_auth=DATA.decode())
+    held.logins.add(id=login_for("svc-t2", needs()).id, registry_auth=DATA.decode())
     world.receive(dependencies=held)
     world.assign("t2", needs())
     world.pass_time(1)
@@ -258,9 +259,7 @@ def test_a_task_that_runs_is_adopted_without_its_secret(world) -> None:
 
 def test_withdrawn_secrets_are_forgotten(world) -> None:
     world.receive(dependencies=api.Dependencies(secrets=[a_secret("k"), a_secret("j")]))
-    world.receive(
-        dependencies=api.Dependencies(configs=[{"id": "c"}], logins=[{"service_id": "s"}])
-    )
+    world.receive(dependencies=api.Dependencies(configs=[{"id": "c"}], logins=[{"id": "s"}]))
     world.assign("t1", needs("k", "j"))
     world.pass_time(1)
     assert list(world.core.dependencies.secrets) == ["k", "j"]

@@ -107,6 +107,8 @@ def _check_change(
         case api.Secret() | api.Config() | api.Network():
             is_same_type = isinstance(old, api.Secret | api.Config | api.Network)
             _check_spec(subject, old.spec.annotations if is_same_type else None, new.spec)
+        case api.RegistryLogin() if new.service_id in created:
+            pass  # The new service's revision is checked.
         case api.Transfer():
             _check_transfer(view, user, new)
         case _:

@@ -16,6 +16,7 @@ from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.store.objects import replacement_of
 from swarm.model.cluster.ca import NewRoot, is_rotating, root_id_of, trusted_root_ids, trusted_roots
 from swarm.model.docker.cluster import cluster_to_json
+from swarm.model.images.login import login_for
 from swarm.model.limits import STOLEN_NODES_MAX
 from swarm.model.messages import copy_with
 from tests.support.cores.small_cluster import SmallCluster
@@ -234,13 +235,14 @@ def test_only_manager_cannot_be_removed_as_stolen(world: RotationStore) -> None:
 
 def test_stolen_worker_knew_only_its_tasks(world: RotationStore) -> None:
     for name, node_id in (("db", "w1"), ("web", "w2")):
-        spec = api.ServiceSpec()
+        spec = api.ServiceSpec(annotations={"name": name})
         spec.task.container.secrets.add(secret_id=name)
         spec.task.container.configs.add(config_id=name)
         spec.task.container.env.append("A=b")
         world.add(api.Config(id=name, spec={"annotations": {"name": name}}))
         world.add(api.Secret(id=name, spec={"annotations": {"name": name}}))
-        world.add(api.Service(id=name, name=name, revision=1, registry_auth="login"))
+        world.add(api.Service(id=name, name=name, revision=1))
+        world.add(login_for(name, spec))
         world.add(api.ServiceRevision(id=f"{name}.1", service_id=name, revision=1, spec=spec))
         world.add(api.Task(id=name, service_id=name, revision=1, slot=1, node_id=node_id))
     world.add(api.Task(id="old", service_id="removed", revision=1, node_id="w1"))

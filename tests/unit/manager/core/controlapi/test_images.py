@@ -283,11 +283,20 @@ def test_node_that_runs_processes_asks_no_registry(store: Store) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "given", "used"), [("web", "", "stored"), ("web", "own", "own"), ("db", "", "")]
+    ("name", "image", "given", "used"),
+    [
+        ("web", "a.test/x", "", "stored"),
+        ("web", "a.test/x", "own", "own"),
+        ("web", "b.test/x", "", ""),
+        ("db", "a.test/x", "", ""),
+        ("shop_new", "a.test/x", "", "shop's"),
+    ],
 )
-def test_query_without_a_login_uses_that_of_its_service(store: Store, name, given, used) -> None:
-    commit(store, objects.create(api.Service(id="s", name="web", registry_auth="stored"), ""))
-    query = api.ImageQuery(service_name=name, registry_auth=given)
+def test_query_without_a_login_uses_the_stored_one(store: Store, name, image, given, used) -> None:
+    commit(store, objects.create(api.Service(id="s", name="web"), ""))
+    for key, header in (("s@a.test", "stored"), ("stack/shop@a.test", "shop's")):
+        commit(store, objects.create(api.RegistryLogin(id=key, registry_auth=header), ""))
+    query = api.ImageQuery(service_name=name, reference=image, registry_auth=given)
     assert images.with_stored_login(store, query).registry_auth == used
 
 

@@ -9,10 +9,12 @@ from swarm.client.operations.history import summarize_releases
 from swarm.manager.core.controlapi import (
     images,
     releases,
+    service,
     stack,
     stack_rollback,
     volumes,
 )
+from swarm.manager.core.controlapi.logins import attach_login
 from swarm.manager.core.controlapi.networks import remove as remove_network
 from swarm.manager.core.controlapi.serving import serving_releases
 from swarm.manager.core.errors import InvalidRequest
@@ -550,20 +552,43 @@ def test_update_that_replaces_no_task_blocks_no_dependent(shop):
     assert shop.images() == {"web": "v1"}
 
 
-def test_rollback_restores_the_newest_login_of_a_registry(shop):
+def logins_of(shop: ReleaseCluster) -> dict[str, str]:
+    return {row.registry: row.registry_auth for row in shop.store.rows(api.RegistryLogin)}
+
+
+def test_stack_keeps_the_newest_login_of_each_registry(shop):
     expired = Login("ann", "old").to_header("a.test")
     for_a, for_b = map(Login("ann", "new").to_header, ("a.test", "b.test"))
     shop.deploy(spec("web", "a.test/v1"), registry_auths={"web": expired})
     shop.deploy(spec("web", "a.test/v2"), registry_auths={"web": for_a})
     shop.deploy(spec("web", "b.test/v3"), registry_auths={"web": for_b})
-    # The service keeps the other registry's login, as after an automatic rollback.
-    shop.deploy(spec("web", "a.test/v2"))
-    shop.deploy(spec("db"), registry_auths={"db": "malformed"}, prune=True)
-    for number, login in ((1, for_a), (3, for_b)):
-        shop.rollback(to=number)
-        assert shop.store.service_by_name("web").registry_auth == login
-    shop.rollback(to=5)
-    assert for_a not in str([*releases.history(shop.store, "shop", shop.now_ns)])
+    # Docker's client sends an empty login, and some tools send that of another registry.
+    shop.deploy(spec("db", "a.test/db"), registry_auths={"db": "e30="})
+    shop.deploy(spec("db", "a.test/db"), registry_auths={"db": for_b})
+    assert logins_of(shop) == {"a.test": for_a, "b.test": for_b}
+    shop.roll_back(key := shop.store.service_by_name("web").id)
+    assert shop.store.registry_auth(key, shop.store.current_spec(key)) == for_a
+
+
+def test_login_goes_with_the_last_service_that_can_use_it(shop):
+    for_a, for_b = map(Login("ann", "new").to_header, ("a.test", "b.test"))
+    services = [spec("db", "a.test/db"), spec("job", "b.test/job"), spec("web", "b.test/web")]
+    shop.deploy(*services, registry_auths={"db": for_a, "job": for_b})
+    shop.deploy(services[2], prune=True)
+    shop.rollback()
+    assert logins_of(shop) == {"b.test": for_b}
+    shop.submit(stack.remove(shop.store, "shop", "ann")[0])
+    shop.pass_time(1)
+    assert not logins_of(shop)
+
+
+def test_service_without_a_stack_owns_its_login(shop):
+    for name in ("my_web", "my_db"):
+        made = service.create(shop.store, spec(name), shop.ids, "ann")
+        shop.submit(attach_login(shop.store, made, spec(name), name))
+    shop.remove(shop.store.service_by_name("my_db"))
+    shop.pass_time(1)
+    assert list(logins_of(shop).values()) == ["my_web"]
 
 
 def test_release_from_a_wrong_clock_still_has_its_trial() -> None:

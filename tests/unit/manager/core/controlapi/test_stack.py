@@ -292,20 +292,14 @@ def test_check_index_rejects_deploy_after_a_change(cluster):
     stack.deploy(cluster.store, request, cluster.ids, 0, "me")
 
 
-def test_login_is_stored_on_the_service_not_in_its_spec(cluster) -> None:
+def test_new_login_changes_no_service(cluster) -> None:
     cluster.logins = {"a": "login"}
     cluster.deploy(spec("a"), spec("b"))
-    first, other = (cluster.store.service_by_name(name) for name in "ab")
-    assert (first.registry_auth, other.registry_auth) == ("login", "")
-    unchanged = [("a", api.STACK_ACTION_UNCHANGED)]
-    assert cluster.deploy(spec("a")) == unchanged
-    cluster.logins = {}
-    assert cluster.deploy(spec("a")) == unchanged
-    cluster.logins = {"a": "another"}
-    assert cluster.deploy(spec("a")) == [("a", api.STACK_ACTION_UPDATED)]
-    again = cluster.store.service_by_name("a")
-    assert (again.registry_auth, again.revision) == ("another", first.revision)
-    assert redacted(again).registry_auth == ""
+    for logins in ({"a": "login"}, {}, {"a": "another"}):
+        cluster.logins = logins
+        assert cluster.deploy(spec("a")) == [("a", api.STACK_ACTION_UNCHANGED)]
+    (login,) = cluster.store.rows(api.RegistryLogin)
+    assert (login.registry_auth, redacted(login).registry_auth) == ("another", "")
     cluster.logins = {"a": "x" * (65 << 10)}
     with pytest.raises(InvalidRequest, match="larger than 64 KiB"):
         cluster.deploy(spec("a"))
@@ -424,4 +418,4 @@ def test_update_without_a_login_keeps_the_old_one(cluster):
     cluster.deploy(spec("web"))
     cluster.logins.clear()
     cluster.deploy(spec("web", image="y"))
-    assert cluster.store.service_by_name("web").registry_auth == "login"
+    assert [row.registry_auth for row in cluster.store.rows(api.RegistryLogin)] == ["login"]

@@ -256,7 +256,7 @@ def test_deployer_cannot_copy_an_admins_host_access(cluster):
         copy(cluster, cluster.deployer, "shop", "pr-1")
 
 
-def test_copy_keeps_the_registry_login_of_each_service(cluster) -> None:
+def test_copy_keeps_the_registry_logins_of_the_stack(cluster) -> None:
     request = stack_request("blog", spec_of("blog_db"), spec_of("blog_web"))
     request.services[0].task.container.image = "a.test/db"
     request.registry_auths["blog_db"] = login = Login("ann", "secret").to_header("a.test")
@@ -264,4 +264,5 @@ def test_copy_keeps_the_registry_login_of_each_service(cluster) -> None:
     cluster.write(ROOT, lambda: stack.deploy(cluster.store, request, *args)[0])
     copy(cluster)
     copies = map(cluster.store.service_by_name, ["staging_db", "staging_web"])
-    assert [row.registry_auth for row in copies] == [login, ""]
+    found = [cluster.store.registry_auth("", cluster.store.current_spec(row.id)) for row in copies]
+    assert found == [login, ""]

@@ -4,6 +4,8 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.store import Store
+from swarm.model.images.login import login_for
+from swarm.model.messages import copy_with
 from tests.support.cores.store import SessionStore
 
 
@@ -36,10 +38,13 @@ class Manager(SessionStore):
         self.create(api.ServiceRevision(id=f"{name}.1", service_id=name, revision=1, spec=spec))
 
     def log_in(self, service, login):
-        row = api.Service()
-        row.CopyFrom(self.store.service(service))
+        row = login_for(service, self.store.current_spec(service))
         row.registry_auth = login
-        self.write(lambda draft: draft.replace(row))
+        old = self.store.get(api.RegistryLogin, row.id)
+        if old is None:
+            self.create(row)
+        else:
+            self.write(lambda draft: draft.replace(copy_with(old, registry_auth=login)))
 
     def task(self, key, service, node="a"):
         task = api.Task(id=key, service_id=service, slot=1, node_id=node, revision=1)
@@ -142,10 +147,10 @@ def test_removed_secret_holds_up_no_other_task(manager):
     assert not manager.sessions.quarantine.contains(api.TABLE_SERVICE, "removed")
 
 
-def test_revision_of_a_removed_service_has_no_login(manager):
+def test_deleted_login_is_not_sent(manager):
     manager.log_in("one", "login")
     manager.task("t1", "one")
-    manager.write(lambda draft: draft.delete(api.TABLE_SERVICE, "one"))
+    manager.write(lambda draft: draft.delete(api.TABLE_REGISTRY_LOGIN, "one@"))
     manager.open()
     assert manager.flush() == (["k1", "c1"], [])
 
@@ -181,4 +186,4 @@ def test_login_reaches_its_nodes_and_updates_with_next_task(manager):
     manager.ends("t1")
     assert manager.flush("a") == ([], [])
     manager.ends("t3")
-    assert manager.flush("a") == ([], ["none"])
+    assert manager.flush("a") == ([], ["none@"])

@@ -86,7 +86,11 @@ def test_record_says_what_became_of_each_row() -> None:
         (objects.delete_row(api.Image(id="gone"), ""), "", "nothing changed"),
         (api.Transaction(changes=[{"task_status": {}}]), "", "nothing changed"),
         (change(web), "shop", "shop_web"),
-        (change(web, registry_auth=MARKER), "shop", "shop_web: registry login changed"),
+        (
+            objects.create(api.RegistryLogin(stack="shop", registry="a", registry_auth=MARKER), ""),
+            "shop",
+            "login to a stored",
+        ),
         (change(cluster.task_of("shop_web"), failures=1), "shop", "task shop_web.1"),
         (
             change(key, who="ann", spec={"annotations": named("", a="b")}),

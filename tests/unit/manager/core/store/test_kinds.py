@@ -16,7 +16,7 @@ def test_every_stored_type_is_registered() -> None:
 def test_redacted_clears_secret_field_of_a_copy() -> None:
     for row in (
         api.Cluster(id="a", secrets=api.ClusterSecrets(worker_token="hidden")),
-        api.Service(id="a", registry_auth="hidden"),
+        api.RegistryLogin(id="a", registry_auth="hidden"),
         api.Secret(id="a", spec=api.SecretSpec(data=b"hidden")),
     ):
         assert redacted(row).id == "a"
