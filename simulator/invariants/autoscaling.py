@@ -11,6 +11,7 @@ from swarm import api
 from swarm.manager.core.store import StoreChange
 from swarm.model.services.modes import replicas_in, replicas_of
 from swarm.model.services.settings import AUTOSCALE_CPU, AUTOSCALE_MAX, AUTOSCALE_MIN
+from swarm.model.services.updates import is_waiting
 
 
 def check_autoscaling(mirror: Mirror, loads: Loads, changes: Sequence[StoreChange]) -> None:
@@ -19,6 +20,8 @@ def check_autoscaling(mirror: Mirror, loads: Loads, changes: Sequence[StoreChang
         old, new = change.old, change.new
         if not (isinstance(old, api.Service) and isinstance(new, api.Service)):
             continue
+        if any(row.stable_replicas and is_waiting(row) for row in (old, new)):
+            continue  # The limits of an update that waits don't apply yet.
         spec = mirror.spec_of(new)
         before, after = replicas_of(old, mirror.spec_of(old)), replicas_of(new, spec)
         detail = f"{new.name} goes from {before} to {after} replicas"

@@ -9,6 +9,7 @@ from simulator.trace import short_id
 from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import StoreChange
+from swarm.model.services.modes import replicas_of
 from swarm.model.services.tasks import SlotKey, slot_key
 from swarm.model.services.updates import is_paused
 
@@ -17,7 +18,7 @@ MIGRATION = f"{STACK}_migrate"
 
 
 class ReleaseInvariants:
-    """Checks each new task against paused updates and migrations."""
+    """Checks each new task against paused updates and migrations, and what a held service keeps."""
 
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
@@ -33,6 +34,7 @@ class ReleaseInvariants:
             old, new = change.old, change.new
             if isinstance(old, api.Service) and isinstance(new, api.Service):
                 self._track_pause(old, new)
+                self._check_wait(old, new)
             elif isinstance(new, api.Task):
                 if old is None:
                     self._check_pause(new)
@@ -54,6 +56,23 @@ class ReleaseInvariants:
             self._paused[new.id] = new
         elif (is_paused(old) or old.revision != new.revision) and not is_scaled:
             self._paused.pop(new.id, None)
+
+    def _check_wait(self, old: api.Service, new: api.Service) -> None:
+        """Check that a release whose update is held leaves the ports and the count as they are."""
+        spec = self._mirror.spec_of(new)
+        if not (new.held and new.stable_revision and release_of(spec) and spec.replicated.replicas):
+            return
+        if new.stable_revision != old.stable_revision and old.stable_revision:
+            return  # An earlier update has just become the stable one.
+        before, after = (
+            ([port.target_port for port in row.ports], replicas_of(row, self._mirror.spec_of(row)))
+            for row in (old, new)
+        )
+        if before != after and before[1]:
+            raise Violation(
+                "a release that waits changes no port and no count",
+                f"{new.name} goes from {before} to {after}",
+            )
 
     def _check_pause(self, task: api.Task) -> None:
         paused = self._paused.get(task.service_id)

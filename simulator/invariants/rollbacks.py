@@ -116,7 +116,7 @@ class RollbackInvariants:
         kept = self._releases_by_stack[release.stack]
         if not any(one.service_id in self._mirror.services for one in kept[max(kept)].services):
             return  # The stack was removed.
-        good = _list_targets(kept)[-1]
+        good = list_targets(kept)[-1]
         if release.number > max(kept) - _KEPT_RELEASES or release.number == good:
             raise Violation(_SPARED, f"release {release.id} is deleted")
 
@@ -168,11 +168,11 @@ def _summarize(spec: api.ServiceSpec) -> tuple[str, object]:
 def check_target(view: View, request: api.RollbackStackRequest, chosen: int) -> None:
     """Check that a rollback without a number returns to the last earlier release that worked."""
     kept = {one.number: one for one in view.releases_of(request.name)}
-    if chosen not in ([request.to] if request.to else _list_targets(kept)):
+    if chosen not in ([request.to] if request.to else list_targets(kept)):
         raise Violation(_RESTORED, f"{request.name} returns to release {chosen}")
 
 
-def _list_targets(kept: Mapping[int, api.Release]) -> list[int]:
+def list_targets(kept: Mapping[int, api.Release]) -> list[int]:
     """Return the earlier releases that nobody has rolled back from, down to one that succeeded.
 
     The others count only if their trial was cut short. The list ends with 0 if none succeeded.

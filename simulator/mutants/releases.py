@@ -7,6 +7,7 @@ from typing import Any
 
 from simulator.patching import Real, mutant, stub
 from swarm import api
+from swarm.manager.core.allocator import revision
 from swarm.manager.core.leader.site_checker import SiteChecker
 from swarm.manager.core.orchestrator import depends_on
 from swarm.manager.core.orchestrator.context import PassContext
@@ -26,6 +27,9 @@ def only_first_release_waits(real: Real, view: Any, old: api.Service, *rest: Any
     """Plant a bug that lets an update of running tasks go ahead without its dependencies."""
     return old.held and real(view, old, *rest)
 
+
+# This planted bug gives a service its new ports and count although its update waits.
+stub("waiting-release-takes-effect", revision._keep_stable_state, returns=None)
 
 # This planted bug takes a replica that keeps failing for one that has done its work.
 stub("failing-release-succeeds", health._is_complete, returns=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from simulator.invariants.releases import MIGRATION, STACK, release_of
-from simulator.invariants.rollbacks import check_target
+from simulator.invariants.rollbacks import check_target, list_targets
 from simulator.violation import Violation
 from simulator.workloads import specs
 from simulator.workloads.goal_steps import (
@@ -100,6 +100,7 @@ class ReleaseUser(StackUser):
             migration.replicated_job.total_completions = 1
         web = self._draw_spec(_WEB, "image:0", failure_rate)
         web.replicated.replicas = rng.randint(1, 3)
+        web.endpoint.ports.add(target_port=rng.choice((80, 81)))
         web.depends_on.add(service_name=MIGRATION, condition=api.DEPENDENCY_CONDITION_COMPLETED)
         if failure_rate:
             specs.draw_updates(rng, web, rolls_back=True)
@@ -154,7 +155,7 @@ class ReleaseUser(StackUser):
             kept = view.releases_of(STACK)
             if to:
                 return any(one.number == to for one in kept)
-            return any(one.result.state == api.RELEASE_STATE_SUCCEEDED for one in kept[:-1])
+            return bool(kept and list_targets({one.number: one for one in kept})[-1])
 
         return (yield from self._write(must_succeed(build, has_target), "rolls back"))
 

@@ -1330,6 +1330,7 @@ class ServiceRevision(_message.Message):
     IMAGE_OF_SWARM_FIELD_NUMBER: _builtins.int
     ADDED_PROXY_NAMES_FIELD_NUMBER: _builtins.int
     CHECKED_AT_VERSION_FIELD_NUMBER: _builtins.int
+    UNDOES_UPDATE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """The table's key, in the form "<service id>.<revision>"."""
     service_id: _builtins.str
@@ -1339,6 +1340,8 @@ class ServiceRevision(_message.Message):
     image_of_swarm: _builtins.bool
     """True if the spec is pinned to a cluster image, which may not exist in any registry."""
     checked_at_version: _builtins.int
+    undoes_update: _builtins.bool
+    """True if the revision undoes an update that has failed, or whose canary was aborted."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -1361,14 +1364,41 @@ class ServiceRevision(_message.Message):
         image_of_swarm: _builtins.bool = ...,
         added_proxy_names: _abc.Iterable[_builtins.str] | None = ...,
         checked_at_version: _builtins.int = ...,
+        undoes_update: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_proxy_names", b"added_proxy_names", "checked_at_version", b"checked_at_version", "id", b"id", "image_of_swarm", b"image_of_swarm", "meta", b"meta", "revision", b"revision", "service_id", b"service_id", "spec", b"spec", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_proxy_names", b"added_proxy_names", "checked_at_version", b"checked_at_version", "id", b"id", "image_of_swarm", b"image_of_swarm", "meta", b"meta", "revision", b"revision", "service_id", b"service_id", "spec", b"spec", "undoes_update", b"undoes_update", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ServiceRevision: _TypeAlias = ServiceRevision  # noqa: Y015
+
+@_typing.final
+class PortChange(_message.Message):
+    """The ports of a service's stable revision and of its newest one. All of them are reserved."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OLD_PORTS_FIELD_NUMBER: _builtins.int
+    NEW_PORTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def old_ports(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.PortConfig]: ...
+    @_builtins.property
+    def new_ports(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.PortConfig]: ...
+    def __init__(
+        self,
+        *,
+        old_ports: _abc.Iterable[_types_pb2.PortConfig] | None = ...,
+        new_ports: _abc.Iterable[_types_pb2.PortConfig] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["new_ports", b"new_ports", "old_ports", b"old_ports"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PortChange: _TypeAlias = PortChange  # noqa: Y015
 
 @_typing.final
 class PendingReason(_message.Message):
@@ -1639,6 +1669,8 @@ class Service(_message.Message):
     ABSENT_DEPENDENCIES_FIELD_NUMBER: _builtins.int
     HELD_SINCE_VERSION_FIELD_NUMBER: _builtins.int
     STABLE_REVISION_FIELD_NUMBER: _builtins.int
+    STABLE_REPLICAS_FIELD_NUMBER: _builtins.int
+    PORT_CHANGE_FIELD_NUMBER: _builtins.int
     CANARY_FIELD_NUMBER: _builtins.int
     RUN_SKIPPED_FIELD_NUMBER: _builtins.int
     SCHEDULE_FIELD_NUMBER: _builtins.int
@@ -1676,6 +1708,8 @@ class Service(_message.Message):
     """The task revision that an unfinished update replaces, or 0 if there is none. New tasks get this
     revision while the update is held, is paused or has a canary.
     """
+    stable_replicas: _builtins.int
+    """The number of replicas while the update is held or paused. If it is 0, the spec's applies."""
     run_skipped: _builtins.bool
     """True if a stack's rollback has restored this job. It has succeeded with this spec before, so it
     counts as complete and doesn't run again until an update changes its tasks. A test restore also
@@ -1697,8 +1731,8 @@ class Service(_message.Message):
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.PortConfig]:
-        """The spec's ports with every published port filled in. Unique per protocol and number in
-        ingress mode.
+        """The ports that are published now, with every number filled in. Unique per protocol and number
+        in ingress mode. They are the spec's, unless `port_change` is set.
         """
 
     @_builtins.property
@@ -1710,6 +1744,10 @@ class Service(_message.Message):
     @_builtins.property
     def absent_dependencies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of the dependencies that didn't exist when the wait began. They aren't awaited."""
+
+    @_builtins.property
+    def port_change(self) -> Global___PortChange:
+        """Set while an unfinished update changes the ports. `ports` then equals one of its two lists."""
 
     @_builtins.property
     def canary(self) -> Global___Canary:
@@ -1759,6 +1797,8 @@ class Service(_message.Message):
         absent_dependencies: _abc.Iterable[_builtins.str] | None = ...,
         held_since_version: _builtins.int = ...,
         stable_revision: _builtins.int = ...,
+        stable_replicas: _builtins.int = ...,
+        port_change: Global___PortChange | None = ...,
         canary: Global___Canary | None = ...,
         run_skipped: _builtins.bool = ...,
         schedule: Global___Schedule | None = ...,
@@ -1774,9 +1814,9 @@ class Service(_message.Message):
         site_failure: _site_pb2.SiteFailure | None = ...,
         node_id_by_path: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "run", b"run", "schedule", b"schedule", "site_failure", b"site_failure", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "port_change", b"port_change", "quarantine", b"quarantine", "run", b"run", "schedule", b"schedule", "site_failure", b"site_failure", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "site_failure", b"site_failure", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "pending", b"pending", "port_change", b"port_change", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "site_failure", b"site_failure", "stable_replicas", b"stable_replicas", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -14,6 +14,7 @@ from swarm.client.operations.filters import matcher
 from swarm.gateways.engine_api.logs import stream_events
 from swarm.gateways.engine_api.protocol import Handler, Request, Response, Route
 from swarm.gateways.engine_api.recent import use_recent_lists
+from swarm.gateways.engine_api.services import list_services
 from swarm.model.docker import certificate_configs, codec
 from swarm.model.docker.access import Access
 from swarm.model.docker.certificate_configs import is_certificate_config
@@ -44,11 +45,15 @@ def limit_routes(routes: Iterable[Route], access: Access) -> list[Route]:
 
 def _hide_fields(route: Route) -> Handler:
     fields = FIELDS_BY_PATH[route.path]
+    # The full socket must show the true labels, because its clients send them back in updates.
+    handler = (
+        partial(list_services, is_for_proxy=True) if route.path == "/services" else route.handler
+    )
 
     def handle(request: Request) -> object:
         if route.path in _PATHS_WITH_PATTERNS:
             _check_patterns(request.filters.get("name", ()))
-        return select_fields(route.handler(request), fields)
+        return select_fields(handler(request), fields)
 
     return handle
 

@@ -20,11 +20,14 @@ from swarm.model.services.autoscaling import warn_of_ignored_count
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import drop_inapplicable_settings
 from swarm.model.stacks.stacks import DEFAULT_NETWORK, stack_of
+from swarm.model.traefik.serving_port import keep_serving_port
 
 
-def _list_services(request: Request) -> list[Json]:
+def list_services(request: Request, *, is_for_proxy: bool = False) -> list[Json]:
     passes = matcher(request.client, "service", request.filters)
     services = request.client.services.list()
+    for view in services if is_for_proxy else ():
+        keep_serving_port(view)
     return [
         _service_for_clients(request, view)
         for view in services
@@ -138,7 +141,7 @@ def _remove_service(request: Request) -> None:
 
 
 ROUTES: tuple[Route, ...] = (
-    Route("GET", "/services", _list_services),
+    Route("GET", "/services", list_services),
     Route("POST", "/services/create", _create_service),
     Route("GET", "/services/{id}", _inspect_service),
     Route("POST", "/services/{id}/update", _update_service),

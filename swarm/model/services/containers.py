@@ -163,6 +163,12 @@ def has_started(task: api.Task) -> bool:
     return bool(was_running or status.container.container_id)
 
 
+def last_started(tasks: Iterable[api.Task]) -> api.Task | None:
+    """Return the newest of a replica's tasks whose program was started. They are oldest first."""
+    started = [task for task in tasks if has_process(task) or has_started(task)]
+    return started[-1] if started else None
+
+
 def latest_run(tasks: Iterable[api.TaskView]) -> api.TaskView | None:
     """Return a container's newest task, preferring tasks that weren't cancelled before starting.
 

@@ -2,6 +2,7 @@
 
 from swarm import api
 from swarm.model.messages import copy_with
+from swarm.model.services.updates import is_waiting
 
 
 def is_job(spec: api.ServiceSpec) -> bool:
@@ -30,7 +31,12 @@ def is_per_node(spec: api.ServiceSpec) -> bool:
 
 
 def replicas_of(service: api.Service, spec: api.ServiceSpec) -> int:
-    """Return the desired number of replicas. With autoscaling, it can exceed the spec's."""
+    """Return the desired number of replicas. With autoscaling, it can exceed the spec's.
+
+    An update that waits doesn't change the number yet.
+    """
+    if service.stable_replicas and service.stable_revision and is_waiting(service):
+        return service.stable_replicas
     return service.scaled_replicas or replicas_in(spec)
 
 

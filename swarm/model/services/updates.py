@@ -4,8 +4,7 @@ from collections.abc import Iterable
 
 from swarm import api
 from swarm.model.messages import copy_with
-from swarm.model.services.containers import has_started
-from swarm.model.services.tasks import has_ended_by_itself, has_process
+from swarm.model.services.tasks import has_ended_by_itself
 
 UPDATING_MESSAGE = "update in progress"
 
@@ -96,12 +95,6 @@ def last_of_update(service: api.Service, tasks: Iterable[api.Task]) -> api.Task 
     return next(reversed(ended or updated), None)
 
 
-def last_started(tasks: Iterable[api.Task]) -> api.Task | None:
-    """Return the newest of a replica's tasks whose program was started. They are oldest first."""
-    started = [task for task in tasks if has_process(task) or has_started(task)]
-    return started[-1] if started else None
-
-
 def writes_data(spec: api.ServiceSpec) -> bool:
     """Return True if the spec's tasks can write files that outlive them."""
     mounts = spec.task.container.mounts
@@ -116,3 +109,9 @@ def awaited_to_complete(specs: Iterable[api.ServiceSpec]) -> set[str]:
         for dependency in spec.depends_on
         if dependency.condition == api.DEPENDENCY_CONDITION_COMPLETED
     }
+
+
+def reserved_ports(service: api.Service) -> list[api.PortConfig]:
+    """Return the ports that a service publishes, or may publish before its update has ended."""
+    change = service.port_change
+    return [*change.old_ports, *change.new_ports] or list(service.ports)

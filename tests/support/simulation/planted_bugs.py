@@ -108,6 +108,9 @@ BUGS = {
         "a connected node isn't marked as down", recipe="drop join_worker"
     ),
     "only-first-release-waits": Bug(MIGRATED, recipe="releases"),
+    "waiting-release-takes-effect": Bug(
+        "a release that waits changes no port and no count", recipe="releases"
+    ),
     "outdated-read-not-repeated": Bug(CONVERGES, recipe="networks"),
     "pool-ignores-routes": Bug("subnets avoid the nodes' routes", recipe="networks"),
     "pre-vote-clears-vote": Bug(

@@ -16,6 +16,7 @@ from swarm.manager.core.store.ports import PortKey, find_port_conflict, port_key
 from swarm.model.limits import CHOSEN_PORTS
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import agent_port, ingress_ports, registry_port
+from swarm.model.services.updates import reserved_ports
 
 FIRST, LAST = CHOSEN_PORTS[0], CHOSEN_PORTS[-1]
 _COUNT = LAST - FIRST + 1
@@ -43,7 +44,7 @@ def allocate_ports(
     if current is not None:
         # Let a service keep any reserved port that it already publishes, so that updates don't
         # fail.
-        reserved -= set(map(port_key, current.ports))
+        reserved -= set(map(port_key, reserved_ports(current)))
     taken = dict.fromkeys(reserved)
     for port in wanted:
         if not port.published_port:
@@ -94,8 +95,9 @@ def _picked_before(
 ) -> dict[PortKey, list[int]]:
     """Map each (protocol, target port) to the service's previously allocated ports, in order."""
     picked: dict[PortKey, list[int]] = {}
-    for port in ingress_ports(current.ports if current is not None else ()):
-        if port.published_port in CHOSEN_PORTS and port_key(port) not in taken:
+    ports = ingress_ports(reserved_ports(current) if current is not None else ())
+    for key, port in {port_key(port): port for port in ports}.items():
+        if port.published_port in CHOSEN_PORTS and key not in taken:
             picked.setdefault((port.protocol, port.target_port), []).append(port.published_port)
     return picked
 

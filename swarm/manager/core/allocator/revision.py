@@ -6,6 +6,7 @@ from swarm import api
 from swarm.manager.core.allocator import ports
 from swarm.manager.core.allocator.addresses import pick_service_addresses, reserve_addresses
 from swarm.manager.core.allocator.entry_order import keep_entry_order
+from swarm.manager.core.allocator.port_changes import record_port_change
 from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.retention import prunable_revisions
@@ -14,7 +15,7 @@ from swarm.model.networks.networks import ingress_ports, predefined_network_of
 from swarm.model.networks.ports import address_of
 from swarm.model.services.autoscaling import policy_of
 from swarm.model.services.containers import is_container, is_stopped
-from swarm.model.services.modes import is_job, is_scaled_to_zero, replicas_of
+from swarm.model.services.modes import is_job, is_scaled_to_zero, replicas_in, replicas_of
 from swarm.model.services.schedules import is_run_active, is_scheduled
 from swarm.model.services.settings import (
     CANARY,
@@ -96,10 +97,37 @@ def _record_update(
     if service.task_revision != current.task_revision:
         service.stable_revision = _stable_revision(view, current, service, spec)
         service.run_skipped = False
+    service.stable_replicas = 0  # A canary's share is measured against the new number.
     if not is_rollback and _needs_canary(view, current, service, spec):
         _set_canary(view, current, service, spec)
     else:
         service.ClearField("canary")
+    _keep_stable_state(view, current, service, spec)
+
+
+def _keep_stable_state(
+    view: View, current: api.Service, service: api.Service, spec: api.ServiceSpec
+) -> None:
+    """Remember the ports and the number of replicas that apply while the update waits.
+
+    Scaling takes effect immediately.
+    """
+    record_port_change(view, current, service)
+    if service.HasField("port_change") and current.ports != service.ports:
+        del service.ports[:]
+        service.ports.extend(service.port_change.old_ports)
+    old_spec = view.current_spec(current.id)
+    keeps_tasks = service.task_revision == current.task_revision
+    if not (keeps_tasks and replicas_in(spec) != replicas_in(old_spec)):
+        keep_count(current, old_spec, service, spec)
+
+
+def keep_count(
+    old: api.Service, old_spec: api.ServiceSpec, service: api.Service, spec: api.ServiceSpec
+) -> None:
+    """Let the service keep its number of replicas while its update waits. A stop never waits."""
+    if service.stable_revision and not is_scaled_to_zero(spec):
+        service.stable_replicas = replicas_of(old, old_spec)
 
 
 def _needs_canary(

@@ -28,6 +28,7 @@ from swarm.model.limits import (
 from swarm.model.messages import copy_with
 from swarm.model.networks import networks
 from swarm.model.services.autoscaling import most_replicas
+from swarm.model.services.updates import reserved_ports
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
 
 _DATA_PATH_PORT_MIN = 1024
@@ -70,7 +71,7 @@ def remove(view: View, network_id: str, who: str, *, prune: bool = False) -> api
         raise FailedPrecondition(f"{network_id} is a pre-defined network and cannot be removed")
     if objects.require(view, api.Network, network_id).spec.ingress:
         for service in view.services():
-            if networks.ingress_ports(service.ports):
+            if networks.ingress_ports(reserved_ports(service)):
                 raise FailedPrecondition(
                     f"ingress network cannot be removed because service {service.name} depends "
                     "on it. Remove all published ports first."

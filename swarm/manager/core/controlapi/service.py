@@ -4,7 +4,9 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.allocator.entry_order import keep_entry_order
+from swarm.manager.core.allocator.port_changes import with_serving_ports
 from swarm.manager.core.allocator.revision import (
+    keep_count,
     next_revision,
     revision_row,
     same_revision,
@@ -42,7 +44,7 @@ from swarm.model.messages import copy_with
 from swarm.model.services import defaults
 from swarm.model.services.autoscaling import most_replicas, policy_of
 from swarm.model.services.containers import is_container
-from swarm.model.services.modes import is_job
+from swarm.model.services.modes import is_job, replicas_in, replicas_of
 from swarm.model.services.schedules import is_run_active, is_scheduled
 from swarm.model.services.settings import CANARY, SCHEDULE, SCHEDULE_OVERLAP
 from swarm.model.services.updates import has_canary
@@ -82,13 +84,15 @@ def update(
     check_index: int | None = None,
     *,
     is_rollback: bool = False,
+    is_release: bool = False,
 ) -> api.Transaction:
     """Build a transaction that gives a service a new spec.
 
     An unchanged spec creates no revision, but resumes an update that a failure has halted. Scaling
     doesn't resume it. A job without a schedule gets a new revision and runs again on every update.
-    A stack's rollback passes `is_rollback`, and gets no canary. Raise InvalidRequest if
-    `check_version` fails or the spec is invalid.
+    A stack's rollback passes `is_rollback`, and gets no canary. With it or with `is_release`, a new
+    number of replicas waits with the update. Raise InvalidRequest if `check_version` fails or the
+    spec is invalid.
     """
     current = check_version(view, service_id, version, check_index)
     old_spec = view.spec(service_id, current.revision)
@@ -107,9 +111,18 @@ def update(
         if service.stable_revision:
             service.held = must_wait(view, current, service, spec)
     is_scaled = row is not None and service.task_revision == current.task_revision
+    if is_release or is_rollback:
+        keep_count(current, old_spec, service, spec)
+    elif row is None and current.held and _has_other_count(current, spec):
+        # A user scales a held service to the number that its spec already has.
+        service.stable_replicas, is_scaled = 0, True
     if service.held and not (current.held and is_scaled):
         begin_wait(view, service, spec)
     return _replace_service(view, service, row, spec, who)
+
+
+def _has_other_count(service: api.Service, spec: api.ServiceSpec) -> bool:
+    return not service.scaled_replicas and replicas_of(service, spec) != replicas_in(spec)
 
 
 def rollback(
@@ -135,7 +148,7 @@ def rollback(
     images.check_exists(view, current, revision)
     is_abort = has_canary(current) and revision == current.previous_revision
     service, row = next_revision(view, current, earlier, who, is_rollback=True)
-    service.previous_revision = 0 if is_abort else current.revision
+    service.previous_revision, row.undoes_update = 0 if is_abort else current.revision, is_abort
     # A rollback is an emergency exit, so it never begins a wait for dependencies.
     service.held &= must_wait(view, current, service, earlier)
     if service.held and is_scheduled(service):
@@ -267,7 +280,7 @@ def _replace_service(
     spec: api.ServiceSpec,
     who: str,
 ) -> api.Transaction:
-    changes = [replacement_of(service)]
+    changes = [replacement_of(with_serving_ports(view, service))]
     if row is not None:
         changes.append(api.Change(create=api.Object(service_revision=row)))
         # Delete old revisions as part of the update, which saves a separate Raft log entry.

@@ -6,7 +6,7 @@ Each of the stack's objects is validated as if the ones before it were already d
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Generator, Sequence
+from collections.abc import Collection, Generator, Iterable, Sequence
 from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -36,7 +36,7 @@ from swarm.manager.core.store.objects import deletion_of, unwrap
 from swarm.manager.core.store.ports import PortKey, port_key
 from swarm.model.limits import TEMPLATE_LENGTH_PER_STACK_MAX
 from swarm.model.messages import copy_with
-from swarm.model.networks.networks import fixed_addresses_of
+from swarm.model.networks.networks import fixed_addresses_of, ingress_ports
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.placeholders import select_checked_templates
 from swarm.model.services.restart import furthest_per_slot, has_run
@@ -307,30 +307,46 @@ class Deployment:
 
     def prepare_endpoints(self, specs: Sequence[api.ServiceSpec]) -> None:
         """Make the ports and fixed addresses of these specs available to their services."""
-        taken = {port_key(port) for spec in specs for port in spec.endpoint.ports}
+        ports = [port for spec in specs for port in spec.endpoint.ports]
+        taken = Counter(port_key(port) for port in ports if port.published_port)
+        ingress = set(map(port_key, ingress_ports(ports)))
         for spec in specs:
-            self._give_up_ports(spec, taken)
+            self._give_up_ports(spec, taken, ingress)
             self.draft.addresses.upcoming.update(fixed_addresses_of(spec.task.networks))
 
-    def _give_up_ports(self, spec: api.ServiceSpec, taken: Collection[PortKey]) -> None:
-        """Mark the ports that a service will no longer publish as available to other services.
+    def _give_up_ports(
+        self, spec: api.ServiceSpec, taken: Counter[PortKey], ingress: Collection[PortKey]
+    ) -> None:
+        """Mark the service's old ports that other services take as available to them.
 
-        This lets two services swap ports in one deployment.
+        This lets two services swap ports in one deployment. Services can share a host port.
         """
         old = self.draft.service_by_name(spec.annotations.name)
         if old is None:
             return
-        before = self.draft.current_spec(old.id)
-        kept = {port.SerializeToString() for port in spec.endpoint.ports}
-        dropped = {port.SerializeToString() for port in before.endpoint.ports} - kept
-        row = copy_with(old)
-        del row.ports[:]
-        row.ports.extend(
+        others = taken - Counter(map(port_key, spec.endpoint.ports))
+        before = self.draft.current_spec(old.id).endpoint.ports
+        # A number that the cluster has chosen stays with its service, and so does a kept port.
+        change = old.port_change
+        dropped = [
+            *_without(before, spec.endpoint.ports),
+            *_without(change.old_ports, change.new_ports),
+        ]
+        lost = [
             port
-            for port in old.ports
-            if port.SerializeToString() not in dropped or port_key(port) not in taken
-        )
-        self.draft.replace(row)
+            for port in dropped
+            if others[port_key(port)] and (port_key(port) in ingress or ingress_ports([port]))
+        ]
+        if lost:
+            row = copy_with(old)
+            row.ClearField("ports")
+            row.ClearField("port_change")
+            row.ports.extend(_without(old.ports, lost))
+            self.draft.replace(row)
+
+    def has_lost_ports(self, row: api.Service) -> bool:
+        """Return True if `prepare_endpoints` has changed the service, which must then be stored."""
+        return row != self.view.service(row.id)
 
     def require_own_spec(self, row: api.Service) -> api.ServiceSpec:
         """Return the service's spec. Raise InvalidRequest if it isn't part of this stack."""
@@ -354,10 +370,11 @@ class Deployment:
         is_halted = is_paused(old) or is_held_by_failure(self.view, old)
         if _must_run_again(self.view, old, before, normal):
             spec.task.force_update += 1
-        elif normal == before and not is_halted:
+        elif normal == before and not (is_halted or self.has_lost_ports(old)):
             self.record_action(old.id, api.TABLE_SERVICE, name, api.STACK_ACTION_UNCHANGED)
             return
-        self.add_part(service.update(self.draft, old.id, old.meta.version, spec, self.who))
+        version = old.meta.version
+        self.add_part(service.update(self.draft, old.id, version, spec, self.who, is_release=True))
 
     def remove_service(self, old: api.Service) -> None:
         self.add_part(objects.remove(self.draft, api.Service, old.id, self.who))
@@ -427,6 +444,13 @@ class Deployment:
         self, key: str, table: api.Table.ValueType, name: str, action: api.StackAction.ValueType
     ) -> None:
         self.done.append(api.StackChange(table=table, id=key, name=name, action=action))
+
+
+def _without(
+    ports: Iterable[api.PortConfig], others: Iterable[api.PortConfig]
+) -> list[api.PortConfig]:
+    known = {port.SerializeToString() for port in others}
+    return [port for port in ports if port.SerializeToString() not in known]
 
 
 def _must_run_again(

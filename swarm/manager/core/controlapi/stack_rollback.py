@@ -143,7 +143,8 @@ def _restore_service(
         running = draft.spec(old.id, old.stable_revision) or before
         spec.task.force_update = running.task.force_update
         is_same = releases.is_same_spec(service.normalize_spec(draft, spec, before), before)
-        if is_same and _is_settled(draft, old, is_one_shot=is_one_shot):
+        is_stored = is_same and not work.has_lost_ports(old)
+        if is_stored and _is_settled(draft, old, is_one_shot=is_one_shot):
             work.record_action(old.id, api.TABLE_SERVICE, name, api.STACK_ACTION_UNCHANGED)
             return
         if is_same and is_one_shot:

@@ -514,6 +514,7 @@ class Reconciler:
             or old.revision != new.revision
             or old.run != new.run
             or old.scaled_replicas != new.scaled_replicas
+            or old.stable_replicas != new.stable_replicas
             or old.held != new.held
             or old.held_since_version != new.held_since_version
             or old.transition != new.transition

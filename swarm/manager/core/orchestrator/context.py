@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from swarm import api
+from swarm.manager.core.allocator.port_changes import with_serving_ports
 from swarm.manager.core.allocator.revision import run_the_same
 from swarm.manager.core.orchestrator.work_queue import WorkQueue
 from swarm.manager.core.quarantine import Guard, Quarantine
@@ -15,11 +16,12 @@ from swarm.manager.core.scheduler.overcommit import excess_tasks
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, Ids
 from swarm.model.messages import copy_with
+from swarm.model.services.containers import last_started
 from swarm.model.services.modes import is_job
 from swarm.model.services.restart import FailureStreak, backoff_ns
 from swarm.model.services.settings import RESTART_MAX_DELAY
 from swarm.model.services.tasks import SlotKey, is_interrupted
-from swarm.model.services.updates import is_withheld, last_started, writes_data
+from swarm.model.services.updates import is_withheld, writes_data
 from swarm.model.units import NS_PER_SECOND
 
 PENDING_MESSAGE = "pending task scheduling"
@@ -171,7 +173,7 @@ class PassContext:
 
     def replace_service(self, service: api.Service) -> None:
         self.changes += 1
-        self.draft.replace(service)
+        self.draft.replace(with_serving_ports(self.draft, service))
 
     def create_revision(self, row: api.ServiceRevision) -> None:
         self.changes += 1

@@ -11,11 +11,12 @@ from graphlib import CycleError, TopologicalSorter
 from itertools import takewhile
 
 from swarm import api
+from swarm.manager.core.orchestrator.host_ports import takes_host_port
 from swarm.manager.core.store import View, is_down
 from swarm.model.services.modes import is_job, is_per_node, is_scaled_to_zero, replicas_of
 from swarm.model.services.schedules import is_scheduled
 from swarm.model.services.tasks import SlotKey, has_exited, is_desired_running, is_healthy, slot_key
-from swarm.model.services.updates import is_frozen, is_paused, was_rolled_back
+from swarm.model.services.updates import is_frozen, is_paused
 
 _WORDS_BY_CONDITION = {
     api.DEPENDENCY_CONDITION_STARTED: "to run",
@@ -118,6 +119,8 @@ def _blocks_by_update(
     """
     awaits_end = dependency.condition == api.DEPENDENCY_CONDITION_COMPLETED
     is_under_way = bool(service.stable_revision) and not is_paused(service)
+    # An update that needs the dependent's host port can't finish first.
+    is_under_way &= not takes_host_port(service, dependent)
     return (is_under_way and not awaits_end) or _failed_during_wait(view, service, dependent)
 
 
@@ -131,7 +134,7 @@ def _failed_during_wait(view: View, service: api.Service, dependent: api.Service
         row = view.revision_row(service.id, number)
         if row is None or row.meta.version <= dependent.held_since_version or row.spec.task != task:
             break
-        if was_rolled_back(service) or row.who == "reconciler":
+        if row.undoes_update:
             return True
     return False
 

@@ -24,6 +24,14 @@ from swarm.model.units import ellipsis
 
 def begin_run(view: View, service: api.Service, now_ns: int, due_ns: int = 0) -> None:
     """Begin the next run with the newest spec. A run that hasn't ended is stopped."""
+    is_hanging = (
+        is_run_active(service) and service.schedule.previous_run.state == api.RUN_STATE_STOPPED
+    )
+    if due_ns and is_hanging and not service.schedule.HasField("failed_run"):
+        # One slow run is what `overlap=replace` is for. But this job may never finish.
+        _end_run(
+            service, api.RUN_STATE_FAILED, "it is the second in a row that didn't finish", now_ns
+        )
     stop_run(service, "the next run replaced it", now_ns)
     old = copy_with(service)
     service.schedule.previous_run.CopyFrom(old.run)

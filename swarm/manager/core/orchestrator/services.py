@@ -24,10 +24,16 @@ from swarm.manager.core.orchestrator.update import Progress, Rollouts, last_upda
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
 from swarm.manager.core.store import precondition
 from swarm.model.messages import copy_with
+from swarm.model.services.containers import last_started
 from swarm.model.services.modes import is_job, is_per_node
 from swarm.model.services.schedules import acting_revision, is_idle
 from swarm.model.services.tasks import SlotKey, is_desired_running, is_terminal, slot_key
-from swarm.model.services.updates import in_progress, is_frozen, is_withheld, last_started
+from swarm.model.services.updates import (
+    in_progress,
+    is_frozen,
+    is_paused,
+    is_withheld,
+)
 
 
 def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_id: str) -> None:
@@ -110,6 +116,9 @@ def reconcile_slot(
     # A replica counts as moving off a draining node until the end of the move is committed.
     moved = drain.progress_of(ctx, service, spec, key, tasks)
     drains.set_progress(key, Progress.IN_FLUX if drain.is_under_way(ctx, stored) else moved)
+    if service.HasField("port_change") and is_paused(service):
+        # Its ports follow its tasks, although no rollout is under way.
+        rollouts.mark_dirty(service.id)
     now = ctx.draft.service(service.id)
     if now is not None and now.revision != service.revision:
         rollouts.suspend_service(service.id)

@@ -42,6 +42,7 @@ from swarm.manager.core.orchestrator.eviction import (
     may_stay,
     why_evicted,
 )
+from swarm.manager.core.orchestrator.host_ports import is_in_port_cycle
 from swarm.manager.core.orchestrator.update_status import count_failure
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.explain import address_shortage
@@ -308,7 +309,9 @@ def _awaits_successor(ctx: PassContext, old: api.Task, current: api.Task) -> boo
     if current.revision != ctx.target_revision(slot_key(old)):
         return True
     if never_assigned(current):
-        return not address_shortage(ctx.draft, ctx.scheduler.nodes, current)
+        service = ctx.draft.service(old.service_id) or api.Service()
+        is_deadlock = is_in_port_cycle(ctx.draft, service)
+        return not (is_deadlock or address_shortage(ctx.draft, ctx.scheduler.nodes, current))
     is_prepared = current.status.state == api.TASK_STATE_READY and may_stay(ctx, current)
     return not is_prepared or _is_delayed(ctx, current)
 

@@ -14,6 +14,7 @@ from enum import Enum
 from itertools import chain, islice
 
 from swarm import api
+from swarm.manager.core.allocator.port_changes import with_serving_ports
 from swarm.manager.core.orchestrator import canary, update_status
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
@@ -148,6 +149,8 @@ class Rollouts:
         if spec is None:
             return
         with ctx.draft.group(("update", service_id), [precondition(service)]):
+            if (changed := with_serving_ports(ctx.draft, service)) != service:
+                ctx.replace_service(service := changed)
             if has_canary(service) and not is_waiting(service):
                 self._advance_canary(ctx, service, spec, rollout)
             elif rollout.to_update or rollout.in_flux:

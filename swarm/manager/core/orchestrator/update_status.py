@@ -219,7 +219,7 @@ def _roll_back(
         ProxyRoutes(ctx.draft, [row]).admit_revision(row)
     except (PortUnavailable, AddressUnavailable, FailedPrecondition) as error:
         return f". It can't be rolled back: {error}"
-    restored.previous_revision = 0
+    restored.previous_revision, row.undoes_update = 0, True
     status.state = api.UPDATE_STATE_ROLLBACK_STARTED
     status.message = message
     status.slots = status.failures = 0

@@ -11,14 +11,14 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.manager.core.store.dirty_services import tasks_of
-from swarm.manager.core.store.kinds import StoreObject
+from swarm.manager.core.store.kinds import StoreObject, by_port
 from swarm.manager.core.store.prefixes import SortedIds
 from swarm.manager.core.store.task_counts import add_count
 from swarm.model.limits import CHOSEN_PORTS, ROW_OVERHEAD_BYTES, SPEC_UNIT_BYTES
 from swarm.model.networks.networks import overlay_networks_of, parse_subnet
 from swarm.model.services.modes import is_job, is_per_node
 from swarm.model.services.schedules import is_run_active
-from swarm.model.services.updates import in_progress
+from swarm.model.services.updates import in_progress, reserved_ports
 from swarm.model.stacks.stacks import stack_of_annotations, stack_of_name
 from swarm.model.traefik.labels import definitions_of
 
@@ -108,7 +108,7 @@ def claim_of_service(service: api.Service, spec_of: SpecLookup, running: Iterabl
     for revision in (service.stable_revision, *running):
         if (old := spec_of(service.id, revision)) is not None:
             amounts |= _measure_tasks(service, current, old.task)
-    amounts[Pool(Resource.PORTS)] = sum(p.published_port in CHOSEN_PORTS for p in service.ports)
+    amounts[Pool(Resource.PORTS)] = sum(number in CHOSEN_PORTS for _, _, number in by_port(service))
     return Claim(stack_of_annotations(current.annotations), +amounts)
 
 
@@ -187,7 +187,7 @@ class Claims:
         else:
             numbers = _list_possible_revisions(service)
             specs = [spec_of(key, each) for each in (*numbers, service.stable_revision, *running)]
-            inputs = numbers, specs, service.ports, service.addresses
+            inputs = numbers, specs, reserved_ports(service), service.addresses
             if inputs == counted:
                 # The next comparison is faster with the same objects, and the old row is freed.
                 self._claim_by_service[key] = inputs, old

@@ -19,7 +19,7 @@ from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.model.networks.names import list_public_names
 from swarm.model.networks.networks import overlay_networks_of, parse_subnet
 from swarm.model.services.tasks import slot_key_of
-from swarm.model.services.updates import awaited_to_complete
+from swarm.model.services.updates import awaited_to_complete, reserved_ports
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.traefik.labels import definitions_of, owner_of
 from swarm.model.volumes import is_local_volume
@@ -162,9 +162,8 @@ def by_ingress(network: api.Network) -> tuple[bool]:
 
 
 def by_port(service: api.Service) -> list[tuple[int, int, int]]:
-    return [
-        (p.publish_mode, p.protocol, p.published_port) for p in service.ports if p.published_port
-    ]
+    ports = (port for port in reserved_ports(service) if port.published_port)
+    return list(dict.fromkeys((p.publish_mode, p.protocol, p.published_port) for p in ports))
 
 
 def by_dangling(image: api.Image) -> tuple[bool]:

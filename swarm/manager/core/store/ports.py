@@ -12,6 +12,7 @@ from swarm import api
 from swarm.manager.core.store.kinds import by_port
 from swarm.manager.core.store.view import View
 from swarm.model.networks.networks import addresses_overlap
+from swarm.model.services.updates import reserved_ports
 
 PortKey = tuple[api.Protocol.ValueType, int]
 # Maps a publish mode and a port to the host IPs on which a service publishes the port.
@@ -64,6 +65,6 @@ def _conflicts_of(
 
 def _addresses_by_port(service: api.Service) -> _AddressesByPort:
     addresses: _AddressesByPort = defaultdict(list)
-    for port in service.ports:
+    for port in reserved_ports(service):
         addresses[port.publish_mode, port_key(port)].append(port.host_ip)
     return addresses

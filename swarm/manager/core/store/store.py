@@ -25,6 +25,7 @@ from swarm.manager.core.store.ports import find_port_conflict
 from swarm.manager.core.store.results import Remembered, RequestMemory
 from swarm.manager.core.store.snapshot import FORMAT, StoreImage, check_feature_level
 from swarm.manager.core.store.tables import Tables
+from swarm.model.services.updates import reserved_ports
 
 # Rows of these tables can't be deleted while tasks use them.
 _HELD_TABLES = tuple(kind.table for kind in KINDS if kind.ids_in_spec)
@@ -197,7 +198,9 @@ class Store(Tables):
             if change.table != api.TABLE_SERVICE or change.new is None:
                 continue
             row = self._services.get(change.new.id)
-            if row is not None and (conflict := find_port_conflict(self, row.ports, row.id)):
+            if row is not None and (
+                conflict := find_port_conflict(self, reserved_ports(row), row.id)
+            ):
                 raise _Rejected(api.RESULT_PORT_TAKEN, conflict)
 
     def _commit_changes(self, done: list[StoreChange], changes: list[StoreChange]) -> None:

@@ -65,7 +65,8 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.NetworkReference: "network_id network_name aliases implicit encrypted internal",
     api.ServiceRevision: "id meta service_id revision spec image_of_swarm",
     api.Service: "id meta name revision task_revision previous_revision stable_revision ports "
-    "update held canary run_skipped schedule run addresses transition scaled_replicas",
+    "update held canary run_skipped schedule run addresses transition scaled_replicas "
+    "stable_replicas",
     api.UpdateStatus: "state started_at_ns completed_at_ns slots failures",
     api.Schedule: "expression timezone suspended due_ns next_ns previous_run failed_run",
     api.Run: "number state due_ns started_at_ns ended_at_ns",

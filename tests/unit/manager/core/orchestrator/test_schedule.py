@@ -138,6 +138,18 @@ def test_replace_stops_the_old_run_first(jobs):
     assert "Run 1 was stopped" in jobs.events[-1]
 
 
+def test_job_that_is_replaced_twice_has_failed(jobs):
+    jobs.deploy(job(overlap="replace"))
+    jobs.pass_time(125)
+    assert not problems_of_service(jobs.store, jobs.row, jobs.now_ns)
+    jobs.pass_time(240)
+    (problem,) = problems_of_service(jobs.store, jobs.row, jobs.now_ns)
+    assert (problem.episode, problem.is_warning) == (2, False)
+    assert "the second in a row that didn't finish" in problem.text
+    jobs.finish()
+    assert not problems_of_service(jobs.store, jobs.row, jobs.now_ns)
+
+
 def test_failing_run_is_retried_until_the_next_time(jobs):
     jobs.deploy(job())
     jobs.pass_time(60)

@@ -437,6 +437,11 @@ def test_update_pauses_if_rollback_needs_a_taken_port(cluster):
     cluster.create_service("web", published, ports=[port])
     cluster.obey()
     update(cluster, failure_action=BACK)
+    # A deployment can give the old port to another service.
+    service = copy_with(cluster.store.service("web"))
+    service.ClearField("ports")
+    service.ClearField("port_change")
+    cluster.propose(lambda draft: draft.replace(service))
     cluster.create_service("other", published, ports=[port])
     failed = fail_the_new_one(cluster)
     assert status(cluster).state == api.UPDATE_STATE_PAUSED

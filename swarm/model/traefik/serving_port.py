@@ -1,0 +1,27 @@
+"""Keep a domain on the port of the old version while a service's update waits."""
+
+from swarm import api
+from swarm.model.services.updates import is_paused, writes_data
+
+_PORT_SUFFIX = ".loadbalancer.server.port"
+
+
+def keep_serving_port(view: api.ServiceView) -> None:
+    """Put the old port into the labels of a view, if its waiting update replaces that one port.
+
+    The other labels stay new, because another stack may have taken an old domain since.
+    """
+    service, labels = view.service, view.spec.annotations.labels
+    # After a pause, a replica with data keeps the new version.
+    runs_old = service.held or (is_paused(service) and not writes_data(view.spec))
+    if not (service.stable_revision and runs_old):
+        return
+    old, new = (set(_find_ports(spec).values()) for spec in (view.previous_spec, view.spec))
+    if len(old - new) == len(new - old) == 1:
+        keys = [key for key, port in _find_ports(view.spec).items() if port not in old]
+        labels.update(dict.fromkeys(keys, min(old - new)))
+
+
+def _find_ports(spec: api.ServiceSpec) -> dict[str, str]:
+    labels = spec.annotations.labels
+    return {key: port for key, port in labels.items() if key.lower().endswith(_PORT_SUFFIX)}
