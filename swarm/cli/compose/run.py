@@ -113,22 +113,17 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
     stack = read_stack(project, project.name)
     original = f"{stack.name}_{service}"
     client = options.session.client
-    views = services_of(client, stack.name)
-    deployed = read_states(
-        client, [v for v in views if ONE_OFF_OF_LABEL not in v.spec.annotations.labels]
-    )
+    deployed, declared = _read_deployed(client, stack.name), stack.names
     chosen = read_options(options.session, flags, **read_image_flags(flags))
     if deployed:
-        stack = _select_one_service(
-            client, stack, original, {one.name: one for one in deployed}, flags
-        )
+        stack = _select_one_service(client, stack, original, deployed, flags)
     elif flags["no_deps"]:
         stack = stack.only([original])
     one_off = _one_off_spec(stack.services[stack.names.index(original)], flags)
     _apply_command(one_off.task.container, command, flags["entrypoint"])
     _apply_settings(one_off.task.container, project, flags)
     name = one_off.annotations.name
-    _check_name_free(client, name, stack.names)
+    _check_name_free(client, name, declared)
     specs = [one_off if spec.annotations.name == original else spec for spec in stack.services]
     relative = _find_relative_paths(service, flags["volume"])
     running = replace(stack, services=specs, relative_paths=relative | stack.relative_paths)
@@ -149,6 +144,13 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
     return run_in_foreground(client, service_id, one_off, keys, rm=flags["rm"])
 
 
+def _read_deployed(client: Client, stack: str) -> dict[str, ServiceState]:
+    """Return a stack's services by name, without its one-off containers."""
+    views = services_of(client, stack)
+    lasting = [view for view in views if ONE_OFF_OF_LABEL not in view.spec.annotations.labels]
+    return {state.name: state for state in read_states(client, lasting)}
+
+
 def _select_one_service(
     client: Client,
     stack: Stack,
@@ -163,6 +165,8 @@ def _select_one_service(
     _choose_dependencies(spec, deployed, no_deps=flags["no_deps"])
     # The service's own build is the last one, because its dependencies come first.
     builds = [one for one in stack.builds if flags["build"] and one.image == image][-1:]
+    if flags["build"] and not builds and image in stack.own_images:
+        raise CliError(f"Another service builds the image {image}. Run that one with --build.")
     if builds or (flags["pull"] == "always" and image not in stack.own_images):
         spec.task.container.image = image
         spec.task.placement.ClearField("platforms")
