@@ -53,4 +53,4 @@ def describe_answers(answers: Sequence[api.SiteAnswer]) -> str:
     if first.status:
         return f"{join_names(urls)} {'answers' if len(urls) == 1 else 'answer'} {first.status}"
     verb = "doesn't" if len(urls) == 1 else "don't"
-    return f"{join_names(urls)} {verb} answer, because {first.error}"
+    return f"{join_names(urls)} {verb} answer ({first.error})"

@@ -88,6 +88,9 @@ def lab_with_webhook():
 @pytest.fixture
 def shop(lab_with_webhook):
     assert lab_with_webhook.deploy()[0] == 0
+    # A site that goes down again before its "Resolved" was sent gets no second message.
+    channels = lab_with_webhook.lab.client.channels
+    until(lambda: not channels.get("ops").notices, saying="all problems are reported as resolved")
     lab_with_webhook.webhook.messages.clear()
     return lab_with_webhook
 
@@ -168,6 +171,6 @@ def test_stopped_database_sends_a_message_with_the_domain(shop, look):
 
 def test_dead_machine_is_named_as_the_cause(shop, look):
     with shop.lab.nodes[-1].cut_off(*shop.lab.managers):
-        assert "The likely cause is shop_db." in shop.await_message(f"{URL} answers 500")
-        look("machine-down", "The likely cause is shop_db.", "is serving")
+        assert "shop_db, whose node n4 is down." in shop.await_message(f"{URL} answers 500")
+        look("machine-down", "shop_db, whose node n4 is down.", "is serving")
         print(shop.lab.swarmctl("explain stack shop"))

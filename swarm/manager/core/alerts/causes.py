@@ -9,7 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from swarm import api
-from swarm.manager.core.alerts.problems import SITE, SITE_ALERT_DELAY_NS, TASKS, UPDATE, kind_of
+from swarm.manager.core.alerts.problems import (
+    DOWN,
+    SITE,
+    SITE_ALERT_DELAY_NS,
+    TASKS,
+    UPDATE,
+    kind_of,
+)
 from swarm.manager.core.controlapi.release_result import result_of, specs_of
 from swarm.manager.core.controlapi.releases import rollback_target
 from swarm.manager.core.controlapi.serving import serving_releases
@@ -105,13 +112,24 @@ def _merge_sites(
         if stopped:
             head.text += f" {stopped}"
         elif causes:
-            head.text += f" The likely cause is {causes[0].name}. {causes[0].text}"
+            head.text += f" {_describe_cause(view, causes[0])}"
             head.task_id = causes[0].task_id or head.task_id
     for cause in causes if heads else ():
         is_own = any(cause.subject_id == site.subject_id for site in sites)
         if is_own or (cause is causes[0] and not stopped):
             cause.cause_id = heads[0].id
     return heads
+
+
+def _describe_cause(view: View, cause: api.Problem) -> str:
+    kind, _, node_id = cause.cause_id.partition(":")
+    if kind != DOWN:
+        return f"The likely cause is {cause.name}. {cause.text}"
+    node = view.node_name(node_id)
+    return (
+        f"The likely cause is {cause.name}, whose node {node} is down. {cause.text} "
+        f"Start {node}, or see `swarmctl explain service {cause.name}`."
+    )
 
 
 def _describe_stopped(view: View, stack: str) -> Iterator[str]:

@@ -87,7 +87,7 @@ _TRANSFER_ALERT_DELAY_NS = 6 * NS_PER_HOUR
 _UPGRADE_ALERT_DELAY_NS = NS_PER_HOUR
 _ERROR_WIDTH_MAX = 300
 # The ids of these kinds of problems start with these words.
-TASKS, UPDATE, SITE, DRILL = "tasks", "update", "site", "drill"
+DOWN, TASKS, UPDATE, SITE, DRILL = "down", "tasks", "update", "site", "drill"
 
 
 def problems_of_node(view: View, node: api.Node) -> list[api.Problem]:
@@ -196,7 +196,7 @@ def _examine_node(view: View, node: api.Node) -> Iterator[api.Problem]:
                 f" No other node has taken its tasks of {join_names(names, 20)}. See why with "
                 f"`swarmctl explain service {names[0]}`."
             )
-        yield _problem("down", text, NODE_ALERT_DELAY_NS, node.status.changed_at_ns)
+        yield _problem(DOWN, text, NODE_ALERT_DELAY_NS, node.status.changed_at_ns)
     for condition in conditions_of(node):
         make = _problem if condition.effect == api.CONDITION_EFFECT_BLOCK else _warning
         kind = CONDITION_KIND.name_of(condition.kind)
@@ -462,7 +462,7 @@ def _describe_unplaced(
     stranded = [view.task(task.stranded_id) for task in waiting]
     reason, cause_id = service.pending.message, ""
     if all(stranded) and stranded[0] is not None:
-        cause_id = f"down:{stranded[0].node_id}"
+        cause_id = f"{DOWN}:{stranded[0].node_id}"
         # The scheduler's count adds nothing, because the rest of the message names the node.
         reason = reason.removeprefix(f"{explain_counts({Reason.NOT_AVAILABLE: 1})}: ")
     text = f"{_count_tasks(waiting)} without a node{reason and ': '}{reason}"

@@ -144,8 +144,8 @@ def test_sites_with_one_cause_are_one_problem(shop):
     (text,) = texts(shop)
     assert DOWN in text
     assert "https://api.example.com answers 500" in text
-    assert "The likely cause is db. 1 task is without a node" in text
-    assert text.endswith("Release 2 is serving.")
+    assert "The likely cause is db, whose node b is down. 1 task is without a node" in text
+    assert text.endswith("Start b, or see `swarmctl explain service db`. Release 2 is serving.")
 
 
 def test_failed_migration_is_one_problem_and_names_both_releases():
@@ -170,7 +170,7 @@ def test_paused_update_is_one_problem(shop):
 def test_domain_fails_without_its_proxy(shop):
     shop.remove_service("proxy")
     shop.pass_time(61)
-    assert "doesn't answer, because no service publishes port 443." in texts(shop)[0]
+    assert "doesn't answer (no service publishes port 443)." in texts(shop)[0]
 
 
 def test_labels_for_an_absent_proxy_are_ignored(shop):
