@@ -53,7 +53,8 @@ class SiteChecker(Controller):
         match change.old, change.new:
             case _, api.ServiceRevision() as new if service := view.service(new.service_id):
                 self.load_row(service, view, now)
-            case api.Task() as old, api.Task() as new if _is_serving(old) != _is_serving(new):
+            # A new task may stand for one whose node is down.
+            case old, api.Task() as new if old is None or _is_serving(old) != _is_serving(new):
                 stack = project_of(view.current_spec(new.service_id)) or new.service_id
                 for service_id in self._stacks.ids_with(stack):
                     self._due.set_if_earlier(service_id, now + _AFTER_CHANGE_S)
@@ -137,8 +138,11 @@ class SiteChecker(Controller):
                 ctx.replace_service(changed)
 
 
-def _is_serving(task: api.Task) -> bool:
-    return task.status.state == task.desired_state == api.TASK_STATE_RUNNING
+def _is_serving(task: StoreObject) -> bool:
+    return (
+        isinstance(task, api.Task)
+        and task.status.state == task.desired_state == api.TASK_STATE_RUNNING
+    )
 
 
 def _has_started(view: View, service: api.Service) -> bool:
