@@ -235,3 +235,19 @@ def test_events_hide_the_labels_of_containers(manager_class, start, monkeypatch,
         manager_class, "Events", lambda *_: iter([api.EventsResponse(events=[event])])
     )
     assert swarmctl("-H", start().host, "events").out.endswith("(auth=(hidden), name=web)\n")
+
+
+def test_stack_ls_says_which_release_serves(manager_class, start, monkeypatch, swarmctl):
+    labels = ({"labels": {"com.docker.stack.namespace": name}} for name in ("docker", "s"))
+    services = api.ListServicesResponse(services=[{"spec": {"annotations": a}} for a in labels])
+    good = {"stack": "s", "number": 1, "commit": {"id": "3f2a81c9", "subject": "Add"}}
+    bad = {"stack": "s", "number": 2, "result": {"state": api.RELEASE_STATE_FAILED}}
+    views = [{"release": good, "is_serving": True}, {"release": bad}]
+    monkeypatch.setattr(manager_class, "ListServices", lambda *_: services)
+    answer = api.ListReleasesResponse(releases=views)
+    monkeypatch.setattr(manager_class, "ListReleases", lambda *_: answer)
+    assert swarmctl("-H", start().host, "stack", "ls").out.splitlines() == [
+        "NAME      SERVICES   SERVING RELEASE   COMMIT",
+        "docker    1                            ",
+        's         1          1 (2 failed)      3f2a81c "Add"',
+    ]

@@ -1,6 +1,6 @@
 """A user calls only the methods of their role, and sees only listed fields of other stacks."""
 
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 from google.protobuf.descriptor import Descriptor
@@ -13,8 +13,9 @@ from swarm.client.operations.names import random_name
 from swarm.manager.api.authorization import CONTROL_METHODS
 from swarm.manager.api.stacks import StackMethods
 from swarm.manager.api.views import task_view
-from swarm.manager.core.controlapi import objects, ownership, users, visible_data
+from swarm.manager.core.controlapi import objects, ownership, service, users, visible_data
 from swarm.manager.core.controlapi.events.cluster_events import events_of
+from swarm.manager.core.controlapi.logins import attach_login
 from swarm.manager.core.errors import InvalidRequest, Refused
 from swarm.manager.core.requests import audit, rights
 from swarm.manager.core.requests.rights import calls, visible_fields
@@ -294,6 +295,29 @@ async def test_reused_request_id_reveals_no_other_stack(cluster: StacksWithUsers
         request.request_id = "same"
         answer = await methods.DeployStack(request, context)
     assert "bank" not in str(answer)
+
+
+async def test_release_list_hides_other_stacks_details(cluster: StacksWithUsers) -> None:
+    methods = StackMethods(Mock(store=cluster.store), Mock())
+    with patch.object(StackMethods, "read", AsyncMock()):
+        answer = await methods.ListReleases(api.ListReleasesRequest(), Mock())
+    for view in answer.releases:
+        view.release.commit.subject = view.release.result.reason = MARKER
+    bank, shop = cluster.show(cluster.deployer, answer).releases
+    assert (bank.release.stack, bank.release.number) == ("bank", 1)
+    assert (MARKER in str(bank), MARKER in str(shop)) == (False, True)
+
+
+@pytest.mark.parametrize("labels", [{}, {STACK_LABEL: "shop"}])
+def test_deployer_stores_a_login_for_a_new_service(cluster: StacksWithUsers, labels) -> None:
+    spec = spec_of("shop_job")
+    spec.annotations.labels.update(labels)
+    made = service.create(cluster.store, spec, cluster.ids, "ci")
+    cluster.write(cluster.deployer, lambda: attach_login(cluster.store, made, spec, "login"))
+    assert cluster.store.registry_auth(cluster.id_of("shop_job"), spec) == "login"
+    foreign = objects.create(api.RegistryLogin(id="stack/bank@a", stack="bank"), "ci")
+    with pytest.raises(Refused):
+        rights.check_transaction(cluster.store, cluster.user_of(cluster.deployer), foreign)
 
 
 def test_signal_that_changes_no_row_is_recorded(cluster: StacksWithUsers) -> None:
