@@ -150,6 +150,16 @@ def test_job_that_is_replaced_twice_has_failed(jobs):
     assert not problems_of_service(jobs.store, jobs.row, jobs.now_ns)
 
 
+def test_one_slow_run_or_replacing_by_hand_is_no_failure(jobs):
+    jobs.deploy(job(overlap="replace"))
+    jobs.pass_time(125)
+    jobs.finish()
+    jobs.pass_time(60)
+    for _ in range(3):
+        jobs.run_by_hand()
+    assert not describe_schedule_problem(jobs.row)
+
+
 def test_failing_run_is_retried_until_the_next_time(jobs):
     jobs.deploy(job())
     jobs.pass_time(60)

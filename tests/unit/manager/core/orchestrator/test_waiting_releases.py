@@ -168,3 +168,11 @@ def test_task_keeps_running_while_it_only_awaits_a_host_port(shop):
     nowhere.task.placement.constraints.append("node.labels.disk==ssd")
     shop.deploy(publishing(spec("a", "v2"), 81, publish_mode=HOST), nowhere)
     assert shop.images() == {"a": "v1", "b": "v1"}
+
+
+def test_rollback_skips_a_canary_that_nobody_promoted(shop):
+    shop.deploy(web("v1", 2))
+    shop.deploy(web("v2", 2))
+    shop.scale(1)
+    shop.deploy(web("v3", 2))
+    assert shop.rollback().rollback_to == 1
