@@ -58,5 +58,5 @@ def test_compose_up_wait_fails_if_a_task_ends_on_trial(cluster, tmp_path):
     file.write_text("services: {web: {image: swarm/demo, command: sh -c 'sleep 2; exit 3'}}")
     done = cluster.run("compose", "-p", "blog", "-f", str(file), "up", "--wait")
     assert done.returncode == 1
-    assert "container web-1 exited (3)" in done.stderr
+    assert "blog_web keeps failing: task: non-zero exit (3)" in done.stderr
     assert "failed: blog_web failed" in cluster.do("stack", "history", "blog")
