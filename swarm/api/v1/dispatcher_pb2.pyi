@@ -368,12 +368,15 @@ class IngressService(_message.Message):
     NETWORKS_FIELD_NUMBER: _builtins.int
     STACK_FIELD_NUMBER: _builtins.int
     PUBLIC_ALIASES_FIELD_NUMBER: _builtins.int
+    CONFINED_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service_name: _builtins.str
     each_task: _builtins.bool
     """If set, names resolve to each task's address (dnsrr mode) instead of one virtual address."""
     stack: _builtins.str
     """The service's stack or Compose project."""
+    confined: _builtins.bool
+    """A copy of ServiceSpec.confined, which says that a deployer has chosen the aliases."""
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.PortConfig]:
         """The ingress ports."""
@@ -401,10 +404,11 @@ class IngressService(_message.Message):
         networks: _abc.Iterable[_network_pb2.NetworkReference] | None = ...,
         stack: _builtins.str = ...,
         public_aliases: _abc.Iterable[Global___PublicAlias] | None = ...,
+        confined: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "each_task", b"each_task", "networks", b"networks", "ports", b"ports", "public_aliases", b"public_aliases", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "confined", b"confined", "each_task", b"each_task", "networks", b"networks", "ports", b"ports", "public_aliases", b"public_aliases", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -103,9 +103,15 @@ def find_known_stack(view: View, name: str) -> str:
 
 def _find_longest_stack(view: View, text: str) -> str:
     stack = text[:NAME_LENGTH_MAX]
-    while stack and not (view.releases_of(stack) or any(users_of_stack(view, stack))):
+    while stack and not _is_known(view, stack):
         stack = stack.rpartition("-")[0]
     return stack
+
+
+def _is_known(view: View, stack: str) -> bool:
+    # Docker's own client records no releases.
+    exists = view.releases_of(stack) or view.services_of_stack(stack)
+    return bool(exists) or any(users_of_stack(view, stack))
 
 
 def stack_of_row(view: View, row: StoreObject) -> str:

@@ -289,6 +289,7 @@ def _describe_service(service: api.Service, spec: api.ServiceSpec) -> api.Ingres
         service_id=service.id,
         service_name=service.name,
         stack=project_of(spec),
+        confined=spec.confined,
         ports=ingress_ports(service.ports),
         networks=overlay_networks_of(spec.task),
         each_task=not has_virtual_addresses(spec),

@@ -167,6 +167,8 @@ class NameTable:
             for record in self._find_records(key)
             if self._is_visible(asker, key, record)
         ]
+        # Any deployer can write an alias on a shared network, and so must hide no other record.
+        found = [pair for pair in found if not self._is_guests_alias(asker, *pair)] or found
         if not found:
             return None
 
@@ -185,6 +187,12 @@ class NameTable:
         sharing = [one for key, one in found if key == best_network_id and shares_name(one)]
         serving = (record for record in sharing if not record.is_idle)
         return _merge_values(asker, serving) or _merge_values(asker, sharing)
+
+    def _is_guests_alias(self, asker: Asker, network_id: str, record: _Record) -> bool:
+        """Return True for another stack's alias that a deployer wrote outside its own networks."""
+        owner = stack_of(self._routes.networks[network_id].spec.annotations.labels)
+        is_guest = record.service.confined and record.service.stack not in (asker.stack, owner)
+        return is_guest and record.kind == _Kind.ALIAS
 
     def _is_visible(self, asker: Asker, key: _Key, record: _Record) -> bool:
         network_id, name = key

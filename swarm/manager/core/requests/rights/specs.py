@@ -32,6 +32,7 @@ from swarm.model.docker import certificate_configs
 from swarm.model.networks.names import list_written_aliases
 from swarm.model.networks.networks import HOST, NONE
 from swarm.model.nodes.host_access import DEFAULT_CAPABILITIES
+from swarm.model.services.containers import compose_container_name
 from swarm.model.stacks.stacks import (
     ANONYMOUS_LABEL,
     PROJECT_LABEL,
@@ -162,8 +163,9 @@ def _check_shared_network(
             f"give {subject.name} a fixed address on the shared network {name}",
             "Leave the address out.",
         )
-    for alias in (spec.annotations.name, *list_written_aliases(spec, network)):
-        is_host = "." in alias and alias != spec.annotations.name
+    full_names = spec.annotations.name, compose_container_name(spec, 1)
+    for alias in filter(None, (*full_names, *list_written_aliases(spec, network))):
+        is_host = "." in alias and alias not in full_names
         if is_host or not _is_free_name(subject, network.network_id, alias.lower()):
             reason = "It could hide a real host" if is_host else "It belongs to another stack"
             yield Violation(

@@ -46,7 +46,7 @@ from swarm.model.stacks.stacks import (
     stack_of_annotations,
     stack_of_name,
 )
-from swarm.model.traefik.domains import PUBLIC_NETWORK
+from swarm.model.traefik.domains import CERTIFICATES_NETWORK, PUBLIC_NETWORK
 from swarm.model.transfers import ARCHIVE_SOURCE, is_move
 from swarm.model.units import truncate_id
 from swarm.model.volumes import describe_owner, describe_volume, is_anonymous_name, is_folder
@@ -202,7 +202,7 @@ def _may_have_name(view: View, stack: str, spec: _NamedSpec) -> bool:
     if isinstance(spec, api.NetworkSpec):
         # Other stacks join these networks by name.
         granted = (one for user in view.rows(api.User) for one in user.spec.networks)
-        return name not in (PUBLIC_NETWORK, *granted)
+        return name not in (PUBLIC_NETWORK, CERTIFICATES_NETWORK, *granted)
     if isinstance(spec, api.SecretSpec | api.ConfigSpec):
         # Add-ons trust secrets by name. So this must be the next version of one from an admin.
         row_type = api.Secret if isinstance(spec, api.SecretSpec) else api.Config

@@ -148,6 +148,17 @@ def test_written_alias_counts_only_on_its_network():
     assert resolve("db", [db], networks="zvault") == []
 
 
+@pytest.mark.parametrize(
+    ("network", "is_confined", "expected"),
+    [("proxy", False, "10.0.1.10"), ("wiki", False, "10.0.3.10"), ("shop", True, "10.0.2.10")],
+)
+def test_deployers_alias_on_a_shared_network_comes_last(network, is_confined, expected):
+    real = build_service("shop_db", network, 10, is_written=True, confined=is_confined)
+    thief = build_service("blog_db", "proxy", 20, is_written=True, confined=True)
+    assert resolve("db", [real, thief], networks="proxy shop wiki") == [expected]
+    assert resolve("db", [thief]) == ["10.0.1.20"]
+
+
 def test_task_without_a_stack_gets_the_networks_own_names():
     ours, guest = build_service("shop_db", "shop", 10), build_service("blog_db", "shop", 20)
     assert resolve("db", [ours, guest], "psql", "shop") == ["10.0.2.10"]

@@ -19,7 +19,7 @@ from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.requests.rights import check_transaction, specs, user_of
 from swarm.model.limits import IMAGE_NAMES_MAX
 from swarm.model.messages import copy_with
-from swarm.model.stacks.stacks import STACK_LABEL
+from swarm.model.stacks.stacks import COMPOSE_LABEL, STACK_LABEL
 from tests.support.cores.stacks_with_users import StacksWithUsers, named, spec_of, stack_request
 from tests.support.hostile.specs import (
     ALWAYS_REFUSED,
@@ -140,6 +140,22 @@ def test_deployer_has_any_short_name_and_any_free_alias(cluster: StacksWithUsers
     cluster.deploy(cluster.deployer, "shop", on_proxy("shop_api", "api", "db"))
 
 
+def test_container_name_takes_no_name_from_others(cluster: StacksWithUsers) -> None:
+    cluster.deploy(ROOT, "shop-pay", on_proxy("shop-pay_api"))
+    spec = on_proxy("shop_pay-api")
+    spec.annotations.labels[COMPOSE_LABEL] = "true"
+    with pytest.raises(Refused, match="the name shop-pay-api-1 on the shared network"):
+        cluster.deploy(cluster.deployer, "shop", spec)
+
+
+def test_stack_from_dockers_client_keeps_its_names(cluster: StacksWithUsers) -> None:
+    spec = on_proxy("wiki_web")
+    spec.annotations.labels[STACK_LABEL] = "wiki"
+    cluster.write(ROOT, lambda: service.create(cluster.store, spec, cluster.ids, ""))
+    with pytest.raises(Refused, match="the name wiki_db on the shared network"):
+        cluster.deploy(cluster.deployer, "shop", on_proxy("shop_web", "wiki_db"))
+
+
 def test_declared_volume_is_the_stacks_after_an_admins_deployment(cluster: StacksWithUsers) -> None:
     def mounting(name: str, source: str, *, is_declared: bool = True) -> api.ServiceSpec:
         spec = spec_of(name, volume(f"source: '{source}'"))
@@ -166,7 +182,7 @@ def test_network_and_secret_may_have_names_of_their_own(cluster: StacksWithUsers
 
     cluster.add_user("ops", stacks=["ops"], networks=["monitoring"])
     deploy(cluster.deployer, networks=[{"annotations": {"name": "app_network"}}])
-    for name in ("traefik-public", "monitoring", "bank_new", "ops-net"):
+    for name in ("traefik-public", "traefik-certificates", "monitoring", "bank_new", "ops-net"):
         with pytest.raises(Refused, match=f"put network {name} into stack shop"):
             deploy(cluster.deployer, networks=[{"annotations": {"name": name}}])
     key = {"annotations": {"name": "key"}}
