@@ -115,8 +115,11 @@ def _merge_sites(
             head.text += f" {_describe_cause(view, causes[0])}"
             head.task_id = causes[0].task_id or head.task_id
     for cause in causes if heads else ():
-        is_own = any(cause.subject_id == site.subject_id for site in sites)
-        if is_own or (cause is causes[0] and not stopped):
+        if cause is causes[0] and not stopped:
+            cause.cause_id = heads[0].id
+        elif any(cause.subject_id == site.subject_id for site in sites):
+            # The other service is only a guess, so it must not hide the site's own failure.
+            heads[0].text += f" {cause.text}"
             cause.cause_id = heads[0].id
     return heads
 

@@ -42,7 +42,10 @@ def _find_proxy(view: View, number: int) -> tuple[api.Service, api.PortConfig] |
     for mode in (api.PUBLISH_MODE_INGRESS, api.PUBLISH_MODE_HOST):
         holder_ids = sorted(view.port_holders(mode, api.PROTOCOL_TCP, number))
         for service in filter(None, map(view.service, holder_ids)):
-            return service, next(port for port in service.ports if port.published_port == number)
+            # During an update, a service also holds ports that it doesn't publish.
+            for port in service.ports:
+                if (port.protocol, port.published_port) == (api.PROTOCOL_TCP, number):
+                    return service, port
     return None
 
 

@@ -173,6 +173,27 @@ def test_domain_fails_without_its_proxy(shop):
     assert "doesn't answer (no service publishes port 443)." in texts(shop)[0]
 
 
+def test_port_that_the_proxy_only_reserves_is_not_visited(shop):
+    shop.remove_service("proxy")
+    old, new = spec("edge"), spec("edge", "bad")
+    old.endpoint.ports.add(published_port=8443, target_port=443)
+    new.endpoint.ports.add(published_port=443, target_port=443)
+    new.update.order = api.UPDATE_ORDER_START_FIRST
+    shop.deploy(old)
+    shop.deploy(new, seconds=61)
+    assert shop.row("web").site_failure.answers[0].error == "no service publishes port 443"
+
+
+@pytest.mark.parametrize("worker", [spec("worker", "bad"), spec("worker", replicas=0)])
+def test_other_service_does_not_hide_the_sites_own_failure(shop, worker):
+    shop.deploy(spec("worker"))
+    shop.update(worker)
+    shop.stuck_images.add("v1")
+    shop.report(shop.running(shop.row("web").id)[0], api.TASK_STATE_FAILED)
+    shop.pass_time(20)
+    assert "web.1 failed" in " ".join(texts(shop))
+
+
 def test_labels_for_an_absent_proxy_are_ignored(shop):
     shop.remove_service("proxy")
     shop.deploy(site("web", "answers-500", router="own"))
