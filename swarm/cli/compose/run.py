@@ -51,7 +51,7 @@ from swarm.compose.stack import Stack
 from swarm.model.containers.detach_keys import DETACH_KEYS, DetachKeys
 from swarm.model.messages import copy_with
 from swarm.model.services.containers import REMOVE_AFTER_NS
-from swarm.model.services.settings import SCHEDULE
+from swarm.model.services.settings import CANARY, SCHEDULE, SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 from swarm.model.services.tasks import has_process
 from swarm.model.stacks.project_files import sent_file_version
 from swarm.model.stacks.stacks import (
@@ -62,11 +62,22 @@ from swarm.model.stacks.stacks import (
     short_name,
     stack_of,
 )
+from swarm.model.traefik.labels import PROXY_PREFIXES
 from swarm.model.volumes import is_inside
 
 # A generated name is the service name plus "-run-" and 8 random characters. The service name is
 # truncated to this length, so that the result fits the limit of 63 characters.
 _NAME_START_MAX = 50
+# Labels that begin like these suit only the service's own program.
+_DROPPED_LABELS = (
+    *PROXY_PREFIXES,
+    CONTAINER_NAME_LABEL,
+    SCHEDULE.label,
+    CANARY.label,
+    "swarm.autoscale.",
+    SNAPSHOT_BEFORE.label,
+    SNAPSHOT_AFTER.label,
+)
 
 
 @docker_command(
@@ -255,9 +266,9 @@ def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.Servi
         flags["name"] or f"{service[:_NAME_START_MAX]}-run-{secrets.token_hex(4)}"
     )
     spec.annotations.labels.update({RUN_LABEL: "true", ONE_OFF_OF_LABEL: service})
-    for label in original.annotations.labels:
-        if label == CONTAINER_NAME_LABEL or label.lower().startswith((SCHEDULE.label, "traefik.")):
-            del spec.annotations.labels[label]
+    for labels in (spec.annotations.labels, spec.task.container.labels):
+        for label in [one for one in labels if one.lower().startswith(_DROPPED_LABELS)]:
+            del labels[label]
     spec.replicated.replicas = 1
     spec.task.restart.CopyFrom(api.RestartPolicy(condition=api.RESTART_CONDITION_NONE))
     if flags["rm"]:

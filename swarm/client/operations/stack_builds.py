@@ -24,6 +24,7 @@ from swarm.client.operations.builds import (
     read_source,
 )
 from swarm.client.operations.images import find_image
+from swarm.client.operations.services import services_of
 from swarm.compose.stack import Build, Stack
 from swarm.model.images.reference import InvalidReference, parse, scope_build_digest
 from swarm.model.messages import copy_with
@@ -37,7 +38,8 @@ _OnOutput = Callable[[str], object]
 
 def build_stack(client: Client, stack: Stack, on_build: _OnOutput, on_output: _OnOutput) -> None:
     """Build or reuse the stack's images, and pin its services to them."""
-    _pin_services(stack, build_images(client, stack.builds, on_build, on_output))
+    built = build_images(client, stack.builds, on_build, on_output, is_deployment=True)
+    _pin_services(stack, built)
 
 
 def build_images(
@@ -48,17 +50,20 @@ def build_images(
     *,
     on_reuse: _OnOutput = lambda _: None,
     arguments: Mapping[str, str] | None = None,
+    is_deployment: bool = False,
 ) -> list[tuple[Build, str]]:
     """Build or reuse each image, and return the builds with their image ids.
 
     `on_build` and `on_reuse` get a line about each image. `on_output` gets "" when a build has
-    ended. `arguments` override the file's build arguments. Raise BuildError at the first failure.
+    ended. `arguments` override the file's build arguments. A deployment may leave out the file's
+    names, as `_Images.choose_image` describes. Raise BuildError at the first failure.
     """
-    images = _Images(client)
+    jobs = _read_jobs(client, builds, arguments or {})
+    images = _Images(client, is_deployment or all(job.names == [job.own_name] for job in jobs))
     done: list[tuple[Build, str]] = []
-    for job in _read_jobs(client, builds, arguments or {}):
+    for job in jobs:
         with _locate_errors(job.build):
-            if image_id := images.find_reusable(job):
+            if image_id := images.choose_image(job):
                 on_reuse(f"Image {job.names[0]} is up to date")
                 images.reuse_image(job, image_id)
             else:
@@ -76,12 +81,12 @@ def plan_builds(client: Client, stack: Stack) -> tuple[list[api.PlannedBuild], s
 
     Pin the stack's services as it would, with `UNBUILT_ID` for the images of these builds.
     """
-    images = _Images(client)
+    images = _Images(client, may_omit_names=True)
     planned: list[api.PlannedBuild] = []
     moved: set[str] = set()
     done: list[tuple[Build, str]] = []
     for job in _read_jobs(client, stack.builds, {}):
-        image_id = images.find_reusable(job)
+        image_id = images.choose_image(job)
         if not image_id:
             service, reason = f"{stack.name}_{job.build.service}", images.explain_build(job)
             planned.append(api.PlannedBuild(image=job.names[0], service=service, reason=reason))
@@ -93,16 +98,25 @@ def plan_builds(client: Client, stack: Stack) -> tuple[list[api.PlannedBuild], s
 
 
 def pin_own_images(client: Client, stack: Stack) -> None:
-    """Pin a deployer's services to the images that earlier builds have left under its own names."""
+    """Pin services to the images that earlier builds have left under the stack's own names."""
     built = {full_name(one.image) for one in stack.builds}
     for written, own in stack.own_images.items():
         name = full_name(written)
-        if name in built or name == full_name(own) or _may_give_name(client, name, own):
+        if name in built or name == full_name(own) or not (found := find_image(client, own)):
             continue
-        found = find_image(client, own)
-        for container in (spec.task.container for spec in stack.services):
-            if found and full_name(container.image) == name:
-                container.image = f"{name}@{found.image.id}"
+        if not _may_give_name(client, name, own) or _runs_newer(client, stack, name, found.image):
+            for container in (spec.task.container for spec in stack.services):
+                if full_name(container.image) == name:
+                    container.image = f"{name}@{found.image.id}"
+
+
+def _runs_newer(client: Client, stack: Stack, name: str, image: api.Image) -> bool:
+    """Return True if the stack runs the image under this name, and no newer image has the name."""
+    named = find_image(client, name)
+    if named and named.image.meta.created_at_ns > image.meta.created_at_ns:
+        return False
+    deployed = (view.spec.task.container.image for view in services_of(client, stack.name))
+    return f"{name}@{image.id}" in deployed
 
 
 def _choose_names(client: Client, build: Build) -> list[str]:
@@ -170,6 +184,10 @@ class _Job:
     def all_names(self) -> set[str]:
         """These names, and those by which the file's services and Dockerfiles mean the image."""
         return {*self.names, *map(full_name, (self.build.image, *self.build.tags))}
+
+    @property
+    def own_name(self) -> str:
+        return full_name(self.build.own_image)
 
     @property
     def is_forced(self) -> bool:
@@ -248,47 +266,66 @@ class _Images:
     """The cluster's images, as they are after the builds so far."""
 
     client: Client
+    may_omit_names: bool
     # The names that these builds have given to images, and the bases that were looked up.
     id_by_name: dict[str, str] = field(default_factory=dict[str, str])
     # The builder finds these images only by their ids, because the cluster lacks the file's names.
     ungiven_names: set[str] = field(default_factory=set[str])
+    # The file's names for the images that a deployer has built, and for those built from them.
+    _untrusted_names: set[str] = field(default_factory=set[str])
     # The images that these builds have made.
     _id_by_digest: dict[str, str] = field(default_factory=dict[str, str])
     _stored: Sequence[api.Image] | None = None
 
     def reuse_image(self, job: _Job, image_id: str) -> None:
-        """Give the job's names to an image that `find_reusable` has returned."""
+        """Give the job's names to an image that `choose_image` has returned."""
         # A deployer's digest counts only for one name, so each name needs it.
         fresh = sorted(self._digest_inputs(job) & self._id_by_digest.keys())
         for name in job.names:
             if fresh or self.find_named(name) != image_id:
                 self.client.images.tag(image_id, name, build_digests=fresh)
 
-    def find_reusable(self, job: _Job) -> str:
-        """Return the id of an image that was built from the job's inputs, or ""."""
+    def choose_image(self, job: _Job) -> str:
+        """Return the id of an image that was built from the job's inputs, or "".
+
+        A deployer can claim any digest, and other stacks may use the file's names. So if an admin
+        reuses a deployer's image, or builds on one, the job gets only the stack's own name.
+        """
         digests = self._digest_inputs(job)
+        image_id = self._find_reusable(job, _add_scopes(job, digests))
+        trusted_id = self._find_reusable(job, digests)
+        is_untrusted = image_id != trusted_id and _is_admin(self.client)
+        if is_untrusted and not self.may_omit_names:
+            return trusted_id
+        if is_untrusted or self._untrusted_names.intersection(job.bases):
+            self._untrusted_names |= job.all_names
+            job.settings.names[:] = job.names if job.build.is_one_off else [job.own_name]
+        return image_id
+
+    def _find_reusable(self, job: _Job, digests: set[str]) -> str:
         if fresh := digests & self._id_by_digest.keys():
             return self._id_by_digest[min(fresh)]
         if job.is_forced:
             return ""
-        current = self.find_named(job.names[0])
+        # An admin and a deployer give different names, and must still choose the same image.
+        named = set(map(self.find_named, (job.names[0], job.own_name, full_name(job.build.image))))
         overridden = {_mark_overridden(digest) for digest in digests if job.build.is_lazy}
         found = [
             image
             for image in self._list_images()
-            if (digests | overridden if image.id == current else digests) & {*image.build_digests}
+            if (digests | overridden if image.id in named else digests) & {*image.build_digests}
         ]
-        # The image that has the name comes first, so another stack's `--pull` changes nothing.
-        found.sort(key=lambda image: (image.id != current, -image.meta.created_at_ns))
+        # The images with these names come first, so another stack's `--pull` changes nothing.
+        found.sort(key=lambda image: (image.id not in named, -image.meta.created_at_ns))
         return next((image.id for image in found if self._is_available(image)), "")
 
     def explain_build(self, job: _Job) -> str:
-        """Say why `find_reusable` has found no image."""
+        """Say why `choose_image` has found no image."""
         if job.is_forced:
             return f"you asked for {'the newest base images' if job.settings.pull else 'no cache'}"
         if unbuilt := [base for base in job.bases if self.id_by_name.get(base) == UNBUILT_ID]:
             return f"its base image {unbuilt[0]} is built first"
-        digests = self._digest_inputs(job)
+        digests = _add_scopes(job, self._digest_inputs(job))
         if any(digests & {*image.build_digests} for image in self._list_images()):
             return "no ready node has it"
         if any(job.names[0] in image.names for image in self._list_images()):
@@ -332,8 +369,7 @@ class _Images:
     def _digest_inputs(self, job: _Job) -> set[str]:
         """Return the digests under which an image with the job's inputs may be stored."""
         contexts = (job.context.named_files, job.context.all_files)
-        digests = {self._digest_build(job, context) for context in contexts}
-        return digests | {scope_build_digest(digest, job.names[0]) for digest in digests}
+        return {self._digest_build(job, context) for context in contexts}
 
     def _digest_build(self, job: _Job, context_digest: str) -> str:
         # An image that has its base's name would otherwise change its own inputs.
@@ -366,6 +402,16 @@ class _Images:
         # Nodes report a new image with a delay.
         found = find_image(self.client, image.id)
         return found is not None and bool(found.config)
+
+
+def _add_scopes(job: _Job, digests: set[str]) -> set[str]:
+    """Return the digests together with the forms in which a deployer stores them."""
+    names = job.names[0], job.own_name
+    return digests | {scope_build_digest(digest, name) for digest in digests for name in names}
+
+
+def _is_admin(client: Client) -> bool:
+    return client.users.get_caller().user.spec.role == api.USER_ROLE_ADMIN
 
 
 def _mark_overridden(digest: str) -> str:

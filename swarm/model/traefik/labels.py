@@ -24,9 +24,9 @@ UNKNOWN = "label"
 TLS_ENTRY_POINTS = frozenset({"https", "websecure"})
 # Only admins can define middlewares with these names, and every stack may use them.
 SHARED_NAME = re.compile(r"traefik-[^@_]+|https-redirect")
+PROXY_PREFIXES = ("traefik.", "caddy")
 
 _PROVIDERS = ("swarm", "docker")
-_PROXY_PREFIXES = ("traefik.", "caddy")
 _KIND_BY_REFERENCE = {"service": SERVICE, "errors.service": SERVICE, "middlewares": MIDDLEWARE}
 _FLAGS = re.ASCII | re.IGNORECASE
 _OPTION = re.compile(
@@ -143,7 +143,7 @@ def read_labels(
     labels: Mapping[str, str], service_name: str, provider: str = "swarm"
 ) -> Iterator[Definition]:
     """Yield the definitions in labels, and those that Traefik adds by itself."""
-    keys = sorted(key for key in labels if key.lower().startswith(_PROXY_PREFIXES))
+    keys = sorted(key for key in labels if key.lower().startswith(PROXY_PREFIXES))
     written: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
     for key in keys:
         if found := _OPTION.fullmatch(key):

@@ -8,6 +8,7 @@ from swarm import api
 from swarm.manager.core.controlapi import images, stack
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
+from swarm.model.images.reference import scope_build_digest
 from tests.support.cores.small_cluster import SmallCluster
 
 
@@ -57,6 +58,7 @@ class Builder:
         return self.cluster.store.spec(row.id, row.revision).task.container.image.partition("@")[2]
 
     def add_image(self, *names: str) -> api.Image:
+        self.cluster.now += 1
         image = api.Image(id=f"sha256:{len(self.cluster.store.images()) + 1:064}", names=names)
         self.cluster.apply([images.register(self.cluster.store, [image], "me")])
         return image
@@ -81,6 +83,8 @@ class Builder:
 
     def TagImage(self, request, _context):
         store, digests = self.cluster.store, request.build_digests
+        if self.user.spec.role != api.USER_ROLE_ADMIN:
+            digests = [scope_build_digest(digest, request.target) for digest in digests]
         self.cluster.apply([images.tag(store, request.source, request.target, "me", digests)])
         return api.TagImageResponse()
 

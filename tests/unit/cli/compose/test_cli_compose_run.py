@@ -150,3 +150,32 @@ def test_unfinished_update_leaves_the_serving_version_to_run() -> None:
     view = api.ServiceView(service={"revision": 2, "stable_revision": 1}, spec=new)
     assert run._copy_serving_spec(ServiceState(view, [task])) == old
     assert run._copy_serving_spec(ServiceState(view, [])) == new
+
+
+def test_command_gets_no_autoscaling_routes_or_snapshot_commands(shop: Shop) -> None:
+    settings = """\
+    labels: {traefik.enable: "false", caddy: shop.example.com, team: a}
+    deploy:
+      labels:
+        swarm.autoscale.cpu: "0.5"
+        swarm.autoscale.min: "3"
+        swarm.autoscale.max: "5"
+        swarm.snapshot.before: sync
+"""
+    Path("compose.yaml").write_text(SHOP.replace("  web:\n", f"  web:\n{settings}"))
+    shop.run("stack", "deploy", "--detach", "shop")
+    spec = shop.run_once("web", "migrate")
+    assert spec.replicated.replicas == 1
+    labels = {*spec.annotations.labels, *spec.task.container.labels}
+    assert not labels & {"swarm.autoscale.cpu", "swarm.snapshot.before", "traefik.enable", "caddy"}
+    assert "team" in labels
+
+
+def test_admin_without_a_build_keeps_the_deployers_image(shop: Shop) -> None:
+    shop.user.spec.stacks.append("shop")
+    shop.user.spec.role = api.USER_ROLE_DEPLOYER
+    shop.run("stack", "deploy", "--detach", "shop")
+    of_deployer = shop.image_of("web")
+    shop.user.spec.role = api.USER_ROLE_ADMIN
+    shop.run("compose", "create", "--no-build")
+    assert shop.image_of("web") == of_deployer

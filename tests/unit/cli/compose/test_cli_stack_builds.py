@@ -286,3 +286,39 @@ def test_deployer_continues_an_admins_deployment(builder, become_deployer):
     assert builder.run("compose", "build") == ["web"]
     builder.run(*UP, "--no-build", "job")
     assert builder.image_of("job") == images.resolve(builder.cluster.store, "shop-web").id
+
+
+def test_admin_keeps_a_deployers_images_inside_the_stack(builder, become_deployer):
+    real = builder.add_image("postgres:17")
+    become_deployer()
+    builder.run(*DEPLOY)
+    builder.user.spec.role = api.USER_ROLE_ADMIN
+    assert builder.plan(*DEPLOY) == ([], [])
+    assert builder.run(*DEPLOY) == []
+    Path("web/main.py").write_text("2")
+    # This image has the deployer's base, so it must not replace postgres for others either.
+    assert builder.run(*DEPLOY) == ["web"]
+    assert images.resolve(builder.cluster.store, "postgres:17").id == real.id
+    assert not any(images.find(builder.cluster.store, name) for name in ("base", "bank/db"))
+
+
+def test_admin_and_deployer_agree_after_both_have_built(builder, become_deployer):
+    become_deployer()
+    builder.run(*DEPLOY)
+    builder.user.spec.role = api.USER_ROLE_ADMIN
+    assert builder.run("compose", "build") == ["base", "postgres"]
+    builder.run(*DEPLOY)
+    assert builder.image_of("web") == images.resolve(builder.cluster.store, "postgres:17").id
+    become_deployer()
+    assert builder.plan(*DEPLOY) == ([], [])
+
+
+@pytest.mark.parametrize("command", [DEPLOY, ("compose", "build")])
+def test_admin_gives_no_tag_to_a_deployers_image(builder, become_deployer, command):
+    Path("compose.yaml").write_text(NAMED.replace(", image: base", ""))
+    become_deployer()
+    builder.run(*DEPLOY)
+    of_deployer = builder.image_of("db")
+    builder.user.spec.role = api.USER_ROLE_ADMIN
+    builder.run(*command)
+    assert "bank/db:latest" not in builder.cluster.store.image(of_deployer).names
