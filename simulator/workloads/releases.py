@@ -117,8 +117,8 @@ class ReleaseUser(StackUser):
 
     def _add_site(self, web: api.ServiceSpec, failure_rate: float) -> None:
         """Give the service a domain, for which it is its own proxy."""
-        labels = web.annotations.labels
-        labels["traefik.enable"], labels[f"traefik.http.routers.{STACK}.rule"] = "true", _SITE_RULE
+        web.annotations.labels["traefik.enable"] = "true"
+        web.annotations.labels[f"traefik.http.routers.{_WEB}-80.rule"] = _SITE_RULE
         web.endpoint.ports.add(published_port=80, target_port=80)
         if self._site_rng.random() < 2 * failure_rate:
             web.task.container.labels[BROKEN_SITE] = ""

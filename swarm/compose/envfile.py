@@ -30,7 +30,7 @@ def parse(text: str, environment: Mapping[str, str]) -> list[str]:
         if not name:
             raise ValueError(f"no variable name on line {number}")
         if " " in name or "\t" in name:
-            raise ValueError(f"variable '{name}' contains whitespaces")
+            raise ValueError(f"the variable name on line {number} contains whitespaces")
         if equals:
             variables.append(entry)
         elif name in environment:

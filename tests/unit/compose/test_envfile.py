@@ -14,9 +14,9 @@ def test_lines_are_variables_or_comments():
     ("text", "message"),
     [
         ("=x", "no variable name on line 1"),
-        ("A B=x", "variable 'A B' contains whitespaces"),
-        ("A\t=x", "variable 'A\t' contains whitespaces"),
-        ("export A", "variable 'export A' contains whitespaces"),
+        ("A B=x", "the variable name on line 1 contains whitespaces"),
+        ("A\t=x", "the variable name on line 1 contains whitespaces"),
+        ("export A", "the variable name on line 1 contains whitespaces"),
     ],
 )
 def test_invalid_line_is_rejected(text, message):

@@ -22,6 +22,7 @@ from swarm.manager.core.controlapi.releases import rollback_target
 from swarm.manager.core.controlapi.serving import serving_releases
 from swarm.manager.core.store import View
 from swarm.model.services.modes import is_scaled_to_zero, replicas_in
+from swarm.model.services.settings import has_schedule
 from swarm.model.stacks.releases import name_release
 from swarm.model.units import join_names
 
@@ -29,7 +30,9 @@ from swarm.model.units import join_names
 def link_causes(view: View, stack: str, problems: Sequence[api.Problem]) -> list[api.Problem]:
     """Add causes to the problems of a stack's services, in place. Return the main problems."""
     sites = sorted((p for p in problems if kind_of(p.id) == SITE), key=lambda p: (p.since_ns, p.id))
-    roots = _find_roots(view, [p for p in problems if kind_of(p.id) in (TASKS, UPDATE)])
+    # A scheduled job's run belongs to no release, and no visitor waits for it.
+    lasting = (p for p in problems if not has_schedule(view.current_spec(p.subject_id)))
+    roots = _find_roots(view, [p for p in lasting if kind_of(p.id) in (TASKS, UPDATE)])
     # A service that has lost its node may well be why others fail, also without `depends_on`.
     site_ids = {site.subject_id for site in sites}
     roots.sort(key=lambda p: (p.is_warning, not p.cause_id, p.subject_id in site_ids, p.name))

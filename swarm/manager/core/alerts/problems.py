@@ -88,6 +88,7 @@ _UPGRADE_ALERT_DELAY_NS = NS_PER_HOUR
 _ERROR_WIDTH_MAX = 300
 # The ids of these kinds of problems start with these words.
 DOWN, TASKS, UPDATE, SITE, DRILL = "down", "tasks", "update", "site", "drill"
+_RUN = "run"
 
 
 def problems_of_node(view: View, node: api.Node) -> list[api.Problem]:
@@ -271,6 +272,8 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
     if service.needs_more_replicas:
         yield _warning("autoscale", describe_autoscaling(service), SERVICE_ALERT_DELAY_NS)
     if (problem := _examine_tasks(view, service, now_ns)) is not None:
+        if describe_failed_run(service) and problem.task_id:
+            problem.cause_id = f"{_RUN}:{service.id}"
         yield problem
 
 
@@ -294,7 +297,7 @@ def _was_rolled_back_automatically(view: View, service: api.Service) -> bool:
 def _examine_runs(service: api.Service) -> Iterator[api.Problem]:
     if text := describe_failed_run(service):
         run = service.schedule.failed_run
-        problem = _problem("run", text, 0, run.ended_at_ns)
+        problem = _problem(_RUN, text, 0, run.ended_at_ns)
         problem.episode = run.number
         yield problem
     if text := describe_left_out(service):

@@ -26,10 +26,12 @@ def plan_visit(view: View, service: api.Service) -> Visit | None:
         return None
     number = 443 if any(url.startswith("https:") for url in urls) else 80
     request = api.VisitRequest(urls=urls)
-    if (found := _find_proxy(view, number)) is None:
-        # Many Compose files have labels for a proxy that this cluster doesn't run.
-        error = f"no service publishes port {number}"
-        return Visit(service.id, request, (), error) if read_domains(spec) else None
+    found = _find_proxy(view, number)
+    # Many Compose files have labels for a Traefik that this cluster doesn't run.
+    if not (read_domains(spec) or (found and _is_traefik(view, found[0]))):
+        return None
+    if found is None:
+        return Visit(service.id, request, (), f"no service publishes port {number}")
     proxy, port = found
     request.address = port.host_ip or "127.0.0.1"
     tasks = (task for task in view.running_tasks(proxy.id) if not is_on_down_node(view, task))
@@ -47,6 +49,11 @@ def _find_proxy(view: View, number: int) -> tuple[api.Service, api.PortConfig] |
                 if (port.protocol, port.published_port) == (api.PROTOCOL_TCP, number):
                     return service, port
     return None
+
+
+def _is_traefik(view: View, service: api.Service) -> bool:
+    image = view.current_spec(service.id).task.container.image
+    return "traefik" in service.name or "traefik" in image
 
 
 def routes_delay_ns(view: View, service: api.Service, now_ns: int) -> int:

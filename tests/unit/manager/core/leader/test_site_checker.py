@@ -9,7 +9,7 @@ from swarm.manager.core.controlapi import releases
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.cluster.problems import drop_effects
 from swarm.model.traefik.addresses import list_sites
-from tests.support.cores.releases import FAILED, SUCCEEDED, reason, spec, with_migration
+from tests.support.cores.releases import FAILED, SUCCEEDED, job, reason, spec, with_migration
 from tests.support.cores.sites import SiteCluster, site
 
 IN_PROGRESS = api.RELEASE_STATE_IN_PROGRESS
@@ -194,10 +194,22 @@ def test_other_service_does_not_hide_the_sites_own_failure(shop, worker):
     assert "web.1 failed" in " ".join(texts(shop))
 
 
-def test_labels_for_an_absent_proxy_are_ignored(shop):
+@pytest.mark.parametrize(("proxy", "state"), [("caddy", SUCCEEDED), ("traefik:v3", FAILED)])
+def test_own_labels_count_only_if_the_proxy_is_traefik(shop, proxy, state):
     shop.remove_service("proxy")
-    shop.deploy(site("web", "answers-500", router="own"))
-    assert (shop.results()[2], texts(shop)) == (SUCCEEDED, [])
+    shop.create_service("edge", spec("edge", proxy), ports=[api.PortConfig(published_port=443)])
+    shop.deploy(site("web", "answers-500", router="own"), seconds=40)
+    assert shop.results()[2] == state
+
+
+def test_failed_run_is_one_problem_and_fails_no_release(shop):
+    nightly = job(image="bad")
+    nightly.task.restart.condition = api.RESTART_CONDITION_NONE
+    shop.deploy(nightly, seconds=70)
+    shop.deploy(site("web", "v2"))
+    (text,) = texts(shop)
+    assert text.startswith("Run 1 failed")
+    assert shop.results()[3] == SUCCEEDED
 
 
 @pytest.mark.parametrize("change", [{"replicas": 0}, {"check": "off"}])
