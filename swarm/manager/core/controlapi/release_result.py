@@ -18,6 +18,7 @@ from swarm.model.services.health import (
     ReplicaState,
     ServiceHealth,
     add_up,
+    is_stopping,
     judge_replica,
 )
 from swarm.model.services.modes import is_job, is_scaled_to_zero
@@ -93,12 +94,15 @@ class Judgement:
                 yield
             health = add_up(criteria, replica_by_slot.values())
             self.trial_ends_ns = max(self.trial_ends_ns, health.trial_ends_ns)
-            result = _describe_health(criteria, health, released)
+            result, visit = _describe_health(criteria, health, released), plan_visit(view, service)
+            # After a start-first update, an old task could answer the visit for a broken new one.
+            if visit and any(is_stopping(criteria, t) for t in view.tasks_of_service(service.id)):
+                result = _worse(result, _in_progress(f"{entry.name} hasn't stopped its old tasks"))
             if result != _SUCCEEDED:
                 self.blocker = self.blocker or entry.name
             self.result = _worse(self.result, result)
             changed_ns = max(changed_ns, service.update.completed_at_ns)
-            if visit := plan_visit(view, service):
+            if visit:
                 self.visits.append(visit)
                 failures += [service.site_failure] if service.site_failure.answers else []
                 changed_ns = max([changed_ns, *(one.task.running_at_ns for one in health.replicas)])
