@@ -279,7 +279,9 @@ def update_task(
     """
     tasks = tasks_of(ctx, key)
     kept = next((t for t in reversed(tasks) if _is_alive_in(service.task_revision, t)), None)
-    if kept is not None:
+    if kept is not None and kept.status.state < occupant.status.state == api.TASK_STATE_RUNNING:
+        stop_task(ctx, kept)  # It has never started, so it can't take over from a running task.
+    elif kept is not None:
         stop_tasks(ctx, [task for task in tasks if task.id != kept.id])
         return
     if start_first:
