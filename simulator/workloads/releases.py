@@ -54,7 +54,11 @@ class ReleaseUser(StackUser):
 
     def _survive_bad_release(self) -> control.Steps:
         services = self._draw_release(failure_rate=0.1)
-        self._rng.choice(services).task.container.image = BROKEN_IMAGE
+        broken = self._rng.choice(services)
+        if self._has_site and self._site_rng.random() < 0.5:
+            services[-1].task.container.labels[BROKEN_SITE] = ""
+        else:
+            broken.task.container.image = BROKEN_IMAGE
         yield from self._deploy_release(services)
         yield from self._await_result()
         if isinstance((yield from self._roll_back()), control.Refused):
