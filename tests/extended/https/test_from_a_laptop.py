@@ -96,6 +96,7 @@ def test_each_port_has_a_router_that_takes_middlewares(site: SshSite) -> None:
       labels:
         traefik.http.middlewares.Blog_mark.headers.customResponseHeaders.Mark: marked
         traefik.http.routers.Blog_web-8000.middlewares: Blog_mark
+        swarm.site.check: "off"
 """)
     site.run(f"{DEPLOY} Blog")
     assert "marked" in site.run("curl -fsSi https://one.example.com/")
