@@ -76,7 +76,7 @@
         args: ["trap exit TERM; httpd -f -p 8000 -h /www & wait"]
         replicas: 2
         env: {MODE: test, COLOR: blue}
-        labels: {team: web}
+        labels: {team: web, swarm.volumes.multi-writer: "true"}
         container_labels: {role: server}
         hostname: web
         hosts: {mail: 10.9.9.9}
