@@ -109,7 +109,8 @@ def rollback(
     display = DeploymentDisplay(session.client, name, quiet=quiet)
     answer = session.client.stacks.rollback(request)
     restored = copy_with(answer.release, number=answer.rollback_to)
-    display.on_step(f"Returning stack {name} to {name_release(restored)}")
+    if any(change.action != api.STACK_ACTION_UNCHANGED for change in answer.changes):
+        display.on_step(f"Returning stack {name} to {name_release(restored)}")
     display.print_changes(answer.changes)
     for note in answer.notes:
         click.echo(note, err=True)
