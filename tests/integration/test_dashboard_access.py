@@ -108,7 +108,9 @@ async def test_login_needs_code_cookie_key_host_and_origin(cluster, tokens, http
         assert await status_of(http, f"{dashboard.url}/socket", Cookie=cookie) == 403
         assert await status_of(http, f"{dashboard.url}/socket?key={key}") == 403
         async with open_tab(http, dashboard, key, Cookie=cookie) as socket:
-            assert PASSWORD in str(await call(socket, "History", {"reference": "shop_web"}))
+            history = str(await call(socket, "History", {"reference": "shop_web"}))
+            assert "Env.A" in history
+            assert PASSWORD not in history
 
 
 async def test_token_logs_in_over_tls_until_logout_or_removal(cluster, tokens, tmp_path):

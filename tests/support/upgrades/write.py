@@ -86,7 +86,9 @@ echo json://localhost:9 | swarmctl notify add ops
 swarmctl user create anna --role deployer --stack shop --publish 8080 --host-access \\
   --expiry {_LIFETIME} >token
 RELEASE=1 swarmctl stack deploy -c compose.yaml shop
-RELEASE=2 swarmctl stack deploy -c compose.yaml shop
+mkdir logins
+echo '{{"auths": {{"docker.io": {{"auth": "YW5uYTpodW50ZXIy"}}}}}}' >logins/config.json
+DOCKER_CONFIG=logins RELEASE=2 swarmctl stack deploy --with-registry-auth -c compose.yaml shop
 swarmctl exec shop_db.1 sh -c 'echo three books >/data/orders'
 swarmctl backup create shop
 swarmctl swarm unlock-key --quiet >unlock-key
