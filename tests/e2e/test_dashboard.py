@@ -30,14 +30,14 @@ def test_stack_is_found_edited_promoted_and_rolled_back(page, cluster, tmp_path)
 
     database = cluster.running("wiki_db")
     press(page, "Edit")
-    edit_definition(page, "hostname: first", "hostname: second")
+    edit_definition(page, "working_dir: /etc", "working_dir: /tmp")
     expect(page.get_by_role("group", name="Canaries")).to_contain_text("1 of 2 replicas runs")
     press(page, "Promote")
     press(page, "Do it")
     newest = page.get_by_role("list", name="Releases").locator("> li").first
     expect(newest).to_contain_text("Release 2 succeeded")
     press(page, "Roll back to this one")
-    expect(page.get_by_role("dialog").locator("ins")).to_have_text("first")
+    expect(page.get_by_role("dialog").locator("ins")).to_have_text("/etc")
     press(page, "Do it")
     expect(newest).to_contain_text("Release 3 succeeded a rollback to release 1")
     assert cluster.running("wiki_db") == database

@@ -188,7 +188,7 @@ def test_pasted_compose_file_is_planned_then_deployed(page, cluster):
 def test_release_that_was_rolled_back_is_not_green(page, cluster, tmp_path):
     deploy_wiki(cluster, tmp_path)
     page.goto("/stacks/wiki/edit")
-    edit_definition(page, "hostname: first\n", "hostname: first\n    command: [sh, -c, exit 1]\n")
+    edit_definition(page, "working_dir: /etc", "command: [sh, -c, exit 1]")
     expect(summary_of(page)).to_contain_text("Up. web was rolled back")
     expect(page.locator(".history > li").first.locator(".badge.bad")).to_have_text("failed")
     expect(page.get_by_role("row", name="wiki_web").locator(".badge.busy")).to_have_text("2/2")

@@ -16,7 +16,7 @@ WIKI = """
 services:
   web:
     image: swarm/demo
-    hostname: first
+    working_dir: /etc
     configs: [theme]
     ports: ["8000"]
     deploy:

@@ -62,7 +62,7 @@ const Problem = ({ subjectId, taskId, text, isWarning, showsLog }) => html`
 
 /** The end of a task's log, if the task has one. @param {{taskId: string}} props */
 export function LastLines({ taskId }) {
-  const [lines, setLines] = useState([]);
+  const [lines, setLines] = useState(/** @type {[string, number, string][]} */ ([]));
   const request = { references: [taskId], options: { tail: LOG_LINES_SHOWN, stdout: true, stderr: true } };
   const append = (answer) => setLines((old) => [...old, ...answer.lines].slice(-LOG_LINES_SHOWN));
   useStream("ServiceLogs", request, append, () => setLines([]));
