@@ -5,6 +5,7 @@ import pytest
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.model.calls.acting import Visitor as User
+from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.https import attacks
 from tests.support.https.attacks import site_labels
 from tests.support.https.site import HttpsSite, start_site
@@ -26,7 +27,8 @@ def relabel(client: Client, service: str, labels: dict[str, str]) -> None:
 
 def serve(site: HttpsSite, stack: str) -> list[Target]:
     """Give the stack a tutorial's labels, and wait until all nodes serve its domain."""
-    relabel(site.lab.client, f"{stack}_web", site_labels(stack))
+    # Only a real stack keeps the unused Traefik names that begin with its own.
+    relabel(site.lab.client, f"{stack}_web", site_labels(stack) | {STACK_LABEL: stack})
     targets = site.list_targets(Visitor(site.lab.outside.process, f"{stack}.example.com"))
     wait_until_balanced(targets, site.lab.wait_for_tasks(f"{stack}_web", 1))
     return targets
