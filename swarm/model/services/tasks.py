@@ -108,6 +108,11 @@ def health_remark(health: str) -> str:
     return {"": "", "none": "", "starting": " (health: starting)"}.get(health, f" ({health})")
 
 
+def runs_as_desired(task: api.Task) -> bool:
+    """Return True if the task runs, and is meant to."""
+    return task.status.state == task.desired_state == api.TASK_STATE_RUNNING
+
+
 def is_desired_running(task: api.Task) -> bool:
     """Return True if the task is meant to run, and so counts as a replica of its service."""
     return task.desired_state <= api.TASK_STATE_RUNNING

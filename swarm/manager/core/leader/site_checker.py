@@ -15,6 +15,7 @@ from swarm.manager.core.store.reverse_index import ReverseIndex
 from swarm.model.messages import copy_with
 from swarm.model.networks.ports import uses_traefik
 from swarm.model.services.sites import SILENCE_TOLERATED_NS, Visit, list_failed
+from swarm.model.services.tasks import runs_as_desired
 from swarm.model.stacks.stacks import project_of
 from swarm.model.time.timers import Wakeups
 from swarm.model.units import NS_PER_SECOND
@@ -139,10 +140,7 @@ class SiteChecker(Controller):
 
 
 def _is_serving(task: StoreObject) -> bool:
-    return (
-        isinstance(task, api.Task)
-        and task.status.state == task.desired_state == api.TASK_STATE_RUNNING
-    )
+    return isinstance(task, api.Task) and runs_as_desired(task)
 
 
 def _has_started(view: View, service: api.Service) -> bool:

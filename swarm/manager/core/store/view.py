@@ -26,7 +26,7 @@ from swarm.manager.core.store.kinds import (
 )
 from swarm.manager.core.store.objects import hostname_of, revision_id
 from swarm.model.images.login import login_for
-from swarm.model.services.tasks import SlotKey
+from swarm.model.services.tasks import SlotKey, runs_as_desired
 
 
 class View(ABC):
@@ -169,11 +169,7 @@ class View(ABC):
 
     def running_tasks(self, service_id: str) -> list[api.Task]:
         """Return the service's tasks that run and are meant to."""
-        return [
-            task
-            for task in self.tasks_of_service(service_id)
-            if task.status.state == task.desired_state == api.TASK_STATE_RUNNING
-        ]
+        return list(filter(runs_as_desired, self.tasks_of_service(service_id)))
 
     def members(self) -> Collection[api.Member]:
         return self.rows(api.Member)

@@ -20,6 +20,7 @@ from swarm.manager.core.store.kinds import by_involved_node
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.transfers.outcomes import find_status
 from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE, SNAPSHOT_MAX_PAUSE
+from swarm.model.services.tasks import runs_as_desired
 from swarm.model.transfers import ARCHIVE_SOURCE, find_result, is_move, moves_by_copy
 from swarm.model.units import NS_PER_HOUR
 from swarm.model.volumes import is_folder, list_created
@@ -239,7 +240,7 @@ class _Steps:
 
     def _list_commands(self) -> Iterator[api.SnapshotCommands]:
         tasks = rows.find_tasks(self.view, self._dataset)
-        running = [t for t in tasks if t.status.state == t.desired_state == api.TASK_STATE_RUNNING]
+        running = list(filter(runs_as_desired, tasks))
         replicas = rows.list_replicas(self.view, self._dataset)
         for service, spec, _ in {one.service.id: one for one in replicas}.values():
             before, after = SNAPSHOT_BEFORE.value_in(spec), SNAPSHOT_AFTER.value_in(spec)
