@@ -220,28 +220,34 @@ def _is_serving(node: Node, line: str) -> bool:
     return False
 
 
-def _start_dockerd(node: Node) -> None:
+def start_dockerd(node: Node) -> None:
     node.start_dockerd()
     # swarmd gives itself this priority.
     node.shell("echo -10 >/proc/$(cat /run/docker.pid)/autogroup || true")
 
 
+def start_swarm_mode(nodes: Sequence[Node], role: str, registry_node: Node) -> str:
+    """Start a Docker Swarm, whose other nodes join the first in `role`. Return its registry."""
+    registry = start_registry_on(registry_node)
+    for node in nodes:
+        current_docker.install(node.path("/"))
+        node.path("/etc/docker").mkdir(exist_ok=True)
+        settings = json.dumps({"insecure-registries": [registry]})
+        node.path("/etc/docker/daemon.json").write_text(settings)
+        start_dockerd(node)
+    first, *others = nodes
+    first.shell("docker swarm init --advertise-addr eth0")
+    token = first.shell(f"docker swarm join-token -q {role}").strip()
+    for node in others:
+        node.shell(f"docker swarm join --token {token} {first.address}")
+    return registry
+
+
 @contextmanager
 def _start_docker_swarm(folder: Path, count: int) -> Generator[System]:
     with use_machines(Machines([f"d{number + 1}" for number in range(count)])) as nodes:
-        manager, *workers = nodes
-        registry = start_registry_on(manager)
-        for node in nodes:
-            current_docker.install(node.path("/"))
-            node.path("/etc/docker").mkdir(exist_ok=True)
-            settings = json.dumps({"insecure-registries": [registry]})
-            node.path("/etc/docker/daemon.json").write_text(settings)
-            _start_dockerd(node)
-        manager.shell("docker swarm init --advertise-addr eth0")
-        token = manager.shell("docker swarm join-token -q worker").strip()
-        for node in workers:
-            node.shell(f"docker swarm join --token {token} {manager.address}")
-        socket = manager.path("/run/docker.sock")
+        registry = start_swarm_mode(nodes, "worker", registry_node=nodes[0])
+        socket = nodes[0].path("/run/docker.sock")
         yield System(SWARM, nodes, folder / "peer", "docker", socket, registry)
 
 
@@ -250,7 +256,7 @@ def _start_ours(folder: Path, count: int, runtime: str) -> Generator[System]:
     def start_node(node: Node, _: str) -> None:
         current_docker.install(node.path("/"))
         if runtime == "docker":
-            _start_dockerd(node)
+            start_dockerd(node)
         node.start_swarmd(runtime)
 
     with start_lab(managers=1, workers=count - 1, start_node=start_node) as lab:

@@ -83,13 +83,16 @@ def kill(pids: Sequence[int]) -> None:
             os.kill(pid, signal.SIGKILL)
 
 
-def cpu_seconds(pids: Sequence[int]) -> float:
-    """Return the total user and system CPU time of these processes (Linux only)."""
+def cpu_seconds(pids: Sequence[int], *, with_children: bool = False) -> float:
+    """Return the total user and system CPU time of these processes (Linux only).
+
+    `with_children` adds the time of their children that have ended.
+    """
     ticks = 0
     for pid in pids:
         with contextlib.suppress(OSError):
             fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-            ticks += int(fields[11]) + int(fields[12])
+            ticks += sum(map(int, fields[11 : 15 if with_children else 13]))
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
