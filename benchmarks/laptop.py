@@ -363,7 +363,7 @@ def _start_ours(runtime: str) -> Generator[System]:
         site.authority.start()
         load_images(lambda archive: lab.swarmctl(f"image load <{archive}"))
         site.deploy_traefik()
-        user = api.UserSpec(annotations={"name": "anna"}, role=api.USER_ROLE_ADMIN)
+        user = api.UserSpec(annotations=api.Annotations(name="anna"), role=api.USER_ROLE_ADMIN)
         token = lab.client.users.create(user)
         with _add_laptop(f"ours on {runtime}", lab.nodes, lab.outside) as system:
             system.laptop.path("/root/token").write_text(token)

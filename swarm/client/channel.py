@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import grpc
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
@@ -30,6 +31,10 @@ _CONNECT_MS = "grpc.min_reconnect_backoff_ms"
 _SOCKET_OPTIONS = (*_OPTIONS, (_CONNECT_MS, 1000))
 # Connecting takes three round trips, and a laptop may be far away.
 _TLS_OPTIONS = (*_OPTIONS, (_CONNECT_MS, 3000), ("grpc.ssl_target_name_override", "swarm-manager"))
+_SUCCESS_BY_STATE = {
+    grpc.ChannelConnectivity.READY.value[0]: True,
+    grpc.ChannelConnectivity.TRANSIENT_FAILURE.value[0]: False,
+}
 
 
 class CallError(Exception):
@@ -93,6 +98,14 @@ class Channel:
         if self._credentials is not None:
             self._update_token(self._credentials, dict[str, Any](call.trailing_metadata() or ()))
         return response
+
+    def poll_connection(self, wait_s: float) -> bool | None:
+        """Begin to connect. Return whether that has worked, or None if it takes over `wait_s`."""
+        # gRPC's public `subscribe` starts a thread, which delays `close` by up to 0.2 s.
+        core = cast("Any", self._channel)._channel  # noqa: SLF001
+        if (state := core.check_connectivity_state(True)) not in _SUCCESS_BY_STATE:
+            core.watch_connectivity_state(state, time.time() + wait_s)
+        return _SUCCESS_BY_STATE.get(core.check_connectivity_state(False))
 
     def _update_token(self, credentials: api.Credentials, trailers: dict[str, bytes]) -> None:
         known = set(credentials.manager_addresses)

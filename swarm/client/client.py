@@ -10,12 +10,20 @@ import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from typing import Any, Generic, Self, TypeVar
 
 from swarm import api
 from swarm.client.connection import Connection, retry_on_conflict
-from swarm.client.contexts import DEFAULT, choose_name, find_managers, save_token
+from swarm.client.contexts import (
+    DEFAULT,
+    choose_name,
+    find_managers,
+    read_last_manager,
+    save_last_manager,
+    save_token,
+)
 from swarm.client.endpoints import Endpoint, parse_endpoints
 from swarm.client.errors import SwarmError
 from swarm.model.calls.acting import claimed_name
@@ -105,6 +113,10 @@ class Client(Connection):
                 )
 
         client._on_token_update = adopt_token
+        if name != DEFAULT and not hosts:
+            names, last = [one.name for one in endpoints], read_last_manager(environment, name)
+            client._current = client._last_answering = names.index(last) if last in names else 0
+            client._on_failover = partial(save_last_manager, environment, name)
         return client
 
 
@@ -156,6 +168,10 @@ class Services(Collection[api.ServiceView]):
     def list(self, *, deadline_s: float | None = None) -> Sequence[api.ServiceView]:
         short_specs = self._connection.short_specs
         return self._call("ListServices", deadline_s, short_specs=short_specs).services
+
+    def get_existing(self, references: Sequence[str]) -> Sequence[api.ServiceView]:
+        """Get several services in one call. Those that don't exist are left out."""
+        return self._call("ListServices", references=references).services if references else ()
 
     def create(
         self, spec: api.ServiceSpec, *, registry_auth: str = ""
@@ -384,9 +400,12 @@ class Stacks(_Calls):
     def deploy(self, request: api.DeployStackRequest) -> api.DeployStackResponse:
         return self._connection.call(lambda s: s.control.DeployStack, request)
 
-    def history(self, name: str) -> Sequence[api.ReleaseView]:
-        """Return the stack's releases, oldest first. Raise NotFoundError if it has none."""
-        request = api.StackHistoryRequest(name=name)
+    def history(self, name: str, *, brief: bool = False) -> Sequence[api.ReleaseView]:
+        """Return the stack's releases, oldest first. Raise NotFoundError if it has none.
+
+        With `brief`, return only those that `list_releases` has.
+        """
+        request = api.StackHistoryRequest(name=name, brief=brief)
         return self._connection.call(lambda s: s.control.StackHistory, request).releases
 
     def list_releases(self) -> Sequence[api.ReleaseView]:

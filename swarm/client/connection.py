@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from swarm import api
     from swarm.api.v1.control_pb2_grpc import ControlStub
     from swarm.api.v1.daemon_pb2_grpc import DaemonStub
+    from swarm.client.tunnels import Tunnel
 
     UnaryCall = grpc.UnaryUnaryMultiCallable
     StreamCall = grpc.UnaryStreamMultiCallable
@@ -66,6 +67,12 @@ _ATTEMPT_S = 6.0
 
 This is slightly longer than the manager's own read timeout.
 """
+_HEAD_START_S, _TUNNEL_HEAD_START_S = 0.5, 0.8
+"""Seconds that a manager gets to accept the first connection, before the next one is tried too.
+
+The next tunnel may need a login, which is slow and can ask for a password.
+"""
+_CONNECT_POLL_S = 0.005
 _ROUND_PAUSE_S = 0.1
 _UNREACHABLE_ROUNDS = 3
 """How many times to try each address before giving up, if no manager has ever responded."""
@@ -124,8 +131,11 @@ class Connection:
         # If True, lists of services and tasks show only a part of each large spec.
         self.short_specs = False
         self._on_token_update: Callable[[api.Credentials], None] | None = None
+        # This gets each endpoint that answers in the place of the one that we have begun with.
+        self._on_failover: Callable[[Endpoint], None] | None = None
         self._stubs: dict[int, Stubs] = {}
-        self._current = 0
+        self._current = self._last_answering = 0
+        self._has_connected = False
         self._answered = False
         self._closed = False
 
@@ -163,6 +173,7 @@ class Connection:
             acts_for=acts_for or self._acts_for,
         )
         other._current = 0 if endpoints else self._current  # noqa: SLF001 - same class
+        other._has_connected = self._answered and not endpoints  # noqa: SLF001
         other._acts_as = acts_as or self._acts_as  # noqa: SLF001
         other._accepts_local = accepts_local or self._accepts_local  # noqa: SLF001
         other.short_specs = self.short_specs
@@ -215,6 +226,7 @@ class Connection:
     @contextmanager
     def _single_attempt(self, index: int) -> Generator[Stubs]:
         try:
+            self._connect([index])
             yield self._get_stubs(index)
         except CallError as error:
             if _is_unreachable(error):
@@ -264,13 +276,18 @@ class Connection:
         changes: bool = False,
         work_s: float = 0.0,
     ) -> Response:
-        rounds = _Attempts(len(self.endpoints), time.monotonic() + deadline_s, self._answered)
+        count = len(self.endpoints)
+        self._connect([(self._current + step) % count for step in range(count)])
+        rounds = _Attempts(count, time.monotonic() + deadline_s, self._answered)
         while True:
             left = max(rounds.deadline - time.monotonic(), 0.0)
             timeout_s = work_s + (min(left, self._attempt_s) if len(self.endpoints) > 1 else left)
             try:
-                answer = call(self._get_stubs(), timeout_s)
+                answer = call(self._get_stubs(index := self._current), timeout_s)
                 self._answered = True
+                if index != self._last_answering and self._on_failover is not None:
+                    self._last_answering = index
+                    self._on_failover(self.endpoints[index])
                 return answer
             except CallError as error:
                 rounds.record_failure(error)
@@ -293,8 +310,47 @@ class Connection:
         outcome = " The change may or may not have been made." if changes else ""
         return SwarmError(f"No answer within {deadline_s:g}s: {details}.{outcome}")
 
-    def _get_stubs(self, index: int | None = None) -> Stubs:
-        index = self._current if index is None else index
+    def _connect(self, indexes: Sequence[int]) -> None:
+        """Before the first call, choose the endpoint that is first to accept a connection.
+
+        The endpoints are started in turn, as in RFC 8305. If none is quick, the call itself gives
+        each its full time, and finds the error.
+        """
+        has_connected, self._has_connected = self._has_connected, True
+        remote = [self.endpoints[index] for index in indexes if not self.endpoints[index].is_unix]
+        if has_connected or not (len(remote) > 1 or any(one.ssh for one in remote)):
+            return
+        started: list[int] = []
+        inherited: dict[int, Tunnel] = {}
+        for index in indexes:
+            head_start_s = _HEAD_START_S
+            with suppress(UnusableEndpointError):
+                if tunnel := _find_tunnel(self.endpoints[index]):
+                    tunnel.open(is_hasty=len(indexes) > 1)
+                    head_start_s = _TUNNEL_HEAD_START_S if tunnel.is_inherited else self._attempt_s
+                    inherited |= {index: tunnel} if tunnel.is_inherited else {}
+                self._get_stubs(index)
+                started.append(index)
+                if self._await_connection(started, head_start_s):
+                    return
+        if inherited and not self._await_connection([*inherited], self._attempt_s):
+            for index, tunnel in inherited.items():
+                tunnel.discard()
+                self._stubs.pop(index).channel.close()
+
+    def _await_connection(self, indexes: Sequence[int], timeout_s: float) -> bool:
+        """Choose the first of these endpoints that connects. Give up when the last one fails."""
+        deadline, outcome = time.monotonic() + timeout_s, None
+        # A channel raises ValueError if another thread has closed the client.
+        with suppress(ValueError):
+            while outcome is None and time.monotonic() < deadline:
+                for index in indexes:
+                    if outcome := self._stubs[index].channel.poll_connection(_CONNECT_POLL_S):
+                        self._current = index
+                        return True
+        return False
+
+    def _get_stubs(self, index: int) -> Stubs:
         stubs = self._stubs.get(index)
         if stubs is None:
             opened = Stubs(self._open_channel(self.endpoints[index]))
@@ -372,17 +428,20 @@ def _open_target(endpoint: Endpoint) -> str:
     if endpoint.is_unix:
         # gRPC reads the address as a URI, in which "?", "#" and "%" have a meaning.
         return quote(os.fsencode(endpoint.target), safe="/:")
-    if endpoint.ssh is None:
-        return endpoint.target
-    from swarm.client.ssh import get_connection
+    tunnel = _find_tunnel(endpoint)
+    return f"unix:{tunnel.open()}" if tunnel else endpoint.target
 
-    return f"unix:{get_connection(endpoint.ssh).forward(endpoint.target)}"
+
+def _find_tunnel(endpoint: Endpoint) -> Tunnel | None:
+    if endpoint.ssh is None:
+        return None
+    from swarm.client.tunnels import get_tunnel
+
+    return get_tunnel(endpoint.ssh, endpoint.target)
 
 
 def _tunnel_problem(endpoints: Sequence[Endpoint]) -> str:
-    from swarm.client.ssh import get_connection
-
-    found = (get_connection(one.ssh).explain_closed_tunnel() for one in endpoints if one.ssh)
+    found = (tunnel.explain_refusal() for tunnel in map(_find_tunnel, endpoints) if tunnel)
     return next(filter(None, found), "")
 
 

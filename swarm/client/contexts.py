@@ -23,6 +23,7 @@ DEFAULT = "default"
 NAME_PATTERN = r"[a-zA-Z0-9][a-zA-Z0-9_.+-]+"
 META_FILE = "context.json"
 TOKEN_FILE = "token"  # noqa: S105 - the name of a file
+_LAST_MANAGER_FILE = "last-manager"
 
 
 class Context(NamedTuple):
@@ -83,6 +84,19 @@ def save_token(
             saved.manager_addresses[:] = addresses
             with open_atomic(contexts_dir(environment) / name / TOKEN_FILE, 0o600) as file:
                 file.write(format_token(saved).encode())
+
+
+def read_last_manager(environment: Mapping[str, str], name: str) -> str:
+    """Return the name of the endpoint that has last answered for this context, or ""."""
+    with suppress(OSError, ValueError):
+        return (contexts_dir(environment) / name / _LAST_MANAGER_FILE).read_text()
+    return ""
+
+
+def save_last_manager(environment: Mapping[str, str], name: str, endpoint: Endpoint) -> None:
+    # A file that is missing or half written only costs the next command some time.
+    with suppress(OSError):
+        (contexts_dir(environment) / name / _LAST_MANAGER_FILE).write_text(endpoint.name)
 
 
 def current_name(environment: Mapping[str, str]) -> str:

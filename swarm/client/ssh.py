@@ -1,7 +1,7 @@
-"""Runs scripts on other machines and forwards ports, with the system's `ssh`.
+"""Runs scripts on other machines, with the system's `ssh`.
 
 That program knows the user's keys, jump hosts and known hosts. A process has one connection to
-each machine, which all its scripts and tunnels share. See ControlMaster in ssh_config(5).
+each machine, which all its scripts share. See ControlMaster in ssh_config(5).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import tempfile
 import time
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from threading import RLock, Thread
 
@@ -25,23 +25,23 @@ from swarm.client.endpoints import SshAddress
 from swarm.client.errors import SwarmError, UnusableEndpointError
 from swarm.model.units import blank_unprintable
 
+# HOME and TMPDIR may be too long for the path of a socket.
+SOCKETS_ROOT = Path("/tmp")  # noqa: S108 - we use only private folders in it
 _OUTPUT_BYTES_MAX = 4 << 20
 _LINE_BYTES_MAX = 16 << 10  # a user's token must fit
 _LINES_SHOWN = 15
-_TUNNEL_CONNECT_S = 5  # the next manager is tried after this time
 _PROXY_LOGIN_S = 25  # ConnectTimeout also runs while the user answers a jump host's questions
-_RETRY_PAUSE_S = 10.0  # servers ban a client whose logins keep failing
+RETRY_PAUSE_S = 10.0  # servers ban a client whose logins keep failing
 _EXIT_WAIT_S = 1.0
-_TUNNEL_ERROR_AGE_S = 30.0  # a call tries the other managers before it asks for the reason
 # This line separates a script's output from banners, and from the greetings of a login shell.
 _MARK = f"swarm-{os.urandom(8).hex()}"
+_PROXY = re.compile(rb"^proxy(jump|command) ", re.MULTILINE)
 _MASTER_OPTIONS = (
     "ControlMaster=yes",
     "ControlPersist=no",
     "ClearAllForwardings=yes",
     "ForwardAgent=no",
     "ForwardX11=no",
-    "LogLevel=INFO",
     "RemoteCommand=none",
     "RequestTTY=no",
     "ServerAliveCountMax=6",
@@ -70,7 +70,7 @@ class ScriptError(SwarmError):
     """A script has ended with an error. `lines` is its output."""
 
     def __init__(self, lines: list[str]) -> None:
-        super().__init__(_quote_output("A command has failed.", lines))
+        super().__init__(quote_output("A command has failed.", lines))
         self.lines = lines
 
 
@@ -91,10 +91,9 @@ class SshConnection:
     def __init__(self, address: SshAddress) -> None:
         self.address = address
         self._lock = RLock()
-        self._folder = ""
-        self._cleaner: subprocess.Popen[bytes] | None = None
+        self._folder: Path | None = None
+        self._cleanup = ExitStack()
         self._master: _Program | None = None
-        self._forwarded: set[str] = set()
         self._failure, self._retry_at = "", 0.0
 
     def open(self, timeout_s: int) -> None:
@@ -110,32 +109,21 @@ class SshConnection:
             master = self._start_master(timeout_s)
             if not master.skip_to(_MARK):
                 master.close()
-                self._failure = _quote_output(f"Can't log in to {self.address}.", master.last_lines)
-                self._retry_at = time.monotonic() + _RETRY_PAUSE_S
+                self._failure = quote_output(f"Can't log in to {self.address}.", master.last_lines)
+                self._retry_at = time.monotonic() + RETRY_PAUSE_S
                 raise UnusableEndpointError(self._failure)
             master.read_in_background()
 
     def _start_master(self, timeout_s: int) -> _Program:
-        if shutil.which("ssh") is None:
-            raise UnusableEndpointError(f"{self.address} needs the program ssh. Install OpenSSH.")
+        settings = read_settings(self.address)
         if self._master is not None:
             self._master.close()
-        self._forwarded.clear()
-        # TMPDIR may be too long for the path of a socket.
-        self._folder = self._folder or tempfile.mkdtemp(prefix="swarm-ssh-", dir="/tmp")
-        self._cleaner = self._cleaner or _start_cleaner(self._folder)
-        Path(self._folder, "control").unlink(missing_ok=True)
-        destination = self.address.to_arguments()
-        options = [f"-o{option}" for option in _MASTER_OPTIONS]
-        settings = subprocess.run(["ssh", "-G", *destination], capture_output=True, check=False)
-        has_proxy = re.search(rb"^proxy(jump|command) ", settings.stdout, re.MULTILINE)
-        if has_proxy and os.isatty(2):
-            timeout_s = max(timeout_s, _PROXY_LOGIN_S)
-        if b"connecttimeout none" in settings.stdout:
-            options.append(f"-oConnectTimeout={timeout_s}")
-        ssh = ("ssh", "-S", f"{self._folder}/control", *options, *destination)
+        self._folder = self._folder or self._cleanup.enter_context(private_folder())
+        (self._folder / "control").unlink(missing_ok=True)
+        options = ["-oLogLevel=INFO", *choose_options(settings, timeout_s)]
+        ssh = ("ssh", "-S", f"{self._folder}/control", *options, *self.address.to_arguments())
         # A proxy that ignored Ctrl-C would keep asking for its password after we have ended.
-        prefix = () if has_proxy else _IGNORING_CTRL_C
+        prefix = () if _PROXY.search(settings) else _IGNORING_CTRL_C
         # `cat` ends when this process no longer holds its stdin.
         self._master = _Program(*prefix, *ssh, f"echo; echo {_MARK}; exec cat")
         return self._master
@@ -144,43 +132,7 @@ class SshConnection:
         self._failure, self._retry_at = "The connection was closed.", math.inf
         if self._master is not None:
             self._master.close()
-        if self._cleaner is not None:
-            shutil.rmtree(self._folder, ignore_errors=True)
-            self._cleaner.kill()
-            self._cleaner.communicate()
-            self._cleaner = None
-
-    def forward(self, target: str) -> str:
-        """Return the path of a unix socket that leads to HOST:PORT, as the machine sees it.
-
-        A broken connection is opened again with the same path. Raise UnusableEndpointError.
-        """
-        with self._lock:
-            self.open(_TUNNEL_CONNECT_S)
-            path = f"{self._folder}/{hash(target):x}"
-            if target not in self._forwarded:
-                request = self._through_master("-O", "forward", "-L", f"{path}:{target}")
-                if subprocess.run(request, capture_output=True, check=False).returncode:
-                    raise UnusableEndpointError(f"ssh can't forward to {target} on {self.address}.")
-                self._forwarded.add(target)
-            return path
-
-    def explain_closed_tunnel(self) -> str:
-        """Return why the machine has just refused to forward a connection, or ""."""
-        master = self._master
-        if master is None or time.monotonic() > master.last_line_at + _TUNNEL_ERROR_AGE_S:
-            return ""
-        said = master.last_lines[-1]
-        if "administratively prohibited" in said:
-            return (
-                f"The SSH server of {self.address.host} forbids tunnels. Set `AllowTcpForwarding "
-                "local` in its sshd_config, and check the options of your key."
-            )
-        return (
-            "Check that swarmd runs there as an unlocked manager."
-            if "connect failed" in said
-            else ""
-        )
+        self._cleanup.close()
 
     def run(self, script: str, stdin: bytes, report: Callable[[str], None]) -> list[str]:
         """Run a shell script as root, and return the lines of its stdout and stderr.
@@ -213,20 +165,16 @@ class SshConnection:
     @contextmanager
     def _start_script(self, script: str) -> Generator[_Program]:
         command = shlex.join([*_AS_ROOT, "sh", "-c", _WRAPPER, "sh", script])
-        program = _Program(*self._through_master(), command)
+        assert self._folder is not None
+        program = _Program(*through_master(self._folder, self.address), command)
         try:
             if not program.skip_to(_MARK):
                 said = " ".join(program.last_lines)
                 problem = next(text for words, text in _PROBLEM_BY_WORDS.items() if words in said)
-                raise SwarmError(_quote_output(problem, program.last_lines))
+                raise SwarmError(quote_output(problem, program.last_lines))
             yield program
         finally:
             program.close()
-
-    def _through_master(self, *options: str) -> list[str]:
-        # If the master is gone, the failing proxy keeps ssh from making a connection of its own.
-        alone = ("-F", os.devnull, "-oProxyCommand=false")
-        return ["ssh", *alone, "-S", f"{self._folder}/control", *options, "--", self.address.host]
 
 
 class _Program:
@@ -237,7 +185,6 @@ class _Program:
         self._process = subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT)
         self._reader: Thread | None = None
         self.last_lines = deque[str](maxlen=_LINES_SHOWN)
-        self.last_line_at = -math.inf
         self.lines = self._read_lines()
 
     def _read_lines(self) -> Iterator[str]:
@@ -250,7 +197,6 @@ class _Program:
                 raise SwarmError(f"The machine has printed over {_OUTPUT_BYTES_MAX >> 20} MiB.")
             if line := blank_unprintable(data.decode(errors="replace")).rstrip():
                 self.last_lines.append(line)
-                self.last_line_at = time.monotonic()
                 yield line
 
     def skip_to(self, line: str) -> bool:
@@ -286,17 +232,49 @@ class _Program:
             self._process.stdout.close()
 
 
-def _start_cleaner(folder: str) -> subprocess.Popen[bytes]:
-    """Start a process that removes the folder if a signal ends this one, which closes the pipe."""
-    return subprocess.Popen(
+def read_settings(address: SshAddress) -> bytes:
+    """Return the user's settings of ssh for this machine. Raise UnusableEndpointError."""
+    if shutil.which("ssh") is None:
+        raise UnusableEndpointError(f"{address} needs the program ssh. Install OpenSSH.")
+    command = ["ssh", "-G", *address.to_arguments()]
+    return subprocess.run(command, capture_output=True, check=False).stdout
+
+
+def choose_options(settings: bytes, timeout_s: int) -> list[str]:
+    """Return the options of a master. The user's own ConnectTimeout overrides `timeout_s`."""
+    if _PROXY.search(settings) and os.isatty(2):
+        timeout_s = max(timeout_s, _PROXY_LOGIN_S)
+    timeout = [f"ConnectTimeout={timeout_s}"] if b"connecttimeout none" in settings else []
+    return [f"-o{option}" for option in (*_MASTER_OPTIONS, *timeout)]
+
+
+def through_master(folder: Path, address: SshAddress, *options: str) -> list[str]:
+    """Return an `ssh` command that uses the control socket in this folder."""
+    # If the master is gone, the failing proxy keeps ssh from making a connection of its own.
+    alone = ("-F", os.devnull, "-oProxyCommand=false")
+    return ["ssh", *alone, "-S", f"{folder}/control", *options, "--", address.host]
+
+
+@contextmanager
+def private_folder() -> Generator[Path]:
+    """Yield a new folder for sockets. It is removed afterwards, even after SIGKILL."""
+    folder = tempfile.mkdtemp(prefix="swarm-ssh-", dir=SOCKETS_ROOT)
+    # If a signal ends this process, the pipe closes.
+    cleaner = subprocess.Popen(
         ["sh", "-c", 'read -r line; rm -rf "$1"', "sh", folder],
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
         start_new_session=True,
     )
+    try:
+        yield Path(folder)
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)
+        cleaner.kill()
+        cleaner.communicate()
 
 
-def _quote_output(problem: str, lines: Iterable[str]) -> str:
+def quote_output(problem: str, lines: Iterable[str]) -> str:
     shown = [line for line in lines if not line.startswith(_MARK)][-_LINES_SHOWN:]
     return "\n    ".join([problem, *shown])

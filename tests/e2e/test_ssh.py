@@ -32,4 +32,7 @@ def test_one_command_makes_a_cluster() -> None:
         through_tunnel = """export SWARM_TOKEN=$(swarmctl user token create anna 2>/dev/null)
             swarmctl -H ssh://root@n1 node ls --format '{{.Status}}'"""
         assert site.run(through_tunnel) == "Ready\nReady\n"
-        assert not find_processes(site.laptop, "^ssh")
+        # The tunnel stays for the next command, but offers no control socket.
+        [tunnel] = find_processes(site.laptop, "^ssh")
+        assert tunnel.endswith("sleep 600")
+        assert not any(site.laptop.path("/tmp").glob("swarm-ssh-*"))

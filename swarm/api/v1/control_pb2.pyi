@@ -169,13 +169,13 @@ class ServiceView(_message.Message):
     spec_created_at_ns: _builtins.int
     """When the current spec was written. For a job without a schedule, its last run started then."""
     no_node: _builtins.str
-    """Explains why no node could run the service even if it were idle. Only GetService sets this."""
-    no_network: _builtins.str
-    """Explains why no node can give the tasks a network. Only GetService sets this."""
-    constraints_unmet: _builtins.bool
-    """True if `no_node` is set and no node meets the service's constraints. Only GetService sets
-    this.
+    """The next four fields are set only for a service that the request names.
+    Explains why no node could run the service even if it were idle.
     """
+    no_network: _builtins.str
+    """Explains why no node can give the tasks a network."""
+    constraints_unmet: _builtins.bool
+    """True if `no_node` is set and no node meets the service's constraints."""
     @_builtins.property
     def service(self) -> _service_pb2.Service: ...
     @_builtins.property
@@ -194,7 +194,7 @@ class ServiceView(_message.Message):
 
     @_builtins.property
     def port_faults(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Names the nodes that can't listen on the service's ports, and why. Only GetService sets this."""
+        """Names the nodes that can't listen on the service's ports, and why."""
 
     def __init__(
         self,
@@ -869,18 +869,26 @@ class ListServicesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SHORT_SPECS_FIELD_NUMBER: _builtins.int
+    REFERENCES_FIELD_NUMBER: _builtins.int
     short_specs: _builtins.bool
     """Show only the name, mode, image, labels, networks and ports of a large spec, as far as they
     fit.
     """
+    @_builtins.property
+    def references(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """List only these services, in this order and as GetService shows them. Missing ones are left
+        out.
+        """
+
     def __init__(
         self,
         *,
         short_specs: _builtins.bool = ...,
+        references: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["short_specs", b"short_specs"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["references", b"references", "short_specs", b"short_specs"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2588,15 +2596,19 @@ class StackHistoryRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     NAME_FIELD_NUMBER: _builtins.int
+    BRIEF_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    brief: _builtins.bool
+    """Return only the serving releases and the newest one, as in ListReleasesResponse."""
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
+        brief: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brief", b"brief", "name", b"name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

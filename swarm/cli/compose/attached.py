@@ -6,7 +6,7 @@ import math
 import signal
 import threading
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Generator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 
@@ -72,7 +72,7 @@ class AttachedUp:
     def _run_until_exit(self) -> int:
         revisions = {(state.view.service.id, state.view.service.revision) for state in self.before}
         monitor = DeploymentMonitor(self.before, revisions, verify_s=0, checked_since_ns=math.inf)
-        with closing(follow_states(self.client, self.names)) as changes, quote_log(self.client):
+        with self._follow_states() as changes, quote_log(self.client):
             for states in changes:
                 self._show_states(states)
                 if self._abort_code is not None:
@@ -84,6 +84,10 @@ class AttachedUp:
         click.echo("Aborting on container exit...", err=True)
         self._stop_owned()
         return self._selected_code if self._selected_code is not None else self._abort_code or 0
+
+    def _follow_states(self) -> closing[Generator[list[ServiceState]]]:
+        views = self.client.services.get_existing(self.names)
+        return closing(follow_states(self.client, [view.service.id for view in views]))
 
     def _is_judged(self, state: ServiceState) -> bool:
         """Return True until the service has run, or if its update has failed.
@@ -124,7 +128,7 @@ class AttachedUp:
             click.echo(error.message, err=True)
 
     def _read_owned(self) -> list[ServiceState]:
-        with closing(follow_states(self.client, self.names)) as changes:
+        with self._follow_states() as changes:
             states = next(changes)
         self._show_states(states)
         return [state for state in states if state.name in self.owned]

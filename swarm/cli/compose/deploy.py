@@ -33,7 +33,8 @@ from swarm.client.registry_logins import registry_auth
 from swarm.compose.project import Note
 from swarm.compose.stack import Stack
 from swarm.model.services.health import Phase
-from swarm.model.stacks.releases import name_release
+from swarm.model.stacks.releases import describe_serving, name_release
+from swarm.model.traefik.addresses import list_sites
 from swarm.model.traefik.short_form import read_domains
 from swarm.model.units import join_names, name_all
 
@@ -75,6 +76,8 @@ class DeploymentDisplay(Observer):
         self._client, self._stack, self._quiet = client, stack, quiet
         self._began = time.monotonic()
         self._live = new_display(quiet=quiet or not sys.stdout.isatty())
+        # The release that the command has made. If it is unknown, the newest one is taken.
+        self.release: api.Release | None = None
         self._has_changes = False
         self._shown_names: set[str] = set()
         # The services and their steps that the log has.
@@ -93,6 +96,7 @@ class DeploymentDisplay(Observer):
             self.on_build_output("")
             click.echo(error.output, nl=False, err=True)
             raise
+        self.release = answer.release if answer.HasField("release") else None
         self.print_changes(answer.changes)
         return answer
 
@@ -124,7 +128,7 @@ class DeploymentDisplay(Observer):
         forgives_broken_checks: bool = True,
     ) -> None:
         """Call `wait_for_deployment`, and end with the release that serves, also in an error."""
-        release = next((view.release for view in self._read_history()[-1:]), None)
+        release = self.release or next((view.release for view in self._read_history()[-1:]), None)
         try:
             with explain_interrupt(f"stack ps {self._stack}"):
                 progress_by_name = wait_for_deployment(
@@ -209,7 +213,9 @@ class DeploymentDisplay(Observer):
                 f"{subject} waits at a canary. Run `swarmctl stack promote {self._stack}` or "
                 f"`swarmctl stack abort {self._stack}`."
             )
-        urls = sorted({f"https://{domain}" for spec in specs for domain in read_domains(spec)})
+        # We know that a site serves only if the managers have visited it.
+        visited = (spec for spec in specs if list_sites(spec))
+        urls = sorted({f"https://{domain}" for spec in visited for domain in read_domains(spec)})
         text = f"{subject} serves {join_names(urls, 3)}" if urls else f"{subject} runs"
         if not self._has_changes:
             return f"nothing has changed, and {text}"
@@ -233,11 +239,7 @@ def _describe_failure(history: Sequence[api.ReleaseView], number: int) -> Iterat
         has_failed = release.result.state == api.RELEASE_STATE_FAILED
         because = f", because {release.result.reason}" if release.result.reason else ""
         yield f"{subject} {'failed' if has_failed else 'is unfinished'}{because}."
-        serving = [view for view in others if view.is_serving]
-        for view in serving:
-            partly = " in part" if view.serves_partly else ""
-            yield f"{release.stack}: {name_release(view.release)} still serves{partly}."
+        serving = [view.release for view in history if view.is_serving]
         has_good = any(view.release.result.state == api.RELEASE_STATE_SUCCEEDED for view in others)
-        if has_good and all(view.serves_partly for view in serving):
-            replaced = "" if serving else "No earlier release serves. "
-            yield f"{replaced}To go back, run `swarmctl stack rollback {release.stack}`."
+        if text := " ".join(describe_serving(release, serving, offers_rollback=has_good)):
+            yield text

@@ -108,6 +108,7 @@ def rollback(
     warn_of_unused_timeout(wait_timeout, detach=detach)
     display = DeploymentDisplay(session.client, name, quiet=quiet)
     answer = session.client.stacks.rollback(request)
+    display.release = answer.release
     restored = copy_with(answer.release, number=answer.rollback_to)
     if any(change.action != api.STACK_ACTION_UNCHANGED for change in answer.changes):
         display.on_step(f"Returning stack {name} to {name_release(restored)}")

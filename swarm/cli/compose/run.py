@@ -39,7 +39,7 @@ from swarm.client.operations.containers import remove_if_exists
 from swarm.client.operations.convergence import wait_for_dependencies
 from swarm.client.operations.digests import keep_image
 from swarm.client.operations.images import has_image
-from swarm.client.operations.service_states import ServiceState, get_existing, read_states
+from swarm.client.operations.service_states import ServiceState, read_states
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stacks import read_stack
 from swarm.compose.command_words import split_command
@@ -330,5 +330,7 @@ def _find_relative_paths(service: str, volumes: Sequence[str]) -> dict[str, Rela
 
 def _check_name_free(client: Client, name: str, declared: Sequence[str]) -> None:
     """Raise CliError if a service has this name, because deploying would overwrite it."""
-    if name in declared or any(view.service.name == name for view in get_existing(client, [name])):
+    if name in declared or any(
+        view.service.name == name for view in client.services.get_existing([name])
+    ):
         raise CliError(f"The name {name} is already in use. Choose another one with --name.")

@@ -16,7 +16,6 @@ from swarm.cli.service.wait import explain_interrupt, new_display
 from swarm.cli.volume.transfers import describe_result, show_restart, show_transfer
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.names import natural_key
-from swarm.client.operations.service_states import get_existing
 from swarm.client.operations.transfers import DrainMoves, check_succeeded
 from swarm.model.services.modes import is_job
 from swarm.model.services.tasks import is_desired_running, is_terminal
@@ -153,6 +152,6 @@ def _progress_line(client: Client, left: Sequence[api.Task], volumes: Sequence[s
 
 def _pending_reasons(client: Client, left: Iterable[api.Task]) -> Iterable[str]:
     """Yield the reasons why replacement tasks can't be scheduled."""
-    for view in get_existing(client, dict.fromkeys(task.service_id for task in left)):
+    for view in client.services.get_existing([task.service_id for task in left]):
         if message := view.service.pending.message:
             yield f"{view.service.name}: {message.removesuffix('.')}"

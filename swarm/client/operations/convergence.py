@@ -20,7 +20,6 @@ from swarm.client.operations.service_states import (
     ServiceState,
     await_change,
     follow_states,
-    get_existing,
     read_states,
     watch_changes,
 )
@@ -82,31 +81,30 @@ def wait_for_services(
     the other options.
     """
     deadline = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
-    views = [_get_service(client, reference) for reference in references]
+    views = _get_services(client, references)
     names = [view.service.name for view in views]
     dependencies = get_dependencies(client, views)
     accepted = [v for v, r in zip(views, references, strict=True) if r in rollback_requested]
     # An earlier rollback of a dependency isn't a failure of this change.
     wanted = {(view.service.id, view.service.revision) for view in (*accepted, *dependencies)}
-    before = read_states(client, [*views, *dependencies])
     # Only the tasks that this change creates must pass their health checks.
     since_ns = math.inf if scaling else max((view.spec_created_at_ns for view in views), default=0)
-    monitor = DeploymentMonitor(
-        before,
-        wanted,
-        verify_s=verify_s,
-        scaling=scaling,
-        checked_since_ns=since_ns,
-        forgives_broken_checks=forgives_broken_checks,
-    )
 
     def wake_in_s() -> float:
         return min(monitor.trial_left_s, deadline - time.monotonic())
 
-    service_ids = [state.view.service.id for state in before]
+    service_ids = [view.service.id for view in (*views, *dependencies)]
     with closing(follow_states(client, service_ids, wake_in_s)) as changes, quote_log(client):
+        states = next(changes)
+        monitor = DeploymentMonitor(
+            states,
+            wanted,
+            verify_s=verify_s,
+            scaling=scaling,
+            checked_since_ns=since_ns,
+            forgives_broken_checks=forgives_broken_checks,
+        )
         while True:
-            states = next(changes)
             _check_not_replaced(views, states)
             monitor.ingest_states(states, time.time_ns())
             progress_by_name = {name: monitor.progress_by_name[name] for name in names}
@@ -117,15 +115,17 @@ def wait_for_services(
                 return progress_by_name
             if timeout_s is not None and time.monotonic() >= deadline:
                 raise monitor.build_timeout_error(waiting, timeout_s)
+            states = next(changes)
 
 
 def wait_for_dependencies(client: Client, name: str) -> None:
     """Wait until a service's dependencies let it start. Raise SwarmError if one of them fails."""
-    view = _get_service(client, name)
+    (view,) = _get_services(client, [name])
     before = read_states(client, [view, *get_dependencies(client, [view])])
     revisions = {(state.view.service.id, state.view.service.revision) for state in before}
     monitor = DeploymentMonitor(before, revisions, verify_s=0, checked_since_ns=math.inf)
-    with closing(follow_states(client, [s.name for s in before])) as changes, quote_log(client):
+    service_ids = [state.view.service.id for state in before]
+    with closing(follow_states(client, service_ids)) as changes, quote_log(client):
         for states in changes:
             if not any(state.name == name and state.view.service.held for state in states):
                 return
@@ -133,11 +133,17 @@ def wait_for_dependencies(client: Client, name: str) -> None:
             monitor.check_services([name])
 
 
-def _get_service(client: Client, reference: str) -> api.ServiceView:
-    try:
-        return client.services.get(reference)
-    except NotFoundError:
-        raise NotFoundError(f"Service {reference} was removed.") from None
+def _get_services(client: Client, references: Sequence[str]) -> list[api.ServiceView]:
+    """Return the service for each reference."""
+    views = client.services.get_existing(references)
+    by_key = {key: view for view in views for key in (view.service.name, view.service.id)}
+    found: list[api.ServiceView] = []
+    for reference in references:
+        by_prefix = (view for view in views if view.service.id.startswith(reference))
+        if (view := by_key.get(reference) or next(by_prefix, None)) is None:
+            raise NotFoundError(f"Service {reference} was removed.")
+        found.append(view)
+    return found
 
 
 def get_dependencies(client: Client, views: Sequence[api.ServiceView]) -> list[api.ServiceView]:
@@ -146,7 +152,7 @@ def get_dependencies(client: Client, views: Sequence[api.ServiceView]) -> list[a
     known_names = {view.service.name for view in views}
     for view in found:
         needed = {one.service_name for one in view.spec.depends_on if view.service.held}
-        found += get_existing(client, sorted(needed - known_names))
+        found += client.services.get_existing(sorted(needed - known_names))
         known_names |= needed
     return found[len(views) :]
 

@@ -98,6 +98,7 @@ class Observer:
         """Receive the reason why the stack doesn't work yet, although its services are up."""
 
 
+_Views = Sequence[api.ServiceView]
 _DEFAULTS, _NOBODY = DeployOptions(), Observer()
 
 
@@ -112,17 +113,18 @@ def deploy_stack(
 
     `before_send` gets the stack with its final specs, and may raise SwarmError to stop.
     """
-    stack, files = _prepare_stack(client, stack, options, observer)
-    deployed = (view.spec for view in services_of(client, stack.name))
-    for line in describe_files(stack, files, deployed):
+    running = services_of(client, stack.name)
+    stack, files = _prepare_stack(client, stack, running, options, observer)
+    for line in describe_files(stack, files, (view.spec for view in running)):
         observer.on_step(line)
     pulled = _select_pulled(stack, options)
     for image in sorted({spec.task.container.image for spec in pulled}):
         observer.on_step(f"Pulling image {image}")
         list(client.images.pull(image, registry_auth=options.login(image)))
-    _resolve_images(client, stack, options, observer, skipped=pulled)
-    build_stack(client, stack, observer.on_step, observer.on_build_output)
-    request = _build_request(client, stack, options)
+    _resolve_images(client, stack, running, options, observer, skipped=pulled)
+    if build_stack(client, stack, observer.on_step, observer.on_build_output) or pulled:
+        running = services_of(client, stack.name)  # Minutes may have passed.
+    request = _build_request(client, stack, running, options)
     before_send(stack)
     if files.imports:
         # A plan chooses the nodes. It also makes sure that the managers would accept the stack.
@@ -147,10 +149,13 @@ def plan_stack(
     client: Client, stack: Stack, options: DeployOptions = _DEFAULTS, observer: Observer = _NOBODY
 ) -> api.PlanResponse:
     """Return what `deploy_stack` would build and change. Change nothing."""
-    stack, files = _prepare_stack(client, stack, options, observer)
-    _resolve_images(client, stack, options, observer)
+    running = services_of(client, stack.name)
+    stack, files = _prepare_stack(client, stack, running, options, observer)
+    _resolve_images(client, stack, running, options, observer)
     builds, names = plan_builds(client, stack)
-    answer = _plan_request(client, stack, _build_request(client, stack, options), sorted(names))
+    answer = _plan_request(
+        client, stack, _build_request(client, stack, running, options), sorted(names)
+    )
     answer.builds.extend(builds)
     answer.notes.extend(
         f"The volume {one.volume.name} gets the files of {stack.short_path(one.path)} first."
@@ -204,14 +209,14 @@ def wait_for_deployment(
 
 
 def _prepare_stack(
-    client: Client, stack: Stack, options: DeployOptions, observer: Observer
+    client: Client, stack: Stack, running: _Views, options: DeployOptions, observer: Observer
 ) -> tuple[Stack, ProjectFiles]:
     """Check the stack, and return a copy with its relative paths resolved and its builds chosen."""
     observer.on_notes(stack.notes)
     check_domains(client, stack)
     observer.on_warnings([*_warn_of_missing_files(client, stack)])
     stack = replace(stack, services=[*map(copy_with, stack.services)], secrets=[*stack.secrets])
-    files = resolve_files(client, stack, options.imports)
+    files = resolve_files(client, stack, running, options.imports)
     observer.on_notes(files.notes)
     stack = replace(stack, builds=[*_select_builds(client, stack, options, observer)])
     pin_own_images(client, stack)
@@ -220,7 +225,7 @@ def _prepare_stack(
 
 def _warn_of_missing_files(client: Client, stack: Stack) -> Iterator[str]:
     with suppress(NotFoundError):
-        last = client.stacks.history(stack.name)[-1].release
+        last = client.stacks.history(stack.name, brief=True)[-1].release
         if stack.files and (missing := [one for one in last.files if one not in stack.files]):
             yield (
                 f"This deployment leaves out {join_names(missing)}, which release {last.number} "
@@ -255,6 +260,7 @@ def _select_pulled(stack: Stack, options: DeployOptions) -> list[api.ServiceSpec
 def _resolve_images(
     client: Client,
     stack: Stack,
+    running: _Views,
     options: DeployOptions,
     observer: Observer,
     skipped: Sequence[api.ServiceSpec] = (),
@@ -262,13 +268,18 @@ def _resolve_images(
     others = replace(stack, services=[spec for spec in stack.services if spec not in skipped])
     when = options.resolve if options.pull == "policy" else options.pull
     login = options.login if options.sends_login else None
-    observer.on_warnings(resolve_images(client, others, when, login))
+    observer.on_warnings(resolve_images(client, others, running, when, login))
 
 
-def _build_request(client: Client, stack: Stack, options: DeployOptions) -> api.DeployStackRequest:
+def _build_request(
+    client: Client, stack: Stack, running: _Views, options: DeployOptions
+) -> api.DeployStackRequest:
     """Return the request, with the options that depend on what each service does now."""
     request = deploy_request(stack, prune=options.prune, check_index=options.check_index)
-    old_by_name = {old.name: old for old in read_states(client, services_of(client, stack.name))}
+    # Most deployments leave busy services as the file says, and so needn't read their tasks.
+    needs_all = options.recreate or options.keeps_running or not options.starts
+    asked = [view for view in running if needs_all or not view.running_tasks]
+    old_by_name = {old.name: old for old in read_states(client, asked)}
     for spec in request.services:
         old = old_by_name.get(name := spec.annotations.name)
         is_active = old is not None and not old.is_stopped

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
+from contextlib import closing
 from datetime import UTC, datetime
 
 from swarm import api
@@ -49,8 +50,8 @@ def wait_for_certificates(
         missing = join_names([*remark_by_missing])
         on_wait(f"Waiting up to {timeout_s:g}s for the certificate of {missing}")
 
-    with limit_time(client, timeout_s) as watching:
-        for config in _watch_certificate_configs(watching, announce):
+    with closing(_watch_certificate_configs(client, timeout_s, announce)) as configs:
+        for config in configs:
             status = describe_certificate(config.spec.annotations)
             if status is None or (domain := status["domain"]) not in remark_by_missing:
                 continue
@@ -78,17 +79,17 @@ def wait_for_certificates(
 
 
 def _watch_certificate_configs(
-    client: Client, on_current: Callable[[], object]
-) -> Iterator[api.Config]:
+    client: Client, timeout_s: float, on_current: Callable[[], object]
+) -> Generator[api.Config]:
     """Yield the certificate service's configs, now and on each change. All roles see the labels.
 
     Call `on_current` once, after those that exist now.
     """
-    was_current = False
-    for answer in client.cluster.watch(api.WatchRequest(tables=[api.TABLE_CONFIG])):
-        for event in answer.events:
-            if not event.deleted and is_of_certificates(event.object.config.spec.annotations):
-                yield event.object.config
-        if answer.current and not was_current:
-            was_current = True
-            on_current()
+    # The watch needs a connection of its own, and most deployments already have their certificates.
+    yield from client.configs.list_certificates()
+    on_current()
+    with limit_time(client, timeout_s) as watching:
+        for answer in watching.cluster.watch(api.WatchRequest(tables=[api.TABLE_CONFIG])):
+            for event in answer.events:
+                if not event.deleted and is_of_certificates(event.object.config.spec.annotations):
+                    yield event.object.config

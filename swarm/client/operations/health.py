@@ -68,5 +68,8 @@ def _build_error(client: Client, answer: api.CheckHealthResponse) -> DeploymentE
     lines = [problem.text]
     if failed and failed[0].status:
         lines.append(_PORT_ADVICE if is_silent(failed[0]) else _LABEL_ADVICE)
-    task = client.tasks.get(problem.task_id).task if problem.task_id else None
+    task = None
+    # The task may have been deleted since the answer.
+    with suppress(NotFoundError):
+        task = client.tasks.get(problem.task_id).task if problem.task_id else None
     return DeploymentError("\n".join(lines), task)

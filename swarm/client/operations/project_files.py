@@ -13,7 +13,6 @@ from pathlib import Path
 from swarm import api
 from swarm.client import Client, RefusedError, SwarmError
 from swarm.client.operations.local_disk import LocalDisk
-from swarm.client.operations.services import services_of
 from swarm.compose.errors import PathsError
 from swarm.compose.file_mounts import apply_project_files
 from swarm.compose.own_paths import adopt_imported_paths, refuse_own_paths
@@ -27,18 +26,20 @@ from swarm.model.units import format_count, human_size, join_names
 from swarm.model.volumes import is_folder, is_inside
 
 
-def resolve_files(client: Client, stack: Stack, imports: Sequence[str] = ()) -> ProjectFiles:
+def resolve_files(
+    client: Client, stack: Stack, running: Sequence[api.ServiceView], imports: Sequence[str]
+) -> ProjectFiles:
     """Replace the stack's mounts of relative paths, in place. The cluster isn't changed.
 
-    `imports` are the values of `--import`. Pass the result's imports to `import_files` before you
-    send the stack. Raise SwarmError for a bad path.
+    `running` are its deployed services, and `imports` the values of `--import`. Pass the result's
+    imports to `import_files` before you send the stack. Raise SwarmError for a bad path.
     """
     paths = [_find_imported(stack, path) for path in imports]
     if not (stack.list_relative_mounts() or stack.own_paths):
         return ProjectFiles({}, {}, {})
     disk = LocalDisk(stack.folder)
     cluster = ClusterData(
-        [view.spec for view in services_of(client, stack.name)],
+        [view.spec for view in running],
         client.volumes.list().volumes,
         dict(_list_folders(client)),
     )

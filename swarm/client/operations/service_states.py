@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client import Client, SwarmError
 from swarm.model.services.health import Criteria
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.restart import has_run
@@ -102,20 +102,19 @@ def _list_tasks(client: Client, service_ids: Sequence[str]) -> dict[str, list[ap
 
 
 def follow_states(
-    client: Client, references: Iterable[str], wake_in_s: Callable[[], float] = lambda: _POLL_S
+    client: Client, service_ids: Sequence[str], wake_in_s: Callable[[], float] = lambda: _POLL_S
 ) -> Generator[list[ServiceState]]:
     """Yield the services' states now, after each change, and at least every few seconds.
 
     `wake_in_s` returns the time after which the caller needs the next states even without a change.
     A service that is removed is left out from then on.
     """
-    service_ids = [view.service.id for view in get_existing(client, references)]
     with watch_changes(client, *service_ids) as changes:
         while True:
             # Read the tasks first. Otherwise an update's new tasks could be seen without its
             # status, and the update would seem to be complete.
             tasks_by_service = _list_tasks(client, service_ids)
-            views = get_existing(client, service_ids)
+            views = client.services.get_existing(service_ids)
             yield [ServiceState(view, tasks_by_service[view.service.id]) for view in views]
             await_change(changes, max(0, min(_POLL_S, wake_in_s())))
 
@@ -138,14 +137,6 @@ def in_start_order(states: Sequence[ServiceState]) -> list[list[ServiceState]]:
         # reject cycles in a stack, but updates to single services can still create one.
         groups.append([left.pop(state.name) for state in free or list(left.values())])
     return groups
-
-
-def get_existing(client: Client, references: Iterable[str]) -> list[api.ServiceView]:
-    found: list[api.ServiceView] = []
-    for reference in references:
-        with suppress(NotFoundError):
-            found.append(client.services.get(reference))
-    return found
 
 
 def await_change(changes: queue.Queue[None], most_s: float = _POLL_S) -> None:

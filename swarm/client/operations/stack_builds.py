@@ -36,10 +36,14 @@ _ONE_OFF_TAG = "run"
 _OnOutput = Callable[[str], object]
 
 
-def build_stack(client: Client, stack: Stack, on_build: _OnOutput, on_output: _OnOutput) -> None:
-    """Build or reuse the stack's images, and pin its services to them."""
-    built = build_images(client, stack.builds, on_build, on_output, is_deployment=True)
-    _pin_services(stack, built)
+def build_stack(client: Client, stack: Stack, on_build: _OnOutput, on_output: _OnOutput) -> bool:
+    """Build or reuse the stack's images, and pin its services to them. Return True if it built."""
+    reused: list[str] = []
+    images = build_images(
+        client, stack.builds, on_build, on_output, on_reuse=reused.append, is_deployment=True
+    )
+    _pin_services(stack, images)
+    return len(reused) < len(images)
 
 
 def build_images(

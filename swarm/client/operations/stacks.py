@@ -15,7 +15,6 @@ from swarm.client.operations.builds import read_file
 from swarm.client.operations.digests import keep_image, pin_images
 from swarm.client.operations.domains import require_https
 from swarm.client.operations.images import find_image
-from swarm.client.operations.services import services_of
 from swarm.client.operations.stack_builds import full_name
 from swarm.compose.errors import ComposeError, NoSuchServiceError
 from swarm.compose.project import Project
@@ -84,7 +83,11 @@ def locate_errors(stack: Stack) -> Generator[None]:
 
 
 def resolve_images(
-    client: Client, stack: Stack, when: str = "policy", login: Callable[[str], str] | None = None
+    client: Client,
+    stack: Stack,
+    running: Sequence[api.ServiceView],
+    when: str = "policy",
+    login: Callable[[str], str] | None = None,
 ) -> list[str]:
     """Pin the services' image tags to digests, except for images that the stack builds.
 
@@ -94,7 +97,6 @@ def resolve_images(
     With "never", no registry is asked. Return the warnings.
     """
     require_unpulled_images(client, stack)
-    running = services_of(client, stack.name)
     specs = keep_images(stack, running) if when in ("changed", "never") else pulling_services(stack)
     deployed = {view.service.name: view.spec for view in running}
     staying = {

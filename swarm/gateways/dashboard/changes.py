@@ -11,6 +11,7 @@ from swarm.client import Client
 from swarm.client.operations import services
 from swarm.client.operations.digests import pin_new_image
 from swarm.client.operations.plans import plan_to_json
+from swarm.client.operations.services import services_of
 from swarm.client.operations.stacks import (
     check_domains,
     deploy_request,
@@ -131,7 +132,7 @@ def _roll_back_stack(client: Client, asked: Json) -> Change:
 def _deploy_stack(client: Client, asked: Json) -> Change:
     _refuse_viewer(client)
     stack = definitions.read_pasted_stack(asked["name"], asked["text"])
-    warnings = resolve_images(client, stack)
+    warnings = resolve_images(client, stack, services_of(client, stack.name))
     return _plan_deployment(client, stack, warnings, prune=bool(asked.get("prune")))
 
 

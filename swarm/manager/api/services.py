@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from collections.abc import Sequence
 
 from swarm import api
 from swarm.host.background import cooperative_iter
@@ -11,6 +12,7 @@ from swarm.manager.api.views import service_view
 from swarm.manager.core.controlapi import objects, resolve, service
 from swarm.manager.core.controlapi.logins import attach_login
 from swarm.manager.core.controlapi.node_support import why_no_network
+from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.requests.requests import RequestIds
 from swarm.manager.core.scheduler.demand import demand_with_image
 from swarm.manager.core.scheduler.explain import describe_port_faults, why_no_node
@@ -45,21 +47,25 @@ class ServiceMethods(ControlRequests):
         self, request: api.GetServiceRequest, context: CallContext
     ) -> api.GetServiceResponse:
         await self.read(context)
+        found = resolve.service(self.store, request.reference)
+        return api.GetServiceResponse(service=await self._explain_service(found))
+
+    async def _explain_service(self, row: api.Service) -> api.ServiceView:
+        """Return the service's view, with the reasons why nodes can't run it."""
         store = self.store
-        found = resolve.service(store, request.reference)
-        answer = api.GetServiceResponse(service=service_view(found, store))
-        if is_per_node(answer.service.spec) or found.HasField("pending"):
-            nodes, demand = list(store.nodes()), demand_with_image(store, answer.service.spec)
+        view = service_view(row, store)
+        if is_per_node(view.spec) or row.HasField("pending"):
+            nodes, demand = list(store.nodes()), demand_with_image(store, view.spec)
             # Explaining why a service can't be scheduled may scan every node, so do it in a thread.
-            answer.service.no_node = await asyncio.to_thread(why_no_node, nodes, demand)
-            if answer.service.no_node:
-                answer.service.no_network = why_no_network(store, answer.service.spec)
+            view.no_node = await asyncio.to_thread(why_no_node, nodes, demand)
+            if view.no_node:
+                view.no_network = why_no_network(store, view.spec)
                 is_met = await asyncio.to_thread(any, map(demand.meets_constraints, nodes))
-                answer.service.constraints_unmet = not is_met
-        if found.ports:
-            faulty = store.find(api.Node, by_port_fault, found.id)
-            answer.service.port_faults.extend(describe_port_faults(faulty, found.id))
-        return answer
+                view.constraints_unmet = not is_met
+        if row.ports:
+            faulty = store.find(api.Node, by_port_fault, row.id)
+            view.port_faults.extend(describe_port_faults(faulty, row.id))
+        return view
 
     async def ServiceHistory(
         self, request: api.ServiceHistoryRequest, context: CallContext
@@ -75,6 +81,8 @@ class ServiceMethods(ControlRequests):
         self, request: api.ListServicesRequest, context: CallContext
     ) -> api.ListServicesResponse:
         await self.read(context)
+        if request.references:
+            return api.ListServicesResponse(services=await self._find_services(request.references))
         store = self.store
         answer = api.ListServicesResponse()
         async for listed in cooperative_iter(store.services(), _SERVICES_PER_TURN):
@@ -85,6 +93,18 @@ class ServiceMethods(ControlRequests):
                 if spec is not None and spec.ByteSize() > UNSHORTENED_SPEC_BYTES_MAX:
                     await asyncio.sleep(0)  # Thousands of labels take milliseconds.
         return answer
+
+    async def _find_services(self, references: Sequence[str]) -> list[api.ServiceView]:
+        view_by_id: dict[str, api.ServiceView] = {}
+        async for reference in cooperative_iter(references, _SERVICES_PER_TURN):
+            try:
+                row = resolve.service(self.store, reference)
+            except InvalidRequest as error:
+                if error.code != ErrorCode.NOT_FOUND:
+                    raise
+            else:
+                view_by_id[row.id] = view_by_id.get(row.id) or await self._explain_service(row)
+        return list(view_by_id.values())
 
     @on_leader
     async def UpdateService(

@@ -33,7 +33,9 @@ class StackMethods(ControlRequests):
     ) -> api.StackHistoryResponse:
         stack.check_name(request.name)
         await self.read(context)
-        found = releases.history(self.store, request.name, time.time_ns())
+        releases.require_releases(self.store, request.name)
+        read = releases.summarize if request.brief else releases.history
+        found = read(self.store, request.name, time.time_ns())
         return api.StackHistoryResponse(releases=found)
 
     async def ListReleases(

@@ -1,5 +1,7 @@
 """Name a stack's releases for people."""
 
+from collections.abc import Iterator, Sequence
+
 from swarm import api
 from swarm.model.units import ellipsis
 
@@ -13,6 +15,27 @@ def name_release(release: api.Release) -> str:
     """Return a text such as `release 12 (3f2a81c "Add notes to tickets")`."""
     commit = name_commit(release.commit)
     return f"release {release.number} ({commit})" if commit else f"release {release.number}"
+
+
+def describe_serving(
+    newest: api.Release, serving: Sequence[api.Release], *, offers_rollback: bool
+) -> Iterator[str]:
+    """Yield sentences that say which releases serve.
+
+    With `offers_rollback`, they name that command, unless earlier releases serve everything.
+    """
+    earlier = [one for one in serving if one.number != newest.number]
+    is_newest_serving = len(earlier) < len(serving)
+    names = " and ".join(map(name_release, earlier or serving))
+    if earlier:
+        verb = "serve" if len(earlier) > 1 else "serves"
+        yield f"R{names[1:]} still {verb}{' in part' if is_newest_serving else ''}."
+    elif serving:
+        yield f"R{names[1:]} is serving."
+    elif offers_rollback:
+        yield "No earlier release serves."
+    if offers_rollback and (is_newest_serving or not earlier):
+        yield f"To go back, run `swarmctl stack rollback {newest.stack}`."
 
 
 def name_commit(commit: api.GitCommit) -> str:

@@ -85,7 +85,10 @@ class LocalControl(ControlServicer):
     async def ListServices(
         self, request: api.ListServicesRequest, context: Context
     ) -> api.ListServicesResponse:
-        return api.ListServicesResponse(services=self._standalone_containers())
+        wanted, views = set(request.references), self._standalone_containers()
+        return api.ListServicesResponse(
+            services=(v for v in views if not wanted or wanted & {v.service.id, v.service.name})
+        )
 
     async def GetService(
         self, request: api.GetServiceRequest, context: Context

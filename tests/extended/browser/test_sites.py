@@ -126,7 +126,7 @@ def test_release_that_answers_500_fails(shop, look):
     assert code == 1
     assert f"failed, because {URL} answers 500." in output
     assert '"GET / HTTP/1.1" 500' in output
-    look("answers-500", f"{URL} answers 500.", "has failed, and is serving", "GET / HTTP/1.1")
+    look("answers-500", f"{URL} answers 500.", "has failed.", "is serving", "GET / HTTP/1.1")
     assert shop.deploy(500)[0] == 1
     assert f"serves {URL}" in shop.lab.swarmctl("stack rollback shop")
     assert "shop" not in shop.lab.swarmctl("explain cluster")
@@ -137,9 +137,7 @@ def test_failed_migration_is_one_problem(shop, look):
     code, output = shop.deploy(migration="echo column notes exists; exit 1")
     assert code == 1
     assert "still serves" in output.splitlines()[-1]
-    page = look(
-        "failed-release", "is still serving", "column notes exists", "shop_web, shop_worker"
-    )
+    page = look("failed-release", "still serves", "column notes exists", "shop_web, shop_worker")
     expect(page.get_by_role("list", name="Releases").locator("li").first).to_contain_text(
         "only tried"
     )

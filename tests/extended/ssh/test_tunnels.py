@@ -68,6 +68,30 @@ def check_restore(site: SshSite) -> None:
     site.run("swarmctl service rm db")
 
 
+def check_kept_tunnel(site: SshSite) -> None:
+    """Commands share one login, and replace a tunnel that has gone silent."""
+
+    def count_logins() -> int:
+        logs = (node.path("/var/log/sshd.log").read_text() for node in site.nodes.values())
+        return sum(log.count("Accepted publickey") for log in logs)
+
+    site.run("swarmctl node ls")
+    before = count_logins()
+    site.run("seq 4 | xargs -P 4 -I{} swarmctl node ls")
+    assert count_logins() == before
+
+    sleeping = " ".join(line.split()[0] for line in find_processes(site.laptop, "^ssh"))
+    site.run(f"kill -STOP {sleeping}")
+    site.run("swarmctl node ls")
+    site.run(f"kill -CONT {sleeping}")
+
+    # The server's `sleep` ends after ten minutes.
+    for node in site.nodes.values():
+        for line in find_processes(node, "^sleep 600"):
+            node.run("kill", line.split()[0])
+    until(lambda: not find_processes(site.laptop, "^ssh"), saying="ssh ends by itself")
+
+
 def test_tunnels_work_and_survive_the_first_manager() -> None:
     with start_site("n1", "n2", "n3") as site:
         for node in site.nodes.values():
@@ -81,14 +105,8 @@ def test_tunnels_work_and_survive_the_first_manager() -> None:
             check_commands(site, "with-n1")
             site.nodes.pop("n1").cut_power()
             check_commands(site, "without-n1")
-        assert not find_processes(site.laptop, "^ssh")
         assert not any(site.laptop.path("/tmp").glob("swarm-ssh-*"))
-
-        with site.running("swarmctl service logs -f with-n1") as logs:
-            logs.await_output("hello")
-            [swarmctl] = find_processes(site.laptop, "bin/swarmctl")
-            site.run(f"kill -KILL {swarmctl.split()[0]}")
-            until(lambda: not find_processes(site.laptop, "^ssh"), saying="ssh ends by itself")
+        check_kept_tunnel(site)
 
         for node in site.nodes.values():
             node.shell("sed -i 's/^/no-port-forwarding /' /etc/ssh/anna.pub")

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -343,7 +344,14 @@ class Manager(ControlServicer, DaemonServicer):
 
     def ListServices(self, request: Any, context: Any) -> Any:
         self._enter("ListServices", request, context)
-        views = [self._service_view(key) for key in self.cluster.services]
+        rows = self.cluster.services.values()
+        named = (
+            [r.id for r in rows if one in (r.id, r.name)]
+            or [r.id for r in rows if r.id.startswith(one)]
+            for one in request.references
+        )
+        keys = chain(*named) if request.references else self.cluster.services
+        views = [self._service_view(key) for key in dict.fromkeys(keys)]
         return api.ListServicesResponse(services=views)
 
     def UpdateService(self, request: Any, context: Any) -> Any:

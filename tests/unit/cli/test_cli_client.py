@@ -1,5 +1,6 @@
 """Tests that the client fails over transparently when managers or leaders are lost."""
 
+import select
 import socket
 import threading
 from collections.abc import Iterator
@@ -13,8 +14,10 @@ import grpc
 import pytest
 
 from swarm import api
+from swarm.cli.cluster.context import save_context
 from swarm.cli.service.logs import LogWriter
 from swarm.client import Client, SwarmError
+from swarm.client.contexts import Context
 from swarm.client.endpoints import (
     default_endpoint,
     parse_endpoints,
@@ -112,8 +115,8 @@ def node_listener(request, cluster, sockets: Path, manager_class) -> Iterator[tu
     manager.stop()
 
 
-def list_with_token(host: str, root: KeyPair, now: datetime | None = None) -> list[str]:
-    """List the services with a token that `root` has signed, and that lasts a day from `now`."""
+def make_token(hosts: list[str], root: KeyPair, now: datetime | None = None) -> str:
+    """Return a token that `root` has signed, and that lasts a day from `now`."""
     keys = create_request()
     certificate_pem = issue_user_certificate(
         root,
@@ -127,15 +130,45 @@ def list_with_token(host: str, root: KeyPair, now: datetime | None = None) -> li
         key_pem=keys.key_pem,
         certificate_pem=certificate_pem,
         root_certificate_pem=root.certificate_pem,
-        manager_addresses=[host],
+        manager_addresses=hosts,
     )
-    with Client.from_env({"SWARM_TOKEN": format_token(credentials)}) as client:
+    return format_token(credentials)
+
+
+def list_with_token(host: str, root: KeyPair, now: datetime | None = None) -> list[str]:
+    with Client.from_env({"SWARM_TOKEN": make_token([host], root, now)}) as client:
         return list_services(client)
 
 
 def test_token_is_all_that_a_client_needs(node_listener, cluster) -> None:
     cluster.create(spec())
     assert list_with_token(*node_listener) == ["web"]
+
+
+def test_next_command_begins_with_the_manager_that_answered(node_listener, tmp_path, monkeypatch):
+    monkeypatch.setattr("swarm.client.connection._HEAD_START_S", 0.05)
+    (host, root), environment = node_listener, {"HOME": str(tmp_path)}
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        hosts = (f"127.0.0.1:{silent.getsockname()[1]}", host)
+        save_context(environment, Context("shop", "", hosts, make_token([host], root)))
+        with Client.from_env(environment, context="shop") as client:
+            assert list_services(client) == []
+        silent.accept()[0].close()
+        monkeypatch.setattr("swarm.client.connection._HEAD_START_S", WAIT_S)
+        with Client.from_env(environment, context="shop") as client:
+            assert list_services(client) == []
+        assert not select.select([silent], [], [], 0)[0]
+
+
+def test_silent_tunnel_of_an_earlier_command_is_replaced(node_listener, monkeypatch) -> None:
+    host, root = node_listener
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        targets = [f"127.0.0.1:{silent.getsockname()[1]}", host]
+        tunnel = Mock(is_inherited=True, discard=lambda: targets.pop(0))
+        monkeypatch.setattr("swarm.client.connection._find_tunnel", lambda _: tunnel)
+        monkeypatch.setattr("swarm.client.connection._open_target", lambda _: targets[0])
+        monkeypatch.setattr(Client, "_await_connection", lambda *_: False)
+        assert list_with_token("ssh://n1", root) == []
 
 
 def test_token_of_another_cluster_gets_a_clear_error(node_listener) -> None:

@@ -1,13 +1,11 @@
-"""SSH connections leave no folder behind, and give no outdated reasons."""
+"""SSH connections leave no folder behind."""
 
 import os
 import signal
 import subprocess
 import sys
 from pathlib import Path
-from unittest.mock import Mock
 
-from swarm.client import ssh
 from tests.support.waiting import until
 
 KILLED_CLIENT = """
@@ -28,15 +26,3 @@ def test_folder_is_removed_after_sigterm(tmp_path: Path, monkeypatch) -> None:
     done = subprocess.run([sys.executable, "-c", KILLED_CLIENT], capture_output=True, text=True)
     assert done.returncode == -signal.SIGTERM
     until(lambda: not Path(done.stdout.strip()).exists(), saying="the folder is removed")
-
-
-def test_only_a_recent_last_line_explains_a_closed_tunnel() -> None:
-    connection = ssh.SshConnection(Mock())
-    connection._master = master = ssh._Program(
-        "sh", "-c", "echo administratively prohibited; echo connect failed"
-    )
-    list(master.lines)
-    assert "Check that swarmd runs" in connection.explain_closed_tunnel()
-    master.last_line_at -= 3600
-    assert connection.explain_closed_tunnel() == ""
-    connection.close()

@@ -23,7 +23,7 @@ from swarm.manager.core.controlapi.serving import serving_releases
 from swarm.manager.core.store import View
 from swarm.model.services.modes import is_scaled_to_zero, replicas_in
 from swarm.model.services.settings import has_schedule
-from swarm.model.stacks.releases import name_release
+from swarm.model.stacks.releases import describe_serving, name_release
 from swarm.model.units import join_names
 
 
@@ -43,20 +43,12 @@ def link_causes(view: View, stack: str, problems: Sequence[api.Problem]) -> list
 
 def describe_releases(view: View, stack: str, now_ns: int) -> Iterator[str]:
     """Yield sentences that say whether the newest release has failed, and which one is serving."""
-    serving = serving_releases(view, stack)
-    names = " and ".join(map(name_release, serving))
-    verb = "are" if len(serving) > 1 else "is"
-    newest = next(reversed(view.releases_of(stack)), None)
-    if newest is None or result_of(view, newest, now_ns).state != api.RELEASE_STATE_FAILED:
-        yield from [f"R{names[1:]} {verb} serving."] if serving else ()
-        return
-    failure = f"R{name_release(newest)[1:]} has failed"
-    if serving == [newest]:
-        yield f"{failure}, and is serving."
-    else:
-        yield f"{failure}, and {names} {verb} still serving." if serving else f"{failure}."
-    if newest in serving and rollback_target(view, stack):
-        yield f"Undo it with `swarmctl stack rollback {stack}`."
+    for newest in view.releases_of(stack)[-1:]:
+        has_failed = result_of(view, newest, now_ns).state == api.RELEASE_STATE_FAILED
+        if has_failed:
+            yield f"R{name_release(newest)[1:]} has failed."
+        can_undo = has_failed and rollback_target(view, stack) is not None
+        yield from describe_serving(newest, serving_releases(view, stack), offers_rollback=can_undo)
 
 
 def _find_roots(view: View, problems: Sequence[api.Problem]) -> list[api.Problem]:

@@ -46,8 +46,10 @@ class Shop(Builder):
         store = self.cluster.store
         return [api.ServiceView(service=s, spec=store.current_spec(s.id)) for s in store.services()]
 
-    def ListServices(self, _request, _context):
-        return api.ListServicesResponse(services=self.list_views())
+    def ListServices(self, request, _context):
+        wanted, views = set(request.references), self.list_views()
+        found = [v for v in views if not wanted or wanted & {v.service.name, v.service.id}]
+        return api.ListServicesResponse(services=found)
 
     def GetService(self, request, context):
         for view in self.list_views():

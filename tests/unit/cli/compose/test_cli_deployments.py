@@ -125,7 +125,7 @@ def test_log_has_each_step_once_and_nothing_unchanged(managers, cluster, swarmct
 @pytest.mark.parametrize(
     ("is_serving", "last_line"),
     [
-        (True, "shop: release 11 still serves."),
+        (True, "Release 11 still serves."),
         (False, "No earlier release serves. To go back, run `swarmctl stack rollback shop`."),
     ],
 )

@@ -17,6 +17,7 @@ from swarm.manager.api.watch import WatchMethods
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store.task_counts import TaskCount
 from swarm.manager.watches import Watches
+from tests.support.cores.small_cluster import SmallCluster
 
 TASKS = [api.Task(id=f"t{number}") for number in range(2000)]
 
@@ -93,6 +94,20 @@ async def test_service_list_yields_and_skips_removed_services(
     del services["s499"]
     assert await turns_of(asked) > 3
     assert [view.service.id for view in asked.result().services] == list(services)
+
+
+async def test_service_list_has_each_named_service_once(
+    manager: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = SmallCluster()
+    for name in ("db", "web", "other"):
+        cluster.create_service(f"id-of-{name}", cluster.spec(), name=name)
+    manager.store = cluster.store
+    methods = ServiceMethods(manager, cast("Any", None))
+    monkeypatch.setattr(methods, "read", no_read)
+    request = api.ListServicesRequest(references=["web", "gone", "id-of-d", "db"])
+    answer = await methods.ListServices(request, cast("Any", None))
+    assert [view.service.name for view in answer.services] == ["web", "db"]
 
 
 async def test_node_list_yields_and_omits_images(manager: Any) -> None:

@@ -47,8 +47,8 @@ def test_release_that_answers_500_fails_and_is_undone(shop):
     assert shop.check().result == api.ReleaseResult(reason=DOWN)
     shop.pass_time(10)
     assert shop.check().result == api.ReleaseResult(state=FAILED, reason=DOWN)
-    undo = "Undo it with `swarmctl stack rollback shop`."
-    assert texts(shop) == [f"{DOWN}. Release 2 has failed, and is serving. {undo}"]
+    undo = "To go back, run `swarmctl stack rollback shop`."
+    assert texts(shop) == [f"{DOWN}. Release 2 has failed. Release 2 is serving. {undo}"]
     assert shop.check().problems[0].task_id == shop.running(shop.row("web").id)[0].id
     assert shop.rollback().rollback_to == 1
     assert (shop.results(), texts(shop)) == ({1: SUCCEEDED, 2: FAILED, 3: SUCCEEDED}, [])
@@ -157,7 +157,7 @@ def test_failed_migration_is_one_problem_and_names_both_releases():
     (text,) = texts(shop)
     assert text == (
         "migrate.1 failed on a: it failed. It isn't restarted. This also affects web, worker. "
-        "Release 2 has failed, and release 1 is still serving."
+        "Release 2 has failed. Release 1 still serves."
     )
 
 
