@@ -20,14 +20,17 @@ from swarm.model.services.autoscaling import warn_of_ignored_count
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import drop_inapplicable_settings
 from swarm.model.stacks.stacks import DEFAULT_NETWORK, stack_of
+from swarm.model.traefik.repeats import add_repeating_routers
 from swarm.model.traefik.serving_port import keep_serving_port
 
 
 def list_services(request: Request, *, is_for_proxy: bool = False) -> list[Json]:
     passes = matcher(request.client, "service", request.filters)
     services = request.client.services.list()
-    for view in services if is_for_proxy else ():
-        keep_serving_port(view)
+    if is_for_proxy:
+        for view in services:
+            keep_serving_port(view)
+        add_repeating_routers([view.spec for view in services])
     return [
         _service_for_clients(request, view)
         for view in services
