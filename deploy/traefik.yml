@@ -46,8 +46,8 @@ services:
             transport: {lifeCycle: {requestAcceptGraceTimeout: 3s}}
             http:
               tls: {}
-              # If a task or its node has just died, the request goes to another task. Traefik never
-              # repeats a request that it has already sent.
+              # If a task or its node has just died, the request goes to another task. This
+              # middleware never repeats a request that it has already sent.
               middlewares: [traefik-retry@swarm]
           # This port isn't published. It serves /ping and /metrics.
           traefik:
@@ -86,9 +86,16 @@ services:
         constraints: [node.role == manager]
       update_config: {order: start-first, failure_action: rollback}
       labels:
+        # A visitor of one node then depends on no other node's Traefik.
+        - swarm.ports.prefer-same-node=true
         - traefik.enable=true
         - traefik.swarm.lbswarm=true
         - traefik.http.middlewares.traefik-retry.retry.attempts=5
+        # docker-read.sock applies this middleware to each GET and HEAD. It repeats a request only
+        # once, because the request itself may have crashed the task.
+        - traefik.http.middlewares.traefik-retry-get.retry.status=502
+        - traefik.http.middlewares.traefik-retry-get.retry.attempts=2
+        - traefik.http.middlewares.traefik-retry-get.retry.disableRetryOnNetworkError=true
         # Stack files from dockerswarm.rocks expect a middleware with this name.
         - traefik.http.middlewares.https-redirect.redirectScheme.scheme=https
         - traefik.http.routers.traefik-ping.rule=Path(`/ping`)

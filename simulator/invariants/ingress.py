@@ -58,11 +58,12 @@ def _count_heartbeat_polls(cluster: Cluster) -> int:
 def _find_broken_rule(backend: TaskRoute, store: Store) -> str:
     """Return the rule that an agent breaks if it keeps this view of a task, or ""."""
     task, is_up = store.task(backend.task_id), not is_down(store.node(backend.node_id))
+    if not is_up:
+        return "no client waits for a task on a down node"
     if backend.ready:
-        is_right = is_up and _is_serving(task)
-        return "" if is_right else "nothing is sent to a task that has ended or is lost"
+        return "" if _is_serving(task) else "nothing is sent to a task that has ended or is lost"
     spec = task and store.spec(task.service_id, task.revision)
-    if task is None or spec is None or not (is_up and overlay_networks_of(spec.task)):
+    if task is None or spec is None or not overlay_networks_of(spec.task):
         return ""
     is_right = backend.hostname and backend.desired_state == task.desired_state
     return "" if is_right else "a hostname leads to its task before that is healthy"

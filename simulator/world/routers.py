@@ -106,7 +106,7 @@ class Router:
             case effects.WaitUntilQuiet(task_id, timeout_s=timeout_s):
                 busy_s = self._rng.uniform(0.0, min(timeout_s, 0.5))
                 agent.call_later(busy_s, agent.submit, events.TaskQuiet(task_id))
-            case effects.ForgetConnections():
+            case effects.ForgetConnections() | effects.ProbeConnections():
                 pass  # The simulator doesn't track connections, so there are none to flush.
 
     def _renew_links(self, end_by_link: Mapping[tuple[str, str], float]) -> None:

@@ -33,6 +33,7 @@ from swarm.worker.core.network.names import Asker
 from swarm.worker.core.network.plan import Plan
 from swarm.worker.core.network.routes import RouteChanges
 from swarm.worker.network.dns_process import DnsProcess
+from swarm.worker.network.keepalives import Keepalives
 from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import NAMESPACES, Namespace, remove_namespace
 from swarm.worker.network.router import Router, RouterError, remove_router
@@ -101,6 +102,14 @@ class Task(Place):
                 with receiver.makefile("rb") as stream:
                     assert stream.read(5000) == bytes(5000)
         return seen
+
+    def connect(self, caller: Place, address: str, port: int = 80) -> tuple[socket.socket, ...]:
+        """Return the client's and the server's end of a new connection from `caller`."""
+        outgoing = caller.open_socket(socket.SOCK_STREAM)
+        outgoing.connect((address, port))
+        incoming = self._stack.enter_context(self.tcp.accept()[0])
+        incoming.settimeout(TIMEOUT_S)
+        return outgoing, incoming
 
 
 @dataclass
@@ -245,6 +254,11 @@ class RouterSite:
             node.feed.send(routes, complete=True)
             await node.repair()
 
+    def open_keepalives(self, node: Node) -> Keepalives:
+        keepalives = Keepalives(node.router.namespace_path)
+        self._stack.push_async_callback(keepalives.close)
+        return keepalives
+
     async def start_pair(self, first: Node, second: Node) -> tuple[Task, Task]:
         """Start a caller on the first node, and the service's only ready task on the second."""
         caller = await self.add_task(first, "10.0.1.11")
@@ -372,6 +386,57 @@ async def test_lost_task_resets_clients_of_all_nodes(site: RouterSite) -> None:
         client.send(b"x")
         with pytest.raises(ConnectionResetError):
             client.recv(1)
+
+
+async def expect_resets(*ends: socket.socket) -> None:
+    for end in ends:
+        with pytest.raises(ConnectionResetError):
+            await asyncio.to_thread(end.recv, 1)
+
+
+async def test_outage_resets_both_ends_of_idle_connections(site: RouterSite) -> None:
+    healthy, lost = await site.add_node(), await site.add_node()
+    caller, server = await site.start_pair(healthy, lost)
+    # The visitor is behind a firewall that passes only the packets of known connections.
+    site.client.run("iptables -A INPUT -p tcp -m conntrack --ctstate INVALID,NEW -j DROP")
+    direct, direct_end = server.connect(caller, "10.0.1.12")
+    balanced, balanced_end = server.connect(caller, VIRTUAL_ADDRESS)
+    visitor, _ = server.connect(site.client, healthy.address, 8080)
+    half_closed, _ = server.connect(caller, VIRTUAL_ADDRESS)
+    half_closed.shutdown(socket.SHUT_WR)
+    lost_client, database = caller.connect(server, "10.0.1.11")
+    answered, finished = server.connect(caller, VIRTUAL_ADDRESS)
+    finished.shutdown(socket.SHUT_WR)
+    assert answered.recv(1) == b""
+
+    site.client.run("ip link set m2 down")
+    backend = site.backends.pop()
+    await site.converge()
+    site.open_keepalives(healthy).reset_peers(["10.0.1.12"])
+    await expect_resets(direct, balanced, visitor, half_closed, database)
+    assert answered.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == 0
+
+    site.client.run("ip link set m2 up")
+    site.backends.append(backend)
+    await site.converge()
+    kept, kept_end = server.connect(caller, VIRTUAL_ADDRESS)
+    site.open_keepalives(lost).probe_peers(["10.0.1.12"])
+    await expect_resets(direct_end, balanced_end, lost_client)
+    for sender, receiver in ((kept, kept_end), (kept_end, kept)):
+        sender.sendall(b"x")
+        assert receiver.recv(1) == b"x"
+
+
+async def test_waiting_client_leaves_a_port_without_tasks(site: RouterSite) -> None:
+    healthy, lost = await site.add_node(), await site.add_node()
+    await site.start_pair(healthy, lost)
+    site.client.run("ip link set m2 down")
+    client = site.client.start_connecting((healthy.address, 8080))
+    site.backends.pop()
+    await site.converge()
+    await healthy.router.forget_unanswered_ports([8080])
+    with pytest.raises(ConnectionRefusedError):
+        client.recv(1)
 
 
 @pytest.mark.parametrize("way", ["virtual address", "published port"])

@@ -324,7 +324,7 @@ class IngressBackend(_message.Message):
     hostname: _builtins.str
     """A copy of Task.hostname."""
     desired_state: _task_pb2.TaskState.ValueType
-    """The task's desired state, or SHUTDOWN if its node is down."""
+    """A copy of Task.desired_state."""
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[_task_pb2.PortEndpoint]:
         """Every endpoint the task reported. It is empty unless the task is ready."""
@@ -369,6 +369,7 @@ class IngressService(_message.Message):
     STACK_FIELD_NUMBER: _builtins.int
     PUBLIC_ALIASES_FIELD_NUMBER: _builtins.int
     CONFINED_FIELD_NUMBER: _builtins.int
+    PREFERS_SAME_NODE_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service_name: _builtins.str
     each_task: _builtins.bool
@@ -377,6 +378,8 @@ class IngressService(_message.Message):
     """The service's stack or Compose project."""
     confined: _builtins.bool
     """A copy of ServiceSpec.confined, which says that a deployer has chosen the aliases."""
+    prefers_same_node: _builtins.bool
+    """If set, a node that has a ready task sends all clients of the ingress ports to its own tasks."""
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.PortConfig]:
         """The ingress ports."""
@@ -405,10 +408,11 @@ class IngressService(_message.Message):
         stack: _builtins.str = ...,
         public_aliases: _abc.Iterable[Global___PublicAlias] | None = ...,
         confined: _builtins.bool = ...,
+        prefers_same_node: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "confined", b"confined", "each_task", b"each_task", "networks", b"networks", "ports", b"ports", "public_aliases", b"public_aliases", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "confined", b"confined", "each_task", b"each_task", "networks", b"networks", "ports", b"ports", "prefers_same_node", b"prefers_same_node", "public_aliases", b"public_aliases", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -177,6 +177,8 @@ AUTOSCALE_MAX = Setting("swarm.autoscale.max", "", _parse_replicas, "10", ("repl
 AUTOSCALE_DOWN_AFTER = Setting(
     "swarm.autoscale.down-after", "5m", _parse_window_ns, modes=("replicated",)
 )
+# If true, a node's own ready tasks get all clients of that node's published ports.
+PORTS_PREFER_SAME_NODE = Setting("swarm.ports.prefer-same-node", "false", _parse_switch)
 # The path that is asked for on each of the service's domains, or NO_SITE_CHECK.
 SITE_CHECK = Setting("swarm.site.check", "/", _parse_site_path, "/healthz")
 NO_SITE_CHECK = "off"
@@ -212,6 +214,7 @@ _SETTINGS: tuple[Setting[Any], ...] = (
     AUTOSCALE_MIN,
     AUTOSCALE_MAX,
     AUTOSCALE_DOWN_AFTER,
+    PORTS_PREFER_SAME_NODE,
     SITE_CHECK,
     FAILOVER,
     BACKUP,

@@ -267,15 +267,26 @@ class RenewLinks:
 class ForgetConnections:
     """Delete conntrack entries so that the affected flows are load-balanced again.
 
-    This covers UDP flows and unanswered TCP connections to `addresses`, and all flows to the
-    published `udp_ports`. It also covers UDP flows from `ended_addresses`, because a peer's next
-    datagram to a published port would count as an answer to the ended task. No event reports the
-    result.
+    This covers UDP flows and unanswered TCP connections to `addresses` and to the published ports.
+    It also covers UDP flows from `ended_addresses`, because a peer's next datagram to a published
+    port would count as an answer to the ended task. The TCP connections of `ended_addresses` are
+    reset. No event reports the result.
     """
 
     addresses: Sequence[str]
     udp_ports: Sequence[int]
     ended_addresses: Sequence[str] = ()
+    tcp_ports: Sequence[int] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ProbeConnections:
+    """Make the local tasks with these addresses notice the TCP connections that have no peer left.
+
+    The other connections are unaffected. No event reports the result.
+    """
+
+    addresses: Sequence[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -445,7 +456,13 @@ TaskEffect = (
 )
 
 RouterEffect = (
-    ReadRouter | ChangeRouter | RenewLinks | ForgetConnections | WatchPeers | WaitUntilQuiet
+    ReadRouter
+    | ChangeRouter
+    | RenewLinks
+    | ForgetConnections
+    | ProbeConnections
+    | WatchPeers
+    | WaitUntilQuiet
 )
 
 NetworkEffect = OpenPorts | ClosePorts | ReservePorts | UpdateRoutes | SetLocalTask | RouterEffect

@@ -428,6 +428,7 @@ class AgentCore:
                     self._leases.ingest_grant("", leases)
                 case api.SessionInfo() as info:
                     self._journal.put(MANAGERS, "", _managers_row(info))
+                    self._network.ingest_node_status(info.node.status)
                 case Subscribe(session, subscription):
                     self._subscribe_logs(session, subscription)
                 case Unsubscribe(subscription_id):

@@ -6,9 +6,10 @@ tried last for a few seconds, so a dead node delays only a few connections. This
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
+from itertools import chain
 from typing import NamedTuple
 
 from swarm import api
@@ -16,7 +17,7 @@ from swarm.model.cluster.scale import Scale
 from swarm.model.networks.networks import has_networks
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.routes import Forwarder, RouteChanges, RouteRows, TaskRoute
-from swarm.worker.core.network.subsets import TaskIndex, take_first_tasks
+from swarm.worker.core.network.subsets import TaskIndex, list_preferred_tasks, take_first_tasks
 
 SUSPECT_S = 3.0
 
@@ -63,6 +64,7 @@ class _Route:
     service_id: str
     port: api.PortConfig
     turn: int = 0
+    preferred_ids: Collection[str] = ()
 
 
 class IngressTable:
@@ -117,15 +119,18 @@ class IngressTable:
         return not (task and task.ready and self._find_backend(task, route) == backend)
 
     def candidates(self, published: Published, now: float) -> Iterator[Backend]:
-        """Yield the backends to try in round-robin order, with recently failed ones last."""
+        """Yield the backends to try in round-robin order.
+
+        Preferred backends come first, and recently failed ones last.
+        """
         backends = self._list_backends(published)
         if not backends:
             return
         route = self._routes[published]
         route.turn = (route.turn + 1) % len(backends)
+        in_turn = [*backends[route.turn :], *backends[: route.turn]]
         suspects: list[Backend] = []
-        for step in range(len(backends)):
-            backend = backends[(route.turn + step) % len(backends)]
+        for backend in sorted(in_turn, key=lambda one: one.task_id not in route.preferred_ids):
             if self._is_suspect(backend, now):
                 suspects.append(backend)
             else:
@@ -159,7 +164,11 @@ class IngressTable:
     def _list_backends(self, published: Published) -> Sequence[Backend]:
         if published not in self._cached_backends and (route := self._routes.get(published)):
             tasks = self._ready_by_service.list_tasks(route.service_id)
-            reachable = filter(None, (self._find_backend(task, route) for task in tasks))
+            service = self._rows.services[route.service_id]
+            preferred = list_preferred_tasks(service, tasks, self._paths.node_id)
+            route.preferred_ids = {task.task_id for task in preferred}
+            ranked = chain(preferred, (task for task in tasks if task not in preferred))
+            reachable = filter(None, (self._find_backend(task, route) for task in ranked))
             limit = Scale().balanced_tasks_max
             answering, silent = take_first_tasks(reachable, self._is_silent, limit)
             self._cached_backends[published] = answering + silent

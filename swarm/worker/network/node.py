@@ -17,6 +17,7 @@ from swarm.model.nodes.runtimes import CONTAINERS_HINT
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.machine_routes import MachineRoutes
 from swarm.worker.network.dns_process import DnsProcess
+from swarm.worker.network.keepalives import Keepalives
 from swarm.worker.network.kernel.open_requests import has_open_requests
 from swarm.worker.network.peers import PeerWatcher
 from swarm.worker.network.ports import NodePorts, PortError
@@ -76,6 +77,7 @@ class NodeNetwork:
     ) -> None:
         self._ports = ports
         self._names = router and DnsProcess(router.create_socket, router.names, state_file)
+        self._keepalives = router and Keepalives(router.namespace_path)
         self._router = router
         self._deliver = deliver
         self._peers: PeerWatcher | None = None
@@ -119,9 +121,12 @@ class NodeNetwork:
             self._peers.close()
         if self._names is not None:
             await self._names.close()
+        if self._keepalives is not None:
+            await self._keepalives.close()
         await self._ports.close()
 
     def _perform_on_router(self, router: Router, effect: effects.RouterEffect) -> None:
+        assert self._keepalives is not None
         match effect:
             case effects.ReadRouter():
                 self._background.spawn(self._report_result(self._read_router(router, effect)))
@@ -131,6 +136,9 @@ class NodeNetwork:
                 self._background.spawn(self._renew_links(router, effect))
             case effects.ForgetConnections():
                 self._background.spawn(_forget_connections(router, effect))
+                self._keepalives.reset_peers(effect.ended_addresses)
+            case effects.ProbeConnections(addresses):
+                self._keepalives.probe_peers(addresses)
             case effects.WaitUntilQuiet():
                 self._background.spawn(self._wait_until_quiet(router, effect))
             case effects.WatchPeers(numbers):
@@ -243,6 +251,7 @@ async def _wait_for_clients(router: Router, effect: effects.WaitUntilQuiet) -> N
 async def _forget_connections(router: Router, effect: effects.ForgetConnections) -> None:
     try:
         await router.forget_unanswered(effect.addresses)
+        await router.forget_unanswered_ports(effect.tcp_ports)
         await router.forget_udp(effect.addresses)
         await router.forget_udp_senders(effect.ended_addresses)
         await router.forget_udp_ports(effect.udp_ports)

@@ -94,8 +94,13 @@ class Prober:
                     self._answered_by_token[token].set()
 
 
+def compute_checksum(data: bytes) -> int:
+    """Return the Internet checksum of an even number of bytes (RFC 1071)."""
+    return -int.from_bytes(data) % 0xFFFF
+
+
 def _build_ping(token: bytes, packet_bytes: int) -> bytes:
-    # Zero padding doesn't affect the checksum, so compute it over the header only (RFC 1071).
-    checksum = -int.from_bytes(_ECHO.pack(_ECHO_REQUEST, 0, 0, token)) % 0xFFFF
+    # Zero padding doesn't affect the checksum, so compute it over the header only.
+    checksum = compute_checksum(_ECHO.pack(_ECHO_REQUEST, 0, 0, token))
     header = _ECHO.pack(_ECHO_REQUEST, 0, checksum, token)
     return header.ljust(packet_bytes - _IP_HEADER_BYTES, b"\0")

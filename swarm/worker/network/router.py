@@ -192,6 +192,11 @@ class Router:
         if addresses:
             await self._run(self._kernel.forget_unanswered, frozenset(addresses))
 
+    async def forget_unanswered_ports(self, ports: Collection[int]) -> None:
+        """Make the machine route the unanswered connections to these TCP ports again."""
+        if ports:
+            await self._run(self._kernel.forget_unanswered_ports, frozenset(ports))
+
     async def forget_udp(self, addresses: Collection[str]) -> None:
         """Delete the conntrack entries of UDP flows to these tasks, so that they are rerouted."""
         if addresses:

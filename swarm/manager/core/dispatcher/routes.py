@@ -13,7 +13,6 @@ from collections.abc import Collection, Sequence
 
 from swarm import api
 from swarm.manager.core.allocator.data_paths import describe_peer
-from swarm.manager.core.datasets.standbys import is_failing_over
 from swarm.manager.core.dispatcher.topics import EVERYONE, Topics, serialize_routes
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.store import RowKey, StoreChange, View, is_down
@@ -31,6 +30,7 @@ from swarm.model.networks.networks import (
 )
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.containers import compose_container_name, has_virtual_addresses
+from swarm.model.services.settings import PORTS_PREFER_SAME_NODE
 from swarm.model.services.tasks import is_desired_running
 from swarm.model.stacks.stacks import PROJECT_LABEL, STACK_LABEL, project_of, stack_of
 
@@ -136,8 +136,6 @@ class RouteTable:
             self._update_node(row.id)
             if _task_inputs_of_node(old) != _task_inputs_of_node(new):
                 self._update_tasks(self._view.tasks_of_node(row.id))
-        elif isinstance(row, api.Transfer) and row.kind == api.TRANSFER_KIND_FAILOVER:
-            self._update_tasks(self._view.tasks_of_node(row.node_id))
         elif isinstance(row, api.Network) and new is None:
             self._subnet_by_removed_network[row.id] = row.subnet
         elif isinstance(row, api.Network):
@@ -223,10 +221,11 @@ class RouteTable:
     def _describe_task(self, task: api.Task) -> api.IngressBackend | None:
         """Return a task's row, or None if no traffic can be for the task."""
         service, node = self._view.service(task.service_id), self._view.node(task.node_id)
-        if node is None or (is_down(node) and (service is None or self._loses_data(task))):
+        if node is None or is_down(node):
+            # Without a route, clients get a reset. They would otherwise retransmit for 15 minutes.
             return None
         addresses = addresses_held_by(task)
-        ready = service is not None and _is_ready(task) and not is_down(node)
+        ready = service is not None and _is_ready(task)
         if not (ready or addresses):
             return None
         return api.IngressBackend(
@@ -237,22 +236,12 @@ class RouteTable:
             slot=task.slot,
             alias=compose_container_name(self._spec_of(service), task.slot),
             hostname=task.hostname,
-            desired_state=api.TASK_STATE_SHUTDOWN if is_down(node) else task.desired_state,
+            desired_state=task.desired_state,
             addresses=addresses,
             ready=ready,
             # Agents send traffic to every endpoint that they are given.
             endpoints=task.status.endpoints if ready else (),
         )
-
-    def _loses_data(self, task: api.Task) -> bool:
-        """Return True if a task on a down node has data, and won't serve it any more.
-
-        Without a route, its clients get a reset. They would otherwise retransmit for 15 minutes.
-        """
-        datasets = (self._view.get(api.Dataset, one.dataset_id) for one in task.volumes)
-        if not is_desired_running(task):
-            return any(one.dataset_id for one in task.volumes)
-        return any(is_failing_over(self._view, dataset) for dataset in datasets if dataset)
 
     def _spec_of(self, service: api.Service | None) -> api.ServiceSpec:
         return (service and self._view.spec(service.id, service.revision)) or api.ServiceSpec()
@@ -293,6 +282,7 @@ def _describe_service(service: api.Service, spec: api.ServiceSpec) -> api.Ingres
         ports=ingress_ports(service.ports),
         networks=overlay_networks_of(spec.task),
         each_task=not has_virtual_addresses(spec),
+        prefers_same_node=PORTS_PREFER_SAME_NODE.value_in(spec),
     )
     # Tasks can't reach each other over the ingress network, so its virtual IP needs no rules.
     joined = {reference.network_id for reference in row.networks}

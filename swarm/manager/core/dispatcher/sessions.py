@@ -335,9 +335,8 @@ class Sessions:
         if not isinstance(old, api.Node) or not isinstance(new, api.Node):
             self._schedule_flush(session, now)
             return
-        # An agent that announces a restart waits until it sees the node's new state.
-        is_confirmed = old.status.state != new.status.state == api.NODE_STATE_RESTARTING
-        if old.role != new.role or old.spec != new.spec or is_confirmed:
+        # An agent waits until its restart is confirmed, and checks its connections after a return.
+        if old.role != new.role or old.spec != new.spec or old.status.state != new.status.state:
             session.owes_info = True
             self._schedule_flush(session, now)
         if old.description.data != new.description.data:

@@ -185,16 +185,23 @@ def _forget_outdated_connections(changes: Changes, spares: SpareTasks) -> list[e
     removed, added = changes
     ended = _find_routed_addresses(removed) - _find_routed_addresses(added)
     addresses = ended | spares.take_outdated_addresses(*map(_find_balanced_addresses, changes))
-    udp_ports = {
+    udp_ports = sorted(_find_published_ports(removed | added, "udp"))
+    # The proxy takes over a port that has lost its last task, and refuses the clients that wait.
+    tcp_ports = tuple(sorted(_find_published_ports(removed, "tcp")))
+    if not (addresses or udp_ports or tcp_ports):
+        return []
+    ended_addresses = tuple(sorted(ended))
+    return [effects.ForgetConnections(sorted(addresses), udp_ports, ended_addresses, tcp_ports)]
+
+
+def _find_published_ports(facts: Iterable[Fact], protocol: str) -> set[int]:
+    return {
         int(fact.key[1])
-        for fact in removed | added
+        for fact in facts
         if isinstance(fact, Element)
         and fact.map in ("published", "published_at")
-        and fact.key[0] == "udp"
+        and fact.key[0] == protocol
     }
-    if not (addresses or udp_ports):
-        return []
-    return [effects.ForgetConnections(sorted(addresses), sorted(udp_ports), tuple(sorted(ended)))]
 
 
 def _find_balanced_addresses(facts: Iterable[Fact]) -> set[str]:

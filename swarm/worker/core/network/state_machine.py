@@ -71,6 +71,7 @@ class NetworkCore:
         self._leaving_ends = Wakeups[str, float]()
         self._watched_id_by_number: dict[int, str] = {}
         self._silent_numbers = frozenset[int]()
+        self._ready_since_ns: int | None = None
         self._out: list[effects.Effect | Connected] = []
 
     @property
@@ -128,6 +129,17 @@ class NetworkCore:
             self._sync.trust_plan()
         if settings != self._get_router_settings():
             self._sync.request_reconfiguration()
+
+    def ingest_node_status(self, status: api.NodeStatus) -> None:
+        """Probe the tasks' connections if the node may have been down.
+
+        The other nodes have then reset their ends. A database would keep such a client's locks.
+        """
+        if status.state != api.NODE_STATE_READY or status.changed_at_ns == self._ready_since_ns:
+            return
+        self._ready_since_ns = status.changed_at_ns
+        if addresses := self._list_local_addresses():
+            self._defer_effect(effects.ProbeConnections(sorted(addresses)))
 
     def withdraw_services(self) -> None:
         """Close the published ports and stop resolving names, because the node is leaving."""
@@ -280,7 +292,7 @@ class NetworkCore:
         self._early_task_ids.discard(task_id)
         self.plan.remove_task(task_id)
         self.leased.remove_task(task_id)
-        in_use = {ip_of(link) for each in self._links_by_task.values() for link in each.addresses}
+        in_use = self._list_local_addresses()
         for address in map(ip_of, links.addresses):
             if address in in_use:
                 self._leaving_addresses.discard(address)
@@ -289,6 +301,9 @@ class NetworkCore:
                 self._leaving_ends.set(address, now + LEAVING_AFTER_END_S)
         self._trust_stored_rows()
         self._out.append(effects.SetLocalTask(Asker(task_id, ())))
+
+    def _list_local_addresses(self) -> set[str]:
+        return {ip_of(link) for each in self._links_by_task.values() for link in each.addresses}
 
     def _release_waiting_tasks(self) -> Iterator[Connected | effects.ResumeBuild]:
         for task_id, round_number in list(self._round_by_waiting_task.items()):

@@ -9,6 +9,7 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence, Set
 from typing import Generic, TypeVar
 
+from swarm import api
 from swarm.worker.core.network.routes import TaskRoute, compute_rank
 
 _Key = TypeVar("_Key", bound=Hashable)
@@ -103,6 +104,15 @@ class SpareTasks:
                 outdated.remove(address)
                 self._spare_addresses.add(address)
         return outdated
+
+
+def list_preferred_tasks(
+    service: api.IngressService, tasks: Iterable[TaskRoute], own_node_id: str
+) -> list[TaskRoute]:
+    """Return the tasks that get all clients of this node's published ports while they work."""
+    if not service.prefers_same_node:
+        return []
+    return [task for task in tasks if task.node_id == own_node_id]
 
 
 def take_first_tasks(

@@ -24,7 +24,7 @@ from swarm.worker.core.network.names import list_service_names
 from swarm.worker.core.network.reservations import PROTOCOL_NAMES, Published
 from swarm.worker.core.network.routes import Link, TaskRoute
 from swarm.worker.core.network.rules import name_home_chain, name_network_chain
-from swarm.worker.core.network.subsets import TaskIndex, take_first_tasks
+from swarm.worker.core.network.subsets import TaskIndex, list_preferred_tasks, take_first_tasks
 
 # Shorter ranges get entries for each port, because the kernel finds and changes those faster.
 RANGE_SPAN_MIN = 16
@@ -161,7 +161,9 @@ class Topology:
             yield from _plan_virtual_address(ip_of(virtual), targets)
         if not service.ports:
             return
-        backends = self._choose_backends(self.ready_by_service.list_tasks(service_id))
+        ready = self.ready_by_service.list_tasks(service_id)
+        preferred = list_preferred_tasks(service, ready, self.node_id)
+        backends = self._choose_backends(preferred) or self._choose_backends(ready)
         targets = [
             link.ip
             for backend in backends

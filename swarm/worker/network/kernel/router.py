@@ -199,6 +199,9 @@ class KernelRouter:
     def forget_unanswered(self, addresses: Collection[str]) -> None:
         conntrack.forget_unanswered(self.namespace, addresses)
 
+    def forget_unanswered_ports(self, ports: Collection[int]) -> None:
+        conntrack.forget_unanswered_ports(self._host.namespace, self.uplink.router_address, ports)
+
     def forget_udp(self, addresses: Collection[str]) -> None:
         conntrack.forget_udp(self.namespace, addresses)
 

@@ -110,6 +110,16 @@ def test_a_service_may_take_over_a_port_in_one_change(table, feed):
     assert table.service_id(WEB) == "s2"
 
 
+def test_preferred_task_comes_first_until_it_fails(table, feed):
+    web = service(*(f"t{number}" for number in range(3 * Scale().balanced_tasks_max)))
+    web.services[0].prefers_same_node, web.backends[7].node_id = True, "here"
+    table.set_paths(Paths(node_id="here"))
+    feed.send(web)
+    assert {order(table)[0] for _ in range(3)} == {"t7"}
+    table.failed(next(table.candidates(WEB, 0)), 0)
+    assert order(table)[-1] == "t7"
+
+
 def test_router_reaches_ready_tasks_and_silent_nodes_last(table, feed):
     web = service()
     for number, network_id in enumerate(["front", "front", "front", "withdrawn"], 1):

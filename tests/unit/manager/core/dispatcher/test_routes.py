@@ -181,15 +181,13 @@ def test_node_leaves_a_network_with_its_last_task(routed, web):
     assert (agent.services, agent.backends, agent.hello.routed_networks.ids) == ({}, {}, [])
 
 
-def test_tasks_of_a_down_or_removed_node_get_no_traffic(routed, web):
+def test_tasks_of_a_down_or_removed_node_have_no_route(routed, web):
     agent = Agent(routed, "a")
     routed.slow = True
-    routed.change_node("b", lambda node: setattr(node.status, "state", api.NODE_STATE_DOWN))
-    agent.receive()
-    assert {row.node_id: (row.ready, row.desired_state) for row in agent.backends.values()} == {
-        "a": (True, api.TASK_STATE_RUNNING),
-        "b": (False, api.TASK_STATE_SHUTDOWN),
-    }
+    for state, node_ids in ((api.NODE_STATE_DOWN, ["a"]), (api.NODE_STATE_READY, ["a", "b"])):
+        routed.change_node("b", lambda node, state=state: setattr(node.status, "state", state))
+        agent.receive()
+        assert sorted(row.node_id for row in agent.backends.values()) == node_ids
     routed.propose(lambda draft: draft.delete(api.TABLE_NODE, "b"))
     agent.receive()
     assert (sorted(agent.nodes), len(agent.backends)) == (["a", "c"], 1)

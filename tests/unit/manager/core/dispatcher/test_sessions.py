@@ -198,8 +198,9 @@ def test_session_info_is_resent_when_it_changes(opened):
     assert opened.later()["info"].heartbeat_period_ns == 7
     opened.create(api.Member(id="1", raft_id=1, node_id="b", address="b:1"))
     assert opened.later()["info"].managers == [api.ManagerAddress(node_id="b", address="b:1")]
-    opened.change(opened.store.node("a"), status={"state": api.NODE_STATE_RESTARTING})
-    assert list(opened.later()) == ["info"]
+    for state in (api.NODE_STATE_RESTARTING, api.NODE_STATE_READY):
+        opened.change(opened.store.node("a"), status={"state": state})
+        assert list(opened.later()) == ["info"]
     opened.change(opened.store.node("a"), description={"hostname": "renamed"})
     opened.change(opened.store.cluster(), secrets={"worker_token": "new"})
     assert opened.later() == {}

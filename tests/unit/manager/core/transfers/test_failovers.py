@@ -10,7 +10,7 @@ from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
 from swarm.manager.core.transfers.steps import assignments_of_node
 from tests.support.cores.data_cluster import add_target, as_job, db
-from tests.support.cores.routed_cluster import PUBLISHED, Agent, create_network
+from tests.support.cores.routed_cluster import Agent
 from tests.support.cores.small_cluster import CPU
 from tests.support.cores.standby_cluster import StandbyCluster, labelled, with_standby
 
@@ -100,28 +100,6 @@ def test_returning_node_cancels_the_failover() -> None:
     cluster.held.clear()
     cluster.lose("a")
     assert cluster.task().node_id == "b"
-
-
-def test_task_has_no_route_while_its_data_fails_over() -> None:
-    cluster, spec = StandbyCluster(), db("g_data:/d")
-    create_network(cluster, "ingress", ingress=True)
-    spec.endpoint.CopyFrom(PUBLISHED)
-    cluster.deploy(spec)
-    cluster.pass_time(1)
-    agent, old_id = Agent(cluster, "m"), cluster.task().id
-
-    def has_route() -> bool:
-        agent.receive()
-        return old_id in agent.backends
-
-    cluster.held.add("take_over")
-    cluster.lose("a")
-    assert not has_route()
-    cluster.cancel(cluster.list_transfers()[0])
-    cluster.release_steps()
-    assert has_route()
-    cluster.transfer("move", replace_silent=True)
-    assert (cluster.task().node_id, has_route()) == ("b", False)
 
 
 def test_cancel_holds_only_for_the_present_outage() -> None:

@@ -284,6 +284,39 @@ def test_udp_flows_are_forgotten_when_the_first_task_comes(node) -> None:
     assert node.of(effects.ForgetConnections) == [effects.ForgetConnections([], [53])]
 
 
+def test_unanswered_clients_leave_a_port_without_tasks(node) -> None:
+    node.manager.services[0].ports[0].protocol = api.PROTOCOL_TCP
+    node.send_complete()
+    node.settle()
+    assert node.of(effects.ForgetConnections) == [effects.ForgetConnections([], [53])]
+    node.done.clear()
+    publish_tasks(node)
+    assert [effect.tcp_ports for effect in node.of(effects.ForgetConnections)] == [(53,)]
+
+
+def test_connections_are_probed_once_after_each_return(node) -> None:
+    def count_probes(state: api.NodeState.ValueType, changed_at_ns: int) -> int:
+        status = api.NodeStatus(state=state, changed_at_ns=changed_at_ns)
+        node.receive(info=api.SessionInfo(node=api.Node(status=status)))
+        node.settle()
+        return node.of(effects.ProbeConnections).count(effects.ProbeConnections([HERE]))
+
+    assert count_probes(api.NODE_STATE_DOWN, 1) == 0
+    assert count_probes(api.NODE_STATE_READY, 2) == 1
+    assert count_probes(api.NODE_STATE_READY, 2) == 1
+    assert count_probes(api.NODE_STATE_READY, 4) == 2
+
+
+def test_preferred_task_gets_the_port_until_it_exits(node) -> None:
+    node.manager.services[0].prefers_same_node = True
+    node.send_complete()
+    node.settle()
+    assert find_balanced(node) == {HERE}
+    node.exit("t1", 1)
+    node.settle()
+    assert find_balanced(node) == {THERE}
+
+
 @pytest.mark.parametrize("manager_up", [True, False])
 @pytest.mark.parametrize("database", ["current", "outdated", "lost"])
 def test_restart_performs_no_step(node, database: str, manager_up: bool) -> None:
