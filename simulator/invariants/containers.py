@@ -40,12 +40,21 @@ class ContainerInvariants:
         for old, new in task_updates(changes):
             if old.status.state != new.status.state >= api.TASK_STATE_RUNNING:
                 container = self._disk_of(new.node_id).by_task.get(new.id)
+                if container is not None and self._is_routed_too_early(new, container):
+                    detail = f"task {short_id(new.id)} of {new.service_name}"
+                    raise Violation("a task with a domain runs only once it listens", detail)
                 if container is not None and not _is_true(new, container):
                     raise Violation(
                         "a task's status is true",
                         f"task {short_id(new.id)} is {state(new.status.state)} ({new.status.err}), "
                         f"but its container is {container.state.name} with {container.exit}",
                     )
+
+    def _is_routed_too_early(self, task: api.Task, container: Container) -> bool:
+        if is_terminal(task) or container.has_accepted or not container.run.networks:
+            return False
+        labels = self._mirror.spec_of(task).annotations.labels
+        return any(key.endswith(".server.port") for key in labels)
 
 
 def _is_true(task: api.Task, container: Container) -> bool:

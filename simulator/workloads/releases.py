@@ -121,8 +121,11 @@ class ReleaseUser(StackUser):
 
     def _add_site(self, web: api.ServiceSpec, failure_rate: float) -> None:
         """Give the service a domain, for which it is its own proxy."""
-        web.annotations.labels["traefik.enable"] = "true"
-        web.annotations.labels[f"traefik.http.routers.{_WEB}-80.rule"] = _SITE_RULE
+        labels, name = web.annotations.labels, f"{_WEB}-80"
+        labels["traefik.enable"] = "true"
+        labels[f"traefik.http.routers.{name}.rule"] = _SITE_RULE
+        labels[f"traefik.http.routers.{name}.service"] = name
+        labels[f"traefik.http.services.{name}.loadbalancer.server.port"] = "80"
         web.endpoint.ports.add(published_port=80, target_port=80)
         if self._site_rng.random() < 2 * failure_rate:
             web.task.container.labels[BROKEN_SITE] = ""

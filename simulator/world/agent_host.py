@@ -371,8 +371,12 @@ class AgentHost(Restartable):
                 self._submit_after(*containers.start(task_id, now_ns))
             case effects.Wait(task_id):
                 containers.wait(task_id, self._submit_soon)
-            case effects.WatchHealth(task_id):
+            case effects.WatchHealth(task_id, extra_checks):
+                if extra_checks:
+                    containers.check_not_initializing(task_id)
                 self._submit_after(*containers.watch_health(task_id, self._submit_soon))
+            case effects.CheckPorts():
+                self._submit_after(0.001, containers.check_ports(effect))
             case effects.Stop(task_id, grace_s, signal):
                 assert self.core is not None, "it asks for this"
                 check_stop(self.core.tasks[task_id], grace_s, signal)

@@ -15,7 +15,7 @@ from simulator.world.agent_checks import check_task_files
 from simulator.world.loop import Loop, Signal
 from simulator.world.volumes import Volume, VolumeStore
 from swarm.model.volumes import is_named_volume
-from swarm.worker.core import events
+from swarm.worker.core import effects, events
 from swarm.worker.core.volumes import check_missing
 from swarm.worker.runtime.driver import (
     ContainerState,
@@ -80,6 +80,7 @@ class Container:
     started: Started | None = None
     first_check_at: float = 0.0
     is_healthy: bool = True
+    has_accepted: bool = False
 
     @property
     def health(self) -> Health:
@@ -245,6 +246,23 @@ class Containers:
         self._watching[task_id] = tell
         delay = max(0.001, container.first_check_at - self.loop.now)
         return delay, events.HealthReported(task_id, container.health)
+
+    def check_not_initializing(self, task_id: str) -> None:
+        """Raise Violation if a starting container is the first to write to one of its volumes."""
+        if not self.is_running(task_id) or self.loop.now >= self.by_task[task_id].first_check_at:
+            return
+        for volume in self.written_by(task_id):
+            if all(task_id in row for row in volume.rows):
+                detail = f"task {task_id} on {self.name}, volume {volume.name}"
+                raise Violation("a task on an empty volume gets no extra checks", detail)
+
+    def check_ports(self, effect: effects.CheckPorts) -> events.PortsChecked:
+        """Accept connections from the time at which the first health check would pass."""
+        task_id = effect.task_id
+        if not self.is_running(task_id) or self.loop.now < self.by_task[task_id].first_check_at:
+            return events.PortsChecked(task_id)
+        self.by_task[task_id].has_accepted = True
+        return events.PortsChecked(task_id, effect.ports)
 
     def find_advisory(self) -> dict[str, Container]:
         """Return the running containers whose health is advisory, by their task's id."""

@@ -46,6 +46,7 @@ from swarm.worker.runtime.mounts import (
     local_folders,
 )
 from swarm.worker.session import ManagerStreams, OpenChannel
+from swarm.worker.task_connection import check_ports
 from swarm.worker.vitals import Vitals
 from swarm.worker.volumes.steps import Steps
 
@@ -254,7 +255,9 @@ class Agent:
             case effects.Wait(task_id):
                 self._spawn("wait", task_id, self._wait_task(task_id))
             case effects.WatchHealth(task_id):
-                self._spawn("health", task_id, self._watch_health(task_id))
+                self._spawn("health", task_id, self._watch_health(effect))
+            case effects.CheckPorts(task_id):
+                self._spawn("ports", task_id, self._check_ports(effect))
             case effects.Stop(task_id, grace_s, signal):
                 self._notify(Stopping(task_id, grace_s))
                 self._spawn("stop", task_id, self._stop_task(task_id, signal, grace_s))
@@ -390,9 +393,13 @@ class Agent:
         else:
             self.deliver(events.Exited(task_id, end))
 
-    async def _watch_health(self, task_id: str) -> None:
+    async def _check_ports(self, effect: effects.CheckPorts) -> None:
+        self.deliver(await check_ports(effect))
+
+    async def _watch_health(self, effect: effects.WatchHealth) -> None:
+        task_id = effect.task_id
         try:
-            async for health in self._runtime.health(task_id):
+            async for health in self._runtime.health(task_id, extra_checks=effect.extra_checks):
                 self.deliver(events.HealthReported(task_id, health))
         except Exception as error:
             self.deliver(events.HealthFailed(task_id, error_text(error)))

@@ -1,4 +1,4 @@
-"""A TCP connection to a port inside a task, for `swarmctl port-forward`."""
+"""TCP connections to a port inside a task, for `swarmctl port-forward` and for a domain's port."""
 
 from __future__ import annotations
 
@@ -9,10 +9,14 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from swarm.host.sockets.relay import connect_socket, reset
+from swarm.worker.core import effects, events
+from swarm.worker.core.network.facts import DOCKER_DNS_ADDRESS
 from swarm.worker.network.kernel.namespace import Namespace
+from swarm.worker.network.kernel.open_requests import list_listeners
 from swarm.worker.runtime.driver import LOOPBACK, Endpoint, LogLine, Port, RuntimeFailed, Started
 
 _CONNECT_TIMEOUT_S = 10.0  # Inside a task, only a full backlog makes a connection wait.
+_CHECK_TIMEOUT_S = 1.0  # The check is repeated anyway.
 _READ_BYTES = 256 << 10
 
 
@@ -42,6 +46,21 @@ async def connect_to_task(task: Started, port: int) -> TaskConnection:
         except OSError:
             continue
     raise RuntimeFailed(f"Nothing listens on port {port} in the task.")
+
+
+async def check_ports(effect: effects.CheckPorts) -> events.PortsChecked:
+    """Find out which of the ports accept a connection. If one doesn't, list the task's servers."""
+    accepting: list[int] = []
+    for port in effect.ports:
+        with suppress(OSError, OverflowError):  # A label can name a port above 65535.
+            sock = _create_socket(f"/proc/{effect.pid}/ns/net", effect.address)
+            (await connect_socket(sock, effect.address, port, _CHECK_TIMEOUT_S)).close()
+            accepting.append(port)
+    if len(accepting) == len(effect.ports):
+        return events.PortsChecked(effect.task_id, accepting)
+    found = await asyncio.to_thread(list_listeners, effect.pid)
+    listening = [(host, port) for host, port in found if host != DOCKER_DNS_ADDRESS]
+    return events.PortsChecked(effect.task_id, accepting, listening)
 
 
 def _create_socket(netns: str, host: str) -> socket.socket:

@@ -23,6 +23,7 @@ from swarm import api
 from swarm.host.priority import choose_oom_score
 from swarm.model.containers.devices import parse_device, parse_gpus
 from swarm.model.containers.security_options import parse_security_options
+from swarm.worker.core.effects import CheckPorts
 from swarm.worker.core.run import NodeFacts, task_labels, task_run
 from swarm.worker.logs import send_logs
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
@@ -50,6 +51,7 @@ from swarm.worker.runtime.mounts import is_on_local_disk
 from swarm.worker.runtime.oci import devices
 from swarm.worker.runtime.oci.cgroup import DEPLOYERS_GROUP, default_pids_limit
 from swarm.worker.runtime.oci.runtime import OciRuntime
+from swarm.worker.task_connection import check_ports
 from tests.support.agent.runtimes import fetch, first_line, make_run
 from tests.support.images.database import DATABASE, write_database_image
 from tests.support.needs import OCI, require
@@ -782,6 +784,30 @@ async def test_health(runtime: Runtime):
     await runtime.prepare(sh("t2", "sleep 600"))
     await runtime.start("t2")
     assert [health.status async for health in runtime.health("t2")] == [HealthStatus.NONE]
+
+
+async def test_extra_checks_end_the_start_early(runtime: Runtime):
+    """Only the third check passes. The regular one then counts, in spite of the start period."""
+    script = 'echo >>/checks; test "$(wc -l </checks)" = 3'
+    check = api.HealthCheck(
+        test=("CMD-SHELL", script), interval_ns=4 * 10**9, start_period_ns=3600 * 10**9, retries=1
+    )
+    await runtime.prepare(sh("t1", "sleep 600", health_check=check))
+    await runtime.start("t1")
+    async with contextlib.aclosing(runtime.health("t1", extra_checks=True)) as changes:  # type: ignore[type-var]
+        seen = [(await anext(changes)).status for _ in range(3)]
+    assert seen == [HealthStatus.STARTING, HealthStatus.HEALTHY, HealthStatus.UNHEALTHY]
+
+
+async def test_port_check_tells_where_a_task_listens(runtime: Runtime):
+    script = "httpd -p 127.0.0.1:8000; httpd -p 9000; echo; sleep 600"
+    await runtime.prepare(sh("t1", script))
+    started = await runtime.start("t1")
+    await first_line(runtime, "t1")
+    found = await check_ports(CheckPorts("t1", started.pid, "127.0.0.2", (8000, 9000, 70000)))
+    assert found.accepting == [9000]
+    assert ("127.0.0.1", 8000) in found.listening
+    assert sorted(port for _, port in found.listening) == [8000, 9000]
 
 
 async def test_restarted_driver_reports_the_same_stats(runtime: Runtime, node: Node):

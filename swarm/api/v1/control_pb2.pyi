@@ -160,6 +160,7 @@ class ServiceView(_message.Message):
     PORT_FAULTS_FIELD_NUMBER: _builtins.int
     NO_NETWORK_FIELD_NUMBER: _builtins.int
     CONSTRAINTS_UNMET_FIELD_NUMBER: _builtins.int
+    RUNS_ONLY_OLD_FIELD_NUMBER: _builtins.int
     running_tasks: _builtins.int
     """Tasks on nodes that are down don't count."""
     desired_tasks: _builtins.int
@@ -176,6 +177,8 @@ class ServiceView(_message.Message):
     """Explains why no node can give the tasks a network."""
     constraints_unmet: _builtins.bool
     """True if `no_node` is set and no node meets the service's constraints."""
+    runs_only_old: _builtins.bool
+    """True during an update of a service behind Traefik, until a task with the new spec runs."""
     @_builtins.property
     def service(self) -> _service_pb2.Service: ...
     @_builtins.property
@@ -212,10 +215,11 @@ class ServiceView(_message.Message):
         port_faults: _abc.Iterable[_builtins.str] | None = ...,
         no_network: _builtins.str = ...,
         constraints_unmet: _builtins.bool = ...,
+        runs_only_old: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["previous_spec", b"previous_spec", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed_tasks", b"completed_tasks", "constraints_unmet", b"constraints_unmet", "desired_tasks", b"desired_tasks", "no_network", b"no_network", "no_node", b"no_node", "port_faults", b"port_faults", "previous_spec", b"previous_spec", "running_tasks", b"running_tasks", "service", b"service", "spec", b"spec", "spec_created_at_ns", b"spec_created_at_ns", "unmet_dependencies", b"unmet_dependencies", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed_tasks", b"completed_tasks", "constraints_unmet", b"constraints_unmet", "desired_tasks", b"desired_tasks", "no_network", b"no_network", "no_node", b"no_node", "port_faults", b"port_faults", "previous_spec", b"previous_spec", "running_tasks", b"running_tasks", "runs_only_old", b"runs_only_old", "service", b"service", "spec", b"spec", "spec_created_at_ns", b"spec_created_at_ns", "unmet_dependencies", b"unmet_dependencies", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -79,6 +79,8 @@ class _TaskCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_TaskCause.V
     TASK_CAUSE_UNHEALTHY: _TaskCause.ValueType  # 4
     """The agent stopped the container, because it failed its health check."""
     TASK_CAUSE_OUT_OF_MEMORY: _TaskCause.ValueType  # 5
+    TASK_CAUSE_WRONG_PORT: _TaskCause.ValueType  # 6
+    """The agent stopped the container, because its program didn't listen on the port of a domain."""
 
 class TaskCause(_TaskCause, metaclass=_TaskCauseEnumTypeWrapper):
     """Says why a task has failed or was rejected. Programs read this, and people read `TaskStatus.err`."""
@@ -93,6 +95,8 @@ TASK_CAUSE_START: TaskCause.ValueType  # 3
 TASK_CAUSE_UNHEALTHY: TaskCause.ValueType  # 4
 """The agent stopped the container, because it failed its health check."""
 TASK_CAUSE_OUT_OF_MEMORY: TaskCause.ValueType  # 5
+TASK_CAUSE_WRONG_PORT: TaskCause.ValueType  # 6
+"""The agent stopped the container, because its program didn't listen on the port of a domain."""
 Global___TaskCause: _TypeAlias = TaskCause  # noqa: Y015
 
 @_typing.final

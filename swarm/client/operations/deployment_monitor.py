@@ -250,7 +250,10 @@ class DeploymentMonitor:
             self._counted_ids.add(task.id)
             if progress.converged or is_updating or (is_early and task.running_at_ns):
                 continue
-            if not self._has_failed_too_often(state, task):
+            # A task has waited for minutes before it reports a wrong port.
+            if task.status.cause != api.TASK_CAUSE_WRONG_PORT and not self._has_failed_too_often(
+                state, task
+            ):
                 continue
             is_rejected = task.status.state == api.TASK_STATE_REJECTED
             problem = "can't start" if is_rejected else "keeps failing"

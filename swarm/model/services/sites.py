@@ -8,7 +8,7 @@ from swarm.model.units import NS_PER_SECOND, join_names
 
 # An application may answer with errors until its database accepts clients.
 _ERRORS_TOLERATED_NS = 15 * NS_PER_SECOND
-# A program without a health check counts as running long before it listens.
+# Behind a user's own labels, a program without a health check runs long before it listens.
 SILENCE_TOLERATED_NS = 60 * NS_PER_SECOND
 _FIRST_SERVER_ERROR = 500
 # A proxy answers with one of these if it can't reach the application.

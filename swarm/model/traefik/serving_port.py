@@ -1,4 +1,4 @@
-"""Keep a domain on the port of the old version while a service's update waits."""
+"""Keep a domain on the port of the old version until a task of the new version runs."""
 
 from swarm import api
 from swarm.model.services.updates import is_paused, writes_data
@@ -7,14 +7,14 @@ _PORT_SUFFIX = ".loadbalancer.server.port"
 
 
 def keep_serving_port(view: api.ServiceView) -> None:
-    """Put the old port into the labels of a view, if its waiting update replaces that one port.
+    """Put the old port into the labels of a view, if its unfinished update replaces that one port.
 
     The other labels stay new, because another stack may have taken an old domain since.
     """
     service, labels = view.service, view.spec.annotations.labels
     # After a pause, a replica with data keeps the new version.
     runs_old = service.held or (is_paused(service) and not writes_data(view.spec))
-    if not (service.stable_revision and runs_old):
+    if not (service.stable_revision and (runs_old or view.runs_only_old)):
         return
     old, new = (set(_find_ports(spec).values()) for spec in (view.previous_spec, view.spec))
     if len(old - new) == len(new - old) == 1:

@@ -13,6 +13,7 @@ from swarm import api
 from swarm.model.networks.networks import PREDEFINED
 from swarm.model.networks.ports import parse_port_range, uses_traefik
 from swarm.model.services.modes import is_job
+from swarm.model.services.settings import NO_SITE_CHECK, SITE_CHECK
 from swarm.model.traefik.domains import PUBLIC_NETWORK, is_domain, to_traefik_name
 
 # A rule with this many of the longest names is still short enough for the certificate service.
@@ -63,6 +64,23 @@ def read_domains(spec: api.ServiceSpec) -> dict[str, int]:
         if (found := re.fullmatch(name + r"-([1-9][0-9]{0,4})\.rule", key))
         for domain in filter(is_domain, _HOST.findall(rule))
     }
+
+
+def list_awaited_ports(spec: api.ServiceSpec) -> tuple[int, ...]:
+    """Return the domains' ports, on which a new task must accept connections before it runs.
+
+    A port is left out if the user's own labels send its requests elsewhere.
+    """
+    labels = _lower_labels(spec)
+    if not uses_traefik(labels) or labels.get(SITE_CHECK.label) == NO_SITE_CHECK:
+        return ()
+    name_by_port = {port: _name_route(spec, port).lower() for port in read_domains(spec).values()}
+    return tuple(
+        port
+        for port, name in sorted(name_by_port.items())[:DOMAINS_PER_SERVICE_MAX]
+        if labels.get(f"{_ROUTERS}{name}.service") == name
+        and labels.get(f"{_SERVICES}{name}.loadbalancer.server.port") == str(port)
+    )
 
 
 def list_certified(spec: api.ServiceSpec) -> list[str]:

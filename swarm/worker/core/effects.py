@@ -145,6 +145,17 @@ class WatchHealth:
     """Report a task's current health and every later change as HealthReported events."""
 
     task_id: str
+    extra_checks: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class CheckPorts:
+    """Connect to TCP ports at one of a task's addresses. The result is PortsChecked."""
+
+    task_id: str
+    pid: int
+    address: str
+    ports: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -452,7 +463,15 @@ DataEffect = (
 )
 
 TaskEffect = (
-    Prepare | CancelPrepare | FindOutsideWriters | Start | Wait | WatchHealth | Stop | Remove
+    Prepare
+    | CancelPrepare
+    | FindOutsideWriters
+    | Start
+    | Wait
+    | WatchHealth
+    | CheckPorts
+    | Stop
+    | Remove
 )
 
 RouterEffect = (

@@ -360,6 +360,15 @@ class HealthReported:
 
 
 @dataclass(frozen=True, slots=True)
+class PortsChecked:
+    """`listening` has the address and the port of each TCP server in the task."""
+
+    task_id: str
+    accepting: Sequence[int] = ()
+    listening: Sequence[tuple[str, int]] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class HealthFailed:
     """The agent failed to monitor a task's health, which is now unknown."""
 
@@ -488,6 +497,7 @@ TaskEvent = (
     | WaitFailed
     | HealthReported
     | HealthFailed
+    | PortsChecked
     | Stopped
     | StopFailed
     | Removed

@@ -18,6 +18,7 @@ from swarm import api
 from swarm.model.cluster.scale import Scale
 from swarm.model.nodes.conditions import SHUT_DOWN
 from swarm.model.time.timers import Wakeups
+from swarm.model.traefik.short_form import list_awaited_ports
 from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.concurrency_limit import ConcurrencyLimit
 from swarm.worker.core.conditions import Conditions
@@ -28,6 +29,7 @@ from swarm.worker.core.leases import LEASE, PAIR, Leases
 from swarm.worker.core.network import stored
 from swarm.worker.core.network.state_machine import NetworkCore
 from swarm.worker.core.outbox import Outbox
+from swarm.worker.core.readiness import gets_extra_checks
 from swarm.worker.core.retries import Retries
 from swarm.worker.core.run import NodeFacts
 from swarm.worker.core.secrets_configs import Dependencies
@@ -506,6 +508,9 @@ class AgentCore:
             self._network.track_task(machine, now)
             self._match_container(task.id, now, now_ns)
             return
+        if task.revision != machine.task.revision and (spec := self._spec_of(task)):
+            # A task keeps running if a domain is added or removed, and gets the new revision.
+            machine.port_wait.ports = list_awaited_ports(spec)
         if complete and task.status == machine.status:
             self._session.forget_status(task.id)
         elif complete and task.status.state <= machine.status.state:
@@ -609,6 +614,10 @@ class AgentCore:
                 self._network.drain_task(machine.task, timeout_s)
             case task_messages.ForgetTask():
                 self._forget_task(machine.id)
+            case effects.WatchHealth(task_id) if machine.spec is not None:
+                on_node = ((m.task, m.spec) for m in self._tasks.values() if m.spec is not None)
+                extra_checks = gets_extra_checks(machine.task, machine.spec, on_node)
+                self._out.append(effects.WatchHealth(task_id, extra_checks))
             case _:
                 self._out.append(output)
 

@@ -35,6 +35,7 @@ from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.draining import BackendState
 from swarm.worker.core.network.facts import strip_prefix
 from swarm.worker.core.outside_writers import exclusive_data, why_waiting
+from swarm.worker.core.readiness import PortWait
 from swarm.worker.core.retries import Retries
 from swarm.worker.core.run import (
     NodeFacts,
@@ -145,6 +146,7 @@ class TaskStateMachine:
         self._networks: tuple[TaskNetwork, ...] | None = None if node.has_router else ()
         self._started: Started | None = None
         self._health: HealthStatus | None = None
+        self.port_wait = PortWait(task, spec)
         # The failure to report if the agent itself decides to stop the task.
         self._fault: Failure | None = None
         # Says how the task's machine has ended it. Its exit code then means nothing.
@@ -239,6 +241,7 @@ class TaskStateMachine:
 
     def next_wakeup(self) -> float | None:
         times = (self._retries.next_wakeup(), self._backend.next_wakeup(), self.routed_at)
+        times += (self.port_wait.next_check_at,)
         return min((at for at in times if at is not None), default=None)
 
     def handle(
@@ -271,6 +274,7 @@ class TaskStateMachine:
                 self._on_saved(now_ns)
             case task_messages.Due():
                 self._retries.end_pauses(now)
+                self.port_wait.end_pause(now)
             case events.Prepared():
                 self._on_prepared(event, now_ns)
             case events.PathsDeclared(paths=paths):
@@ -293,6 +297,8 @@ class TaskStateMachine:
             case events.HealthFailed():
                 self._watches_health = False
                 self._retries.note_failure("health", now)
+            case events.PortsChecked():
+                self._ports_checked(event, now)
             case events.Stopped():
                 self._on_stopped(now_ns)
             case events.StopFailed():
@@ -550,6 +556,14 @@ class TaskStateMachine:
             # this status as newer than the previous one.
             self._put_status(self._next_status(self.status.state, self.status.timestamp_ns + 1))
 
+    def _ports_checked(self, found: events.PortsChecked, now: float) -> None:
+        if self._is_ending or self.status.state != api.TASK_STATE_STARTING:
+            return
+        if self.port_wait.record_check(found, now):
+            self._fault = Failure(f"task: {self.port_wait.obstacle}", api.TASK_CAUSE_WRONG_PORT)
+        elif self.port_wait.obstacle:
+            self._report_wait(self.port_wait.obstacle)
+
     def _ports_opened(self, endpoints: Sequence[api.PortEndpoint]) -> None:
         if not self._backend.on_opened(endpoints):
             return
@@ -661,7 +675,11 @@ class TaskStateMachine:
             self._watches_health = True
             self._out.append(effects.WatchHealth(self.id))
         is_fit = self._health is not None if self._health_is_advisory else self._health in _HEALTHY
-        if is_fit and not self._backend.is_opening:
+        if not is_fit or self.status.state == api.TASK_STATE_RUNNING:
+            return
+        if not self.port_wait.is_over(self._networks):
+            self._out += self.port_wait.begin_check(self._started, self._networks, now)
+        elif not self._backend.is_opening:
             self._set_state(api.TASK_STATE_RUNNING, "started", now_ns)
 
     def _task_ports(self) -> list[effects.TaskPort]:

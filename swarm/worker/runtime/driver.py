@@ -655,11 +655,13 @@ class Runtime(Protocol):
         """
         ...
 
-    def health(self, task_id: str) -> AsyncIterator[Health]:
+    def health(self, task_id: str, *, extra_checks: bool = False) -> AsyncIterator[Health]:
         """Yield the task's current health, then every change until the task exits.
 
         A task without a health check yields only NONE. The process and oci drivers run the checks
         only while this iterator is consumed. A pause never makes a task unhealthy.
+        With `extra_checks`, a starting task is also checked between its intervals
+        (`healthcheck.extra_pause_ns`). Such a check can make it healthy, but never unhealthy.
         """
         ...
 

@@ -146,7 +146,7 @@ def test_failed_migration_is_one_problem(shop, look):
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        ({"port": 8001}, "answers 502"),
+        ({"port": 8001}, "port is 8001, but the program listens on 8000"),
         ({"labels": ["traefik.http.routers.shop_web-8000.entrypoints=websecure"]}, "has no route"),
     ],
 )

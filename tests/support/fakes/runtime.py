@@ -162,7 +162,7 @@ class FakeRuntime(Runtime):
             for task_id, task in self.tasks.items()
         ]
 
-    async def health(self, task_id: str) -> AsyncIterator[Health]:
+    async def health(self, task_id: str, *, extra_checks: bool = False) -> AsyncIterator[Health]:
         task = self._get_task(task_id)
         if not task.run.container.HasField("health_check"):
             yield Health(HealthStatus.NONE)

@@ -23,6 +23,7 @@ _USERS = {
     "etc/group": "root:x:0:\npostgres:x:999:\nnogroup:x:65534:\n",
 }
 # Like the official image, this creates a user and a database at the first start, and runs scripts.
+# During a shell script, a temporary server answers on the Unix socket only.
 _POSTGRES_ENTRYPOINT = """#!/bin/sh -e
 if [ ! -s "$PGDATA/PG_VERSION" ]; then
     chown postgres "$PGDATA"
@@ -30,6 +31,15 @@ if [ ! -s "$PGDATA/PG_VERSION" ]; then
     echo "CREATE DATABASE $POSTGRES_USER" | su postgres -c "$BIN/postgres --single -F postgres"
     for script in /docker-entrypoint-initdb.d/*.sql; do
         [ ! -e "$script" ] || su postgres -c "$BIN/postgres --single -F $POSTGRES_USER <$script"
+    done
+    for script in /docker-entrypoint-initdb.d/*.sh; do
+        [ -e "$script" ] || continue
+        su postgres -c "exec $BIN/postgres -c listen_addresses= -k /tmp" &
+        until pg_isready -q -h /tmp; do sleep 0.1; done
+        sh "$script"
+        read -r server <"$PGDATA/postmaster.pid"
+        kill -INT "$server"
+        wait
     done
     echo "host all all all scram-sha-256" >>"$PGDATA/pg_hba.conf"
 fi

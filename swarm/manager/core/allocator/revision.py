@@ -26,6 +26,7 @@ from swarm.model.services.settings import (
 )
 from swarm.model.services.tasks import is_desired_running
 from swarm.model.services.updates import has_canary, is_frozen, is_paused
+from swarm.model.traefik.short_form import list_awaited_ports
 
 
 def next_revision(
@@ -170,7 +171,7 @@ def _newest_like(view: View, service_id: str, revision: int) -> int:
     specs = {
         number: view.spec(service_id, number) for number in view.revisions_of_service(service_id)
     }
-    return max(n for n, spec in specs.items() if wanted and spec and _run_the_same(wanted, spec))
+    return max(n for n, spec in specs.items() if wanted and spec and _start_the_same(wanted, spec))
 
 
 def _keep_scaled_count(
@@ -281,7 +282,7 @@ def task_revision(view: View, service_id: str, spec: api.ServiceSpec) -> int:
         if number in going:
             continue
         earlier = view.spec(service_id, number)
-        if earlier is not None and _run_the_same(earlier, spec):
+        if earlier is not None and _start_the_same(earlier, spec):
             return number
     return 0
 
@@ -302,6 +303,11 @@ def _without_rules(spec: api.ServiceSpec) -> api.ServiceSpec:
     return copy
 
 
+def _start_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
+    """Return True if two specs produce the same tasks, and these wait for the same ports."""
+    return _run_the_same(one, other) and list_awaited_ports(one) == list_awaited_ports(other)
+
+
 def _run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
     """Return True if two specs produce the same tasks.
 
@@ -314,7 +320,14 @@ def _run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
         one.task == ordered.task
         and one.endpoint.mode == other.endpoint.mode
         and _task_ports(one) == _task_ports(other)
+        and not _replaces_domain_port(one, other)
     )
+
+
+def _replaces_domain_port(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
+    """Return True if new tasks must prove a port before visitors lose the one that works."""
+    first, second = set(list_awaited_ports(one)), set(list_awaited_ports(other))
+    return bool(first - second and second - first)
 
 
 def _task_ports(spec: api.ServiceSpec) -> list[tuple[int, int, int, int, str]]:

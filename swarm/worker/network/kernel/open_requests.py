@@ -1,4 +1,4 @@
-"""Detect whether a task is still processing requests from its clients.
+"""Detect where a task listens, and whether it is still processing requests from its clients.
 
 Packet counters miss slow requests, which cause no traffic while they are processed. Instead, a TCP
 connection counts as busy if the client was the last to send data.
@@ -24,8 +24,8 @@ _INET_DIAG_INFO = 2
 _ESTABLISHED, _CLOSE_WAIT, _LISTEN = 1, 8, 10
 
 _REQUEST = struct.Struct("=BBBxI48x")  # The layout of the kernel's `struct inet_diag_req_v2`.
-# Unpacks a socket's local port and send queue size.
-_SOCKET = struct.Struct("=4x2s54xI8x")
+# Unpacks a socket's family, local port, local address and send queue size.
+_SOCKET = struct.Struct("=B3x2s2x16s36xI8x")
 _TCP_INFO = struct.Struct("=44xI4xII68xQ")  # Unpacks idle times and bytes received from `tcp_info`.
 
 # When we can't tell whether a client is waiting for a response, treat the connection as busy for
@@ -33,15 +33,23 @@ _TCP_INFO = struct.Struct("=44xI4xII68xQ")  # Unpacks idle times and bytes recei
 _BENEFIT_OF_DOUBT_MS = 5000
 # A task can open millions of sockets. If it has more than these, it counts as busy.
 SOCKETS_MAX = 50_000
+_LISTENERS_MAX = 100  # These are only named in an error.
 
 
 class _Socket(NamedTuple):
+    family: int
     local_port: bytes
+    local_address: bytes
     undelivered_bytes: int
     ms_since_sent: int
     ms_since_received: int
     ms_since_acknowledged: int
     received_bytes: int
+
+    @property
+    def endpoint(self) -> tuple[str, int]:
+        packed = self.local_address[:4] if self.family == socket.AF_INET else self.local_address
+        return socket.inet_ntop(self.family, packed), int.from_bytes(self.local_port)
 
     @property
     def owes_answer(self) -> bool:
@@ -67,6 +75,15 @@ def has_open_requests(pid: int) -> bool:
             )
     except OSError:
         return False  # The process has ended.
+
+
+def list_listeners(pid: int) -> list[tuple[str, int]]:
+    """Return the address and the port of the TCP servers in the process's network namespace."""
+    try:
+        with closing(Namespace(Path(f"/proc/{pid}/ns/net"))) as namespace, namespace.entered():
+            return [each.endpoint for each in islice(_list_sockets(_LISTEN), _LISTENERS_MAX)]
+    except OSError:
+        return []  # The process has ended.
 
 
 def _list_sockets(*states: int) -> Iterator[_Socket]:

@@ -7,8 +7,9 @@ import json
 import math
 import os
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from contextlib import AsyncExitStack, aclosing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Self, cast
 from weakref import WeakValueDictionary
@@ -19,6 +20,7 @@ from aiodocker.containers import DockerContainer
 from aiodocker.execs import Exec
 
 from swarm import api
+from swarm.host.background import stream_until
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.model.docker.versions import PLATFORM_NAME
 from swarm.model.images.reference import is_demo
@@ -38,6 +40,7 @@ from swarm.worker.runtime.docker.errors import (
     is_name_conflict,
     raise_for_status,
 )
+from swarm.worker.runtime.docker.extra_checks import wait_for_passed_check
 from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.docker.logs import EngineLog
 from swarm.worker.runtime.docker.networks import DockerNetworks
@@ -520,11 +523,33 @@ class DockerRuntime(driver.Runtime):
             raise PauseFailed("swarmd can pause tasks only if it reaches Docker by a Unix socket.")
         return path
 
-    async def health(self, task_id: str) -> AsyncIterator[driver.Health]:
-        container = await self._get_container(task_id)
+    async def health(
+        self, task_id: str, *, extra_checks: bool = False
+    ) -> AsyncIterator[driver.Health]:
+        container, passed_at_ns = await self._get_container(task_id), 0
+
+        async def pass_extra_check() -> None:
+            nonlocal passed_at_ns
+            passed_at_ns = await wait_for_passed_check(container, partial(self.exec, task_id))
+
+        if extra_checks:
+            reports = stream_until(pass_extra_check, self._watch_health(task_id, container))
+            async with aclosing(reports):
+                async for health in reports:
+                    yield health
+            if not passed_at_ns:
+                return
+        async with aclosing(self._watch_health(task_id, container, passed_at_ns)) as reports:
+            async for health in reports:
+                yield health
+
+    async def _watch_health(
+        self, task_id: str, container: DockerContainer, passed_at_ns: int = 0
+    ) -> AsyncGenerator[driver.Health]:
+        """Yield the results of Docker's own checks. `passed_at_ns` is that of an extra check."""
         last: driver.HealthStatus | None = None
         events = ["health_status", "die", "destroy", "unpause"]
-        if self._counts_checks:
+        if self._counts_checks or passed_at_ns:
             # Docker sends `health_status` only after a change, but `exec_die` after every check.
             events.append("exec_die")
         filters = {"container": [container.id], "event": events}
@@ -539,6 +564,8 @@ class DockerRuntime(driver.Runtime):
                         health = state.parse_health(found)
                         if is_stale := state.is_unhealthy_from_pause(found, last):
                             health = driver.Health(last or state.health_before_pause(found))
+                        if passed_at_ns and health.status is driver.HealthStatus.STARTING:
+                            health = state.health_after_extra_check(found, passed_at_ns)
                         if health.status is not last:
                             last = health.status
                             yield health

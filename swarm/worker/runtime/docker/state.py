@@ -110,6 +110,17 @@ def is_unhealthy_from_pause(shown: dict[str, Any], previous: HealthStatus | None
     return previous is HealthStatus.STARTING and age_ns < check.get("StartPeriod", 0)
 
 
+def health_after_extra_check(shown: dict[str, Any], passed_at_ns: int) -> Health:
+    """Return the health of a container that has passed an extra check, unknown to Docker.
+
+    That success has ended the start period, so later failures count although Docker ignores them.
+    """
+    check: dict[str, Any] = shown["Config"].get("Healthcheck") or {}
+    failures = sum(unix_ns(start) > passed_at_ns for start in parse_check_results(shown))
+    is_unhealthy = failures >= (check.get("Retries") or DEFAULT_RETRIES)
+    return Health(HealthStatus.UNHEALTHY if is_unhealthy else HealthStatus.HEALTHY, failures)
+
+
 def health_before_pause(shown: dict[str, Any]) -> HealthStatus:
     has_passed = 0 in parse_check_results(shown).values()
     return HealthStatus.HEALTHY if has_passed else HealthStatus.STARTING

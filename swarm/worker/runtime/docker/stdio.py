@@ -17,6 +17,8 @@ from swarm.worker.runtime.driver import LogLine
 STDERR = 2
 # When closing, wait at most this long to flush stdin, because the task may never read it.
 _FLUSH_TIMEOUT_S = 1.0
+_EXIT_POLL_S = 0.1
+_NOT_STARTED = 126  # A shell has this exit code if it can't run a command.
 # swarmctl handles detach keys itself, so give Docker a key sequence that nobody will type.
 _NO_DETACH_KEYS = "ctrl-^,ctrl-_,ctrl-],ctrl-^,ctrl-_,ctrl-]"
 
@@ -73,8 +75,11 @@ class DockerExec(_Connection):
 
     async def wait(self) -> int:
         async with engine_errors("ask for the exit code"):
-            found = await self._command.inspect()
-        return int(found.get("ExitCode") or 0)
+            # The output also ends if Docker drops the connection.
+            while (found := await self._command.inspect()).get("Running"):  # noqa: ASYNC110
+                await asyncio.sleep(_EXIT_POLL_S)
+        exit_code = found.get("ExitCode")
+        return _NOT_STARTED if exit_code is None else int(exit_code)
 
 
 class DockerAttachment(_Connection):

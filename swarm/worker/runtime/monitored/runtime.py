@@ -237,7 +237,7 @@ class MonitoredRuntime(Runtime):
             )
         return found
 
-    async def health(self, task_id: str) -> AsyncIterator[Health]:
+    async def health(self, task_id: str, *, extra_checks: bool = False) -> AsyncIterator[Health]:
         started = self.task_dir(task_id).read_started()
         run = self.task_dir(task_id).read_run()
         if started is None or run is None:
@@ -255,6 +255,7 @@ class MonitoredRuntime(Runtime):
             lambda: self.wait(task_id),
             shell,
             lambda: self.pauses.count_pauses(task_id),
+            extra_checks=extra_checks,
         ):
             yield health
 

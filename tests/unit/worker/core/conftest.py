@@ -70,6 +70,7 @@ class FakeNode:
         self.boot = "first"
         self.engine: api.EngineDescription | None = None
         self.health: dict[str, HealthStatus] = {}
+        self.listening: list[tuple[str, int]] = []
         self.prepare_fails: dict[str, tuple[str, bool]] = {}
         self.start_fails: dict[str, tuple[object, ...]] = {}
         self.held: set[type] = set()
@@ -262,6 +263,10 @@ class FakeNode:
         self.watched.add(effect.task_id)
         status = self.health.get(effect.task_id, HealthStatus.NONE)
         return events.HealthReported(effect.task_id, Health(status))
+
+    def _do_CheckPorts(self, effect: effects.CheckPorts) -> events.Event:
+        accepting = [port for host, port in self.listening if host in ("0.0.0.0", effect.address)]
+        return events.PortsChecked(effect.task_id, accepting, list(self.listening))
 
     def _do_Stop(self, effect: effects.Stop) -> events.Event:
         self.exit(effect.task_id, 143)

@@ -9,6 +9,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.model.messages import copy_with
 from swarm.model.services.modes import with_replicas
 from swarm.model.traefik.serving_port import keep_serving_port
+from swarm.model.traefik.short_form import add_domains, list_awaited_ports
 from tests.support.cores.releases import CanaryCluster, spec, web, with_migration
 
 HOST = api.PUBLISH_MODE_HOST
@@ -67,6 +68,36 @@ def test_proxy_gets_the_port_of_the_version_that_runs(shop, image, job_image, po
         shop.deploy(*specs)
     keep_serving_port(view := service_view(shop.row(), shop.store))
     assert view.spec.annotations.labels[label.format(8000)] == port
+
+
+def with_domains(*ports: int) -> api.ServiceSpec:
+    made = spec("web", update={"order": api.UPDATE_ORDER_START_FIRST})
+    add_domains(made, {f"p{port}.example.com": port for port in ports})
+    made.task.ClearField("networks")  # This cluster has no proxy.
+    return made
+
+
+def test_replaced_domain_port_waits_for_a_new_task(shop):
+    def proxy_ports() -> set[str]:
+        keep_serving_port(view := service_view(shop.row(), shop.store))
+        return {v for key, v in view.spec.annotations.labels.items() if key.endswith(".port")}
+
+    shop.deploy(with_domains(80))
+    (old,) = shop.running(shop.row().id)
+    shop.stuck_images.add("v1")
+    shop.deploy(with_domains(81))
+    assert (shop.running(shop.row().id), proxy_ports()) == ([old], {"80"})
+    shop.stuck_images.clear()
+    shop.deploy(with_domains(81))
+    assert (len(shop.started), proxy_ports()) == (2, {"81"})
+
+
+def test_added_or_removed_domain_restarts_no_task(shop):
+    for ports in ((), (80,), (80, 81), (81,), ()):
+        shop.deploy(with_domains(*ports))
+        (task,) = shop.running(shop.row().id)
+        assert list_awaited_ports(shop.store.spec(task.service_id, task.revision)) == ports
+    assert len(shop.started) == 1
 
 
 def test_old_port_that_another_service_takes_is_given_up(shop):

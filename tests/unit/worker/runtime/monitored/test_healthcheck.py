@@ -141,3 +141,64 @@ async def test_adopted_task_is_checked_immediately():
         seen = [(await anext(watching)).status for _ in range(2)]
     assert seen == [HealthStatus.STARTING, HealthStatus.HEALTHY]
     await watching.aclose()
+
+
+class Program:
+    """Passes its check during the given seconds of its life, and records when it was checked."""
+
+    def __init__(self, clock, works: tuple[float, float], takes_s: float) -> None:
+        self.clock, self.works, self.takes_s = clock, works, takes_s
+        self.began, self.checked_at = clock(), list[float]()
+
+    async def check(self, _: tuple[str, ...]) -> tuple[int, bytes]:
+        self.checked_at.append(self.clock() - self.began)
+        await asyncio.sleep(self.takes_s)
+        return int(not self.works[0] <= self.checked_at[-1] < self.works[1]), b""
+
+
+@pytest.fixture
+def watch(virtual_time, monkeypatch):
+    """Return a function that returns the time of each change of health, and of each check."""
+    monkeypatch.setattr(time, "time_ns", lambda: int(virtual_time() * S))
+
+    async def run(works, takes_s=0.0, *, extra_checks=True, **fields):
+        program, check = Program(virtual_time, works, takes_s), api.HealthCheck(**fields)
+        check.test[:] = ("CMD", "x")
+        watching = watch_health(
+            check,
+            time.time_ns(),
+            program.check,
+            lambda: asyncio.sleep(1000, Exit(0, 0)),
+            extra_checks=extra_checks,
+        )
+        changes = {h.status.value: round(virtual_time() - program.began, 1) async for h in watching}
+        return changes, program.checked_at
+
+    return run
+
+
+async def test_extra_check_makes_healthy_and_ends_start_period(watch):
+    changes, _ = await watch((0.9, 20), start_period_ns=600 * S)
+    assert changes == {"starting": 0, "healthy": 1, "unhealthy": 91}
+
+
+async def test_failed_extra_checks_do_not_count_and_are_few(watch):
+    changes, checked_at = await watch((0, 0))
+    assert changes == {"starting": 0, "unhealthy": 90}
+    assert len([at for at in checked_at if at < 90]) < 35
+    _, checked_at = await watch((0, 0), retries=1000)
+    assert len([at for at in checked_at if 200 < at < 500]) == 10
+
+
+@pytest.mark.parametrize("fields", [{"extra_checks": False}, {"start_interval_ns": S}])
+async def test_without_extra_checks_the_interval_decides(watch, fields):
+    """A temporary server that passes the check for ten seconds then stays unseen."""
+    changes, checked_at = await watch((0, 10), **fields)
+    assert ("healthy" in changes, checked_at[0]) == (False, pytest.approx(30))
+
+
+async def test_slow_extra_check_rests_and_delays_no_regular_one(watch):
+    _, checked_at = await watch((0, 0), 8.0)
+    assert checked_at[:3] == pytest.approx([0.25, 16.25, 30])
+    changes, _ = await watch((0, 1000), 8.0, interval_ns=5 * S)
+    assert changes == {"starting": 0, "healthy": 13}

@@ -1,0 +1,126 @@
+"""Decide how the agent finds out that a new task is ready (docs/design/deployments.md).
+
+A task may get extra health checks while it starts. With a domain, it must also accept connections.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+
+from swarm import api
+from swarm.model.traefik.domains import PUBLIC_NETWORK
+from swarm.model.traefik.short_form import list_awaited_ports
+from swarm.model.units import join_names
+from swarm.model.volumes import clean_path, has_scratch_volumes, is_inside, is_system_path
+from swarm.worker.core import effects, events
+from swarm.worker.core.network.facts import strip_prefix
+from swarm.worker.runtime.driver import Started, TaskNetwork
+
+# A slow starter may open a port for debugging or metrics long before the port of its site.
+WRONG_PORT_S = 120.0
+_PORT_PAUSE_S = 0.25
+# A program that keeps us waiting for this long is asked less often.
+_LATE_S, _LATE_PAUSE_S = 10.0, 1.0
+_NAMED_PORTS_MAX = 3
+# A tmpfs in these folders holds no database.
+_TEMPORARY = ("/tmp", "/var/tmp", "/run", "/var/run", "/var/cache", "/dev")  # noqa: S108
+
+TaskWithSpec = tuple[api.Task, api.ServiceSpec]
+
+
+def gets_extra_checks(
+    task: api.Task, spec: api.ServiceSpec, on_node: Iterable[TaskWithSpec]
+) -> bool:
+    """Return True if the task's health may be checked before its interval has passed.
+
+    On an empty folder, PostgreSQL's image first runs a temporary server that passes the usual
+    check. So an earlier task on this node must have been healthy with the same data.
+    """
+    if spec.task.container.health_check.start_interval_ns or _may_start_empty(task, spec):
+        return False
+    if not (data := _list_data(task, spec)):
+        return True
+    healthy = (pair for pair in on_node if pair[0].status.container.was_healthy)
+    earlier = (pair for pair in healthy if pair[0].service_id == task.service_id)
+    return task.by_update and any(data <= _list_data(*pair) for pair in earlier)
+
+
+def _may_start_empty(task: api.Task, spec: api.ServiceSpec) -> bool:
+    """Return True if the task may have a volume that begins and ends with it."""
+    if has_scratch_volumes(spec) or not all(volume.generation_id for volume in task.volumes):
+        return True
+    return any(
+        not any(is_inside(clean_path(mount.target), folder) for folder in _TEMPORARY)
+        for mount in spec.task.container.mounts
+        if mount.type == api.MOUNT_TYPE_TMPFS and not mount.read_only
+    )
+
+
+def _list_data(task: api.Task, spec: api.ServiceSpec) -> set[tuple[str, ...]]:
+    """Identify what the task can write to. Its volumes include those that the image declares."""
+    mounts = {
+        (mount.source, mount.volume_subpath, mount.target)
+        for mount in spec.task.container.mounts
+        if mount.type != api.MOUNT_TYPE_TMPFS and not mount.read_only
+        if not is_system_path(mount.source)
+    }
+    return {*mounts, *((one.name, one.generation_id) for one in task.volumes if one.writable)}
+
+
+class PortWait:
+    """Waits until a starting task accepts connections on the ports of its domains.
+
+    A program that listens nowhere may be migrating its database, so it has no time limit.
+    """
+
+    def __init__(self, task: api.Task, spec: api.ServiceSpec | None) -> None:
+        self._task_id = task.id
+        # A domain can be added without new tasks. Its wrong port must not break a later restart.
+        self._needs_all = task.by_update
+        self.ports = list_awaited_ports(spec) if spec is not None else ()
+        self._has_accepted = False
+        self._is_checking = False
+        self._began = self._listens_since = math.inf
+        self.next_check_at: float | None = None
+        # Says what the last check has found, or is empty if the task needn't wait.
+        self.obstacle = ""
+
+    def is_over(self, networks: Sequence[TaskNetwork]) -> bool:
+        """Return True if the task needn't wait. Without a router, no proxy can reach it anyway."""
+        return self._has_accepted or not (self.ports and networks)
+
+    def end_pause(self, now: float) -> None:
+        if self.next_check_at is not None and self.next_check_at <= now:
+            self.next_check_at = None
+
+    def begin_check(
+        self, started: Started, networks: Sequence[TaskNetwork], now: float
+    ) -> list[effects.CheckPorts]:
+        if self._is_checking or self.next_check_at is not None:
+            return []
+        self._is_checking, self._began = True, min(self._began, now)
+        network = next((one for one in networks if one.name == PUBLIC_NETWORK), networks[0])
+        address = strip_prefix(network.address)
+        return [effects.CheckPorts(self._task_id, started.pid, address, self.ports)]
+
+    def record_check(self, found: events.PortsChecked, now: float) -> bool:
+        """Record a check's result. Return True if the task has listened elsewhere for too long."""
+        self._is_checking = False
+        closed = [port for port in self.ports if port not in found.accepting]
+        if not closed or (len(closed) < len(self.ports) and not self._needs_all):
+            self._has_accepted, self.obstacle = True, ""
+            return False
+        self.next_check_at = now + (_PORT_PAUSE_S if now - self._began < _LATE_S else _LATE_PAUSE_S)
+        self.obstacle = _describe_closed(closed[0], found.listening)
+        self._listens_since = min(self._listens_since, now) if found.listening else math.inf
+        return now - self._listens_since >= WRONG_PORT_S
+
+
+def _describe_closed(port: int, listening: Sequence[tuple[str, int]]) -> str:
+    if hosts := [host for host, number in listening if number == port]:
+        return f"the domain's port {port} is open only on {hosts[0]}, and not on 0.0.0.0"
+    if others := sorted({number for _, number in listening})[:_NAMED_PORTS_MAX]:
+        names = join_names([str(number) for number in others])
+        return f"the domain's port is {port}, but the program listens on {names}"
+    return f"nothing listens on the domain's port {port} yet"

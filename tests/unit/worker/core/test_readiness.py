@@ -1,0 +1,203 @@
+"""Which tasks get extra health checks, and how a task with a domain waits for its port."""
+
+import pytest
+
+from swarm import api
+from swarm.model.messages import copy_with
+from swarm.model.traefik.short_form import add_domains
+from swarm.worker.core import effects
+from swarm.worker.core.readiness import gets_extra_checks
+from swarm.worker.runtime.driver import HealthStatus
+
+DATA = "/var/lib/postgresql/data"
+VOLUME = api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", target=DATA)
+FOLDER = api.Mount(type=api.MOUNT_TYPE_BIND, source="/srv/data", target=DATA)
+# A volume that the image declares isn't in the spec.
+DECLARED = api.TaskVolume(name="db.data", target=DATA, writable=True, generation_id="g1")
+
+
+def database(*mounts, volumes=(), was_healthy=False, **fields):
+    task = api.Task(**{"service_id": "db", "volumes": volumes} | fields)
+    task.status.container.was_healthy = was_healthy
+    return task, api.ServiceSpec(task={"container": {"mounts": mounts}})
+
+
+@pytest.mark.parametrize(
+    ("mounts", "volumes"), [([VOLUME], []), ([FOLDER], []), ([], [DECLARED])], ids=range(3)
+)
+def test_only_initialized_data_gets_extra_checks(mounts, volumes):
+    def task(**fields):
+        return database(*mounts, volumes=volumes, **fields)
+
+    updated, healthy = task(by_update=True), task(was_healthy=True)
+    assert gets_extra_checks(*updated, [healthy])
+    assert not gets_extra_checks(*task(), [])
+    assert not gets_extra_checks(*task(), [healthy])
+    assert not gets_extra_checks(*updated, [task(), updated])
+    assert not gets_extra_checks(*updated, [task(was_healthy=True, service_id="other")])
+
+
+@pytest.mark.parametrize(
+    ("mount", "volume"),
+    [
+        ({"source": "data17"}, {}),
+        ({"volume_subpath": "17"}, {}),
+        ({"target": "/var/lib/postgresql"}, {}),
+        ({}, {"generation_id": "g2"}),
+    ],
+)
+def test_update_to_other_data_gets_no_extra_checks(mount, volume):
+    old = database(VOLUME, volumes=[DECLARED], was_healthy=True)
+    new = database(
+        copy_with(VOLUME, **mount), volumes=[copy_with(DECLARED, **volume)], by_update=True
+    )
+    assert not gets_extra_checks(*new, [old])
+
+
+@pytest.mark.parametrize(
+    ("mount", "expected"),
+    [
+        (copy_with(VOLUME, read_only=True), True),
+        (copy_with(FOLDER, source="/var/run/docker.sock"), True),
+        (api.Mount(type=api.MOUNT_TYPE_TMPFS, target="/tmp"), True),
+        (api.Mount(type=api.MOUNT_TYPE_TMPFS, target=DATA), False),
+    ],
+)
+def test_extra_checks_depend_on_what_a_mount_may_hold(mount, expected):
+    old = database(mount, was_healthy=True)
+    assert gets_extra_checks(*database(mount), []) == expected
+    assert gets_extra_checks(*database(mount, by_update=True), [old]) == expected
+
+
+def test_scratch_volumes_and_start_interval_prevent_checks():
+    task, spec = database()
+    assert gets_extra_checks(task, spec, [])
+    assert not gets_extra_checks(task, copy_with(spec, remove_after_ns=0), [])
+    spec.task.container.health_check.start_interval_ns = 10**9
+    assert not gets_extra_checks(task, spec, [])
+
+
+def assign(world, task_id, spec=None, **fields) -> api.Task:
+    session, world.manager.session = world.manager.session, None
+    task = world.assign(task_id, spec)  # Without a session, nothing is sent yet.
+    task.MergeFrom(api.Task(**fields))
+    world.manager.session = session
+    world.send_change([task])
+    world.pass_time(1)
+    return task
+
+
+def test_agent_asks_for_extra_checks_only_without_data(world):
+    assign(world, "web")
+    assign(world, "db", database(FOLDER)[1], by_update=True)
+    wanted = [effects.WatchHealth("web", True), effects.WatchHealth("db", False)]
+    assert world.of(effects.WatchHealth) == wanted
+
+
+@pytest.fixture
+def node(new_world):
+    """Return a node with a router."""
+    world = new_world(1)
+    world.data_path = api.DataPath(address="192.0.2.1", port=2378, mtu=1500, machine="m1")
+    world.manager.nodes = [api.PeerNode(node_id="node1", number=1, data_path=world.data_path)]
+    for number, name in enumerate(("shop_default", "traefik-public"), 1):
+        network = api.Network(id=f"n{number}", spec={"annotations": {"name": name}})
+        network.subnet, network.gateway = f"10.0.{number}.0/24", f"10.0.{number}.254"
+        world.manager.networks.append(network)
+    world.start()
+    world.settle()
+    return world
+
+
+def site(*ports: int) -> api.ServiceSpec:
+    spec = api.ServiceSpec(annotations={"name": "web"})
+    add_domains(spec, {f"p{port}.example.com": port for port in ports})
+    spec.task.ClearField("networks")  # The task would otherwise wait for its DNS records.
+    return spec
+
+
+def start_site(node, *ports: int, by_update=True) -> api.Task:
+    addresses = [
+        api.NetworkAddress(network_id="n1", address="10.0.1.5/24", primary=True),
+        api.NetworkAddress(network_id="n2", address="10.0.2.5/24"),
+    ]
+    return assign(node, "t1", site(*ports), addresses=addresses, by_update=by_update)
+
+
+def test_slow_starter_runs_once_its_port_accepts(node):
+    start_site(node, 8080)
+    node.pass_time(600)
+    assert node.status("t1").state == api.TASK_STATE_STARTING
+    assert node.status("t1").err == "nothing listens on the domain's port 8080 yet"
+    node.listening = [("0.0.0.0", 9010)]
+    node.pass_time(100)
+    node.listening.append(("10.0.2.5", 8080))
+    node.pass_time(2)
+    assert (node.status("t1").state, node.status("t1").err) == (api.TASK_STATE_RUNNING, "")
+    assert len(node.states("t1")) < 10
+
+
+@pytest.mark.parametrize(
+    ("listener", "error"),
+    [
+        (("0.0.0.0", 3000), "task: the domain's port is 8080, but the program listens on 3000"),
+        (("127.0.0.1", 8080), "task: the domain's port 8080 is open only on 127.0.0.1, and not"),
+        (("10.0.1.5", 8080), "task: the domain's port 8080 is open only on 10.0.1.5, and not"),
+    ],
+)
+def test_task_that_listens_elsewhere_fails(node, listener, error):
+    node.listening = [listener]
+    start_site(node, 8080)
+    node.pass_time(125)
+    status = node.status("t1")
+    assert (status.state, status.cause) == (api.TASK_STATE_FAILED, api.TASK_CAUSE_WRONG_PORT)
+    assert status.err.startswith(error)
+    assert api.TASK_STATE_RUNNING not in node.states("t1")
+
+
+def test_wait_for_the_port_begins_after_the_health_check(node):
+    node.health["t1"], node.listening = HealthStatus.STARTING, [("0.0.0.0", 22)]
+    start_site(node, 8080)
+    node.pass_time(600)
+    node.report_health("t1", HealthStatus.HEALTHY)
+    node.pass_time(5)
+    assert node.status("t1").state == api.TASK_STATE_STARTING
+
+
+@pytest.mark.parametrize(
+    ("by_update", "state"), [(True, api.TASK_STATE_STARTING), (False, api.TASK_STATE_RUNNING)]
+)
+def test_only_an_update_needs_all_ports(node, by_update, state):
+    node.listening = [("0.0.0.0", 8080)]
+    start_site(node, 8080, 9000, by_update=by_update)
+    assert node.status("t1").state == state
+
+
+def test_removing_the_wrong_domain_ends_the_wait(node):
+    node.listening = [("0.0.0.0", 8080)]
+    task = start_site(node, 8080, 9000)
+    node.manager.revisions["svc-t1.2"] = api.ServiceRevision(
+        id="svc-t1.2", service_id="svc-t1", revision=2, spec=site(8080)
+    )
+    task.revision = 2
+    node.send_change([task])
+    node.pass_time(1)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_restarted_agent_checks_only_a_starting_task(node, is_running):
+    node.listening = [("0.0.0.0", 8080)] if is_running else []
+    start_site(node, 8080)
+    node.crash()
+    node.done.clear()
+    node.listening = [("0.0.0.0", 8080)]
+    node.start()
+    node.pass_time(2)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+    assert len(node.of(effects.CheckPorts)) == (0 if is_running else 1)
+
+
+def test_task_on_a_node_without_a_router_does_not_wait(world):
+    assign(world, "t1", site(8080))
+    assert world.status("t1").state == api.TASK_STATE_RUNNING
