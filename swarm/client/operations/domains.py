@@ -86,7 +86,8 @@ def _watch_certificate_configs(
     Call `on_current` once, after those that exist now.
     """
     # The watch needs a connection of its own, and most deployments already have their certificates.
-    yield from client.configs.list_certificates()
+    listed = client.configs.list_certificates()
+    yield from (config for config in listed if is_of_certificates(config.spec.annotations))
     on_current()
     with limit_time(client, timeout_s) as watching:
         for answer in watching.cluster.watch(api.WatchRequest(tables=[api.TABLE_CONFIG])):
