@@ -123,23 +123,14 @@ torture: venv  ## kill real managers, cut them off and fill their disks, as root
 	  $(if $(SEED),--seed $(SEED)) $(if $(FAULTS),--faults $(FAULTS)) $(if $(OUT),--out $(OUT))
 
 .PHONY: bench
-bench:  ## compare our speed with Docker Swarm and etcd, as root: ROUNDS=N [OUT=folder for JSON]
+bench:  ## compare our speed with Docker Swarm, as root: ROUNDS=N [OUT=folder for JSON]
 	$(BIN)/python -m benchmarks.commands --swarm $(if $(OUT),--json $(OUT)/commands.json)
 	$(BIN)/python -m benchmarks.daily --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/daily.json)
 	$(BIN)/python -m benchmarks.replicas --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/replicas.json)
-	$(BIN)/python -m benchmarks.writes --etcd --swarm --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/writes.json)
+	$(BIN)/python -m benchmarks.writes --swarm --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/writes.json)
 	$(BIN)/python -m benchmarks.failover --rounds $(or $(ROUNDS),3) --worker-rounds $(or $(ROUNDS),3) --swarm $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/failover.json)
 	$(BIN)/python -m benchmarks.failover --silent --rounds $(or $(ROUNDS),3) --worker-rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/silent.json)
-	$(BIN)/python -m benchmarks.restart $(if $(OUT),--json $(OUT)/restart.json)
-	$(BIN)/python -m benchmarks.snapshot --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/snapshot.json)
 	$(BIN)/python -m benchmarks.sessions $(if $(OUT),--json $(OUT)/sessions.json)
-	$(BIN)/python -m benchmarks.metrics $(if $(OUT),--json $(OUT)/metrics.json)
-	$(BIN)/python -m benchmarks.dashboard $(if $(OUT),--json $(OUT)/dashboard.json)
-	$(BIN)/python -m benchmarks.drill $(if $(OUT),--json $(OUT)/drill.json)
-	$(BIN)/python -m benchmarks.volume_pause --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/volume-pause.json)
-	$(BIN)/python -m benchmarks.backups --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/backups.json)
 	$(BIN)/python -m benchmarks.standby --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/standby.json)
 	$(BIN)/python -m benchmarks.moves --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/moves.json)
-	for part in speed delays scale; do \
-	  $(BIN)/python -m benchmarks.networks $$part --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/networks-$$part.json) || exit; \
-	done
+	$(BIN)/python -m benchmarks.networks --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/networks.json)

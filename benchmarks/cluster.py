@@ -179,10 +179,6 @@ class Cluster:
         self.nodes.append(node)
         return node
 
-    def add_spare(self) -> NodeProcess:
-        """Add a node that is neither started nor joined, but is cleaned up with the cluster."""
-        return self._add_node(f"s{len(self.nodes) + 1}")
-
     async def __aenter__(self) -> Cluster:
         try:
             for node in self.nodes:

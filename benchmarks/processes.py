@@ -127,20 +127,6 @@ def _resident_frames(pid: int) -> Iterator[int]:
                 yield from (entry & _FRAME_MASK for entry in entries if entry & _IS_PRESENT)
 
 
-def reset_peak(pid: int) -> None:
-    """Reset the peak memory usage that `peak_mib` reports for a process."""
-    with contextlib.suppress(OSError):
-        Path(f"/proc/{pid}/clear_refs").write_text("5")
-
-
-def peak_mib(pid: int) -> float:
-    with contextlib.suppress(OSError):
-        for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-            if line.startswith("VmHWM:"):
-                return int(line.split()[1]) / 1024
-    return 0.0
-
-
 def last_lines(log: Path, count: int = 5) -> str:
     with contextlib.suppress(OSError):
         return "\n".join(log.read_text(errors="replace").splitlines()[-count:])

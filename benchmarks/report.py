@@ -18,7 +18,7 @@ from rich.table import Table
 
 from benchmarks import processes
 
-OURS, SWARM, ETCD = "ours", "Docker Swarm", "etcd"
+OURS, SWARM = "ours", "Docker Swarm"
 
 
 def quantile(values: Sequence[float], part: float) -> float:

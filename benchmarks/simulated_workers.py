@@ -51,8 +51,6 @@ class _Worker:
     def __init__(self, node: _Node) -> None:
         description, bundle, managers = node
         self.has_assignments = asyncio.Event()
-        # IDs of the tasks whose RUNNING status the managers have committed.
-        self.running: set[str] = set()
         self._session = Session(random.Random(), SessionTimes(), Outbox())
         self._streams = ManagerStreams(
             lambda address: manager_channel(address, bundle, CHANNEL_OPTIONS), self._handle_event
@@ -69,8 +67,6 @@ class _Worker:
 
     def _handle_event(self, event: events.Event) -> None:
         assert isinstance(event, SessionEvent)
-        if isinstance(event, events.Received):
-            self._on_acknowledged(event.message.acknowledged.updates)
         now = self._loop.time()
         self._perform(self._session.handle(event, now))
         self._perform(self._session.run_timers(now))
@@ -94,19 +90,9 @@ class _Worker:
 
     def _on_assignments(self, assignments: api.Assignments) -> None:
         self.has_assignments.set()
-        self.running.difference_update(assignments.removed_task_ids)
         for task in assignments.tasks:
             if (state := _next_state(task)) is not None:
                 self._session.put_status(task.id, _new_status(state))
-            elif task.status.state == api.TASK_STATE_RUNNING:
-                self.running.add(task.id)
-
-    def _on_acknowledged(self, updates: Sequence[api.TaskStatusUpdate]) -> None:
-        for update in updates:
-            if update.status.state == api.TASK_STATE_RUNNING:
-                self.running.add(update.task_id)
-            else:
-                self.running.discard(update.task_id)
 
 
 def _next_state(task: api.Task) -> api.TaskState.ValueType | None:
@@ -141,11 +127,6 @@ class SimulatedWorkers:
         self._join_address = join_address
         self._token = token
         self._workers: list[_Worker] = []
-
-    @property
-    def running(self) -> int:
-        """The number of tasks that the managers have acknowledged as running."""
-        return sum(len(worker.running) for worker in self._workers)
 
     async def __aenter__(self) -> SimulatedWorkers:
         numbers = iter(range(self._count))

@@ -1,8 +1,8 @@
 """Measure writes per second through three managers, as a program that uses the SDK gets them.
 
-Docker Swarm (service creations and updates) and etcd (256-byte puts) can be measured on the same
-disk, with three members each. Every system is called through its public API, on its leader. The
-systems take turns, so that background load affects them equally.
+Docker Swarm can be measured on the same disk, also with three managers. Every system is called
+through its public API, on its leader. The systems take turns, so that background load affects them
+equally.
 
 Each client is a thread with its own connection. All clients share one Python process, and compete
 with the servers for CPU.
@@ -18,10 +18,10 @@ from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 
-from benchmarks import docker_swarm, etcd, processes
+from benchmarks import docker_swarm, processes
 from benchmarks.closed_loop import System, run_clients
 from benchmarks.cluster import Cluster, sleeping_service
-from benchmarks.report import ETCD, OURS, SWARM, Report, Row, quantile, run_benchmark
+from benchmarks.report import OURS, SWARM, Report, Row, quantile, run_benchmark
 from swarm import api
 from swarm.client import Client
 
@@ -118,7 +118,7 @@ def _take_turns(systems: Sequence[System], arguments: argparse.Namespace, report
         what = f"{'updates' if updates else 'creations'}, clients: {clients}"
         for turns in all_turns:
             report.add(turns.to_row(what))
-        for ours, peer in ((OURS, SWARM), (OURS, ETCD), (OURS, _BASELINE), (_DEPLOYER, _ADMIN)):
+        for ours, peer in ((OURS, SWARM), (OURS, _BASELINE), (_DEPLOYER, _ADMIN)):
             report.compare(what, ours, peer, more_is_better=True)
 
 
@@ -136,8 +136,6 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
             systems += await _describe_users(await stack.enter_async_context(Cluster(managers=3)))
         if arguments.swarm:
             systems.append(stack.enter_context(docker_swarm.serve_writes()))
-        if arguments.etcd:
-            systems.append(await stack.enter_async_context(etcd.serve_writes()))
         _take_turns(systems, arguments, report)
 
 
@@ -146,7 +144,6 @@ def main() -> None:
     parser.add_argument("--clients", type=int, nargs="+", default=[1, 16, 64])
     parser.add_argument("--seconds", type=float, default=2.0, help="duration of each turn")
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--etcd", action="store_true", help="also measure etcd")
     parser.add_argument("--swarm", action="store_true", help="also measure Docker Swarm (as root)")
     parser.add_argument("--users", action="store_true", help="also measure an admin and a deployer")
     parser.add_argument(

@@ -1,4 +1,4 @@
-"""Debian's Chromium, for the browser tests, the benchmark and the pictures."""
+"""Debian's Chromium, for the browser tests and the pictures."""
 
 import shutil
 from collections.abc import Generator
