@@ -21,6 +21,7 @@ from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.wait import explain_interrupt, new_display
 from swarm.client import Client, SwarmError
 from swarm.client.operations.builds import BuildError
+from swarm.client.operations.deployment_monitor import DeploymentError
 from swarm.client.operations.deployments import (
     DeployOptions,
     Observer,
@@ -33,6 +34,7 @@ from swarm.client.registry_logins import registry_auth
 from swarm.compose.project import Note
 from swarm.compose.stack import Stack
 from swarm.model.services.health import Phase
+from swarm.model.services.tasks import is_terminal
 from swarm.model.stacks.releases import describe_serving, name_release
 from swarm.model.traefik.addresses import list_sites
 from swarm.model.traefik.short_form import read_domains
@@ -142,7 +144,9 @@ class DeploymentDisplay(Observer):
                     forgives_broken_checks=forgives_broken_checks,
                 )
         except SwarmError as error:
-            lines = _describe_failure(self._read_history(), release.number) if release else ()
+            lines = (
+                _describe_failure(self._read_history(), release.number, error) if release else ()
+            )
             raise CliError("\n".join([error.message, *lines]), error.exit_code) from None
         finally:
             self._live.keep_lines()
@@ -195,7 +199,9 @@ class DeploymentDisplay(Observer):
         names_by_text: dict[str, list[str]] = {}
         for name, progress in progress_by_name.items():
             is_held = progress.health.phase is Phase.HELD
-            has_news = is_held or progress.converged or describe_problem(progress)
+            # If waiting is hopeless, the error follows immediately.
+            has_problem = describe_problem(progress) and not progress.ended
+            has_news = is_held or progress.converged or has_problem
             text = describe_status(progress)
             # A wait is one step, although its list of dependencies shrinks.
             step = name, "held" if is_held and not progress.converged else text
@@ -228,7 +234,9 @@ class DeploymentDisplay(Observer):
         return ()
 
 
-def _describe_failure(history: Sequence[api.ReleaseView], number: int) -> Iterator[str]:
+def _describe_failure(
+    history: Sequence[api.ReleaseView], number: int, error: SwarmError
+) -> Iterator[str]:
     """Yield a line that says why the release with this number doesn't work, and what serves."""
     for release in (view.release for view in history if view.release.number == number):
         others = [view for view in history if view.release.number != number]
@@ -237,7 +245,11 @@ def _describe_failure(history: Sequence[api.ReleaseView], number: int) -> Iterat
             yield f"{subject} is deployed, but has the problem above."
             return
         has_failed = release.result.state == api.RELEASE_STATE_FAILED
-        because = f", because {release.result.reason}" if release.result.reason else ""
+        # An error about a task that has ended already says how it has ended.
+        task = error.task if isinstance(error, DeploymentError) else None
+        is_told = has_failed and task is not None and is_terminal(task)
+        reason = "" if is_told else release.result.reason
+        because = f", because {reason}" if reason else ""
         yield f"{subject} {'failed' if has_failed else 'is unfinished'}{because}."
         serving = [view.release for view in history if view.is_serving]
         has_good = any(view.release.result.state == api.RELEASE_STATE_SUCCEEDED for view in others)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 
 from swarm import api
 from swarm.manager.core.alerts import problems
@@ -86,11 +85,16 @@ class ProblemTracker:
         self._linked_by_stack.pop(stack, None)
         subjects = ((api.TABLE_SERVICE, row.id) for row in view.services_of_stack(stack))
         found = [copy_with(p) for one in subjects for p in self._problems_by_subject.get(one, ())]
-        # One bad object must not hide the problems, which are then listed without their causes.
-        with suppress(Exception):
+        try:
             for problem in link_causes(view, stack, found):
                 problem.text = " ".join([problem.text, *describe_releases(view, stack, now_ns)])
                 self._linked_by_stack[stack] = found
+        except Exception as error:
+            # One bad object must not hide the problems, which are then listed without their causes.
+            for problem in found:
+                problem.cause_id = ""
+                problem.text += f" The managers can't find its cause: {reason_of(error)}."
+            self._linked_by_stack[stack] = found
 
     def _record(self, subject: _Subject, found: list[api.Problem], now_ns: int) -> None:
         old = self._problems_by_subject.pop(subject, ())

@@ -142,8 +142,10 @@ def test_failure_ends_with_the_release_that_serves(
     done = swarmctl("stack", "deploy", "shop")
     assert (done.code, done.err.splitlines()[-2:]) == (
         1,
-        ["shop: release 12 failed, because shop_migrate failed.", last_line],
+        ["shop: release 12 failed.", last_line],
     )
+    assert "Service shop_migrate: a task ended" in done.err
+    assert "shop_migrate: " not in done.out
 
 
 def test_only_a_failed_build_shows_its_output(managers, swarmctl):

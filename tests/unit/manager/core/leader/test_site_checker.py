@@ -161,6 +161,15 @@ def test_failed_migration_is_one_problem_and_names_both_releases():
     )
 
 
+def test_error_in_the_search_for_a_cause_is_shown(shop, monkeypatch):
+    monkeypatch.setattr("swarm.manager.core.alerts.tracker.link_causes", lambda *_: 1 / 0)
+    shop.deploy(site("web", "bad", replicas=2))
+    tracker = ProblemTracker()
+    list(tracker.refresh(shop.store, shop.now_ns))
+    (problem, *_) = (one for one in tracker.list_problems() if one.stack)
+    assert "can't find its cause: ZeroDivisionError" in problem.text
+
+
 def test_paused_update_is_one_problem(shop):
     shop.deploy(site("web", "bad", replicas=2))
     (text,) = texts(shop)
