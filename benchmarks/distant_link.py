@@ -28,8 +28,9 @@ class DistantLink:
     packets that has reached its sender, so calls that run at the same time count once.
     """
 
-    def __init__(self, laptop: int, gateway: int, round_trip_s: float) -> None:
-        self._laptop, self._delay_s = laptop, round_trip_s / 2
+    def __init__(self, laptop: int, gateway: int) -> None:
+        self.round_trip_s = 0.0
+        self._laptop = laptop
         self._other_by_device = {laptop: gateway, gateway: laptop}
         self._chain_by_device = {laptop: 0, gateway: 0}
 
@@ -44,7 +45,7 @@ class DistantLink:
         while not stop.is_set():
             wait_s = travelling[0][0] - time.monotonic() if travelling else _IDLE_POLL_S
             for device in select.select([*self._other_by_device], [], [], max(wait_s, 0))[0]:
-                packet, arrival = os.read(device, 1 << 16), time.monotonic() + self._delay_s
+                packet, arrival = os.read(device, 1 << 16), time.monotonic() + self.round_trip_s / 2
                 chain = self._chain_by_device[device] + 1 if _has_news(packet) else 0
                 travelling.append((arrival, self._other_by_device[device], chain, packet))
             while travelling and travelling[0][0] <= time.monotonic():
@@ -54,8 +55,8 @@ class DistantLink:
 
 
 @contextmanager
-def connect_distantly(laptop: Node, gateway: Node, round_trip_s: float) -> Generator[DistantLink]:
-    """Replace the laptop's network with a slow link to the gateway's network."""
+def connect_distantly(laptop: Node, gateway: Node) -> Generator[DistantLink]:
+    """Replace the laptop's network with a link to the gateway's. It has no delay yet."""
     devices = _create_device(laptop), _create_device(gateway)
     laptop.run(f"ip link delete eth0 && ip address add {_ADDRESS}/24 dev far && ip link set far up")
     gateway.run(f"ip link set far up && ip route add {_ADDRESS} dev far")
@@ -63,7 +64,7 @@ def connect_distantly(laptop: Node, gateway: Node, round_trip_s: float) -> Gener
         "sysctl net.ipv4.ip_forward=1 net.ipv4.conf.eth0.proxy_arp=1 "
         "net.ipv4.neigh.eth0.proxy_delay=0"
     )
-    link, stop = DistantLink(*devices, round_trip_s), Event()
+    link, stop = DistantLink(*devices), Event()
     thread = Thread(target=link.relay, args=(stop,))
     thread.start()
     try:

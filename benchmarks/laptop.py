@@ -181,16 +181,13 @@ class System:
         ]
         return visit_site(entrances, shop.domain, kept)
 
-    def create_shops(self, shops: Sequence[Shop]) -> None:
-        """Deploy the stacks together, and wait until each of their replicas has served a page."""
-        for shop in shops:
-            self.write_project(shop)
-            self.deploy(shop, detach=True)
-        for shop in shops:
-            with self.visit(shop, self.nodes, kept=0) as requests:
-                _await_replicas(requests, shop.replicas, since=0)
-            if not self.registry:
-                self.deploy(shop)  # This waits for the certificate, and for the release's result.
+    def create_shop(self, shop: Shop) -> None:
+        """Deploy the stack, and wait until each of its replicas has served a page."""
+        self.write_project(shop)
+        # Our command also waits for the certificate. Docker's would only verify for longer.
+        self.deploy(shop, detach=bool(self.registry))
+        with self.visit(shop, self.nodes, kept=0) as requests:
+            _await_replicas(requests, shop.replicas, since=0)
 
 
 def _await_replicas(
@@ -317,7 +314,7 @@ def measure_power_cut(system: System, report: Report) -> None:
 def _add_laptop(name: str, nodes: Sequence[Node], outside: Node) -> Generator[System]:
     with (
         use_machines(Machines(["laptop"])) as (laptop,),
-        connect_distantly(laptop, outside, _ROUND_TRIP_S) as link,
+        connect_distantly(laptop, outside) as link,
     ):
         current_docker.install(laptop.path("/"))
         laptop.shell("rm -rf /root/.ssh /root/.swarm /root/.docker; mkdir /root/.ssh")
@@ -390,7 +387,9 @@ def measure(arguments: argparse.Namespace, report: Report) -> None:
         with _START_BY_SYSTEM[name]() as system:
             if "idle" in parts:
                 measure_idle(system, report)
-            system.create_shops(shops)
+            with ThreadPoolExecutor() as pool:
+                list(pool.map(system.create_shop, shops))
+            system.link.round_trip_s = _ROUND_TRIP_S
             if "round-trips" in parts:
                 measure_round_trips(system, report)
             if "updates" in parts:
