@@ -124,6 +124,7 @@ torture: venv  ## kill real managers, cut them off and fill their disks, as root
 
 .PHONY: bench
 bench:  ## compare our speed with Docker Swarm, as root: ROUNDS=N [OUT=folder for JSON]
+	$(BIN)/python -m benchmarks.laptop $(if $(OUT),--json $(OUT)/laptop.json)
 	$(BIN)/python -m benchmarks.commands --swarm $(if $(OUT),--json $(OUT)/commands.json)
 	$(BIN)/python -m benchmarks.daily --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/daily.json)
 	$(BIN)/python -m benchmarks.replicas --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/replicas.json)

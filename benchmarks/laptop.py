@@ -21,6 +21,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -41,6 +42,7 @@ _ROUND_TRIP_S = 0.08
 _HANG_TIMEOUT_S = 300.0
 _POLL_S = 0.25
 _IDLE_S = 20.0
+_COUNTED_RUNS, _COUNTING_S = 3, 8.0
 # Overlapping updates begin this far apart, so that their builds don't compete.
 _OVERLAP_PAUSE_S = 10.0
 _BASE = "python:3.13-slim"
@@ -238,10 +240,14 @@ def _count_cpu_s(pids: Sequence[int]) -> float:
 
 def measure_round_trips(system: System, report: Report) -> None:
     def count(what: str, work: Callable[[], object]) -> None:
-        time.sleep(0.5)  # The last packets of the previous command are still under way.
-        before, began = system.link.round_trips, time.monotonic()
-        work()
-        trips, seconds = system.link.round_trips - before, time.monotonic() - began
+        # The pings of HTTP/2 can lengthen the chain during a slow call, so the best run counts.
+        runs: list[tuple[int, float]] = []
+        while len(runs) < _COUNTED_RUNS and sum(s for _, s in runs) < _COUNTING_S:
+            time.sleep(2 * _ROUND_TRIP_S)  # The previous command's last packets are under way.
+            before, began = system.link.round_trips, time.monotonic()
+            work()
+            runs.append((system.link.round_trips - before, time.monotonic() - began))
+        trips, seconds = min(runs)
         report.add(Row(what, system.name, "round trips", [trips], {"s": seconds}))
 
     for context in system.contexts:
@@ -259,20 +265,22 @@ def measure_update(system: System, report: Report, what: str) -> None:
         seconds = time.monotonic() - began
         served = _await_replicas(requests, shop.replicas, since=began, version=version)
     failed = [one for one in requests if not one.page]
-    errors_s = max(f.began for f in failed) - min(f.began for f in failed) if failed else 0
+    answered = sorted(one.ended for one in requests if one.page)
     extra: dict[str, float | int | str] = {
         "all replicas serve it after s": served - began,
         "failed": f"{len(failed)} of {len(requests)}",
-        "errors for s": errors_s,
+        "longest gap s": max(later - earlier for earlier, later in pairwise(answered)),
     }
     report.add(Row(what, system.name, "s", [seconds], extra))
     report.compare(what, system.name, SWARM)
 
 
 def measure_updates(system: System, report: Report, *, overlap: bool) -> None:
-    with ThreadPoolExecutor(len(_SHOP_BY_UPDATE) if overlap else 1) as pool:
+    first, *others = _SHOP_BY_UPDATE
+    measure_update(system, report, first)
+    with ThreadPoolExecutor(len(others) if overlap else 1) as pool:
         updates: list[Future[None]] = []
-        for what in _SHOP_BY_UPDATE:
+        for what in others:
             updates.append(pool.submit(measure_update, system, report, what))
             time.sleep(_OVERLAP_PAUSE_S if overlap else 0)
         for update in updates:
@@ -411,7 +419,7 @@ def main() -> None:
     parser.add_argument(
         "--overlap",
         action="store_true",
-        help="run Docker Swarm's updates at the same time, because they mostly wait for timers",
+        help="run Docker Swarm's last three updates together. They mostly wait for timers",
     )
     run_benchmark("From a laptop", parser, measure)
 

@@ -280,6 +280,7 @@ class _Images:
     # The images that these builds have made.
     _id_by_digest: dict[str, str] = field(default_factory=dict[str, str])
     _stored: Sequence[api.Image] | None = None
+    _is_available_by_id: dict[str, bool] = field(default_factory=dict[str, bool])
 
     def reuse_image(self, job: _Job, image_id: str) -> None:
         """Give the job's names to an image that `choose_image` has returned."""
@@ -399,13 +400,15 @@ class _Images:
 
     def _is_available(self, image: api.Image) -> bool:
         """Return True if a ready node has the image's data."""
-        for view in self.client.nodes.list():
-            is_ready = view.node.status.state == api.NODE_STATE_READY
-            if is_ready and image.id in view.node.description.images.digests:
-                return True
-        # Nodes report a new image with a delay.
-        found = find_image(self.client, image.id)
-        return found is not None and bool(found.config)
+        if image.id not in self._is_available_by_id:
+            # Nodes report a new image with a delay, so their reports are only the second source.
+            found = find_image(self.client, image.id)
+            self._is_available_by_id[image.id] = bool(found and found.config) or any(
+                view.node.status.state == api.NODE_STATE_READY
+                and image.id in view.node.description.images.digests
+                for view in self.client.nodes.list()
+            )
+        return self._is_available_by_id[image.id]
 
 
 def _add_scopes(job: _Job, digests: set[str]) -> set[str]:
