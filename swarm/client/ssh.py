@@ -245,7 +245,9 @@ def choose_options(settings: bytes, timeout_s: int) -> list[str]:
     if _PROXY.search(settings) and os.isatty(2):
         timeout_s = max(timeout_s, _PROXY_LOGIN_S)
     timeout = [f"ConnectTimeout={timeout_s}"] if b"connecttimeout none" in settings else []
-    return [f"-o{option}" for option in (*_MASTER_OPTIONS, *timeout)]
+    # Without its command, a master would never end. Older versions of ssh lack this option.
+    session = ["SessionType=default"] if b"sessiontype none" in settings else []
+    return [f"-o{option}" for option in (*_MASTER_OPTIONS, *timeout, *session)]
 
 
 def through_master(folder: Path, address: SshAddress, *options: str) -> list[str]:

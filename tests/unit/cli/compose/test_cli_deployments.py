@@ -2,11 +2,14 @@
 
 import re
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from swarm import api
 from swarm.cli.compose.deploy import DeploymentDisplay
+from swarm.client import NotFoundError, SwarmError
+from swarm.client.operations.health import wait_until_working
 from tests.support.fakes.builder import Builder
 
 ROOT = Path(__file__).parents[4]
@@ -146,6 +149,30 @@ def test_failure_ends_with_the_release_that_serves(
     )
     assert "Service shop_migrate: a task ended" in done.err
     assert "shop_migrate: " not in done.out
+
+
+@pytest.mark.parametrize(
+    ("check", "said"), [("/", "serves https://a.example.com"), ("off", "runs")]
+)
+def test_last_line_names_only_a_visited_site(managers, cluster, swarmctl, monkeypatch, check, said):
+    monkeypatch.setattr("swarm.client.operations.stacks.require_https", lambda *_: None)
+    monkeypatch.setattr("swarm.cli.compose.stack_deploy.list_awaited_domains", lambda _: [])
+    Path("compose.yaml").write_text(f"""services:
+  web:
+    image: web
+    x-domains: [a.example.com:80]
+    deploy: {{labels: [swarm.site.check={check}]}}""")
+    assert f"shop: the stack {said} after" in swarmctl("stack", "deploy", "shop").out
+
+
+def test_failure_keeps_its_cause_if_the_task_is_gone():
+    client = Mock()
+    client.tasks.get.side_effect = NotFoundError("no such task")
+    client.cluster.check_health.return_value = api.CheckHealthResponse(
+        result={"state": api.RELEASE_STATE_FAILED}, problems=[{"text": "It died.", "task_id": "t"}]
+    )
+    with pytest.raises(SwarmError, match="It died"):
+        wait_until_working(client, api.CheckHealthRequest(stack="shop"))
 
 
 def test_only_a_failed_build_shows_its_output(managers, swarmctl):
