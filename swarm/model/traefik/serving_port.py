@@ -2,6 +2,7 @@
 
 from swarm import api
 from swarm.model.services.updates import is_paused, writes_data
+from swarm.model.traefik.short_form import list_awaited_ports
 
 _PORT_SUFFIX = ".loadbalancer.server.port"
 
@@ -17,8 +18,12 @@ def keep_serving_port(view: api.ServiceView) -> None:
     if not (service.stable_revision and (runs_old or view.runs_only_old)):
         return
     old, new = (set(_find_ports(spec).values()) for spec in (view.previous_spec, view.spec))
+    if view.stable_domain_ports:
+        # After several failed deployments, the previous spec isn't the one that runs.
+        old = set(map(str, view.stable_domain_ports))
+        new = set(map(str, list_awaited_ports(view.spec)))
     if len(old - new) == len(new - old) == 1:
-        keys = [key for key, port in _find_ports(view.spec).items() if port not in old]
+        keys = [key for key, port in _find_ports(view.spec).items() if port in new - old]
         labels.update(dict.fromkeys(keys, min(old - new)))
 
 

@@ -227,3 +227,11 @@ def test_crashing_canary_fails_the_wait(shop):
     shop.end_newest("web")
     with pytest.raises(DeploymentError, match="rolled back: exit 3"):
         shop.wait(20, "web", "front")
+
+
+def test_wrong_port_ends_the_wait_at_the_first_failure(shop):
+    shop.deploy("web")
+    shop.begin_wait()
+    shop.end_newest("web", error="the domain's port is 81", cause=api.TASK_CAUSE_WRONG_PORT)
+    with pytest.raises(DeploymentError, match="the domain's port is 81"):
+        shop.has_converged("web")

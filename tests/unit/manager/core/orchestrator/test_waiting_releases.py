@@ -85,11 +85,12 @@ def test_replaced_domain_port_waits_for_a_new_task(shop):
     shop.deploy(with_domains(80))
     (old,) = shop.running(shop.row().id)
     shop.stuck_images.add("v1")
-    shop.deploy(with_domains(81))
-    assert (shop.running(shop.row().id), proxy_ports()) == ([old], {"80"})
+    for port in (82, 81):
+        shop.deploy(with_domains(port))
+        assert (shop.running(shop.row().id), proxy_ports()) == ([old], {"80"})
     shop.stuck_images.clear()
     shop.deploy(with_domains(81))
-    assert (len(shop.started), proxy_ports()) == (2, {"81"})
+    assert (old in shop.running(shop.row().id), proxy_ports()) == (False, {"81"})
 
 
 def test_added_or_removed_domain_restarts_no_task(shop):
