@@ -23,6 +23,7 @@ from simulator.world.routers import Router
 from swarm import api
 from swarm.manager.core.store import Store
 from swarm.model.networks.networks import LOCAL_SUBNET, LOCALHOST, SPARE_LOCAL_SUBNET, ip_of
+from swarm.model.services.settings import PORTS_PREFER_SAME_NODE
 from swarm.model.services.tasks import is_terminal
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Element, Route, link_device, strip_prefix
@@ -177,13 +178,18 @@ def _walk_to_service(
                 if not _is_balanced(arrived, expected, limit):
                     yield f"packets from {source} to {service.name} end as {found}"
     primaries = [link for link in backends if link.primary]
-    # After a paused update, some tasks may predate the service's published port. In that case the
-    # agent's proxy serves the port instead of the kernel.
-    rows = [store.get(api.Network, link.network_id) for link in primaries]
-    uses_proxy = any(row is None or row.spec.encrypted for row in rows)
-    expected = [] if uses_proxy else sorted(link.arrival for link in primaries)
+    spec = store.spec(service.id, service.revision) or api.ServiceSpec()
+    tasks_by_node: dict[str, list[Outcome]] = {}
+    for name in routers:
+        own = [link for link in primaries if link.node_id == name]
+        chosen = own if own and PORTS_PREFER_SAME_NODE.value_in(spec) else primaries
+        # After a paused update, some tasks may predate the service's published port. In that case
+        # the agent's proxy serves the port instead of the kernel.
+        rows = [store.get(api.Network, link.network_id) for link in chosen]
+        uses_proxy = any(row is None or row.spec.encrypted for row in rows)
+        tasks_by_node[name] = [] if uses_proxy else sorted(link.arrival for link in chosen)
     for port in service.ports:
-        yield from _walk_to_port(routers, service, port, expected, store, limit)
+        yield from _walk_to_port(routers, service, port, tasks_by_node, store, limit)
 
 
 def _is_balanced(found: list[Outcome], tasks: list[Outcome], limit: int) -> bool:
@@ -195,7 +201,7 @@ def _walk_to_port(
     routers: Routers,
     service: api.Service,
     port: api.PortConfig,
-    tasks: list[Outcome],
+    tasks_by_node: dict[str, list[Outcome]],
     store: Store,
     limit: int,
 ) -> Iterator[str]:
@@ -211,6 +217,7 @@ def _walk_to_port(
         if row.id != service.id and other.published_port == port.published_port
     }
     for name, address in product(routers, ADDRESSES if port.host_ip else ADDRESSES[:1]):
+        tasks = tasks_by_node[name]
         found = sorted(walk_from_outside(routers, name, "tcp", port.published_port, address))
         if Published.of(port) in routers[name].machine_ports:
             if found and not others:

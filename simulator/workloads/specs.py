@@ -139,7 +139,9 @@ def draw_endpoint(rng: random.Random, spec: api.ServiceSpec) -> None:
     """Randomly change the service's published port and whether it belongs to a stack."""
     del spec.endpoint.ports[:]
     if rng.random() < 0.8:
-        spec.endpoint.ports.append(api.PortConfig(target_port=rng.choice((80, 81))))
+        target, prefers_same_node = rng.choice(((80, "false"), (81, "true")))
+        spec.endpoint.ports.add(target_port=target)
+        spec.annotations.labels[settings.PORTS_PREFER_SAME_NODE.label] = prefers_same_node
     if rng.random() < 0.2:
         spec.annotations.labels.pop(STACK_LABEL, None)
         if rng.random() < 0.7:

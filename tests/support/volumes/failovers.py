@@ -165,4 +165,6 @@ def without_power(lab: Lab, node: Node) -> Generator[None]:
         yield
     finally:
         node.run("ip link set eth0 up")
+        if lab.runtime == "docker":
+            node.start_dockerd()
         boot_on_disk(node, lab.runtime)

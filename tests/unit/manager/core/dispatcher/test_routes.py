@@ -5,7 +5,7 @@ import random
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import stack
+from swarm.manager.core.controlapi import service, stack
 from swarm.manager.core.dispatcher.route_feeds import QUEUES_FULL_MAX_S
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import OVERLAP_OPTION
@@ -179,6 +179,16 @@ def test_node_leaves_a_network_with_its_last_task(routed, web):
     routed.obey()
     assert not agent.receive().complete
     assert (agent.services, agent.backends, agent.hello.routed_networks.ids) == ({}, {}, [])
+
+
+def test_service_row_follows_the_label_for_the_same_node(routed, web):
+    agent = Agent(routed, "a")
+    assert not agent.services[web].prefers_same_node
+    spec = copy_with(routed.store.spec(web, routed.store.service(web).revision))
+    spec.annotations.labels["swarm.ports.prefer-same-node"] = "true"
+    commit(routed, service.update(routed.store, web, 0, spec, ""))
+    agent.receive()
+    assert agent.services[web].prefers_same_node
 
 
 def test_tasks_of_a_down_or_removed_node_have_no_route(routed, web):
