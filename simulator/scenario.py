@@ -124,6 +124,7 @@ WORKLOADS = {
     "containers": 2,
     "releases": 2,
     "canaries": 2,
+    "sites": 2,
     "volumes": 4,
     "databases": 3,
     "transfers": 4,

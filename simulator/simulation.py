@@ -30,6 +30,7 @@ from simulator.workloads.notices import Receiver
 from simulator.workloads.outcomes import Outcomes
 from simulator.workloads.releases import ReleaseUser
 from simulator.workloads.reports import check_reports
+from simulator.workloads.sites import SiteUser
 from simulator.workloads.standalone import ContainerUser
 from simulator.workloads.transfers import TransferUser
 from simulator.workloads.users import Team
@@ -126,6 +127,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         "users": Team(cluster),
         "releases": ReleaseUser(cluster),
         "canaries": CanaryUser(cluster),
+        "sites": SiteUser(cluster),
         "databases": DatabaseUser(cluster),
         "transfers": transfer_user,
         "failovers": failover_user,
@@ -148,7 +150,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         return drains or any(client.busy for client in clients)
 
     awaited.append(spawn(loop, nemesis.make_satisfiable(is_busy)))
-    if scenario.workloads & {"volumes", "databases", "transfers", "failovers"}:
+    if scenario.workloads & {"volumes", "databases", "sites", "transfers", "failovers"}:
         spawn(loop, follow_advice(cluster, awaited[-1].done))
     _await_convergence(cluster, lambda: all(process.done.is_set for process in awaited))
     if scenario.rebalance_after_ns:

@@ -123,7 +123,9 @@ class CauseInvariants:
             # A small network may have no address for the successor until the task stops.
             is_waiting = successor.desired_state == api.TASK_STATE_READY
             return is_waiting and bool(self._mirror.spec_of(successor).task.networks)
-        return state >= (api.TASK_STATE_READY if task.outgoing else api.TASK_STATE_RUNNING)
+        is_next_to_it = successor.starts_first and successor.desired_state == api.TASK_STATE_RUNNING
+        stops_first = task.outgoing and not is_next_to_it
+        return state >= (api.TASK_STATE_READY if stops_first else api.TASK_STATE_RUNNING)
 
     def _check_restart(self, ended: api.Task, created: Sequence[api.Task]) -> None:
         spec = self._mirror.spec_of(ended)

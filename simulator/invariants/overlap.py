@@ -40,7 +40,9 @@ class OverlapInvariants:
                 self._check_start(change.new)
 
     def _check_start(self, started: api.Task) -> None:
-        if started.replaces or any(map(self._starts_first, self._services[started.service_id])):
+        if started.starts_first or started.replaces:
+            return
+        if any(map(self._starts_first, self._services[started.service_id])):
             return
         for other in self._mirror.tasks[slot_key(started)].values():
             rows = self._mirror.nodes.get(other.node_id, [])

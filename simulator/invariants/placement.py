@@ -56,6 +56,8 @@ class PlacementInvariants:
                         placed.append(after)
                     elif before.revision != after.revision:
                         carried.append(after)
+                    elif after.starts_first and before.desired_state < after.desired_state:
+                        self._check_overlap(after)
         for task in placed:
             of_slot = self._mirror.tasks[slot_key(task)].values()
             self._shared |= {t.id for t in of_slot if t.outgoing and t.node_id == task.node_id}
@@ -69,6 +71,21 @@ class PlacementInvariants:
 
     def _reserved_by(self, task: api.Task) -> api.Resources:
         return self._mirror.spec_of(task).task.resources.reservations
+
+    def _check_overlap(self, task: api.Task) -> None:
+        """Check that a task which starts first hasn't got the room of the outgoing one."""
+        there = self._on[task.node_id].values()
+        both = [one for one in there if slot_key(one) == slot_key(task) and is_desired_running(one)]
+        if not is_desired_running(task) or len(both) < 2:
+            return
+        reserved = add_resources(*map(self._reserved_by, both))
+        lacking = (
+            reserved - add_resources(row.description.resources)
+            for row in self._mirror.nodes.get(task.node_id, ())
+        )
+        lacks = [bool(one & add_resources(self._reserved_by(task))) for one in lacking]
+        if len(both) > self._limit_of(task) or (lacks and all(lacks)):
+            raise Violation("a task starts first only if both fit", f"task {short_id(task.id)}")
 
     def _check_placed(self, task: api.Task) -> None:
         mirror = self._mirror

@@ -10,6 +10,7 @@ from swarm import api
 from swarm.manager.core.orchestrator import jobs
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.model.messages import copy_with
 
 
 @mutant(slots._stopped_at_ns)
@@ -25,6 +26,14 @@ def start_after_rollback(real: Real, *args: Any) -> None:
     """Plant a bug that starts a waiting task of a reverted update next to the old task."""
     with patched([Patch(slots.is_filled, lambda *_: False)]):
         real(*args)
+
+
+@mutant(slots._may_start_first)
+def database_starts_first(real: Real, work: PassContext, task: api.Task) -> bool:
+    """Plant a bug that overlooks the database which an agent has found."""
+    blind = copy_with(task)
+    blind.status.ClearField("databases")
+    return real(work, blind)
 
 
 # This planted bug occasionally reruns a job's task that has already completed.

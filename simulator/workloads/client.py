@@ -12,7 +12,7 @@ from simulator.invariants.history import WRITER, IntendedWrite, writer_of
 from simulator.invariants.releases import release_of
 from simulator.invariants.volumes import ORDERS
 from simulator.scenario import FLAPPING_HEALTH, HOST_ACCESS
-from simulator.workloads import canaries, overlays, specs, volumes
+from simulator.workloads import canaries, overlays, sites, specs, volumes
 from simulator.workloads.doomed import draw_doomed
 from simulator.workloads.files import ClientFiles
 from simulator.workloads.inspections import inspect_cluster
@@ -524,7 +524,10 @@ def _is_shared(spec: api.ServiceSpec) -> bool:
 
 def is_own(spec: api.ServiceSpec) -> bool:
     """Return False for the services and containers that other simulated users look after."""
-    if spec.annotations.name == canaries.SERVICE or TEAM in spec.annotations.labels:
+    if (
+        spec.annotations.name in (canaries.SERVICE, *sites.SERVICES)
+        or TEAM in spec.annotations.labels
+    ):
         return False
     return not (is_container(spec) or release_of(spec) or ORDERS in spec.annotations.labels)
 

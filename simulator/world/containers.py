@@ -37,6 +37,8 @@ LONG_GRACE_S = 64
 if TYPE_CHECKING:
     from simulator.world.routers import Router
 
+# An agent finds a database in this volume.
+SQLITE_VOLUME = "sqlite"
 # Containers with this image always fail to start.
 BROKEN_IMAGE = "image:broken"
 # Containers with this image exit on their own, usually with status 0.
@@ -174,7 +176,7 @@ class Containers:
             return delay, events.PrepareFailed(run.task_id, str(error), True)
         self.by_task.setdefault(run.task_id, Container(run, mounts))
         data = [volume.name for volume in self.written_by(run.task_id)]
-        return delay, events.Prepared(run.task_id, data)
+        return delay, events.Prepared(run.task_id, data, (), [*{SQLITE_VOLUME} & {*data}])
 
     def written_by(self, task_id: str) -> list[Volume]:
         """Return the volumes that a task's container can write to."""

@@ -17,6 +17,7 @@ STEPS_BY_WORKLOAD = {
     "containers": ("ran", "stopped", "ran again"),
     "releases": ("deployed", "failed", "rolled back"),
     "canaries": ("canary ran", "promoted", "aborted"),
+    "sites": ("updated",),
     "volumes": ("kept its data", "inherited", "removed"),
     "databases": ("ran", "kept its data", "abandoned"),
     "transfers": ("backed up", "restored", "returned", "moved", "imported"),

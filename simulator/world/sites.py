@@ -8,6 +8,7 @@ from swarm import api
 from swarm.manager.core import events as ev
 from swarm.manager.core.store import View
 from swarm.model.services.sites import Visit
+from swarm.model.services.tasks import is_desired_running
 
 if TYPE_CHECKING:
     from simulator.world.cluster import Cluster
@@ -21,6 +22,7 @@ def visit_sites(cluster: Cluster, visit: Visit, view: View) -> ev.SitesVisited:
     """Let one of the service's containers answer. While faults last, some visits are lost."""
     rng = cluster.streams.of(f"visit/{cluster.loop.now}")
     placed = [t for t in view.tasks_of_service(visit.service_id) if t.node_id in cluster.machines]
+    placed = list(filter(is_desired_running, placed))
     tasks = [
         task for task in placed if cluster.machines[task.node_id].containers.is_running(task.id)
     ]

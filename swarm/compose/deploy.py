@@ -118,7 +118,8 @@ def _apply_update(config: api.UpdateConfig, fields: Fields | None) -> None:
     config.monitor_ns = defaults.UPDATE_MONITOR_NS if monitor is None else monitor
     config.max_failure_ratio = fields.number("max_failure_ratio") or 0
     config.failure_action = fields.enum_value("failure_action", enum_names.FAILURE_ACTION)
-    config.order = fields.enum_value("order", enum_names.UPDATE_ORDER)
+    if fields.node.get("order") is not None:
+        config.order = fields.enum_value("order", enum_names.UPDATE_ORDER)
 
 
 def _apply_restart_policy(policy: api.RestartPolicy, fields: Fields | None) -> None:

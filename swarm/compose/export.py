@@ -306,7 +306,7 @@ def _write_update(config: api.UpdateConfig) -> _Section:
     return {
         "parallelism": config.parallelism,
         "delay": format_duration(config.delay_ns),
-        "order": enum_names.UPDATE_ORDER.name_of(config.order),
+        "order": config.HasField("order") and enum_names.UPDATE_ORDER.name_of(config.order),
         "monitor": format_duration(config.monitor_ns),
         "failure_action": enum_names.FAILURE_ACTION.name_of(config.failure_action),
         # The spec has a 32-bit float, in which 0.1 is 0.10000000149.

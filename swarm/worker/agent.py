@@ -48,6 +48,7 @@ from swarm.worker.runtime.mounts import (
 from swarm.worker.session import ManagerStreams, OpenChannel
 from swarm.worker.task_connection import check_ports
 from swarm.worker.vitals import Vitals
+from swarm.worker.volumes.databases import find_databases
 from swarm.worker.volumes.steps import Steps
 
 log = logging.getLogger(__name__)
@@ -320,6 +321,9 @@ class Agent:
                     mounted = await self._runtime.prepare(run)
             data = list_written(run, mounted, await self._list_local(run, mounted))
             data += await asyncio.to_thread(local_folders, folders) if folders else ()
+            databases: list[str] = []
+            if data and effect.finds_databases:
+                databases = await asyncio.to_thread(find_databases, data, run.folder_by_volume)
         except PathsDeclared as declared:
             self.deliver(events.PathsDeclared(run.task_id, declared.paths))
         except Exception as error:
@@ -329,7 +333,7 @@ class Agent:
             cause = error.cause if isinstance(error, RuntimeRefused) else api.TASK_CAUSE_OTHER
             self.deliver(events.PrepareFailed(run.task_id, text, refused, is_node, cause))
         else:
-            self.deliver(events.Prepared(run.task_id, data, found))
+            self.deliver(events.Prepared(run.task_id, data, found, databases))
 
     async def _list_local(self, run: TaskRun, names: Iterable[str]) -> list[str]:
         """Return those of the runtime's own volumes that are on the node's disk."""

@@ -1151,6 +1151,7 @@ class UpdateConfig(_message.Message):
     """How long each updated task is monitored for failure. Default: 5 s."""
     max_failure_ratio: _builtins.float
     order: Global___UpdateOrder.ValueType
+    """If unset, a web server starts first if that is safe, and every other service stops first."""
     def __init__(
         self,
         *,
@@ -1159,15 +1160,20 @@ class UpdateConfig(_message.Message):
         failure_action: Global___UpdateFailureAction.ValueType = ...,
         monitor_ns: _builtins.int | None = ...,
         max_failure_ratio: _builtins.float = ...,
-        order: Global___UpdateOrder.ValueType = ...,
+        order: Global___UpdateOrder.ValueType | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_monitor_ns", b"_monitor_ns", "monitor_ns", b"monitor_ns"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_monitor_ns", b"_monitor_ns", "_order", b"_order", "monitor_ns", b"monitor_ns", "order", b"order"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_monitor_ns", b"_monitor_ns", "delay_ns", b"delay_ns", "failure_action", b"failure_action", "max_failure_ratio", b"max_failure_ratio", "monitor_ns", b"monitor_ns", "order", b"order", "parallelism", b"parallelism"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_monitor_ns", b"_monitor_ns", "_order", b"_order", "delay_ns", b"delay_ns", "failure_action", b"failure_action", "max_failure_ratio", b"max_failure_ratio", "monitor_ns", b"monitor_ns", "order", b"order", "parallelism", b"parallelism"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__monitor_ns: _TypeAlias = _typing.Literal["monitor_ns"]  # noqa: Y015
     _WhichOneofArgType__monitor_ns: _TypeAlias = _typing.Literal["_monitor_ns", b"_monitor_ns"]  # noqa: Y015
+    _WhichOneofReturnType__order: _TypeAlias = _typing.Literal["order"]  # noqa: Y015
+    _WhichOneofArgType__order: _TypeAlias = _typing.Literal["_order", b"_order"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__monitor_ns) -> _WhichOneofReturnType__monitor_ns | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__order) -> _WhichOneofReturnType__order | None: ...
 
 Global___UpdateConfig: _TypeAlias = UpdateConfig  # noqa: Y015
 

@@ -188,6 +188,7 @@ class TaskStatus(_message.Message):
     ENDPOINTS_FIELD_NUMBER: _builtins.int
     CAUSE_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
+    DATABASES_FIELD_NUMBER: _builtins.int
     DECLARED_PATHS_FIELD_NUMBER: _builtins.int
     FOUND_PATHS_FIELD_NUMBER: _builtins.int
     NEVER_STARTED_FIELD_NUMBER: _builtins.int
@@ -213,6 +214,10 @@ class TaskStatus(_message.Message):
         """The volumes and bind-mounted folders on the node's own disk that the task can write to."""
 
     @_builtins.property
+    def databases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The part of `data` that may hold a database. Only a task with `starts_first` searches for one."""
+
+    @_builtins.property
     def declared_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The image's VOLUME paths that the task has no volume for. It stays PREPARING until it gets
         them, or is replaced by a task on another node.
@@ -233,6 +238,7 @@ class TaskStatus(_message.Message):
         endpoints: _abc.Iterable[Global___PortEndpoint] | None = ...,
         cause: Global___TaskCause.ValueType = ...,
         data: _abc.Iterable[_builtins.str] | None = ...,
+        databases: _abc.Iterable[_builtins.str] | None = ...,
         declared_paths: _abc.Iterable[_builtins.str] | None = ...,
         found_paths: _abc.Iterable[_builtins.str] | None = ...,
         never_started: _builtins.bool = ...,
@@ -240,7 +246,7 @@ class TaskStatus(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["container", b"container"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "declared_paths", b"declared_paths", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "databases", b"databases", "declared_paths", b"declared_paths", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -328,6 +334,7 @@ class Task(_message.Message):
     FAILURES_FIELD_NUMBER: _builtins.int
     FAILING_SINCE_NS_FIELD_NUMBER: _builtins.int
     OUTGOING_FIELD_NUMBER: _builtins.int
+    STARTS_FIRST_FIELD_NUMBER: _builtins.int
     RUN_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     REQUIRED_PATHS_FIELD_NUMBER: _builtins.int
@@ -366,8 +373,12 @@ class Task(_message.Message):
     failing_since_ns: _builtins.int
     """The time of the first of these failures."""
     outgoing: _builtins.bool
-    """True if a stop-first update stops this task as soon as its successor is prepared. The two never
-    run together, so the successor may be assigned this task's resources and host ports.
+    """True if an update stops this task as soon as its successor is prepared. The successor may be
+    assigned this task's resources and host ports, and the two then never run together.
+    """
+    starts_first: _builtins.bool
+    """True if the task is to start next to the outgoing one, which then runs until this one is ready.
+    The leader decides again once the task is prepared.
     """
     run: _builtins.int
     """The number of the scheduled job's run that the task belongs to."""
@@ -438,6 +449,7 @@ class Task(_message.Message):
         failures: _builtins.int = ...,
         failing_since_ns: _builtins.int = ...,
         outgoing: _builtins.bool = ...,
+        starts_first: _builtins.bool = ...,
         run: _builtins.int = ...,
         volumes: _abc.Iterable[Global___TaskVolume] | None = ...,
         required_paths: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
@@ -446,7 +458,7 @@ class Task(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "status", b"status", "stop", b"stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "hostname", b"hostname", "id", b"id", "meta", b"meta", "node_id", b"node_id", "outgoing", b"outgoing", "rebalances", b"rebalances", "replaces", b"replaces", "required_paths", b"required_paths", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "run", b"run", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "status", b"status", "stop", b"stop", "stranded_id", b"stranded_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "hostname", b"hostname", "id", b"id", "meta", b"meta", "node_id", b"node_id", "outgoing", b"outgoing", "rebalances", b"rebalances", "replaces", b"replaces", "required_paths", b"required_paths", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "run", b"run", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "starts_first", b"starts_first", "status", b"status", "stop", b"stop", "stranded_id", b"stranded_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -89,7 +89,7 @@ def _update_lines(title: str, order: str, config: Json | None) -> list[str]:
     if config.get("Monitor"):
         lines.append(f" Monitoring Period: {units.format_duration(config['Monitor'])}")
     lines.append(f" Max failure ratio: {config['MaxFailureRatio']}")
-    return [*lines, f" {order}{config['Order']}"]
+    return [*lines, f" {order}{config.get('Order', 'automatic')}"]
 
 
 def _container_lines(container: Json) -> list[str]:

@@ -140,7 +140,7 @@ def _rollout_flags(name: str, verb: str, done: str, actions: str) -> tuple[Flag,
              f"Failure rate to tolerate during the {name}", default=0),
         Flag(f"--{name}-order", f"{name}.order", STRING, SERVICE,
              f'{name.capitalize()} order ("start-first", "stop-first")',
-             default='"stop-first"', convert=enum_names.UPDATE_ORDER.value_of),
+             default='"stop-first" without a domain', convert=enum_names.UPDATE_ORDER.value_of),
     )  # fmt: skip
 
 

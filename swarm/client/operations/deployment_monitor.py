@@ -42,6 +42,7 @@ from swarm.model.units import NS_PER_SECOND
 JOB_FAILURES_MAX = 3
 # A server gets more tries than a job, because it often exits until its database accepts clients.
 _SERVICE_FAILURES_MAX = 5
+_EXIT_CODE_OF_KILL = 137
 
 
 class DeploymentError(SwarmError):
@@ -91,6 +92,8 @@ class DeploymentMonitor:
         self.progress_by_name: dict[str, Convergence] = {}
         # Other services depend on the completion of these.
         self._awaited_names: set[str] = set()
+        # These had an update during the wait.
+        self._updated_names: set[str] = set()
         # The next service's trial ends this many seconds after the latest reading.
         self.trial_left_s = math.inf
 
@@ -165,6 +168,10 @@ class DeploymentMonitor:
         warnings = [*progress.warnings, *_describe_lost_tasks(state.task_views)]
         if is_halted and not canary:
             warnings += describe_halted_update(state.view.service)
+        if state.view.service.stable_revision or in_progress(state.view.service):
+            self._updated_names.add(state.name)
+        if progress.converged and state.name in self._updated_names:
+            warnings += _describe_ignored_signal(state)
         if progress.health.phase is Phase.ON_TRIAL:
             left_s = (progress.health.trial_ends_ns - criteria.now_ns) / NS_PER_SECOND
             self.trial_left_s = min(self.trial_left_s, left_s)
@@ -287,6 +294,22 @@ class DeploymentMonitor:
 
 def _last_start_ns(state: ServiceState) -> int:
     return max((view.task.running_at_ns for view in state.task_views), default=0)
+
+
+def _describe_ignored_signal(state: ServiceState) -> Iterator[str]:
+    """Yield advice if the last task that the cluster has stopped had to be killed."""
+    container = state.view.spec.task.container
+    stopped = (
+        t for t in state.tasks if t.status.state == api.TASK_STATE_SHUTDOWN and t.running_at_ns
+    )
+    last = max(stopped, key=lambda task: task.running_at_ns, default=api.Task())
+    is_killed = last.status.container.exit_code == _EXIT_CODE_OF_KILL and not last.status.err
+    is_meant = last.HasField("stop") or container.stop_signal.upper() in ("KILL", "SIGKILL", "9")
+    if is_killed and container.stop_grace_period_ns and not (is_meant or container.init):
+        yield (
+            f"An old task of {state.name} didn't end at its stop signal, and was killed after its "
+            "grace period. If the program has no handler for the signal, add `init: true`."
+        )
 
 
 def _describe_lost_tasks(views: Iterable[api.TaskView]) -> Iterator[str]:

@@ -14,6 +14,7 @@ from swarm.manager.api.callers import CallContext
 from swarm.manager.api.forwarding import Forwarding, Request, Response
 from swarm.manager.core.controlapi import objects, resolve
 from swarm.manager.core.controlapi.data_warnings import warn_of_data
+from swarm.manager.core.controlapi.interruptions import warn_of_interruptions
 from swarm.manager.core.requests import requests, rights
 from swarm.manager.core.store import Ids, Store, redacted
 from swarm.manager.core.store.kinds import Row, StoreObject
@@ -93,12 +94,13 @@ class ControlRequests:
     async def change_services(
         self, caller: api.Caller, request_id: str, build: Callable[[], api.Transaction]
     ) -> list[str]:
-        """Commit a transaction, and return the warnings about its services' data."""
+        """Commit a transaction, and return the warnings about its services' data and sites."""
         warnings: list[str] = []
 
         def build_and_warn() -> api.Transaction:
             transaction = build()
             warnings[:] = warn_of_data(self.store, transaction)
+            warnings.extend(warn_of_interruptions(self.store, transaction))
             return transaction
 
         await self.commit(caller, request_id, build_and_warn)

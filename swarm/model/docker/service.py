@@ -12,6 +12,7 @@ from swarm.model.docker.json_values import (
     Json,
     get_object,
     get_objects,
+    get_text,
     meta_to_json,
     rfc3339_nano,
     without_empty,
@@ -20,6 +21,7 @@ from swarm.model.services import defaults
 from swarm.model.services.modes import is_job
 from swarm.model.services.schedules import is_scheduled
 from swarm.model.services.updates import awaits_promotion
+from swarm.model.traefik.short_form import read_domains
 
 _MODES = ("replicated", "global", "replicatedjob", "globaljob")
 
@@ -100,6 +102,9 @@ def ports_to_json(ports: Iterable[api.PortConfig]) -> list[Json]:
 def service_spec_to_json(spec: api.ServiceSpec) -> Json:
     shown = to_json(spec)
     shown.setdefault("Mode", {"Replicated": to_json(spec.replicated)})
+    for key, config in (("UpdateConfig", spec.update), ("RollbackConfig", spec.rollback)):
+        if key in shown and not config.HasField("order") and read_domains(spec):
+            del shown[key]["Order"]  # A client would send Docker's default back as its own choice.
     return shown
 
 
@@ -121,6 +126,9 @@ def service_spec_from_json(source: Json) -> api.ServiceSpec:
     if modes and modes[0].lower() not in _MODES:
         raise ApiError(f'invalid Mode: "{modes[0]}"')
     spec = from_json(api.ServiceSpec, source)
+    for key, config in (("UpdateConfig", spec.update), ("RollbackConfig", spec.rollback)):
+        if config.HasField("order") and not get_text(get_object(source, key) or {}, "Order"):
+            config.ClearField("order")
     if not spec.task.container.privileges.ByteSize():
         # Docker's CLI always sends this object. An empty one must not count as a change.
         spec.task.container.ClearField("privileges")

@@ -44,8 +44,10 @@ def find_explicit_defaults(sent: Json, spec: api.ServiceSpec) -> list[str]:
 
 def hide_defaults(shown: Json, spec: api.ServiceSpec) -> None:
     """Remove default values from `shown`, the JSON of `spec`, unless the client set them."""
+    configs = (("UpdateConfig", spec.update), ("RollbackConfig", spec.rollback))
+    explicit = {*spec.explicit_defaults, *(key for key, one in configs if one.HasField("order"))}
     for key in _DEFAULTED_KEYS:
-        if key not in spec.explicit_defaults and _is_default(shown, key):
+        if key not in explicit and _is_default(shown, key):
             parent, name = find_parent(shown, key)
             del parent[name]
     if _WINDOW in spec.explicit_defaults:

@@ -103,6 +103,7 @@ class Prepare:
     """Create a task's container. The result is Prepared, PathsDeclared or PrepareFailed."""
 
     run: TaskRun
+    finds_databases: bool = False
 
 
 @dataclass(frozen=True, slots=True)

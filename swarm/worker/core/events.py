@@ -292,6 +292,7 @@ class Prepared:
     # The volumes and folders on the node's own disk that the task can write to.
     data: Sequence[str] = ()
     found_paths: Sequence[str] = ()
+    databases: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)

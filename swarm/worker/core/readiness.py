@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 
 from swarm import api
 from swarm.model.traefik.domains import PUBLIC_NETWORK
-from swarm.model.traefik.short_form import list_awaited_ports
+from swarm.model.traefik.short_form import list_awaited_ports, read_domains
 from swarm.model.units import join_names
 from swarm.model.volumes import clean_path, has_scratch_volumes, is_inside, is_system_path
 from swarm.worker.core import effects, events
@@ -23,6 +23,7 @@ _PORT_PAUSE_S = 0.25
 # A program that keeps us waiting for this long is asked less often.
 _LATE_S, _LATE_PAUSE_S = 10.0, 1.0
 _NAMED_PORTS_MAX = 3
+_TARGETS_MAX = 10  # A range can publish thousands, and each check connects to all.
 # A tmpfs in these folders holds no database.
 _TEMPORARY = ("/tmp", "/var/tmp", "/run", "/var/run", "/var/cache", "/dev")  # noqa: S108
 
@@ -71,6 +72,7 @@ def _list_data(task: api.Task, spec: api.ServiceSpec) -> set[tuple[str, ...]]:
 class PortWait:
     """Waits until a starting task accepts connections on the ports of its domains.
 
+    A proxy that starts first and has no domain needs one of its published ports instead.
     A program that listens nowhere may be migrating its database, so it has no time limit.
     """
 
@@ -79,6 +81,9 @@ class PortWait:
         # A domain can be added without new tasks. Its wrong port must not break a later restart.
         self._needs_all = task.by_update
         self.ports = list_awaited_ports(spec) if spec is not None else ()
+        self._noun = "domain's port"
+        if spec is not None and task.starts_first and (targets := _list_targets(spec)):
+            self.ports, self._needs_all, self._noun = targets, False, "target port"
         self._has_accepted = False
         self._is_checking = False
         self._began = self._listens_since = math.inf
@@ -112,15 +117,23 @@ class PortWait:
             self._has_accepted, self.obstacle = True, ""
             return False
         self.next_check_at = now + (_PORT_PAUSE_S if now - self._began < _LATE_S else _LATE_PAUSE_S)
-        self.obstacle = _describe_closed(closed[0], found.listening)
+        self.obstacle = _describe_closed(self._noun, closed[0], found.listening)
         self._listens_since = min(self._listens_since, now) if found.listening else math.inf
         return now - self._listens_since >= WRONG_PORT_S
 
 
-def _describe_closed(port: int, listening: Sequence[tuple[str, int]]) -> str:
+def _list_targets(spec: api.ServiceSpec) -> tuple[int, ...]:
+    """Return the first published TCP targets, if nothing else shows that a task is ready."""
+    if read_domains(spec) or spec.task.container.health_check.test[1:]:
+        return ()
+    targets = {one.target_port for one in spec.endpoint.ports if one.protocol == api.PROTOCOL_TCP}
+    return tuple(sorted(targets)[:_TARGETS_MAX])
+
+
+def _describe_closed(noun: str, port: int, listening: Sequence[tuple[str, int]]) -> str:
     if hosts := [host for host, number in listening if number == port]:
-        return f"the domain's port {port} is open only on {hosts[0]}, and not on 0.0.0.0"
+        return f"the {noun} {port} is open only on {hosts[0]}, and not on 0.0.0.0"
     if others := sorted({number for _, number in listening})[:_NAMED_PORTS_MAX]:
         names = join_names([str(number) for number in others])
-        return f"the domain's port is {port}, but the program listens on {names}"
-    return f"nothing listens on the domain's port {port} yet"
+        return f"the {noun} is {port}, but the program listens on {names}"
+    return f"nothing listens on the {noun} {port} yet"

@@ -323,7 +323,7 @@ class TaskStateMachine:
         """Update the task if the manager has told it to start or stop, or marked it as ended."""
         changed = task.desired_state > self.task.desired_state
         if changed:
-            self.task.desired_state = task.desired_state
+            self.task.desired_state, self.task.starts_first = task.desired_state, task.starts_first
         if task.status.state >= api.TASK_STATE_COMPLETE and not self.is_terminal:
             data = list(self.status.data)
             self.task.status.CopyFrom(task.status)
@@ -446,7 +446,7 @@ class TaskStateMachine:
                 return
             self.phase = Phase.PREPARING
             self._touched = True
-            self._out.append(effects.Prepare(run))
+            self._out.append(effects.Prepare(run, finds_databases=self.task.starts_first))
         else:
             self._start_container()
 
@@ -459,6 +459,7 @@ class TaskStateMachine:
         if self.phase is Phase.PREPARING:
             if self.status.state < api.TASK_STATE_READY:
                 self.status.data[:] = prepared.data
+                self.status.databases[:] = prepared.databases
                 self.status.found_paths[:] = prepared.found_paths
             self._finish_step(Phase.CREATED)
             self._set_state(api.TASK_STATE_READY, "prepared", now_ns)
@@ -576,6 +577,8 @@ class TaskStateMachine:
 
     @property
     def _health_is_advisory(self) -> bool:
+        if self.task.starts_first and self.status.state < api.TASK_STATE_RUNNING:
+            return False  # The old task serves until this one is healthy.
         return self.spec is not None and self.spec.task.container.health_is_advisory
 
     @property

@@ -83,6 +83,7 @@ BUGS = {
     ),
     "counts-itself-early": Bug(*LOST),
     "damage-cut-off": Bug("a lost or damaged log is refused", *LOST, recipe="damaged_log"),
+    "database-starts-first": Bug("a volume has one writer", recipe="sites"),
     "deleted-then-refused": Bug(*NO_TRACES, recipe="refusals secrets"),
     "double-slot": Bug("one task per slot and revision is active"),
     "dropped-snapshot-chunk": Bug("equal tables at an equal index", recipe="join_manager scaling"),

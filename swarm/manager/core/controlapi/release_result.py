@@ -27,10 +27,12 @@ from swarm.model.services.settings import has_schedule
 from swarm.model.services.sites import Visit, describe_answers, tolerated_ns
 from swarm.model.services.tasks import SlotKey, slot_key, why_ended
 from swarm.model.services.updates import awaited_to_complete, has_canary
-from swarm.model.units import blank_unprintable, ellipsis
+from swarm.model.units import NS_PER_SECOND, blank_unprintable, ellipsis
 
 # The reason is shown in a column of `stack history`.
 _ERROR_WIDTH_MAX = 60
+# A task accepts connections for 0.2 s after its node has learnt that it must stop.
+_DRAINED_AFTER_NS = 2 * NS_PER_SECOND
 _SUCCEEDED = api.ReleaseResult(state=api.RELEASE_STATE_SUCCEEDED)
 _STARTED_NOTHING = api.ReleaseResult(
     state=api.RELEASE_STATE_UNFINISHED, reason="it started nothing"
@@ -93,11 +95,11 @@ class Judgement:
                     replica_by_slot[key] = judge_replica(criteria, tasks)
                 yield
             health = add_up(criteria, replica_by_slot.values())
-            self.trial_ends_ns = max(self.trial_ends_ns, health.trial_ends_ns)
             result, visit = _describe_health(criteria, health, released), plan_visit(view, service)
-            # After a start-first update, an old task could answer the visit for a broken new one.
-            if visit and any(is_stopping(criteria, t) for t in view.tasks_of_service(service.id)):
-                result = _worse(result, _in_progress(f"{entry.name} hasn't stopped its old tasks"))
+            drained_ns = _drained_at_ns(view, criteria) if visit else 0
+            self.trial_ends_ns = max(self.trial_ends_ns, health.trial_ends_ns, drained_ns)
+            if self.now_ns < drained_ns:
+                result = _worse(result, _in_progress(f"{entry.name} hasn't drained its old tasks"))
             if result != _SUCCEEDED:
                 self.blocker = self.blocker or entry.name
             self.result = _worse(self.result, result)
@@ -111,6 +113,13 @@ class Judgement:
             is_late = self.now_ns - max(failure.since_ns, changed_ns) >= tolerated_ns(failure)
             reason = describe_answers(failure.answers)
             self.result = _worse(self.result, (_failed if is_late else _in_progress)(reason))
+
+
+def _drained_at_ns(view: View, criteria: Criteria) -> int:
+    """Return the time from which no old task can answer a visit in place of a broken new one."""
+    tasks = view.tasks_of_service(criteria.view.service.id)
+    told_ns = (task.meta.updated_at_ns for task in tasks if is_stopping(criteria, task))
+    return max((at_ns + _DRAINED_AFTER_NS for at_ns in told_ns), default=0)
 
 
 def specs_of(view: View, release: api.Release) -> dict[str, api.ServiceSpec]:

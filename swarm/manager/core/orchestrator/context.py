@@ -9,11 +9,12 @@ from typing import TypeVar
 from swarm import api
 from swarm.manager.core.allocator.port_changes import with_serving_ports
 from swarm.manager.core.allocator.revision import run_the_same
+from swarm.manager.core.orchestrator.order import why_stop_first
 from swarm.manager.core.orchestrator.work_queue import WorkQueue
 from swarm.manager.core.quarantine import Guard, Quarantine
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.overcommit import excess_tasks
-from swarm.manager.core.scheduler.scheduler import Scheduler
+from swarm.manager.core.scheduler.scheduler import Scheduler, outgoing_before
 from swarm.manager.core.store import Draft, Ids
 from swarm.model.messages import copy_with
 from swarm.model.services.containers import last_started
@@ -127,6 +128,8 @@ class PassContext:
             failures=streak.failures,
             failing_since_ns=streak.since_ns,
         )
+        if (old := outgoing_before(self.draft, task)) is not None:
+            task.starts_first = not why_stop_first(self.draft, service, old, status)
         self.changes += 1
         self.draft.create(task)
         self.scheduler.task_changed(task, self.draft)
@@ -137,6 +140,11 @@ class PassContext:
     ) -> None:
         """Set a task's desired state. `evicted` is the reason for an eviction, if any."""
         self._replace_task(copy_with(task, desired_state=state, evicted=evicted, outgoing=False))
+
+    def start_task(self, task: api.Task, *, starts_first: bool) -> None:
+        """Let a task start that was held at READY."""
+        running = api.TASK_STATE_RUNNING
+        self._replace_task(copy_with(task, desired_state=running, starts_first=starts_first))
 
     def orphan_task(self, task: api.Task) -> None:
         """Mark a task as ORPHANED, because its node will never report a final state."""

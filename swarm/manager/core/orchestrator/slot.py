@@ -7,6 +7,7 @@ orchestrators choose an action for each task from its state:
     -------  ---------------------------------  ---------------------------  ----------------
     none     the slot should be filled          create a task                replace_task
     current  READY, delay over, others stopped  set desired state RUNNING    start_if_due
+    current  prepared, may start first          set desired state RUNNING    start_if_due
     current  READY, its update is called off    replace, unless filled       start_if_due
     current  exited, policy allows a restart    replace after the delay      restart_task
     current  exited, policy allows no restart   stop, leave the slot idle    restart_task
@@ -43,16 +44,20 @@ from swarm.manager.core.orchestrator.eviction import (
     why_evicted,
 )
 from swarm.manager.core.orchestrator.host_ports import is_in_port_cycle
+from swarm.manager.core.orchestrator.order import why_stop_first
 from swarm.manager.core.orchestrator.update_status import count_failure
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.explain import address_shortage
+from swarm.manager.core.scheduler.filters import has_room
 from swarm.manager.core.scheduler.nodes import is_active
+from swarm.manager.core.scheduler.scheduler import outgoing_before
 from swarm.manager.core.store import is_down
 from swarm.model.limits import time_after
 from swarm.model.services import restart
 from swarm.model.services.containers import is_container
 from swarm.model.services.tasks import (
     SlotKey,
+    has_process,
     is_desired_running,
     is_terminal,
     is_yet_to_start,
@@ -63,6 +68,9 @@ from swarm.model.units import NS_PER_SECOND
 
 # Extra time allowed for stopping a task that never started (see SwarmKit's restart.go).
 STOP_WAIT_NS = 60 * NS_PER_SECOND
+# A successor starts first only while at most this many of its replica's tasks are still stopping.
+# With 0, the rollback of a finished update would wait for a whole grace period.
+_STOPPING_TASKS_MAX = 1
 
 
 def tasks_of(ctx: PassContext, key: SlotKey) -> list[api.Task]:
@@ -273,7 +281,7 @@ def update_task(
 ) -> None:
     """Replace an outdated task with one that uses the service's current spec.
 
-    With the order stop-first, a running task is stopped only once its successor is prepared.
+    Without `start_first`, a running task is stopped only once its successor is prepared.
     If an up-to-date task is still running, as can happen after a rollback, it is reused. The
     rolling update doesn't wait for replicas that were already unschedulable.
     """
@@ -305,17 +313,41 @@ def _can_prepare_successor(ctx: PassContext, service: api.Service, old: api.Task
 
 
 def _awaits_successor(ctx: PassContext, old: api.Task, current: api.Task) -> bool:
-    """Return True if a stop-first update keeps `old` running, because `current` can't start yet."""
+    """Return True if `old` is outgoing, but `current` can't take over yet."""
     if not old.outgoing or not can_keep_running(ctx, old):
         return False
+    if current.starts_first and current.desired_state == api.TASK_STATE_RUNNING:
+        return _may_overlap(ctx, old, current)
     if current.revision != ctx.target_revision(slot_key(old)):
         return True
     if never_assigned(current):
         service = ctx.draft.service(old.service_id) or api.Service()
         is_deadlock = is_in_port_cycle(ctx.draft, service)
         return not (is_deadlock or address_shortage(ctx.draft, ctx.scheduler.nodes, current))
-    is_prepared = current.status.state == api.TASK_STATE_READY and may_stay(ctx, current)
-    return not is_prepared or _is_delayed(ctx, current)
+    is_due = _is_prepared(ctx, current) and not _is_delayed(ctx, current)
+    return not is_due or _may_start_first(ctx, current)
+
+
+def _is_prepared(ctx: PassContext, task: api.Task) -> bool:
+    return task.status.state == api.TASK_STATE_READY and may_stay(ctx, task)
+
+
+def _may_start_first(ctx: PassContext, task: api.Task) -> bool:
+    """Return True if a successor is prepared, and can run next to its outgoing task."""
+    old, service = outgoing_before(ctx.draft, task), ctx.draft.service(task.service_id)
+    if not (task.starts_first and old and service and _is_prepared(ctx, task)):
+        return False
+    if why_stop_first(ctx.draft, service, old, task.status):
+        return False
+    nodes = ctx.scheduler.nodes
+    if task.node_id != old.node_id or (info := nodes.get(task.node_id)) is None:
+        return True
+    # The scheduler may have lent it the room of `old`.
+    demand = ctx.demand(service.id, task.revision)
+    nodes.remove_task(task)
+    fits = has_room(info, service.id, demand)
+    nodes.put_task(task, ctx.draft)
+    return fits and not _exceeds_max_replicas(ctx, task, demand, info.node)
 
 
 def reinstate_outgoing(ctx: PassContext, key: SlotKey) -> None:
@@ -398,7 +430,11 @@ def start_if_due(ctx: PassContext, service: api.Service, key: SlotKey, current: 
     if _is_delayed(ctx, current):
         ctx.work_queue.wake_at(key, current.start_after_ns)
     elif free_at_ns <= ctx.now_ns:
-        ctx.set_desired(current, api.TASK_STATE_RUNNING)
+        ctx.start_task(current, starts_first=False)
+    elif _may_start_first(ctx, current):
+        stopping = [t for t in tasks if has_process(t) and not is_desired_running(t)]
+        if sum(not is_down(ctx.node_of(task)) for task in stopping) <= _STOPPING_TASKS_MAX:
+            ctx.start_task(current, starts_first=True)
     elif free_at_ns != math.inf:
         ctx.work_queue.wake_at(key, int(free_at_ns))
 

@@ -18,6 +18,7 @@ from swarm.manager.core.controlapi import (
     stack_rollback,
 )
 from swarm.manager.core.controlapi.data_warnings import warn_of_data
+from swarm.manager.core.controlapi.interruptions import warn_of_interruptions
 from swarm.manager.core.controlapi.objects import remove
 from swarm.manager.core.controlapi.release_result import result_of
 from swarm.manager.core.datasets.rows import describe_dataset
@@ -205,6 +206,7 @@ def _apply_change(
             raise InvalidRequest("a change of a kind that this version can't plan")
     _record_old_spec(store, objects, service_id, node_id)
     objects.warnings += warn_of_data(store, transaction)
+    objects.warnings += warn_of_interruptions(store, transaction)
     _commit_or_raise(dry_run, user, transaction)
     found = store.service(service_id)
     if found is not None:

@@ -297,8 +297,12 @@ class Scheduler:
         tasks = self._pop_waiting(draft, key, waiting, most)
         if not tasks:
             return []
+        # A task that takes the room of the outgoing one can't start first.
+        prefers_own = tasks[0].starts_first and (key.slot or key.node_id)
+        with_room = self._choose_nodes(draft, key, tasks, now_ns) if prefers_own else ()
         with self._room_of_outgoing(draft, key, tasks[0]):
-            choices = zip(tasks, self._choose_nodes(draft, key, tasks, now_ns), strict=False)
+            node_ids = with_room or self._choose_nodes(draft, key, tasks, now_ns)
+            choices = zip(tasks, node_ids, strict=False)
             placed = self._assign_tasks(draft, key, list(choices), now_ns)
             left = tasks[len(placed) :]
             for task in reversed(left):

@@ -235,3 +235,17 @@ def test_wrong_port_ends_the_wait_at_the_first_failure(shop):
     shop.end_newest("web", error="the domain's port is 81", cause=api.TASK_CAUSE_WRONG_PORT)
     with pytest.raises(DeploymentError, match="the domain's port is 81"):
         shop.has_converged("web")
+
+
+@pytest.mark.parametrize(("exit_code", "count"), [(137, 1), (143, 0)])
+def test_killed_old_tasks_cause_one_hint_about_init(shop, exit_code, count):
+    shop.deploy("web", replicas=2)
+    shop.pass_time(10)
+    shop._add_data = lambda _, status: setattr(status.container, "exit_code", exit_code)
+    shop.deploy("web", "two", replicas=2)
+    shop.begin_wait()
+    assert shop.wait(20, "web")
+    assert " ".join(shop.monitor.progress_by_name["web"].warnings).count("`init: true`") == count
+    shop.begin_wait()
+    assert shop.wait(1, "web")
+    assert not shop.monitor.progress_by_name["web"].warnings

@@ -47,5 +47,15 @@ def test_spec_is_shown_as_it_was_sent(update: object, restart: object) -> None:
     assert store(shown) == stored
 
 
+@pytest.mark.parametrize(
+    "update", [{"parallelism": 2}, {"parallelism": 1, "order": api.UPDATE_ORDER_STOP_FIRST}]
+)
+def test_client_neither_adds_nor_drops_the_order_of_a_site(update: dict[str, Any]) -> None:
+    labels = {"traefik.http.routers.web-80.rule": "Host(`example.com`)"}
+    site = api.ServiceSpec(annotations={"name": "web", "labels": labels}, update=update)
+    stored = with_defaults(site)
+    assert store(show(stored)).update == stored.update
+
+
 def test_job_without_update_config_is_shown() -> None:
     assert "UpdateConfig" not in show(store({"Mode": {"ReplicatedJob": {}}}))

@@ -173,6 +173,17 @@ def test_only_an_update_needs_all_ports(node, by_update, state):
     assert node.status("t1").state == state
 
 
+@pytest.mark.parametrize("starts_first", [False, True])
+def test_proxy_that_starts_first_needs_one_published_port(node, starts_first):
+    spec = api.ServiceSpec(endpoint={"ports": [{"target_port": 80}, {"target_port": 443}]})
+    address = api.NetworkAddress(network_id="n1", address="10.0.1.5/24", primary=True)
+    assign(node, "t1", spec, addresses=[address], by_update=True, starts_first=starts_first)
+    assert node.status("t1").err == ("nothing listens on the target port 80 yet" * starts_first)
+    node.listening = [("0.0.0.0", 80)]
+    node.pass_time(1)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+
+
 def test_removing_the_wrong_domain_ends_the_wait(node):
     node.listening = [("0.0.0.0", 8080)]
     task = start_site(node, 8080, 9000)

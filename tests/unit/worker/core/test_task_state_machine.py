@@ -152,6 +152,25 @@ def test_task_with_advisory_health_runs_and_reports_changes(world):
     assert world.status("t1").container.was_healthy
 
 
+@pytest.mark.parametrize(
+    ("health", "state"),
+    [
+        (HealthStatus.HEALTHY, api.TASK_STATE_RUNNING),
+        (HealthStatus.UNHEALTHY, api.TASK_STATE_FAILED),
+    ],
+)
+def test_task_that_starts_first_must_pass_an_advisory_check(world, health, state):
+    world.health["t1"] = HealthStatus.STARTING
+    spec = api.ServiceSpec(task={"container": {"health_is_advisory": True}})
+    world.assign("t1", spec, api.TASK_STATE_READY).starts_first = True
+    world.want("t1", api.TASK_STATE_RUNNING)
+    world.pass_time(1)
+    assert world.status("t1").state == api.TASK_STATE_STARTING
+    world.report_health("t1", health)
+    world.pass_time(1)
+    assert world.status("t1").state == state
+
+
 def test_a_stopped_task_is_shut_down_whatever_its_exit_code(world):
     world.assign("t1")
     world.pass_time(1)

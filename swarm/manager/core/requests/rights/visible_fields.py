@@ -74,7 +74,7 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     "waits_for unmet_dependencies",
     api.Task: "id meta service_id service_name slot node_id revision desired_state status "
     "start_after_ns running_at_ns replaces addresses failures failing_since_ns outgoing run "
-    "volumes stranded_id",
+    "volumes stranded_id starts_first",
     api.TaskVolume: "name writable target",
     api.TaskStatus: "state timestamp_ns container endpoints",
     api.ContainerStatus: "container_id exit_code health",

@@ -41,6 +41,15 @@ def test_release_succeeds_if_its_site_answers(shop, status):
     assert (shop.check().result.state, texts(shop)) == (SUCCEEDED, [])
 
 
+def test_release_succeeds_while_an_old_task_still_stops(shop, monkeypatch):
+    (old,) = shop.running(shop.row("web").id)
+    next_state = shop._next_state
+    monkeypatch.setattr(shop, "_next_state", lambda t: None if t.id == old.id else next_state(t))
+    shop.deploy(site("web", "v2"), seconds=6)
+    assert shop.store.task(old.id).status.state == api.TASK_STATE_RUNNING
+    assert shop.results() == {1: SUCCEEDED, 2: SUCCEEDED}
+
+
 def test_release_that_answers_500_fails_and_is_undone(shop):
     shop.deploy(site("web", "answers-500"), seconds=12)
     assert (shop.results()[2], reason(shop)) == (IN_PROGRESS, DOWN)

@@ -1,0 +1,64 @@
+"""A simulated user who updates a web server and its worker, and names no order."""
+
+from __future__ import annotations
+
+from simulator.workloads import specs
+from simulator.workloads.goal_steps import next_steps, running_tasks, wait_for
+from simulator.workloads.stack_user import StackUser
+from simulator.world import control
+from simulator.world.cluster import Cluster
+from simulator.world.containers import BROKEN_IMAGE, SQLITE_VOLUME
+from swarm import api
+from swarm.manager.core.store import View
+from swarm.model.units import NS_PER_SECOND
+
+STACK = "sites"
+SERVICES = _WEB, _WORKER = f"{STACK}_web", f"{STACK}_worker"
+
+
+class SiteUser(StackUser):
+    """The two services share uploads, a database or nothing."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster, STACK)
+        self._volume = self._rng.choice(("", "uploads", SQLITE_VOLUME))
+
+    def run(self, until: float) -> control.Steps:
+        for step in next_steps(self._cluster, STACK, self._rng, until):
+            yield from self._deploy(self._draw_version(is_plain=bool(step)))
+            if not step:
+                yield self._rng.expovariate(0.5)
+            elif (yield from wait_for(self._cluster, _is_updated, 5)):
+                self._cluster.goals.reach(STACK, "updated")
+        while self._caller.has_open_write:
+            yield 0.2
+        last = self._draw_version(is_plain=True)
+        while not isinstance((yield from self._deploy(last)), control.Done):
+            yield 0.5
+
+    def _draw_version(self, *, is_plain: bool) -> list[api.ServiceSpec]:
+        """Return the two specs. Unless they are plain, the web server may fail or lack room."""
+        rng, web, worker = self._rng, specs.new_spec(_WEB), specs.new_spec(_WORKER)
+        for spec in (web, worker):
+            spec.task.container.labels[STACK] = str(self._requests)
+            spec.task.restart.delay_ns = spec.update.monitor_ns = NS_PER_SECOND // 5
+            spec.update.parallelism = 1
+            spec.update.failure_action = api.UPDATE_FAILURE_ACTION_CONTINUE
+            if self._volume:
+                mounts = spec.task.container.mounts
+                mounts.add(type=api.MOUNT_TYPE_VOLUME, source=self._volume, target="/data")
+        web.annotations.labels[f"traefik.http.routers.{_WEB}-80.rule"] = "Host(`web.example.com`)"
+        web.task.container.health_check.test[:] = ("CMD", "true")
+        web.task.container.health_is_advisory = rng.random() < 0.5
+        web.replicated.replicas = 1 if self._volume else rng.randint(1, 2)
+        if not is_plain:
+            web.update.failure_action = rng.choice(api.UpdateFailureAction.values())
+            web.task.placement.max_replicas_per_node = rng.choice((0, 0, 1))
+            web.task.resources.reservations.nano_cpus = rng.choice((0, 0, 3 * specs.CPU))
+            if rng.random() < 0.2:
+                web.task.container.image = BROKEN_IMAGE
+        return [web, worker]
+
+
+def _is_updated(view: View) -> bool:
+    return any(task.by_update for task in running_tasks(view, _WEB))

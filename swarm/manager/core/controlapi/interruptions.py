@@ -1,0 +1,76 @@
+"""Tell a user if an update will leave a service that has a domain without a task."""
+
+from collections.abc import Iterator
+
+from swarm import api
+from swarm.manager.core.allocator.revision import run_the_same
+from swarm.manager.core.controlapi.visible_data import new_revisions
+from swarm.manager.core.orchestrator.order import why_stop_first
+from swarm.manager.core.orchestrator.update_status import config_of
+from swarm.manager.core.scheduler.demand import demand_of
+from swarm.manager.core.scheduler.filters import first_rejection, why_unfit
+from swarm.manager.core.scheduler.nodes import count_nodes
+from swarm.manager.core.store import Draft, View
+from swarm.model.services.modes import is_scaled_to_zero
+from swarm.model.services.tasks import data_of
+from swarm.model.traefik.short_form import read_domains
+
+_NO_ROOM = (
+    "no node has room for a second task. To avoid that, lower its reservations, or allow more "
+    "replicas per node"
+)
+
+
+def warn_of_interruptions(view: View, transaction: api.Transaction) -> Iterator[str]:
+    """Yield the warnings for a transaction that hasn't been applied yet."""
+    revisions = new_revisions(transaction)
+    sites = [row for row in revisions if view.service(row.service_id) and read_domains(row.spec)]
+    after = _apply_to_services(view, transaction) if sites else view
+    for row in sites:
+        kept = read_domains(row.spec).keys() & read_domains(view.current_spec(row.service_id))
+        service = after.service(row.service_id)
+        if kept and service and (reason := _why_interrupted(after, service, row.spec)):
+            yield f"The update of {service.name} interrupts {min(kept)}, because {reason}."
+
+
+def _apply_to_services(view: View, transaction: api.Transaction) -> View:
+    draft = Draft(view)
+    for change in transaction.changes:
+        if change.create.HasField("service_revision"):
+            draft.create(change.create.service_revision)
+        elif change.create.HasField("service"):
+            draft.create(change.create.service)
+        elif change.replace.HasField("service"):
+            draft.replace(change.replace.service)
+        elif change.delete.table == api.TABLE_SERVICE:
+            draft.delete(api.TABLE_SERVICE, change.delete.id)
+    return draft
+
+
+def _why_interrupted(view: View, service: api.Service, spec: api.ServiceSpec) -> str:
+    config, tasks = config_of(service, spec), view.running_tasks(service.id)
+    is_in_turns = 0 < config.parallelism < len(tasks) or service.HasField("canary")
+    if is_in_turns or is_scaled_to_zero(spec) or config.order == api.UPDATE_ORDER_START_FIRST:
+        return ""
+    revisions = {task.revision for task in tasks}
+    if not tasks or service.task_revision in revisions:
+        return ""
+    if any(run_the_same(view.spec(service.id, number) or spec, spec) for number in revisions):
+        return ""  # Only the placement changes, so the tasks may stay.
+    old = tasks[0]
+    reason = why_stop_first(view, service, old, old.status)
+    return reason or ("" if _has_room(view, old, spec) else _NO_ROOM)
+
+
+def _has_room(view: View, old: api.Task, spec: api.ServiceSpec) -> bool:
+    """Return False if a successor would need the room of `old`."""
+    demand, home = demand_of(spec), view.node(old.node_id)
+    if not demand.takes_room or home is None or why_unfit(home, demand) is not None:
+        return True
+    nodes = [home] if data_of(old) or not old.slot else view.nodes()
+    return any(
+        first_rejection(info, old.service_id, demand) is None
+        for node in nodes
+        if why_unfit(node, demand) is None
+        for info in count_nodes(view, [node])
+    )
