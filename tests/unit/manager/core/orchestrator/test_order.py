@@ -147,7 +147,7 @@ INTERRUPTED = {
     "it uses a port of its node": [changed(changed(site(), pin), use_host_port)],
     "no node has room": [changed(changed(site(), pin), reserve(3))],
     "no node has room for a second": [changed(changed(site(), pin), limit_per_node)],
-    "it writes to volume own": [site("own:/d")],
+    "it writes to volume own": [site("own:/d", check="")],
     "it writes to volume g_web.d": [site("/d")],
     "it writes to volume saved": [site("saved:/d"), app("backup", "saved:/d", image="restic")],
     "it writes to volume parts": [site("parts:/d:a"), app("worker", "parts:/d:b")],
@@ -171,6 +171,11 @@ def test_site_that_stops_first_gets_one_warning(reason: str) -> None:
 
 OTHERS = {
     "no proxy": [app("web", check=CURL)],
+    "other server": [
+        app("web", check=CURL),
+        changed(nginx(), lambda spec: setattr(spec.task.container, "image", "postfix")),
+    ],
+    "private nginx": [app("web", image="nginx")],
     "no check": [app("web"), changed(nginx(), depend_on_web)],
     "worker": [app("web", "up:/d", check="celery status"), app("worker", "up:/d"), nginx()],
     "database": [app("web", "pg:/d", check="pg_isready"), app("dump", "pg:/d"), nginx()],
@@ -197,6 +202,28 @@ def test_found_database_is_named_by_the_next_update() -> None:
     assert project.list_states() == STOPS_FIRST
     project.pass_time(12)
     assert "because volume sqlite may hold a database" in project.update()
+
+
+def test_migration_does_not_make_a_volume_shared() -> None:
+    web, migrate = site("up:/d"), app("migrate", "up:/d")
+    project = Project(web, migrate)
+    web.depends_on.add(service_name="g_migrate", condition=api.DEPENDENCY_CONDITION_COMPLETED)
+    assert "because it writes to volume up" in project.update()
+
+
+def test_added_worker_makes_a_volume_shared() -> None:
+    project = Project(site("up:/d"))
+    project.specs += (app("worker", "up:/d"),)
+    project.update()
+    project.pass_time(12)
+    assert (project.update(), project.list_states()) == ("", STARTS_FIRST)
+
+
+def test_host_port_of_the_old_version_counts() -> None:
+    spec = changed(site(), use_host_port)
+    project = Project(spec)
+    spec.ClearField("endpoint")
+    assert "because it uses a port of its node" in project.update()
 
 
 def test_replicas_that_stop_in_turns_get_no_warning() -> None:
@@ -231,9 +258,16 @@ def test_failed_successor_leaves_the_old_task_running() -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "states"), [(reserve(0), STARTS_FIRST), (name_stop_first, STOPS_FIRST)]
+    ("change", "states"),
+    [
+        (reserve(0), STARTS_FIRST),
+        (name_stop_first, STOPS_FIRST),
+        (lambda spec: setattr(spec.rollback, "order", api.UPDATE_ORDER_STOP_FIRST), STOPS_FIRST),
+    ],
 )
-def test_rollback_has_the_order_of_the_update(change: Change, states: list[str]) -> None:
+def test_rollback_starts_first_unless_an_order_forbids_it(
+    change: Change, states: list[str]
+) -> None:
     project = Project(changed(site(), change))
     project.update()
     project.pass_time(12)
