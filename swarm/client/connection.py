@@ -323,16 +323,21 @@ class Connection:
         started: list[int] = []
         inherited: dict[int, Tunnel] = {}
         for index in indexes:
-            head_start_s = _HEAD_START_S
-            with suppress(UnusableEndpointError):
-                if tunnel := _find_tunnel(self.endpoints[index]):
+            tunnel = _find_tunnel(self.endpoints[index])
+            try:
+                if tunnel is not None:
                     tunnel.open(is_hasty=len(indexes) > 1)
-                    head_start_s = _TUNNEL_HEAD_START_S if tunnel.is_inherited else self._attempt_s
-                    inherited |= {index: tunnel} if tunnel.is_inherited else {}
                 self._get_stubs(index)
-                started.append(index)
-                if self._await_connection(started, head_start_s):
-                    return
+            except UnusableEndpointError:
+                continue
+            started.append(index)
+            # A machine that has just accepted a login isn't dead, and gets its full time.
+            head_start_s = _HEAD_START_S if tunnel is None else self._attempt_s
+            if tunnel is not None and tunnel.is_inherited:
+                inherited[index], head_start_s = tunnel, _TUNNEL_HEAD_START_S
+            if self._await_connection(started, head_start_s):
+                return
+        # The laptop may have slept, or changed its network.
         if inherited and not self._await_connection([*inherited], self._attempt_s):
             for index, tunnel in inherited.items():
                 tunnel.discard()

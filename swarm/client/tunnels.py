@@ -40,7 +40,7 @@ class Tunnel:
     def __init__(self, address: SshAddress, target: str) -> None:
         self._address, self._target = address, target
         self._lock = Lock()
-        self._is_adopted = False
+        self._is_adopted = self._is_discarded = False
         # True if an earlier command has opened the tunnel. The network may have changed since.
         self.is_inherited = False
         self._failure, self._retry_at = "", 0.0
@@ -66,7 +66,7 @@ class Tunnel:
         second. Failures raise UnusableEndpointError.
         """
         with self._lock:
-            if self._is_running():
+            if self._is_running() and not self._is_discarded:
                 self.is_inherited |= not self._is_adopted
             elif time.monotonic() < self._retry_at:
                 self._retry_at = min(self._retry_at, time.monotonic() + ssh.RETRY_PAUSE_S)
@@ -78,7 +78,7 @@ class Tunnel:
 
     def discard(self) -> None:
         """Make the next use log in again. Commands that are connected keep their tunnel."""
-        self._log.unlink(missing_ok=True)
+        self._is_discarded = True
 
     def explain_refusal(self) -> str:
         """Return why the machine has refused to forward the last connection, or ""."""
@@ -123,7 +123,7 @@ class Tunnel:
                     is_cut_short = is_hasty and f"-oConnectTimeout={timeout_s}" in options
                     raise self._record_failure(folder / "log", is_hasty, is_cut_short)
             (folder / "log").replace(self._log)
-        self.is_inherited = False
+        self.is_inherited = self._is_discarded = False
 
     def _record_failure(self, log: Path, is_hasty: bool, is_cut_short: bool) -> Exception:
         lines = map(blank_unprintable, log.read_text(errors="replace").splitlines())

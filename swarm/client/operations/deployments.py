@@ -153,9 +153,8 @@ def plan_stack(
     stack, files = _prepare_stack(client, stack, running, options, observer)
     _resolve_images(client, stack, running, options, observer)
     builds, names = plan_builds(client, stack)
-    answer = _plan_request(
-        client, stack, _build_request(client, stack, running, options), sorted(names)
-    )
+    request = _build_request(client, stack, running, options)
+    answer = _plan_request(client, stack, request, sorted(names))
     answer.builds.extend(builds)
     answer.notes.extend(
         f"The volume {one.volume.name} gets the files of {stack.short_path(one.path)} first."

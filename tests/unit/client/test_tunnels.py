@@ -78,6 +78,16 @@ def test_old_tunnel_serves_only_the_command_that_has_it(folder):
     assert len(list_logins(folder)) == 2
 
 
+def test_discarded_tunnel_stays_until_a_new_login_works(folder):
+    connected, other = new_tunnel(), new_tunnel()
+    path = connected.open()
+    other.discard()
+    (folder / "error").write_text("Permission denied")
+    with pytest.raises(UnusableEndpointError):
+        other.open()
+    assert connected.open() == path
+
+
 def test_changed_ssh_settings_get_another_tunnel(folder):
     before = new_tunnel().open()
     (folder / "settings").write_text("hostname elsewhere\n")
