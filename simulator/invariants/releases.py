@@ -68,7 +68,10 @@ class ReleaseInvariants:
             ([port.target_port for port in row.ports], replicas_of(row, self._mirror.spec_of(row)))
             for row in (old, new)
         )
-        if before != after and before[1]:
+        # After an unfinished update, new tasks get the stable revision and need its ports.
+        has_switched = old.HasField("port_change") and old.ports == old.port_change.new_ports
+        stable = [port.target_port for port in old.port_change.old_ports], before[1]
+        if before != after and before[1] and not (has_switched and after == stable):
             raise Violation(
                 "a release that waits changes no port and no count",
                 f"{new.name} goes from {before} to {after}",

@@ -195,8 +195,9 @@ def _stable_revision(
     if not any(map(is_desired_running, view.tasks_of_service(current.id))):
         return 0
     stable = current.stable_revision
-    may_advance = (is_paused(current) or CANARY.value_in(new_spec)) and not has_canary(current)
-    if not stable or (may_advance and _runs_everywhere(view, current)):
+    # An update that has switched the ports must keep them while the next one waits.
+    may_advance = is_paused(current) or CANARY.value_in(new_spec) or current.HasField("port_change")
+    if not stable or (may_advance and not has_canary(current) and _runs_everywhere(view, current)):
         stable = current.task_revision
     return 0 if stable == service.task_revision else stable
 

@@ -50,6 +50,16 @@ def test_ports_and_count_wait_for_the_migration(shop, replicas):
     shop.deploy(publishing(spec("other"), 80))
 
 
+@pytest.mark.parametrize("target", [80, 9000])
+def test_waiting_release_keeps_the_ports_of_an_update_on_trial(shop, target):
+    shop.deploy(*release("v1", "v1", 1))
+    on_trial = release("v2", "v2", 1, 80, 8000)
+    on_trial[-1].update.monitor_ns = 3600 * 10**9
+    shop.deploy(*on_trial)
+    shop.deploy(*release("v3", "bad", 1, 80, target))
+    assert (shop.ports(), shop.versions()) == ([(80, 8000)], ["v2"])
+
+
 @pytest.mark.parametrize("port", [80, 81])
 def test_waiting_update_reserves_old_and_new_ports(shop, port):
     shop.deploy(*release("v1", "v1", 1))
