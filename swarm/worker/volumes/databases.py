@@ -17,9 +17,10 @@ ENTRIES_MAX = 20_000
 HEADERS_MAX = 500
 _SQLITE_HEADER = b"SQLite format 3\0"
 # Embedded databases have these suffixes. Servers leave a marker, a lock or a process id.
+# Other names that end in .lock belong to package managers, and .owner belongs to Jenkins.
 _DATABASE_NAME = re.compile(
-    r".*\.(db3?|sqlite3?|duckdb|mdb|rdb|aof|pid|sock)|.*-(wal|journal)"
-    r"|PG_VERSION|ibdata1|WiredTiger|LOCK|(node|write)\.lock"
+    r".*\.(db3?|sqlite3?|duckdb|bolt|[fmr]db|aof|pid|sock|lck)|.*-(wal|journal)"
+    r"|PG_VERSION|ibdata1|WiredTiger|\.owner|LOCK|\.?lock|(node|write|session)\.lock"
 )
 
 

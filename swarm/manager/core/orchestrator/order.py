@@ -22,7 +22,7 @@ from swarm.model.stacks.stacks import stack_of
 from swarm.model.traefik.short_form import read_domains
 from swarm.model.volumes import clean_path, describe_volume
 
-_PROXY = re.compile(r"\b(nginx|openresty|caddy|haproxy|httpd)\b")
+_PROXY = re.compile(r"(/.*bin/)?(nginx|openresty|caddy|haproxy|httpd)(-foreground|-debug)?")
 _HTTP_CHECK = re.compile(r"\b(curl|wget|https?)\b")
 _NO_WEB_SERVER = "it isn't known to be a web server"
 
@@ -38,20 +38,26 @@ def why_stop_first(view: View, service: api.Service, old: api.Task, found: api.T
         return ""
     # Two versions that must not meet in an update must not meet in its rollback either.
     if any(_names_stop_first(one) for one in (config, spec.update)):
-        return "its order is stop-first. To avoid that, change the order to start-first"
-    is_healthy, is_proxy = old.status.container.health == "healthy", _is_proxy(view, service)
+        return "its order is stop-first. To avoid that, remove the order"
+    health = old.status.container.health
+    is_healthy, is_proxy = health == "healthy", _is_proxy(view, service)
     if not (is_proxy or read_domains(spec) or (is_healthy and _is_behind_proxy(view, spec))):
         return _NO_WEB_SERVER
     old_spec = view.spec(service.id, old.revision) or spec
     if reason := _why_exclusive(spec) or _why_exclusive(old_spec):
         return reason
-    if MULTI_WRITER.value_in(spec):
-        return ""
+    is_same_check = spec.task.container.health_check == old_spec.task.container.health_check
+    if is_same_check and health not in ("", "healthy") and not old.status.container.was_healthy:
+        # Compose ignores a broken check, but a task that starts first would have to pass it.
+        return "it has never passed its health check. To avoid that, repair or remove the check"
     if found.databases:
         place = describe_volume(found.databases[0])
         return f"{place} may hold a database. To avoid that, move the database to its own service"
+    # A database can have this label too, so that another stack can back it up.
+    if MULTI_WRITER.value_in(spec):
+        return ""
     # The agent reports only data on the node's own disk, and has searched no other for databases.
-    shared = set(_list_shared(view, service)).intersection(old.status.data)
+    shared = _find_shared(view, service).intersection(old.status.data)
     written = map(_name_source, [*_list_written(spec), *_list_written(old_spec)])
     for name in (*old.status.data, *found.data, *written):
         if name in shared and not (is_healthy or is_proxy):
@@ -82,34 +88,38 @@ def _why_exclusive(spec: api.ServiceSpec) -> str:
 def _is_proxy(view: View, service: api.Service) -> bool:
     """Return True for a stack's own nginx or the like, if visitors have an address for it."""
     spec = view.current_spec(service.id)
-    if not (stack_of(spec.annotations.labels) and is_server(spec)):
+    if not ((stack := stack_of(spec.annotations.labels)) and is_server(spec)):
         return False
-    container = spec.task.container
-    words = [_repository_of(spec).rpartition("/")[2], *container.command, *container.args]
+    container, image = spec.task.container, _repository_of(spec).rpartition("/")[2]
+    words = [image.removeprefix(f"{stack}-"), *container.command, *container.args]
     # An image that the project builds can have any name.
     newest = reversed(list(view.tasks_of_slot(service.id, 1)))
     words += next(filter(None, (task.status.container.image_command for task in newest)), ())
-    return bool(_PROXY.search(" ".join(words)))
+    return any(map(_PROXY.fullmatch, re.split(r"[\s;&]+", " ".join(words))))
 
 
 def _is_behind_proxy(view: View, spec: api.ServiceSpec) -> bool:
-    """Return True if the stack has a proxy, and the service evidently answers its requests."""
+    """Return True if a proxy of the stack evidently sends requests to the service.
+
+    A scheduler can have an HTTP check too, so that check counts only if the proxy names no service.
+    """
     check = spec.task.container.health_check.test
     return check[:1] != ["NONE"] and any(
-        _HTTP_CHECK.search(" ".join(check))
-        or any(one.service_name == spec.annotations.name for one in its_spec.depends_on)
+        spec.annotations.name in (one.service_name for one in its_spec.depends_on)
+        or (not its_spec.depends_on and _HTTP_CHECK.search(" ".join(check)))
         for other, its_spec in _list_neighbours(view, spec)
         if _is_proxy(view, other)
     )
 
 
-def _list_shared(view: View, service: api.Service) -> Iterator[str]:
-    """Yield the data that a proxy serves, or that another part of the application writes to.
+def _find_shared(view: View, service: api.Service) -> set[str]:
+    """Return the data that a proxy serves, or that another part of the application writes to.
 
     A backup's sidecar has another image than its database, so it proves nothing.
     """
     spec, is_proxy = view.current_spec(service.id), _is_proxy(view, service)
     own = {(_name_source(mount), mount.volume_subpath) for mount in _list_written(spec)}
+    unshared = set(own)
     for other, its_spec in _list_neighbours(view, spec) if own else ():
         if _is_proxy(view, other):
             mounts: Sequence[api.Mount] = its_spec.task.container.mounts
@@ -117,10 +127,10 @@ def _list_shared(view: View, service: api.Service) -> Iterator[str]:
             mounts = _list_written(its_spec)
         else:
             continue
-        places = own.intersection((_name_source(one), one.volume_subpath) for one in mounts)
         tasks = view.tasks_of_service(other.id)
-        if places and any(is_desired_running(task) and not is_terminal(task) for task in tasks):
-            yield from (name for name, _ in places)
+        if any(is_desired_running(task) and not is_terminal(task) for task in tasks):
+            unshared -= {(_name_source(one), one.volume_subpath) for one in mounts}
+    return {name for name, _ in own} - {name for name, _ in unshared}
 
 
 def _list_neighbours(

@@ -21,6 +21,10 @@ def write(path: Path, content: bytes = b"") -> None:
         ("state/app", b"SQLite format 3\0"),
         ("a/b/c/LOCK", b""),
         ("server.pid", b"1"),
+        ("jenkins/.owner", b""),
+        ("prometheus/lock", b""),
+        ("world/session.lock", b""),
+        ("derby/db.lck", b""),
     ],
 )
 def test_database_is_found_by_name_or_header(tmp_path: Path, name: str, content: bytes) -> None:
@@ -35,6 +39,7 @@ def test_pipe_or_socket_counts_as_a_database(tmp_path: Path) -> None:
 
 def test_uploads_are_no_database_and_links_are_ignored(tmp_path: Path) -> None:
     write(tmp_path / "up/2027/cat.jpg", b"JFIF")
+    write(tmp_path / "up/composer.lock")
     write(tmp_path / "other/app", b"SQLite format 3\0")
     (tmp_path / "up/folder").symlink_to(tmp_path / "other")
     (tmp_path / "up/file").symlink_to(tmp_path / "other/app")

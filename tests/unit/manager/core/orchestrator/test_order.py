@@ -16,7 +16,7 @@ Change = Callable[[api.ServiceSpec], object]
 
 
 class Project(DataCluster):
-    """Tasks pass their health checks, and report a database in the volume "sqlite"."""
+    """Tasks pass each health check except `false`, and find a database in the volume "sqlite"."""
 
     def __init__(self, *specs: api.ServiceSpec) -> None:
         super().__init__()
@@ -27,8 +27,10 @@ class Project(DataCluster):
         super()._add_data(task, status)
         if task.starts_first or task.status.databases:
             status.databases.extend({"sqlite"} & {*status.data})
-        if self.store.spec(task.service_id, task.revision).task.container.health_check.test:
-            status.container.health = "healthy"
+        if check := self.store.spec(
+            task.service_id, task.revision
+        ).task.container.health_check.test:
+            status.container.health = "unhealthy" if "false" in check else "healthy"
 
     def send(self, transaction: api.Transaction) -> str:
         """Commit a change, let the workers prepare its tasks, and return its warnings."""
@@ -115,6 +117,10 @@ def depend_on_web(spec: api.ServiceSpec) -> None:
     spec.depends_on.add(service_name="g_web")
 
 
+def run_as(image: str, *args: str) -> Change:
+    return lambda spec: spec.task.container.MergeFrom(api.ContainerSpec(image=image, args=args))
+
+
 CURL = "curl -f localhost:8000"
 SAFE = {
     "domain": [site(check="")],
@@ -130,6 +136,11 @@ SAFE = {
     ],
     "behind nginx": [app("web", check=CURL), nginx()],
     "needed by nginx": [app("web", check="./check"), changed(nginx(), depend_on_web)],
+    "built nginx": [app("web", check=CURL), changed(nginx(), run_as("g-nginx", "/run.sh"))],
+    "nginx in a script": [
+        app("web", check=CURL),
+        changed(nginx(), run_as("front", "sh", "-c", "setup;/usr/sbin/nginx -g 'daemon off;'")),
+    ],
     "served files": [app("web", "static:/d", check=CURL), nginx("static:/www")],
 }
 
@@ -151,11 +162,13 @@ INTERRUPTED = {
     "it writes to volume g_web.d": [site("/d")],
     "it writes to volume saved": [site("saved:/d"), app("backup", "saved:/d", image="restic")],
     "it writes to volume parts": [site("parts:/d:a"), app("worker", "parts:/d:b")],
+    "it writes to volume half": [site("half:/d:a", "half:/e:b"), app("worker", "half:/d:a")],
     "it writes to volume second": [site("up:/d", "second:/e"), app("worker", "up:/d")],
     "it writes to volume idle": [
         site("idle:/d"),
         changed(app("worker", "idle:/d"), lambda spec: setattr(spec.replicated, "replicas", 0)),
     ],
+    "it has never passed its health check": [site(check="false")],
     "it writes to shared files": [site("up:/d", check=""), app("worker", "up:/d")],
 }
 
@@ -175,6 +188,14 @@ OTHERS = {
         app("web", check=CURL),
         changed(nginx(), lambda spec: setattr(spec.task.container, "image", "postfix")),
     ],
+    "log reader": [app("web", check=CURL), changed(nginx(), run_as("stats", "/var/log/nginx/a"))],
+    "exporter": [app("web", check=CURL), changed(nginx(), run_as("nginx-prometheus-exporter"))],
+    "scheduler": [
+        app("web", check=CURL),
+        app("api", check=CURL),
+        changed(nginx(), lambda spec: spec.depends_on.add(service_name="g_api")),
+    ],
+    "labelled database": [changed(site("sqlite:/d"), allow_sharing)],
     "private nginx": [app("web", image="nginx")],
     "no check": [app("web"), changed(nginx(), depend_on_web)],
     "worker": [app("web", "up:/d", check="celery status"), app("worker", "up:/d"), nginx()],
