@@ -64,7 +64,7 @@ def _list_data(task: api.Task, spec: api.ServiceSpec) -> set[tuple[str, ...]]:
         (mount.source, mount.volume_subpath, mount.target)
         for mount in spec.task.container.mounts
         if mount.type != api.MOUNT_TYPE_TMPFS and not mount.read_only
-        if not is_system_path(mount.source)
+        if not (is_system_path(mount.source) and is_system_path(mount.target))
     }
     return {*mounts, *((one.name, one.generation_id) for one in task.volumes if one.writable)}
 
@@ -72,7 +72,7 @@ def _list_data(task: api.Task, spec: api.ServiceSpec) -> set[tuple[str, ...]]:
 class PortWait:
     """Waits until a starting task accepts connections on the ports of its domains.
 
-    A proxy that starts first and has no domain needs one of its published ports instead.
+    Without a domain or a health check, a task that starts first needs one of its published ports.
     A program that listens nowhere may be migrating its database, so it has no time limit.
     """
 
@@ -81,9 +81,9 @@ class PortWait:
         # A domain can be added without new tasks. Its wrong port must not break a later restart.
         self._needs_all = task.by_update
         self.ports = list_awaited_ports(spec) if spec is not None else ()
-        self._noun = "domain's port"
-        if spec is not None and task.starts_first and (targets := _list_targets(spec)):
-            self.ports, self._needs_all, self._noun = targets, False, "target port"
+        self._has_domain = spec is None or bool(read_domains(spec))
+        if spec is not None and task.starts_first and not self._has_domain:
+            self.ports, self._needs_all = _list_targets(spec), False
         self._has_accepted = False
         self._is_checking = False
         self._began = self._listens_since = math.inf
@@ -91,9 +91,10 @@ class PortWait:
         # Says what the last check has found, or is empty if the task needn't wait.
         self.obstacle = ""
 
-    def is_over(self, networks: Sequence[TaskNetwork]) -> bool:
+    def is_over(self, networks: Sequence[TaskNetwork], *, is_healthy: bool) -> bool:
         """Return True if the task needn't wait. Without a router, no proxy can reach it anyway."""
-        return self._has_accepted or not (self.ports and networks)
+        is_ready = self._has_accepted or (is_healthy and not self._has_domain)
+        return is_ready or not (self.ports and networks)
 
     def end_pause(self, now: float) -> None:
         if self.next_check_at is not None and self.next_check_at <= now:
@@ -117,15 +118,13 @@ class PortWait:
             self._has_accepted, self.obstacle = True, ""
             return False
         self.next_check_at = now + (_PORT_PAUSE_S if now - self._began < _LATE_S else _LATE_PAUSE_S)
-        self.obstacle = _describe_closed(self._noun, closed[0], found.listening)
+        noun = "domain's port" if self._has_domain else "target port"
+        self.obstacle = _describe_closed(noun, closed[0], found.listening)
         self._listens_since = min(self._listens_since, now) if found.listening else math.inf
         return now - self._listens_since >= WRONG_PORT_S
 
 
 def _list_targets(spec: api.ServiceSpec) -> tuple[int, ...]:
-    """Return the first published TCP targets, if nothing else shows that a task is ready."""
-    if read_domains(spec) or spec.task.container.health_check.test[1:]:
-        return ()
     targets = {one.target_port for one in spec.endpoint.ports if one.protocol == api.PROTOCOL_TCP}
     return tuple(sorted(targets)[:_TARGETS_MAX])
 

@@ -680,7 +680,7 @@ class TaskStateMachine:
         is_fit = self._health is not None if self._health_is_advisory else self._health in _HEALTHY
         if not is_fit or self.status.state == api.TASK_STATE_RUNNING:
             return
-        if not self.port_wait.is_over(self._networks):
+        if not self.port_wait.is_over(self._networks, is_healthy=self._health_word == "healthy"):
             self._out += self.port_wait.begin_check(self._started, self._networks, now)
         elif not self._backend.is_opening:
             self._set_state(api.TASK_STATE_RUNNING, "started", now_ns)

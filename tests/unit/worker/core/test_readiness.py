@@ -58,7 +58,7 @@ def test_update_to_other_data_gets_no_extra_checks(mount, volume):
     ("mount", "expected"),
     [
         (copy_with(VOLUME, read_only=True), True),
-        (copy_with(FOLDER, source="/var/run/docker.sock"), True),
+        (copy_with(FOLDER, source="/var/run/docker.sock", target="/run/docker.sock"), True),
         (api.Mount(type=api.MOUNT_TYPE_TMPFS, target="/tmp"), True),
         (api.Mount(type=api.MOUNT_TYPE_TMPFS, target=DATA), False),
     ],
@@ -67,6 +67,10 @@ def test_extra_checks_depend_on_what_a_mount_may_hold(mount, expected):
     old = database(mount, was_healthy=True)
     assert gets_extra_checks(*database(mount), []) == expected
     assert gets_extra_checks(*database(mount, by_update=True), [old]) == expected
+
+
+def test_database_in_a_system_folder_gets_no_extra_checks():
+    assert not gets_extra_checks(*database(copy_with(FOLDER, source="/dev/shm/pg")), [])
 
 
 def test_scratch_volumes_and_start_interval_prevent_checks():
@@ -181,6 +185,14 @@ def test_proxy_that_starts_first_needs_one_published_port(node, starts_first):
     assert node.status("t1").err == ("nothing listens on the target port 80 yet" * starts_first)
     node.listening = [("0.0.0.0", 80)]
     node.pass_time(1)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+
+
+def test_image_with_a_health_check_needs_no_published_port(node):
+    node.health["t1"] = HealthStatus.HEALTHY
+    spec = api.ServiceSpec(endpoint={"ports": [{"target_port": 9229}]})
+    address = api.NetworkAddress(network_id="n1", address="10.0.1.5/24", primary=True)
+    assign(node, "t1", spec, addresses=[address], by_update=True, starts_first=True)
     assert node.status("t1").state == api.TASK_STATE_RUNNING
 
 
