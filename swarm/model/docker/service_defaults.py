@@ -56,7 +56,10 @@ def hide_defaults(shown: Json, spec: api.ServiceSpec) -> None:
 
 
 def _is_default(spec: Json, key: str) -> bool:
-    return _value_at(spec, key) == _value_at(_default_spec(), key)
+    value, default = _value_at(spec, key), _value_at(_default_spec(), key)
+    if value and key in ("UpdateConfig", "RollbackConfig"):
+        value = {"Order": default["Order"]} | value  # A service with a domain may show no order.
+    return value == default
 
 
 @cache

@@ -48,13 +48,16 @@ def test_spec_is_shown_as_it_was_sent(update: object, restart: object) -> None:
 
 
 @pytest.mark.parametrize(
-    "update", [{"parallelism": 2}, {"parallelism": 1, "order": api.UPDATE_ORDER_STOP_FIRST}]
+    "update", [None, {"parallelism": 2}, {"parallelism": 1, "order": api.UPDATE_ORDER_STOP_FIRST}]
 )
-def test_client_neither_adds_nor_drops_the_order_of_a_site(update: dict[str, Any]) -> None:
+def test_client_neither_adds_nor_drops_the_order_of_a_site(update: dict[str, Any] | None) -> None:
     labels = {"traefik.http.routers.web-80.rule": "Host(`example.com`)"}
     site = api.ServiceSpec(annotations={"name": "web", "labels": labels}, update=update)
     stored = with_defaults(site)
     assert store(show(stored)).update == stored.update
+    assert show(stored).keys() & {"UpdateConfig", "RollbackConfig"} == (
+        {"UpdateConfig"} if update else set()
+    )
 
 
 def test_job_without_update_config_is_shown() -> None:
