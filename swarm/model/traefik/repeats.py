@@ -22,21 +22,32 @@ def add_repeating_routers(specs: Sequence[api.ServiceSpec]) -> None:
     """Add the twins' labels to the specs of all services, if one of them defines the middleware."""
     if not any(_MIDDLEWARE_LABEL in spec.annotations.labels for spec in specs):
         return
+    # A twin that reached one of these priorities could take requests that need a password.
+    priorities_without_twin: set[float] = set()
+    for router, spec, is_clear in sorted(_list_routers(specs), key=lambda one: -one[0].priority):
+        if is_clear and router.priority + 1 not in priorities_without_twin:
+            spec.annotations.labels.update(_describe_twin(router))
+        else:
+            priorities_without_twin.add(router.priority)
+
+
+def _list_routers(
+    specs: Sequence[api.ServiceSpec],
+) -> Iterator[tuple[Definition, api.ServiceSpec, bool]]:
+    """Yield each router with its spec, and with True if we know all that its twin needs."""
     for spec in specs:
-        labels = spec.annotations.labels
-        definitions = list(read_labels(labels, spec.annotations.name))
+        definitions = list(read_labels(spec.annotations.labels, spec.annotations.name))
         # Traefik may find a router's option in a label that we can't read.
-        if not any(one.kind == UNKNOWN for one in definitions):
-            labels.update(label for one in definitions for label in _describe_twin(one))
+        is_read = not any(one.kind == UNKNOWN for one in definitions)
+        for one in (one for one in definitions if one.kind == ROUTER):
+            # Traefik reads the priority 0 as "none", and an invalid priority is infinite.
+            has_rank = bool(one.options.get("rule")) and 0 <= one.priority < 1 << 62
+            yield one, spec, is_read and has_rank
 
 
 def _describe_twin(router: Definition) -> Iterator[tuple[str, str]]:
-    rule = router.options.get("rule")
-    # Traefik reads the priority 0 as "none", and an invalid priority is infinite.
-    if router.kind != ROUTER or not rule or not 0 <= router.priority < 1 << 62:
-        return
     options = router.options | {
-        "rule": f"({rule}) && (Method(`GET`) || Method(`HEAD`))",
+        "rule": f"({router.options['rule']}) && (Method(`GET`) || Method(`HEAD`))",
         # All twins rise by the same amount, so each request reaches the same service as before.
         "priority": str(router.priority + 1),
         "middlewares": ",".join([*router.list_option("middlewares"), _MIDDLEWARE]),

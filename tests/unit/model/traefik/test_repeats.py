@@ -52,5 +52,22 @@ def test_unclear_or_other_router_gets_no_twin(labels: dict[str, str]) -> None:
     assert list_added(labels) == {}
 
 
+def test_no_twin_draws_level_with_a_router_that_has_none() -> None:
+    def route(name: str, priority: int, *others: str) -> api.ServiceSpec:
+        router = f"traefik.http.routers.{name}"
+        labels = {f"{router}.rule": "Host(`a.example`)", f"{router}.priority": str(priority)}
+        return api.ServiceSpec(annotations={"labels": labels | dict.fromkeys(others, "1")})
+
+    specs = [
+        route("fallback", 1, "traefik.http.middlewares.traefik-retry-get.retry.status"),
+        route("site", 3),
+        route("api", 4),
+        route("admin", 5, "traefik.port"),
+    ]
+    add_repeating_routers(specs)
+    keys = [key for spec in specs for key in spec.annotations.labels if "~get.rule" in key]
+    assert keys == ["traefik.http.routers.fallback~get.rule"]
+
+
 def test_unknown_proxy_gets_no_twins() -> None:
     assert list_added(RULE, has_addon=False) == {}
