@@ -78,7 +78,7 @@ class PortWait:
 
     def __init__(self, task: api.Task, spec: api.ServiceSpec | None) -> None:
         self._task_id = task.id
-        # A domain can be added without new tasks. Its wrong port must not break a later restart.
+        # A domain can be added without new tasks. So after a restart, one open port is enough.
         self._needs_all = task.by_update
         self.ports = list_awaited_ports(spec) if spec is not None else ()
         self._has_domain = spec is None or bool(read_domains(spec))
