@@ -50,7 +50,9 @@ async def test_domain_needs_the_addon_and_a_certificate(swarmctl, monkeypatch) -
         write_status(client, "a.org", valid_until=1, error="No A record.")
         with monkeypatch.context() as patch:
             # This watch ends after the first statuses, as if the time were up.
-            patch.setattr(domains, "_watch_certificate_configs", lambda c, _: c.configs.list())
+            patch.setattr(
+                domains, "_watch_certificate_configs", lambda c, *_: (x for x in c.configs.list())
+            )
             for line in (COMMANDS[0], *COMMANDS):
                 code, text = swarmctl(line)
                 assert "https://a.org has no certificate. No A record." in text

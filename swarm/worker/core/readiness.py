@@ -19,6 +19,8 @@ from swarm.worker.runtime.driver import Started, TaskNetwork
 
 # A slow starter may open a port for debugging or metrics long before the port of its site.
 WRONG_PORT_S = 120.0
+# Outside an update, a wrong port must not keep a task from its other clients for long.
+_OTHER_PORT_S = 10.0
 _PORT_PAUSE_S = 0.25
 # A program that keeps us waiting for this long is asked less often.
 _LATE_S, _LATE_PAUSE_S = 10.0, 1.0
@@ -74,12 +76,12 @@ class PortWait:
 
     Without a domain or a health check, a task that starts first needs one of its published ports.
     A program that listens nowhere may be migrating its database, so it has no time limit.
+    Only an update's task can fail here, because a domain can be added without new tasks.
     """
 
     def __init__(self, task: api.Task, spec: api.ServiceSpec | None) -> None:
         self._task_id = task.id
-        # A domain can be added without new tasks. So after a restart, one open port is enough.
-        self._needs_all = task.by_update
+        self._needs_all = self._can_fail = task.by_update
         self.ports = list_awaited_ports(spec) if spec is not None else ()
         self._has_domain = spec is None or bool(read_domains(spec))
         if spec is not None and task.starts_first and not self._has_domain:
@@ -114,13 +116,14 @@ class PortWait:
         """Record a check's result. Return True if the task has listened elsewhere for too long."""
         self._is_checking = False
         closed = [port for port in self.ports if port not in found.accepting]
-        if not closed or (len(closed) < len(self.ports) and not self._needs_all):
+        self._listens_since = min(self._listens_since, now) if found.listening else math.inf
+        has_waited = not self._can_fail and now - self._listens_since >= _OTHER_PORT_S
+        if not closed or has_waited or (len(closed) < len(self.ports) and not self._needs_all):
             self._has_accepted, self.obstacle = True, ""
             return False
         self.next_check_at = now + (_PORT_PAUSE_S if now - self._began < _LATE_S else _LATE_PAUSE_S)
         noun = "domain's port" if self._has_domain else "target port"
         self.obstacle = _describe_closed(noun, closed[0], found.listening)
-        self._listens_since = min(self._listens_since, now) if found.listening else math.inf
         return now - self._listens_since >= WRONG_PORT_S
 
 

@@ -159,6 +159,15 @@ def test_task_that_listens_elsewhere_fails(node, listener, error):
     assert api.TASK_STATE_RUNNING not in node.states("t1")
 
 
+def test_wrong_port_only_delays_a_task_outside_an_update(node):
+    node.listening = [("0.0.0.0", 3000)]
+    start_site(node, 8080, by_update=False)
+    node.pass_time(5)
+    assert node.status("t1").err == "the domain's port is 8080, but the program listens on 3000"
+    node.pass_time(7)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+
+
 def test_wait_for_the_port_begins_after_the_health_check(node):
     node.health["t1"], node.listening = HealthStatus.STARTING, [("0.0.0.0", 22)]
     start_site(node, 8080)
