@@ -192,6 +192,16 @@ class System:
             _await_replicas(requests, shop.replicas, since=0)
 
 
+def _survive_lost_session(work: Callable[..., None], *arguments: object) -> None:
+    """Repeat the work if Docker's builder has lost its client, as happens on a busy machine."""
+    try:
+        work(*arguments)
+    except AssertionError as error:
+        if "no active session" not in str(error):
+            raise
+        work(*arguments)
+
+
 def _await_replicas(
     requests: Sequence[Request], count: int, since: float, version: str = ""
 ) -> float:
@@ -277,11 +287,12 @@ def measure_update(system: System, report: Report, what: str) -> None:
 
 def measure_updates(system: System, report: Report, *, overlap: bool) -> None:
     first, *others = _SHOP_BY_UPDATE
-    measure_update(system, report, first)
+    update_shop = partial(_survive_lost_session, measure_update, system, report)
+    update_shop(first)
     with ThreadPoolExecutor(len(others) if overlap else 1) as pool:
         updates: list[Future[None]] = []
         for what in others:
-            updates.append(pool.submit(measure_update, system, report, what))
+            updates.append(pool.submit(update_shop, what))
             time.sleep(_OVERLAP_PAUSE_S if overlap else 0)
         for update in updates:
             update.result()
@@ -396,7 +407,7 @@ def measure(arguments: argparse.Namespace, report: Report) -> None:
             if "idle" in parts:
                 measure_idle(system, report)
             with ThreadPoolExecutor() as pool:
-                list(pool.map(system.create_shop, shops))
+                list(pool.map(partial(_survive_lost_session, system.create_shop), shops))
             system.link.round_trip_s = _ROUND_TRIP_S
             if "round-trips" in parts:
                 measure_round_trips(system, report)
