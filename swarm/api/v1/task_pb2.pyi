@@ -215,7 +215,7 @@ class TaskStatus(_message.Message):
 
     @_builtins.property
     def databases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The part of `data` that may hold a database. Only a task with `starts_first` searches for one."""
+        """The part of `data` that may hold a database. Only the updates of web servers search for one."""
 
     @_builtins.property
     def declared_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

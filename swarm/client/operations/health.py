@@ -17,7 +17,10 @@ from swarm.model.stacks.stacks import stack_of
 
 # The answer is usually a moment away. If not, each question costs the sites a request.
 _FIRST_PAUSE_S, _PAUSE_MAX_S = 0.02, 1.0
-_PORT_ADVICE = "Check the domain's port. If the program starts slowly, give it a health check."
+_PORT_ADVICE = (
+    "Check that the program listens on the domain's port, and on 0.0.0.0 instead of 127.0.0.1. "
+    "If it starts slowly, give it a health check."
+)
 _LABEL_ADVICE = f"To try another path, add the label {SITE_CHECK.label}=/PATH."
 
 

@@ -71,6 +71,14 @@ def _list_data(task: api.Task, spec: api.ServiceSpec) -> set[tuple[str, ...]]:
     return {*mounts, *((one.name, one.generation_id) for one in task.volumes if one.writable)}
 
 
+def finds_databases(task: api.Task, spec: api.ServiceSpec) -> bool:
+    """Return True if the task's data must be searched for a database.
+
+    A site that stops first needs that too, or its next update would advise sharing the database.
+    """
+    return task.starts_first or (task.by_update and bool(read_domains(spec)))
+
+
 class PortWait:
     """Waits until a starting task accepts connections on the ports of its domains.
 

@@ -35,7 +35,7 @@ from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.draining import BackendState
 from swarm.worker.core.network.facts import strip_prefix
 from swarm.worker.core.outside_writers import exclusive_data, why_waiting
-from swarm.worker.core.readiness import PortWait
+from swarm.worker.core.readiness import PortWait, finds_databases
 from swarm.worker.core.retries import Retries
 from swarm.worker.core.run import (
     NodeFacts,
@@ -446,7 +446,7 @@ class TaskStateMachine:
                 return
             self.phase = Phase.PREPARING
             self._touched = True
-            self._out.append(effects.Prepare(run, finds_databases=self.task.starts_first))
+            self._out.append(effects.Prepare(run, finds_databases(self.task, self.spec)))
         else:
             self._start_container()
 

@@ -64,8 +64,9 @@ def why_stop_first(view: View, service: api.Service, old: api.Task, found: api.T
             return "it writes to shared files, and passes no health check. To avoid that, add one"
         if name not in shared:
             return (
-                f"it writes to {describe_volume(name) if name else 'an unnamed volume'}. If two of "
-                f"its tasks can share these files, add the label {MULTI_WRITER.label}=true"
+                f"it writes to {describe_volume(name) if name else 'an unnamed volume'}. If that "
+                "holds only files that two tasks can share, and no database, add "
+                f"{MULTI_WRITER.label}=true to deploy.labels"
             )
     return ""
 

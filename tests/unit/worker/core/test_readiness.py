@@ -128,6 +128,20 @@ def start_site(node, *ports: int, by_update=True) -> api.Task:
     return assign(node, "t1", site(*ports), addresses=addresses, by_update=by_update)
 
 
+@pytest.mark.parametrize(
+    ("ports", "fields", "expected"),
+    [
+        ((), {"by_update": True, "starts_first": True}, True),
+        ((), {"by_update": True}, False),
+        ((8080,), {"by_update": True}, True),
+        ((8080,), {}, False),
+    ],
+)
+def test_only_updates_of_web_servers_search_for_databases(world, ports, fields, expected):
+    assign(world, "t1", site(*ports), **fields)
+    assert [one.finds_databases for one in world.of(effects.Prepare)] == [expected]
+
+
 def test_slow_starter_runs_once_its_port_accepts(node):
     start_site(node, 8080)
     node.pass_time(600)

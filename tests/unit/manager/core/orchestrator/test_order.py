@@ -225,6 +225,11 @@ def test_found_database_is_named_by_the_next_update() -> None:
     assert "because volume sqlite may hold a database" in project.update()
 
 
+def test_advice_to_share_files_excludes_databases() -> None:
+    advice = "and no database, add swarm.volumes.multi-writer=true to deploy.labels."
+    assert advice in Project(site("own:/d")).update()
+
+
 def test_migration_does_not_make_a_volume_shared() -> None:
     web, migrate = site("up:/d"), app("migrate", "up:/d")
     project = Project(web, migrate)
