@@ -10,6 +10,8 @@ from swarm.model.units import NS_PER_SECOND, join_names
 _ERRORS_TOLERATED_NS = 15 * NS_PER_SECOND
 # Behind a user's own labels, a program without a health check runs long before it listens.
 SILENCE_TOLERATED_NS = 60 * NS_PER_SECOND
+# If a task has stopped waiting for its domain's port, its status has this text and the reason.
+STARTED_WITHOUT_PORT = "started, although "
 _FIRST_SERVER_ERROR = 500
 # A proxy answers with one of these if it can't reach the application.
 _OF_PROXY = (502, 503, 504)

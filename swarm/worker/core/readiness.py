@@ -94,7 +94,7 @@ class PortWait:
         self._has_domain = spec is None or bool(read_domains(spec))
         if spec is not None and task.starts_first and not self._has_domain:
             self.ports, self._needs_all = _list_targets(spec), False
-        self._has_accepted = False
+        self._has_ended = False
         self._is_checking = False
         self._began = self._listens_since = math.inf
         self.next_check_at: float | None = None
@@ -103,7 +103,7 @@ class PortWait:
 
     def is_over(self, networks: Sequence[TaskNetwork], *, is_healthy: bool) -> bool:
         """Return True if the task needn't wait. Without a router, no proxy can reach it anyway."""
-        is_ready = self._has_accepted or (is_healthy and not self._has_domain)
+        is_ready = self._has_ended or (is_healthy and not self._has_domain)
         return is_ready or not (self.ports and networks)
 
     def end_pause(self, now: float) -> None:
@@ -124,15 +124,15 @@ class PortWait:
         """Record a check's result. Return True if the task has listened elsewhere for too long."""
         self._is_checking = False
         closed = [port for port in self.ports if port not in found.accepting]
-        self._listens_since = min(self._listens_since, now) if found.listening else math.inf
-        has_waited = not self._can_fail and now - self._listens_since >= _OTHER_PORT_S
-        if not closed or has_waited or (len(closed) < len(self.ports) and not self._needs_all):
-            self._has_accepted, self.obstacle = True, ""
+        if not closed or (len(closed) < len(self.ports) and not self._needs_all):
+            self._has_ended, self.obstacle = True, ""
             return False
         self.next_check_at = now + (_PORT_PAUSE_S if now - self._began < _LATE_S else _LATE_PAUSE_S)
         noun = "domain's port" if self._has_domain else "target port"
         self.obstacle = _describe_closed(noun, closed[0], found.listening)
-        return now - self._listens_since >= WRONG_PORT_S
+        self._listens_since = min(self._listens_since, now) if found.listening else math.inf
+        self._has_ended = not self._can_fail and now - self._listens_since >= _OTHER_PORT_S
+        return self._can_fail and now - self._listens_since >= WRONG_PORT_S
 
 
 def _list_targets(spec: api.ServiceSpec) -> tuple[int, ...]:

@@ -30,6 +30,7 @@ from swarm.model.messages import copy_with
 from swarm.model.networks.networks import HOST, predefined_network_of
 from swarm.model.services import defaults
 from swarm.model.services.containers import is_container, is_one_off
+from swarm.model.services.sites import STARTED_WITHOUT_PORT
 from swarm.model.services.tasks import is_desired_running
 from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.draining import BackendState
@@ -683,7 +684,9 @@ class TaskStateMachine:
         if not self.port_wait.is_over(self._networks, is_healthy=self._health_word == "healthy"):
             self._out += self.port_wait.begin_check(self._started, self._networks, now)
         elif not self._backend.is_opening:
-            self._set_state(api.TASK_STATE_RUNNING, "started", now_ns)
+            obstacle = self.port_wait.obstacle if self.port_wait.ports else ""
+            message = f"{STARTED_WITHOUT_PORT}{obstacle}" if obstacle else "started"
+            self._set_state(api.TASK_STATE_RUNNING, message, now_ns)
 
     def _task_ports(self) -> list[effects.TaskPort]:
         """Return the ports on which the agent should listen on the task's behalf."""

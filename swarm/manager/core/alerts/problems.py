@@ -45,7 +45,7 @@ from swarm.model.services.health import (
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.schedules import describe_failed_run, describe_left_out, is_idle
 from swarm.model.services.settings import BACKUP_FOLDERS, SHARED_VOLUMES
-from swarm.model.services.sites import describe_answers
+from swarm.model.services.sites import SILENCE_TOLERATED_NS, STARTED_WITHOUT_PORT, describe_answers
 from swarm.model.services.tasks import (
     is_desired_running,
     is_terminal,
@@ -283,8 +283,13 @@ def _describe_site(view: View, service: api.Service) -> api.Problem:
         SITE, describe_answers(failure.answers), SITE_ALERT_DELAY_NS, failure.since_ns
     )
     # If the proxy itself has failed, the application's log says nothing.
-    if failure.answers[0].status:
-        problem.task_id = next((task.id for task in reversed(view.running_tasks(service.id))), "")
+    if failure.answers[0].status and (tasks := view.running_tasks(service.id)):
+        task = tasks[-1]
+        problem.task_id = task.id
+        # If the site has worked since, the task has opened its port.
+        has_never_worked = failure.since_ns < task.running_at_ns + SILENCE_TOLERATED_NS
+        if has_never_worked and task.status.message.startswith(STARTED_WITHOUT_PORT):
+            problem.text += f" Its task {ellipsis(task.status.message, _ERROR_WIDTH_MAX)}."
     return problem
 
 

@@ -179,7 +179,8 @@ def test_wrong_port_only_delays_a_task_outside_an_update(node):
     node.pass_time(5)
     assert node.status("t1").err == "the domain's port is 8080, but the program listens on 3000"
     node.pass_time(7)
-    assert node.status("t1").state == api.TASK_STATE_RUNNING
+    assert (node.status("t1").state, node.status("t1").err) == (api.TASK_STATE_RUNNING, "")
+    assert node.status("t1").message.startswith("started, although the domain's port is 8080")
 
 
 def test_wait_for_the_port_begins_after_the_health_check(node):

@@ -8,6 +8,7 @@ from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.controlapi import releases
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.cluster.problems import drop_effects
+from swarm.model.messages import copy_with
 from swarm.model.traefik.addresses import list_sites
 from tests.support.cores.releases import FAILED, SUCCEEDED, job, reason, spec, with_migration
 from tests.support.cores.sites import SiteCluster, site
@@ -72,6 +73,18 @@ def test_program_gets_a_minute_to_start_listening(shop):
     assert shop.check().result.state == IN_PROGRESS
     shop.pass_time(11)
     assert shop.results()[2] == SUCCEEDED
+
+
+@pytest.mark.parametrize(("worked_s", "is_named"), [(0, True), (120, False)])
+def test_silent_site_names_the_port_of_its_new_task(shop, worked_s, is_named):
+    shop.forced_status = 200 if worked_s else 502
+    shop.deploy(site("web", "v2"), seconds=20 + worked_s)
+    task = copy_with(shop.running(shop.row("web").id)[0])
+    task.status.message = "started, although the program listens on 3000"
+    shop.propose(lambda draft: draft.replace(task))
+    shop.forced_status = 502
+    shop.pass_time(90)
+    assert (f"502. Its task {task.status.message}." in texts(shop)[0]) == is_named
 
 
 def test_release_that_changes_only_the_database_needs_a_visit(shop):
