@@ -66,8 +66,6 @@ swarmctl service logs --tail 3 web
 swarmctl service inspect --pretty web
 # Show who changed a service, when, and what
 swarmctl history service web
-# Find out whether an application works, and why not
-swarmctl explain stack shop
 # Find out why a service doesn't run
 swarmctl explain service web
 # Find out why one copy of a service doesn't run
@@ -326,6 +324,8 @@ swarmctl stack ls
 swarmctl stack services shop
 # Show which nodes run the services of a stack
 swarmctl stack ps shop
+# Find out whether an application works, and why not
+swarmctl explain stack shop
 # Show the last lines of all services of a stack
 swarmctl stack logs --tail 3 shop
 # List the releases of a stack, with their authors and results
