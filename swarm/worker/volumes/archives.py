@@ -106,6 +106,8 @@ def _read_backup(restic: list[str], backup_id: str, path: str) -> Iterator[_Entr
         yield top, None if top.isdir() else dumping.stdout
         if top.isdir():
             yield from _read_archive(dumping.stdout, path.lstrip("/"))
+            # restic would die of SIGPIPE if it couldn't write the rest of its end marker.
+            dumping.stdout.read(_BLOCK_BYTES)
     _check_exit(dumping)
 
 
