@@ -97,8 +97,13 @@ def last_of_update(service: api.Service, tasks: Iterable[api.Task]) -> api.Task 
 
 def writes_data(spec: api.ServiceSpec) -> bool:
     """Return True if the spec's tasks can write files that outlive them."""
+    return bool(list_data_mounts(spec))
+
+
+def list_data_mounts(spec: api.ServiceSpec) -> list[api.Mount]:
+    """Return the writable mounts whose files can outlive a task."""
     mounts = spec.task.container.mounts
-    return any(mount.type != api.MOUNT_TYPE_TMPFS and not mount.read_only for mount in mounts)
+    return [mount for mount in mounts if mount.type != api.MOUNT_TYPE_TMPFS and not mount.read_only]
 
 
 def awaited_to_complete(specs: Iterable[api.ServiceSpec]) -> set[str]:

@@ -9,6 +9,7 @@ import math
 from collections.abc import Iterable, Sequence
 
 from swarm import api
+from swarm.model.services.updates import list_data_mounts
 from swarm.model.traefik.domains import PUBLIC_NETWORK
 from swarm.model.traefik.short_form import list_awaited_ports, read_domains
 from swarm.model.units import join_names
@@ -64,8 +65,7 @@ def _list_data(task: api.Task, spec: api.ServiceSpec) -> set[tuple[str, ...]]:
     """Identify what the task can write to. Its volumes include those that the image declares."""
     mounts = {
         (mount.source, mount.volume_subpath, mount.target)
-        for mount in spec.task.container.mounts
-        if mount.type != api.MOUNT_TYPE_TMPFS and not mount.read_only
+        for mount in list_data_mounts(spec)
         if not (is_system_path(mount.source) and is_system_path(mount.target))
     }
     return {*mounts, *((one.name, one.generation_id) for one in task.volumes if one.writable)}

@@ -17,7 +17,7 @@ from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job
 from swarm.model.services.settings import MULTI_WRITER
 from swarm.model.services.tasks import is_desired_running, is_terminal
-from swarm.model.services.updates import is_rolling_back
+from swarm.model.services.updates import is_rolling_back, list_data_mounts
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.traefik.short_form import read_domains
 from swarm.model.volumes import clean_path, describe_volume
@@ -58,7 +58,7 @@ def why_stop_first(view: View, service: api.Service, old: api.Task, found: api.T
         return ""
     # The agent reports only data on the node's own disk, and has searched no other for databases.
     shared = _find_shared(view, service).intersection(old.status.data)
-    written = map(_name_source, [*_list_written(spec), *_list_written(old_spec)])
+    written = map(_name_source, [*list_data_mounts(spec), *list_data_mounts(old_spec)])
     for name in (*old.status.data, *found.data, *written):
         if name in shared and not (is_healthy or is_proxy):
             return "it writes to shared files, and passes no health check. To avoid that, add one"
@@ -119,13 +119,13 @@ def _find_shared(view: View, service: api.Service) -> set[str]:
     A backup's sidecar has another image than its database, so it proves nothing.
     """
     spec, is_proxy = view.current_spec(service.id), _is_proxy(view, service)
-    own = {(_name_source(mount), mount.volume_subpath) for mount in _list_written(spec)}
+    own = {(_name_source(mount), mount.volume_subpath) for mount in list_data_mounts(spec)}
     unshared = set(own)
     for other, its_spec in _list_neighbours(view, spec) if own else ():
         if _is_proxy(view, other):
             mounts: Sequence[api.Mount] = its_spec.task.container.mounts
         elif is_proxy or _are_one_application(spec, its_spec):
-            mounts = _list_written(its_spec)
+            mounts = list_data_mounts(its_spec)
         else:
             continue
         tasks = view.tasks_of_service(other.id)
@@ -154,11 +154,6 @@ def _are_one_application(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
 
 def _repository_of(spec: api.ServiceSpec) -> str:
     return re.sub(r":[^/]*$", "", spec.task.container.image.partition("@")[0])
-
-
-def _list_written(spec: api.ServiceSpec) -> list[api.Mount]:
-    mounts = spec.task.container.mounts
-    return [one for one in mounts if one.type != api.MOUNT_TYPE_TMPFS and not one.read_only]
 
 
 def _name_source(mount: api.Mount) -> str:
