@@ -68,14 +68,16 @@ upgrade-data: venv  ## keep a state folder and a backup of this version in tests
 	$(BIN)/python -m tests.support.upgrades.write
 
 .PHONY: lock
-lock:  ## regenerate requirements*.txt from pyproject.toml, with hashes for all platforms (needs uv)
-	uv pip compile $(LOCK_OPTIONS) pyproject.toml -o requirements.txt
-	uv pip compile $(LOCK_OPTIONS) --extra dev -c requirements.txt pyproject.toml -o requirements-dev.txt
-	uv pip compile $(LOCK_OPTIONS) --extra test -c requirements-dev.txt pyproject.toml -o requirements-test.txt
-	uv pip compile $(LOCK_OPTIONS) -c requirements-dev.txt tools/wheel/requirements.in -o tools/wheel/requirements.txt
-	uv pip compile $(LOCK_OPTIONS) -c requirements-dev.txt deploy/certificates/requirements.in -o deploy/certificates/requirements.txt
+lock:  ## regenerate requirements*.txt from pyproject.toml, with hashes for all platforms (needs uv): [ARGS=--upgrade]
+	$(LOCK) --extra=dev pyproject.toml --output-file=requirements-dev.txt
+	$(LOCK) --extra=test --constraints=requirements-dev.txt pyproject.toml --output-file=requirements-test.txt
+	$(LOCK) --constraints=requirements-dev.txt pyproject.toml --output-file=requirements.txt
+	$(LOCK) tools/wheel/requirements.in --output-file=tools/wheel/requirements.txt
+	$(LOCK) --constraints=requirements-dev.txt deploy/certificates/requirements.in --output-file=deploy/certificates/requirements.txt
 
-LOCK_OPTIONS = --quiet --universal --python-version 3.11 --generate-hashes --no-header --no-annotate
+# Renovate repeats the command in each file's header. It knows only a few options, in their long form with "=".
+# It regenerates requirements-dev.txt first, so the other files take their versions from that one.
+LOCK = uv pip compile --quiet $(ARGS) --universal --python-version=3.11 --generate-hashes
 
 PROTOS = $(sort $(wildcard protos/swarm/api/v1/*.proto))
 

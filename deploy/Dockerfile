@@ -6,7 +6,7 @@
 #
 # The container needs --privileged, because swarmd creates mounts, namespaces and cgroups. It also needs
 # a volume at /var/lib/swarm, because overlayfs can't keep its writable layer on another overlayfs.
-ARG BASE=docker.io/library/debian:bookworm-slim
+ARG BASE=docker.io/library/debian:trixie-slim
 
 FROM ${BASE} AS build
 RUN apt-get update -qq && apt-get install -y -qq --no-install-recommends python3 python3-venv

@@ -19,8 +19,8 @@ jobs:
       volumes: [/tmp, /var/tmp]
     steps:
       - run: apt-get update && apt-get install -y bzip2 ca-certificates git python3 python3-venv
-      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
-      - uses: mamba-org/setup-micromamba@4b9113af4fba0e9e1124b252dd6497a419e7396d # v1
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           init-shell: none
           micromamba-binary-path: /usr/local/bin/micromamba

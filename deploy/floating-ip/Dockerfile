@@ -1,4 +1,4 @@
-FROM docker.io/library/debian:bookworm-slim
+FROM docker.io/library/debian:trixie-slim
 RUN apt-get update \
     && apt-get install -y --no-install-recommends curl iproute2 iputils-arping keepalived \
     && rm -rf /var/lib/apt/lists

@@ -8,7 +8,7 @@
 
 services:
   prometheus:
-    image: prom/prometheus:v3.5.0
+    image: prom/prometheus:v3.13.5
     command:
       - --config.file=/etc/prometheus/prometheus.yml
       - --storage.tsdb.path=/prometheus
@@ -30,7 +30,7 @@ services:
         constraints: [node.role == manager]
 
   grafana:
-    image: grafana/grafana:12.1.0
+    image: grafana/grafana:13.4.1
     environment:
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/swarm.json
       # Every user of every node can reach Grafana, so it must not start with its default password.
@@ -46,7 +46,7 @@ services:
       - 127.0.0.1:3000:3000
 
   node-exporter:
-    image: prom/node-exporter:v1.9.1
+    image: prom/node-exporter:v1.13.1
     # These collectors would measure the container's network instead of the node's.
     command: [--no-collector.netdev, --no-collector.netstat, --no-collector.sockstat]
     volumes:

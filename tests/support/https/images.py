@@ -40,7 +40,7 @@ def write_keepalived_base(archive: Path) -> None:
     programs = [*map(find_program, ("arping", "curl", "ip", "keepalived"))]
     programs += [Path("/usr/bin", name) for name in ("sh", "grep", "sed", "tail")]
     config = {"Env": ["PATH=/usr/local/bin:/usr/sbin:/usr/bin"]}
-    write_image(archive, "debian:bookworm-slim", programs, {"usr/bin/apt-get": "#!/bin/sh"}, config)
+    write_image(archive, "debian:trixie-slim", programs, {"usr/bin/apt-get": "#!/bin/sh"}, config)
 
 
 def _write_python_image(archive: Path, root: str, is_bare: bool) -> None:
