@@ -276,13 +276,13 @@ def _check_runtimes(wanted: str, state_dir: Path) -> Iterator[Finding]:
         wanted = find_kept_runtime(StateFolder(folder).worker / "runtime") or wanted
     works: list[str] = []
     for name in AUTOMATIC_DRIVERS if wanted == "auto" else (wanted,):
-        version, reason = asyncio.run(_probe_runtime(name, folder))
+        version, warning, reason = asyncio.run(_probe_runtime(name, folder))
         if reason:
             yield _ok("runtime", f"{name} is not available: {reason}")
         else:
             works.append(name)
             text = f"{name} works{f', {version}' if version else ''}"
-            yield _ok("runtime", text)
+            yield _warning("runtime", f"{text}. {warning}") if warning else _ok("runtime", text)
     if not works:
         yield _problem(
             "runtime",
@@ -307,8 +307,8 @@ def check_build_programs(oci_program: str) -> Finding:
     return _ok("builds", f"dockerd, containerd and {oci_program} are installed")
 
 
-async def _probe_runtime(name: str, place: Path | None) -> tuple[str, str]:
-    """Return the runtime's version and an error message, which is empty if the runtime works."""
+async def _probe_runtime(name: str, place: Path | None) -> tuple[str, str, str]:
+    """Return the runtime's version, a warning about it, and an error if it doesn't work."""
     with tempfile.TemporaryDirectory(
         prefix="swarm-check-", dir=place, ignore_cleanup_errors=True
     ) as folder:
@@ -316,11 +316,10 @@ async def _probe_runtime(name: str, place: Path | None) -> tuple[str, str]:
         try:
             choice = await choose_runtime(name, RuntimeConfig(Path(folder), identity))
         except RuntimeFailed as error:
-            return "", str(error).removeprefix("no runtime works on this node: ").removeprefix(
-                f"{name}: "
-            )
+            reason = str(error).removeprefix("no runtime works on this node: ")
+            return "", "", reason.removeprefix(f"{name}: ")
         try:
-            return choice.version, ""
+            return choice.version, choice.runtime.warn_of_version(), ""
         finally:
             await choice.runtime.close()
 

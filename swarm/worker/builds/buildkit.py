@@ -52,7 +52,7 @@ async def run_buildkit(
         async with (
             open_session(engine.socket_path, inputs, folder) as session,
             engine.docker.session.post(
-                f"{engine.docker.docker_host}/build",
+                f"{engine.docker.docker_host}/{engine.docker.api_version}/build",
                 params=query | {"session": session},
                 timeout=aiohttp.ClientTimeout(),
                 read_bufsize=_MESSAGE_BYTES_MAX,

@@ -18,8 +18,6 @@ from contextlib import (
 from dataclasses import dataclass
 from pathlib import Path
 
-from aiodocker import Docker
-
 from swarm import api
 from swarm.host.background import Background
 from swarm.host.disk import fsync_folder
@@ -31,6 +29,7 @@ from swarm.images.room import DISK_FULL_HINT, NoRoom, is_disk_full
 from swarm.model.images.reference import is_loopback
 from swarm.worker.builds.sandbox import Sandbox, open_sandbox
 from swarm.worker.network.kernel.namespace import Namespace
+from swarm.worker.runtime.docker.client import EngineClient
 from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
@@ -152,12 +151,12 @@ class PrivateEngine:
             path = stack.enter_context(short_path(sandbox.sockets / "docker.sock"))
             while not (is_listening(path) or sandbox.has_ended):  # noqa: ASYNC110
                 await asyncio.sleep(_START_POLL_S)
-            docker = Docker(f"unix://{path}")
+            docker = EngineClient(f"unix://{path}")
             stack.push_async_callback(docker.close)
             try:
                 network = stack.enter_context(closing(_open_network_of(path)))
                 images = DockerImages(docker, sandbox.place / "records", network)
-                await images.read_api_version()
+                await images.read_version()  # The first request also chooses the API's version.
             except (OSError, RuntimeFailed):
                 self._stamp.unlink()  # The next start gets an empty cache, in case this is damaged.
                 reason = await sandbox.read_last_line()

@@ -591,6 +591,10 @@ class Runtime(Protocol):
         """
         ...
 
+    def warn_of_version(self) -> str:
+        """Return a warning if `probe` has found a version that we haven't tested, or else ""."""
+        return ""
+
     async def use_router(self, links: TaskLinks) -> str:  # noqa: ARG002 - overrides use it
         """Set up overlay networking, and return "" on success or the reason for failure."""
         return f"the {self.name} runtime can't connect tasks to networks"

@@ -23,6 +23,7 @@ from swarm.worker.images.store import ImageStore
 from swarm.worker.network.kernel.namespace import Namespace
 from swarm.worker.runtime.docker import errors
 from swarm.worker.runtime.docker.added_images import AddedImages
+from swarm.worker.runtime.docker.client import parse_version
 from swarm.worker.runtime.docker.loopback_registry import open_registry
 from swarm.worker.runtime.docker.podman import is_podman, ping_engine
 from swarm.worker.runtime.docker.space import BuildCache, image_parts, read_usage
@@ -242,8 +243,9 @@ class DockerImages(ImageEngine):
             return (await self.docker.version())["Version"].partition("+")[0]
 
     async def read_api_version(self) -> tuple[int, ...]:
+        """Return the engine's newest version of the API, which tells what its builder can do."""
         async with errors.engine_errors("reach Docker"):
-            return tuple(map(int, (await ping_engine(self.docker))["Api-Version"].split(".")))
+            return parse_version((await ping_engine(self.docker))["Api-Version"])
 
     async def is_local_docker(self) -> bool:
         """Return False for an engine behind TCP, and for Podman, which has no BuildKit."""

@@ -15,7 +15,7 @@ from typing import Any, Self, cast
 from weakref import WeakValueDictionary
 
 import aiohttp
-from aiodocker import Docker, DockerError
+from aiodocker import DockerError
 from aiodocker.containers import DockerContainer
 from aiodocker.execs import Exec
 
@@ -30,6 +30,7 @@ from swarm.worker.runtime import driver
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
 from swarm.worker.runtime.builtin_images.probe import ensure_probe_image, run_probe
 from swarm.worker.runtime.docker import state
+from swarm.worker.runtime.docker.client import EngineClient, warn_of_version
 from swarm.worker.runtime.docker.container_config import VOLUMES_LABEL, container_config, limit_log
 from swarm.worker.runtime.docker.contents import DockerContents, request_engine
 from swarm.worker.runtime.docker.engine_networks import EngineNetworks
@@ -92,7 +93,7 @@ class DockerRuntime(driver.Runtime):
         self._host = host
         self._scratch = scratch
         self._files = TaskFiles(identity.cluster_id, identity.node_id)
-        self._client: Docker | None = None
+        self._client: EngineClient | None = None
         self._networks = DockerNetworks(lambda: self._docker, identity, scratch / "endpoints")
         self._engine_networks = EngineNetworks(lambda: self._docker, identity.cluster_id)
         self._helper = VolumeHelper(lambda: self._docker, identity, self._provide_helper_image)
@@ -133,11 +134,11 @@ class DockerRuntime(driver.Runtime):
         )
 
     @property
-    def _docker(self) -> Docker:
+    def _docker(self) -> EngineClient:
         if self._client is None:
             url = engine_url(self._host)
             try:
-                self._client = Docker(url)
+                self._client = EngineClient(url)
             except ValueError as error:
                 raise driver.RuntimeFailed(f"{url}: {error}") from None
             # Lift aiohttp's limit of 100 connections, because every running task holds one open.
@@ -162,23 +163,26 @@ class DockerRuntime(driver.Runtime):
 
     async def ping(self) -> None:
         async with engine_errors("reach Docker"):
-            if self._data_folders:
-                await self._docker.version()
-            else:
+            # An upgraded engine may refuse the version that we have used so far.
+            await self._docker.negotiate()
+            if not self._data_folders:
                 info = cast("dict[str, str]", await self._docker.system.info())  # pyright: ignore
                 self._data_folders = [Path(info["DockerRootDir"])]
 
     async def probe(self) -> str:
         try:
             async with engine_errors("reach Docker"):
-                version = await self._docker.version()
+                version = await self._docker.negotiate()
             if version.get("Platform", {}).get("Name") == PLATFORM_NAME:
                 raise driver.RuntimeFailed("Docker's socket belongs to a swarmd, not to Docker")
             task_id = f"probe-{self._identity.node_id}-{os.getpid()}"
             await run_probe(self, task_id, await ensure_probe_image(self.images, self._scratch))
         except (driver.RuntimeRefused, OSError) as error:
             raise driver.RuntimeFailed(str(error)) from None
-        return f"{version.get('Version', '')} (API {version.get('ApiVersion')})"
+        return f"{version.get('Version', '')} (API {self._docker.api_version.removeprefix('v')})"
+
+    def warn_of_version(self) -> str:
+        return warn_of_version(self._docker.api_version.removeprefix("v"))
 
     async def use_router(self, links: driver.TaskLinks) -> str:
         async with engine_errors("connect Docker to the node's router"):

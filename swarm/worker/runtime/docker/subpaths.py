@@ -19,6 +19,7 @@ from aiodocker import Docker
 
 from swarm import api
 from swarm.model.messages import copy_with
+from swarm.worker.runtime.docker.client import parse_version
 from swarm.worker.runtime.docker.contents import DockerContents
 from swarm.worker.runtime.docker.podman import is_podman
 from swarm.worker.runtime.docker.volume_helper import VolumeHelper, pack_entry
@@ -64,8 +65,7 @@ class Subpaths:
         await self._helper.remove_container(task_id)
 
     def _engine_has_subpaths(self) -> bool:
-        version = self._docker().api_version.removeprefix("v")
-        return tuple(map(int, version.split("."))) >= _FIRST_API_WITH_SUBPATHS
+        return parse_version(self._docker().api_version) >= _FIRST_API_WITH_SUBPATHS
 
     async def _look_up(self, task_id: str, mounts: list[api.Mount], image: str) -> None:
         """Check or create the subpaths, and set `volume_no_copy` for those that are files."""

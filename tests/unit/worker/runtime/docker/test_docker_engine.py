@@ -29,10 +29,13 @@ class Engine:
         self.volumes: list[dict[str, object]] = []
         self.waiting = 0
         self.all_wait = asyncio.Event()
+        self.offer = {"ApiVersion": "1.41"}
+        self.listed_versions: list[str] = []
         self.app = web.Application()
         self.app.add_routes(
             [
                 web.get("/version", self._version),
+                web.get("/{v}/info", self._info),
                 web.get("/{v}/containers/json", self._list),
                 web.post("/{v}/containers/create", self._create),
                 web.get("/{v}/containers/{id}/json", self._show),
@@ -47,9 +50,13 @@ class Engine:
         )
 
     async def _version(self, _: web.Request) -> web.Response:
-        return web.json_response({"ApiVersion": "1.41"})
+        return web.json_response(self.offer)
 
-    async def _list(self, _: web.Request) -> web.Response:
+    async def _info(self, _: web.Request) -> web.Response:
+        return web.json_response({"DockerRootDir": "/var/lib/docker"})
+
+    async def _list(self, request: web.Request) -> web.Response:
+        self.listed_versions.append(request.match_info["v"])
         return web.json_response([])
 
     async def _create(self, request: web.Request) -> web.Response:
@@ -124,6 +131,35 @@ async def runtime(engine: Engine, tmp_path: Path) -> AsyncGenerator[DockerRuntim
     runtime = DockerRuntime(Identity("cluster", "node"), str(tmp_path / "engine"), tmp_path)
     yield runtime
     await runtime.close()
+
+
+@pytest.mark.parametrize(
+    ("oldest", "newest", "chosen", "remedy"),
+    [
+        ("1.12", "1.41", "v1.41", ""),
+        ("1.24", "1.47", "v1.45", ""),
+        ("1.44", "1.55", "v1.51", ""),
+        ("1.12", "1.40", "v1.40", "the engine"),
+        ("1.52", "1.100", "v1.52", "swarm"),
+    ],
+)
+async def test_highest_tested_api_version_is_used(
+    engine: Engine, runtime: DockerRuntime, oldest: str, newest: str, chosen: str, remedy: str
+) -> None:
+    engine.offer = {"MinAPIVersion": oldest, "ApiVersion": newest}
+    await runtime.list()
+    assert engine.listed_versions == [chosen]
+    assert runtime.warn_of_version().partition("upgrade ")[2].partition(" or ")[0] == remedy
+
+
+async def test_upgraded_engine_gets_a_version_that_it_offers(
+    engine: Engine, runtime: DockerRuntime
+) -> None:
+    await runtime.list()
+    engine.offer = {"MinAPIVersion": "1.44", "ApiVersion": "1.55"}
+    await runtime.ping()
+    await runtime.list()
+    assert engine.listed_versions == ["v1.41", "v1.51"]
 
 
 async def test_waiting_on_tasks_does_not_block_other_calls(
