@@ -1,4 +1,7 @@
-"""Back up, restore and move the database of examples/shop. extended/shop adds faults."""
+"""Back up, restore and move the database of examples/shop. extended/shop adds faults.
+
+A machine that has Docker uses it, so each machine of this story runs its own dockerd.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ pytestmark = SHOP_MARKS
 
 
 def test_restore_and_move_keep_the_orders() -> None:
-    with start_lab("oci", managers=1, workers=2) as lab:
+    with start_lab("docker", managers=1, workers=2) as lab:
         shop = ShopInLab(lab)
         shop.deploy()
         check_restore_and_move(shop)
