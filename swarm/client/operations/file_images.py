@@ -93,7 +93,7 @@ def _upload(
         _write_layer(file, listing, new)
         layers.append(_describe(LAYER_TYPE, file))
         entries_by_layer[layers[-1]["digest"]] = new
-        config = _encode(build_config(entries_by_layer))
+        config = _encode(build_config(name, entries_by_layer))
         parts: dict[str, Any] = {"config": _describe(CONFIG_TYPE, config), "layers": layers}
         manifest = _encode({"schemaVersion": 2, "mediaType": MANIFEST_TYPE, **parts})
         top = _describe(MANIFEST_TYPE, manifest)

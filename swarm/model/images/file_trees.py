@@ -21,6 +21,8 @@ from swarm.model.limits import TREE_ENTRIES_MAX
 TOP = "."
 # On the image, this label identifies the set of its entries, however they are split into layers.
 TREE_LABEL = "swarm.tree"
+# This label holds the image's first name, which says whose files these are.
+NAME_LABEL = "swarm.tree.name"
 # These contents mean that the task has a secret for the file. A key's file stays empty on the disk.
 IN_SECRET, KEY = "secret", "key"
 _IDS_KEY = "swarm.entry_ids"
@@ -61,16 +63,23 @@ def hash_tree(entries: Iterable[Entry]) -> str:
     return _hash(b"".join(sorted(entry.id for entry in entries))).hex()
 
 
-def build_config(entries_by_layer: Mapping[str, Sequence[Entry]]) -> dict[str, Any]:
+def build_config(name: str, entries_by_layer: Mapping[str, Sequence[Entry]]) -> dict[str, Any]:
     """Return an image's configuration, given the entries that count by their layer's digest."""
     layers = entries_by_layer.values()
     ids = (b"".join(entry.id for entry in entries) for entries in layers)
+    tree_hash = hash_tree(one for entries in layers for one in entries)
     return {
         "os": "linux",
-        "config": {"Labels": {TREE_LABEL: hash_tree(one for entries in layers for one in entries)}},
+        "config": {"Labels": {NAME_LABEL: name, TREE_LABEL: tree_hash}},
         "rootfs": {"type": "layers", "diff_ids": [*entries_by_layer]},
         _IDS_KEY: [base64.b64encode(joined).decode() for joined in ids],
     }
+
+
+def read_name(config: Mapping[str, Any]) -> str:
+    """Return the name that `build_config` was given, or "" for another kind of image."""
+    settings: dict[str, Any] = config.get("config") or {}
+    return settings["Labels"].get(NAME_LABEL, "") if settings.get("Labels") else ""
 
 
 def read_ids(config: Mapping[str, Any]) -> dict[str, set[bytes]]:

@@ -12,6 +12,7 @@ import pytest
 
 from swarm import api
 from swarm.client import NotFoundError
+from swarm.client.operations import file_images
 from swarm.client.operations.file_images import pin_file_images
 from swarm.client.operations.local_disk import LocalDisk
 from swarm.client.operations.stacks import load_stack
@@ -19,10 +20,10 @@ from swarm.compose.file_mounts import apply_project_files
 from swarm.compose.persistent_paths import ClusterData
 from swarm.compose.project_files import place_files
 from swarm.images.layout import Layout
-from swarm.model.images.file_trees import Entry, check_tree, parse_entries
+from swarm.model.images.file_trees import Entry, build_config, check_tree, parse_entries
 from swarm.worker.images.store import ImageStore
 from swarm.worker.project_files import ProjectFiles
-from swarm.worker.runtime.driver import RuntimeFailed, RunVolume, TaskFile, TaskRun
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused, RunVolume, TaskFile, TaskRun
 from swarm.worker.volumes import following
 from tests.support.needs import needs
 
@@ -418,3 +419,10 @@ def test_bad_entry_is_refused(rows):
 def test_entries_that_form_no_tree_are_refused(mode_by_path):
     with pytest.raises(ValueError, match="tree"):
         check_tree([Entry(path, mode) for path, mode in mode_by_path.items()])
+
+
+def test_image_is_mounted_only_under_its_own_name(node: Node, monkeypatch) -> None:
+    monkeypatch.setattr(file_images, "build_config", lambda _, by: build_config("other", by))
+    node.write(large=bytes(LARGE_BYTES))
+    with pytest.raises(RuntimeRefused, match="it holds other files"):
+        node.deploy("./app:/app:ro")

@@ -18,6 +18,7 @@ from swarm.manager.core.controlapi.ownership import (
     stack_of_service_name,
     stack_of_volume,
 )
+from swarm.manager.core.requests.rights import sent_files
 from swarm.manager.core.requests.rights.refusals import (
     NAME_OUTSIDE_STACK,
     REMOVE_IT,
@@ -33,6 +34,7 @@ from swarm.model.networks.names import list_written_aliases
 from swarm.model.networks.networks import HOST, NONE
 from swarm.model.nodes.host_access import DEFAULT_CAPABILITIES
 from swarm.model.services.containers import compose_container_name
+from swarm.model.stacks.project_files import list_files_images
 from swarm.model.stacks.stacks import (
     ANONYMOUS_LABEL,
     PROJECT_LABEL,
@@ -187,6 +189,8 @@ def _is_free_name(subject: Subject, network_id: str, name: str) -> bool:
 
 def _check_container(subject: Subject, container: api.ContainerSpec) -> Iterator[Violation]:
     yield from _check_labels(subject, container.labels)
+    used = (container.image, *list_files_images(container))
+    yield from sent_files.find_hidden(subject.view, subject.user, used)
     is_used_by_setting = {
         "privileged mode": container.privileged,
         "devices": container.devices,
@@ -309,11 +313,11 @@ FIELDS: Mapping[type[Message], _Fields] = {
         "network_id network_name aliases fixed_address",
     ),
     api.ContainerSpec: _Fields(
-        "image command args hostname env dir user groups tty open_stdin init read_only stop_signal "
+        "command args hostname env dir user groups tty open_stdin init read_only stop_signal "
         "stop_grace_period_ns health_check mounts hosts dns capability_drop ulimits privileges "
         "secrets configs attach_first health_is_advisory",
-        "labels capability_add sysctls oom_score_adj privileged devices device_requests host_pid "
-        "host_ipc",
+        "image labels capability_add sysctls oom_score_adj privileged devices device_requests "
+        "host_pid host_ipc",
         _check_container,
     ),
     api.Device: _Fields("", "source target permissions"),
