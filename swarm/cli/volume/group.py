@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager
 
 import click
 
@@ -17,7 +18,7 @@ from swarm.cli.output.tables import Column, label_fields, print_list, time_ago
 from swarm.cli.service.change_flags import plan_flag
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO
 from swarm.cli.service.values import to_map
-from swarm.client import NotFoundError
+from swarm.client import InUseError, NotFoundError
 from swarm.client.operations.volumes import (
     check_removable,
     create_volume,
@@ -166,11 +167,13 @@ def rm(
             if found.node_removed
         )
         if not force and any(found.node_id for found in named):
-            check_removable(client, named)
+            with _advise_if_in_use():
+                check_removable(client, named)
             reachable = [found for found in named if not found.node_removed]
             what = "the data in" if reachable else "the cluster's record of"
             require_consent(f"This deletes {what} {_format_list(reachable or named)}.", "--force")
-        remove_volumes(client, named, keep_definition=node is not None)
+        with _advise_if_in_use():
+            remove_volumes(client, named, keep_definition=node is not None)
 
     if plan:
         try_each(dict.fromkeys(names), lambda name: check_removable(client, find(name)))
@@ -178,6 +181,17 @@ def rm(
         return _print_removals([f"volume {_place_of(found)}" for found in going])
     act_on_each(dict.fromkeys(names), remove)
     return None
+
+
+@contextmanager
+def _advise_if_in_use() -> Generator[None]:
+    try:
+        yield
+    except InUseError as error:
+        raise InUseError(
+            f"{error.message}. Remove the service or container that mounts it, or deploy that "
+            "service without it."
+        ) from None
 
 
 @volume.command("prune", help="Remove unused local volumes")

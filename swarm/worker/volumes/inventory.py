@@ -121,7 +121,8 @@ class Inventory:
         return [
             machine.id
             for machine in self.agent.tasks.values()
-            if machine.may_run or machine.has_output
+            # A service's ended task stays for its logs, and no command would remove it.
+            if machine.may_run or (machine.has_output and not machine.is_disposable)
             if any((v.generation_id, v.name) == (generation_id, name) for v in machine.task.volumes)
         ]
 

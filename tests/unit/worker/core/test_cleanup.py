@@ -1,10 +1,13 @@
 """Tests for what a node removes from a full disk, and for how it attributes the used space."""
 
+from unittest.mock import Mock
+
 from swarm import api
 from swarm.model.services.containers import new_container_spec
 from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.worker.core import cleanup, disk_items, effects, events
 from swarm.worker.runtime.driver import LocalImage, TaskSpace
+from swarm.worker.volumes.inventory import Inventory
 
 OLD, NEW = "sha256:" + "a" * 64, "sha256:" + "b" * 64
 LARGE, SMALL = TaskSpace(cleanup.TASK_BYTES_MIN), TaskSpace(4096)
@@ -32,6 +35,16 @@ def test_only_stopped_tasks_that_free_space_are_chosen(world) -> None:
     spaces = dict.fromkeys(world.containers, LARGE) | {"small": SMALL, "outdated": SMALL}
     spaces["job"] = TaskSpace(LARGE.size_bytes, owns_volume=True)
     assert cleanup.choose_tasks(world.core.tasks.values(), spaces, {OLD}) == ["large", "outdated"]
+
+
+def test_ended_task_of_a_service_holds_no_volume(world, tmp_path) -> None:
+    run_task(world, "ended")
+    run_task(world, "running", ends=False)
+    run_task(world, "standalone", spec=new_container_spec())
+    for machine in world.core.tasks.values():
+        machine.task.volumes.add(name="data", generation_id="g")
+    inventory = Inventory(Mock(), Mock(), world.core, tmp_path)
+    assert inventory._list_users("g", "data") == ["running", "standalone"]
 
 
 def test_discarded_task_keeps_its_status_but_no_image(world) -> None:
