@@ -126,7 +126,7 @@ def test_release_that_answers_500_fails(shop, look):
     assert code == 1
     assert f"failed, because {URL} answers 500." in output
     assert '"GET / HTTP/1.1" 500' in output
-    look("answers-500", f"{URL} answers 500.", "has failed.", "is serving", "GET / HTTP/1.1")
+    look("answers-500", f"{URL} answers 500.", "has failed.", "stays deployed", "GET / HTTP/1.1")
     assert shop.deploy(500)[0] == 1
     assert f"serves {URL}" in shop.lab.swarmctl("stack rollback shop")
     assert "shop" not in shop.lab.swarmctl("explain cluster")

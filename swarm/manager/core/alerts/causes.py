@@ -48,7 +48,10 @@ def describe_releases(view: View, stack: str, now_ns: int) -> Iterator[str]:
         if has_failed:
             yield f"R{name_release(newest)[1:]} has failed."
         can_undo = has_failed and rollback_target(view, stack) is not None
-        yield from describe_serving(newest, serving_releases(view, stack), offers_rollback=can_undo)
+        serving = serving_releases(view, stack)
+        yield from describe_serving(
+            newest, serving, has_failed=has_failed, offers_rollback=can_undo
+        )
 
 
 def _find_roots(view: View, problems: Sequence[api.Problem]) -> list[api.Problem]:

@@ -58,7 +58,8 @@ def test_release_that_answers_500_fails_and_is_undone(shop):
     shop.pass_time(10)
     assert shop.check().result == api.ReleaseResult(state=FAILED, reason=DOWN)
     undo = "To go back, run `swarmctl stack rollback shop`."
-    assert texts(shop) == [f"{DOWN}. Release 2 has failed. Release 2 is serving. {undo}"]
+    stays = "The failed release stays deployed."
+    assert texts(shop) == [f"{DOWN}. Release 2 has failed. {stays} {undo}"]
     assert shop.check().problems[0].task_id == shop.running(shop.row("web").id)[0].id
     assert shop.rollback().rollback_to == 1
     assert (shop.results(), texts(shop)) == ({1: SUCCEEDED, 2: FAILED, 3: SUCCEEDED}, [])
