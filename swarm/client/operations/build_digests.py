@@ -14,6 +14,7 @@ from pathlib import Path
 
 from swarm import api
 from swarm.client.operations.builds import BuildSource, context_errors
+from swarm.client.operations.local_disk import hash_file
 from swarm.images.context import ContextFile, version_of
 from swarm.images.context_sources import ContextSources, list_sources
 
@@ -108,7 +109,4 @@ def _digest_file(file: ContextFile) -> str:
     """Return the digest of a file's content, or the target of a link."""
     if stat.S_ISLNK(file.status.st_mode):
         return os.readlink(file.path)  # noqa: PTH115 - pathlib would drop a final slash
-    if not stat.S_ISREG(file.status.st_mode):
-        return ""
-    with Path(file.path).open("rb") as content:
-        return hashlib.file_digest(content, "sha256").hexdigest()
+    return hash_file(file.path) if stat.S_ISREG(file.status.st_mode) else ""

@@ -26,10 +26,10 @@ from swarm.client.operations.service_states import read_states
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stack_builds import (
     build_stack,
-    full_name,
     has_context,
     pin_own_images,
     plan_builds,
+    stored_name,
 )
 from swarm.client.operations.stack_pulls import is_published, warn_of_replaced_build
 from swarm.client.operations.stacks import (
@@ -276,12 +276,12 @@ def _pull_policy(stack: Stack, name: str, options: DeployOptions) -> str:
 def _select_pulled(stack: Stack, options: DeployOptions) -> list[api.ServiceSpec]:
     """Return the services whose images are pulled first. Nodes pull the others themselves."""
     # An image such as shop-web has no registry, so a stranger's would be pulled.
-    own = {full_name(name) for name in stack.own_images.values()}
+    own = {stored_name(name) for name in stack.own_images.values()}
     return [
         spec
         for spec in pulling_services(stack)
         if _pull_policy(stack, spec.annotations.name, options) == "always"
-        and full_name(spec.task.container.image) not in own
+        and stored_name(spec.task.container.image) not in own
     ]
 
 

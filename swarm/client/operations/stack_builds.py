@@ -109,14 +109,14 @@ def plan_builds(client: Client, stack: Stack) -> tuple[list[api.PlannedBuild], s
 
 def pin_own_images(client: Client, stack: Stack) -> None:
     """Pin services to the images that earlier builds have left under the stack's own names."""
-    built = {full_name(one.image) for one in stack.builds}
+    built = {stored_name(one.image) for one in stack.builds}
     for written, own in stack.own_images.items():
-        name = full_name(written)
-        if name in built or name == full_name(own) or not (found := find_image(client, own)):
+        name = stored_name(written)
+        if name in built or name == stored_name(own) or not (found := find_image(client, own)):
             continue
         if not _may_give_name(client, name, own) or _runs_newer(client, stack, name, found.image):
             for container in (spec.task.container for spec in stack.services):
-                if full_name(container.image) == name:
+                if stored_name(container.image) == name:
                     container.image = f"{name}@{found.image.id}"
 
 
@@ -133,7 +133,7 @@ def _choose_names(client: Client, build: Build) -> list[str]:
     """Return the file's names for an image, with the stack's own name for each forbidden one."""
     if build.is_one_off:
         return [f"{build.own_image}:{_ONE_OFF_TAG}"]
-    written, own = map(normalize_tag, [build.image, *build.tags]), full_name(build.own_image)
+    written, own = map(normalize_tag, [build.image, *build.tags]), stored_name(build.own_image)
     chosen = (name if name == own or _may_give_name(client, name, own) else own for name in written)
     return list(dict.fromkeys(chosen))
 
@@ -150,11 +150,11 @@ def _may_give_name(client: Client, name: str, own: str) -> bool:
     return all(
         owns_stack(user, stack_of_annotations(view.spec.annotations))
         for view in client.services.list()
-        if full_name(view.spec.task.container.image.partition("@")[0]) == name
+        if stored_name(view.spec.task.container.image.partition("@")[0]) == name
     )
 
 
-def full_name(image: str) -> str:
+def stored_name(image: str) -> str:
     """Return an image's name as the cluster stores it. Leave an invalid name to the managers."""
     try:
         return parse(image).with_default_tag().familiar
@@ -165,11 +165,11 @@ def full_name(image: str) -> str:
 def _pin_services(stack: Stack, images: Sequence[tuple[Build, str]]) -> None:
     """Add image ids to the specs, because another deployment may move the names meanwhile."""
     id_by_name = {
-        full_name(name): image_id for one, image_id in images for name in (one.image, *one.tags)
+        stored_name(name): image_id for one, image_id in images for name in (one.image, *one.tags)
     }
     id_by_service = {f"{stack.name}_{one.service}": image_id for one, image_id in images}
     for spec in stack.services:
-        name = full_name(spec.task.container.image)
+        name = stored_name(spec.task.container.image)
         if "@" not in name and name in id_by_name:
             image_id = id_by_service.get(spec.annotations.name, id_by_name[name])
             spec.task.container.image = f"{name}@{image_id}"
@@ -193,11 +193,11 @@ class _Job:
     @property
     def all_names(self) -> set[str]:
         """These names, and those by which the file's services and Dockerfiles mean the image."""
-        return {*self.names, *map(full_name, (self.build.image, *self.build.tags))}
+        return {*self.names, *map(stored_name, (self.build.image, *self.build.tags))}
 
     @property
     def own_name(self) -> str:
-        return full_name(self.build.own_image)
+        return stored_name(self.build.own_image)
 
 
 def _read_jobs(
@@ -208,7 +208,7 @@ def _read_jobs(
     index_by_name = {name: index for index, job in enumerate(jobs) for name in job.all_names}
     order = TopologicalSorter[int](dict.fromkeys(range(len(jobs)), ()))
     for index, job in enumerate(jobs):
-        needed = [full_name(one.image) for one in job.build.needs]
+        needed = [stored_name(one.image) for one in job.build.needs]
         order.add(
             index, *{index_by_name.get(name, index) for name in (*job.bases, *needed)} - {index}
         )
@@ -246,7 +246,7 @@ def _read_job(
             file = str(Path(build.context, file))
         source = read_source(remote, settings, build.context, file, build.inline, build.ssh)
         add_contexts(remote, source, settings, build.contexts)
-        bases = [full_name(base) for base in list_bases(client, source.instructions, settings)]
+        bases = [stored_name(base) for base in list_bases(client, source.instructions, settings)]
         return _Job(build, settings, source, digest_context(source), bases)
 
 
@@ -320,7 +320,9 @@ class _Images:
         if not job.build.is_lazy:
             return ""
         # An admin and a deployer give different names, and must still choose the same image.
-        named = set(map(self.find_named, (job.names[0], job.own_name, full_name(job.build.image))))
+        named = set(
+            map(self.find_named, (job.names[0], job.own_name, stored_name(job.build.image)))
+        )
         overridden = {_mark_overridden(digest) for digest in digests}
         found = [
             image
@@ -355,9 +357,9 @@ class _Images:
         # With its id, a service's image isn't looked up in a registry, even for `--pull`.
         settings = copy_with(job.settings)
         for context, name in job.settings.contexts.items():
-            is_ungiven = full_name(name) in self.ungiven_names
+            is_ungiven = stored_name(name) in self.ungiven_names
             if is_ungiven or any(needed.image == name for needed in job.build.needs):
-                settings.contexts[context] = f"{name}@{self.id_by_name[full_name(name)]}"
+                settings.contexts[context] = f"{name}@{self.id_by_name[stored_name(name)]}"
         for base in self.ungiven_names.intersection(job.bases).difference(job.all_names):
             settings.contexts.setdefault(base, f"{base}@{self.id_by_name[base]}")
         image = build_source(self.client, settings, job.source, watch_output)

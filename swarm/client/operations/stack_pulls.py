@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from swarm import api
 from swarm.client import Client
 from swarm.client.operations.images import find_image, has_image
-from swarm.client.operations.stack_builds import full_name
+from swarm.client.operations.stack_builds import stored_name
 from swarm.compose.stack import Build
 from swarm.model.images.reference import repository_of
 
@@ -36,15 +36,15 @@ def is_published(
         query.registry_auth = login(build.image) if login else ""
         return any(found.digest for found in client.images.resolve([query]))
 
-    name = full_name(build.image)
-    if policy == "build" or name == full_name(build.own_image):
+    name = stored_name(build.image)
+    if policy == "build" or name == stored_name(build.own_image):
         return False
     if policy == "always" and is_in_registry():
         return True
     deployed = _list_deployed(name, running)
     if _is_built(client, name, build.own_image, *deployed):
         return False
-    if has_image(client, name) or any(full_name(one.split("@")[0]) == name for one in deployed):
+    if has_image(client, name) or any(stored_name(one.split("@")[0]) == name for one in deployed):
         return True
     return policy not in ("always", "never") and is_in_registry()
 

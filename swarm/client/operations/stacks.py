@@ -15,7 +15,7 @@ from swarm.client.operations.builds import read_file
 from swarm.client.operations.digests import keep_image, pin_images
 from swarm.client.operations.domains import require_https
 from swarm.client.operations.images import find_image
-from swarm.client.operations.stack_builds import full_name
+from swarm.client.operations.stack_builds import stored_name
 from swarm.compose.errors import ComposeError, NoSuchServiceError
 from swarm.compose.project import Project
 from swarm.compose.stack import Stack, stack_of
@@ -139,8 +139,8 @@ def keep_images(stack: Stack, running: Iterable[api.ServiceView]) -> list[api.Se
 
 def pulling_services(stack: Stack) -> list[api.ServiceSpec]:
     """Return the services whose images the stack doesn't build."""
-    built = {full_name(name) for build in stack.builds for name in (build.image, *build.tags)}
-    return [spec for spec in stack.services if full_name(spec.task.container.image) not in built]
+    built = {stored_name(name) for build in stack.builds for name in (build.image, *build.tags)}
+    return [spec for spec in stack.services if stored_name(spec.task.container.image) not in built]
 
 
 def read_project(

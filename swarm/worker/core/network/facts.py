@@ -22,6 +22,8 @@ LAN = "vxl"  # This device carries traffic to other nodes on the same host.
 WIREGUARD = "wg"
 LINK_PREFIX = "t-"  # The router's end of each task's veth pair is named with this prefix.
 
+# Routers reach each other at these addresses. deploy/traefik.yml trusts the lower half.
+INNER_SUBNET = "198.19.0.0/16"
 DNS_ADDRESS = "198.18.0.1"  # Every router's DNS server has the same address.
 # Docker's DNS server has this address, and many configurations of nginx and HAProxy contain it.
 DOCKER_DNS_ADDRESS = "127.0.0.11"
@@ -257,11 +259,11 @@ def task_mac(address: str) -> str:
 
 def inner_address(node_number: int) -> str:
     """Return the address at which other routers reach a node's router."""
-    return f"198.19.{node_number >> 8}.{node_number & 0xFF}"
+    return f"{INNER_SUBNET.removesuffix('.0.0/16')}.{node_number >> 8}.{node_number & 0xFF}"
 
 
 def wireguard_address(node_number: int) -> str:
-    """Return the address of a node's WireGuard device, which is in 198.19.128.0/17."""
+    """Return the address of a node's WireGuard device, in the upper half of INNER_SUBNET."""
     return inner_address(0x8000 | node_number)
 
 

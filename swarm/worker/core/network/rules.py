@@ -13,6 +13,7 @@ from swarm import api
 from swarm.model.limits import CONNECTIONS_PER_ADDRESS, DNS_QUERY_BYTES_MAX, ROUTER_PACKETS_PER_TASK
 from swarm.model.networks.networks import wireguard_port
 from swarm.worker.core.network.facts import (
+    INNER_SUBNET,
     LINK_PREFIX,
     OUTSIDE_MARK,
     UPLINK_PREFIX,
@@ -327,7 +328,7 @@ table {host_table(mark)} {{
     # The router would mistake a client for a task if its address is in a network's subnet.
     ip saddr @subnets oifname "{device}" masquerade
     # Tasks would mistake this client for a node's proxy, and trust its PROXY header.
-    ip saddr 198.19.0.0/16 oifname "{device}" masquerade
+    ip saddr {INNER_SUBNET} oifname "{device}" masquerade
   }}
   # VXLAN has no authentication, so only the cluster's machines may send to its port.
   chain guard {{
