@@ -12,6 +12,7 @@ import aiohttp
 
 from swarm.worker.builds.session import Inputs, open_session
 from swarm.worker.images.registry import explain_tls_failure
+from swarm.worker.runtime.docker.errors import engine_errors
 from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
@@ -48,11 +49,13 @@ async def run_buildkit(
         # For an engine in a sandbox, the host is that sandbox.
         "networkmode": "host" if engine.sandbox_network else "",
     }
+    async with engine_errors("reach the builder"):
+        url = await engine.docker.url_of("build")
     try:
         async with (
             open_session(engine.socket_path, inputs, folder) as session,
             engine.docker.session.post(
-                f"{engine.docker.docker_host}/{engine.docker.api_version}/build",
+                url,
                 params=query | {"session": session},
                 timeout=aiohttp.ClientTimeout(),
                 read_bufsize=_MESSAGE_BYTES_MAX,

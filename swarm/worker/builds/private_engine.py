@@ -156,7 +156,7 @@ class PrivateEngine:
             try:
                 network = stack.enter_context(closing(_open_network_of(path)))
                 images = DockerImages(docker, sandbox.place / "records", network)
-                await images.read_version()  # The first request also chooses the API's version.
+                await images.read_api_version()
             except (OSError, RuntimeFailed):
                 self._stamp.unlink()  # The next start gets an empty cache, in case this is damaged.
                 reason = await sandbox.read_last_line()

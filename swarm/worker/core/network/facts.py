@@ -23,7 +23,8 @@ WIREGUARD = "wg"
 LINK_PREFIX = "t-"  # The router's end of each task's veth pair is named with this prefix.
 
 # Routers reach each other at these addresses. deploy/traefik.yml trusts the lower half.
-INNER_SUBNET = "198.19.0.0/16"
+_INNER_PREFIX = "198.19"
+INNER_SUBNET = f"{_INNER_PREFIX}.0.0/16"
 DNS_ADDRESS = "198.18.0.1"  # Every router's DNS server has the same address.
 # Docker's DNS server has this address, and many configurations of nginx and HAProxy contain it.
 DOCKER_DNS_ADDRESS = "127.0.0.11"
@@ -259,7 +260,7 @@ def task_mac(address: str) -> str:
 
 def inner_address(node_number: int) -> str:
     """Return the address at which other routers reach a node's router."""
-    return f"{INNER_SUBNET.removesuffix('.0.0/16')}.{node_number >> 8}.{node_number & 0xFF}"
+    return f"{_INNER_PREFIX}.{node_number >> 8}.{node_number & 0xFF}"
 
 
 def wireguard_address(node_number: int) -> str:

@@ -23,6 +23,11 @@ class EngineClient(Docker):
         self.api_version = "v" + choose_version(offer.get("MinAPIVersion", newest), newest)
         return offer
 
+    async def url_of(self, path: str) -> str:
+        """Return the URL of an endpoint, for a request that doesn't go through aiodocker."""
+        await self._check_version()
+        return f"{self.docker_host}/{self.api_version}/{path}"
+
     async def _check_version(self) -> None:
         # aiodocker calls this before each request, and would take the engine's newest version.
         if self.api_version == "auto":

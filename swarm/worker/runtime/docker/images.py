@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import aiohttp
-from aiodocker import Docker, DockerError
+from aiodocker import DockerError
 
 from swarm import api
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
@@ -23,7 +23,7 @@ from swarm.worker.images.store import ImageStore
 from swarm.worker.network.kernel.namespace import Namespace
 from swarm.worker.runtime.docker import errors
 from swarm.worker.runtime.docker.added_images import AddedImages
-from swarm.worker.runtime.docker.client import parse_version
+from swarm.worker.runtime.docker.client import EngineClient, parse_version
 from swarm.worker.runtime.docker.loopback_registry import open_registry
 from swarm.worker.runtime.docker.podman import is_podman, ping_engine
 from swarm.worker.runtime.docker.space import BuildCache, image_parts, read_usage
@@ -41,7 +41,7 @@ class DockerImages(ImageEngine):
     """
 
     def __init__(
-        self, docker: Docker, records: Path, sandbox_network: Namespace | None = None
+        self, docker: EngineClient, records: Path, sandbox_network: Namespace | None = None
     ) -> None:
         self.sandbox_network = sandbox_network
         self.docker = docker
