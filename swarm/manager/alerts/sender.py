@@ -76,8 +76,9 @@ class _BriefFormatter(logging.Formatter):
     """Names an exception without its traceback or its text, which can quote a password."""
 
     def format(self, record: logging.LogRecord) -> str:
-        kind = record.exc_info[0] if record.exc_info else None
-        return record.getMessage() + (f": {kind.__name__}." if kind else "")
+        # apprise logs while it handles an exception, but doesn't add that to the record.
+        text, error = record.getMessage(), sys.exception()
+        return f"{text.rstrip('.')}: {type(error).__name__}." if error else text
 
 
 def _main() -> int:
