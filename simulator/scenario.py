@@ -98,6 +98,7 @@ FAULTS = {
     "join_manager": 1,
     "join_worker": 1,
     "worker_rejoin": 2,
+    "cloned_machine": 1,
     "promote_demote": 2,
     "root_rotation": 2,
     "stolen_manager": 1,

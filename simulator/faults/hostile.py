@@ -47,6 +47,7 @@ class Hostile:
             return message
         message.description.hostname = f"h{number}"
         distort(message.description, self._rng, large=0)
+        message.description.ClearField("resumed_at_ns")  # A worker could lock itself out.
         labels = message.description.engine.labels
         labels.update({f"{n}": "x" * _LABEL_LENGTH for n in range(self._rng.choice(_LABELS))})
         return message

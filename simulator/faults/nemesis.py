@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from simulator.faults.agents import AgentFaults, change_allowed, change_health
 from simulator.faults.ca import CaFaults
+from simulator.faults.clones import clone_machine
 from simulator.faults.disks import DiskFaults
 from simulator.faults.hostile import Hostile
 from simulator.faults.new_cluster import force_new_cluster
@@ -69,6 +70,7 @@ class Nemesis:
             **RouterFaults(cluster).faults,
             **CaFaults(cluster, self._operator, self._disks).faults,
             "worker_rejoin": (5.0, self._rejoin_worker),
+            "cloned_machine": (3.0, lambda: clone_machine(cluster, self._rng)),
             "force_new_cluster": (9.0, lambda: force_new_cluster(cluster, self._rng)),
             "hostile_worker": (3.0, hostile.act_as_worker),
             "hostile_client": (1.0, hostile.act_as_client),

@@ -9,6 +9,7 @@ from simulator.invariants.autoscaling import check_autoscaling
 from simulator.invariants.ca import CaInvariants
 from simulator.invariants.canaries import CanaryInvariants
 from simulator.invariants.causes import CauseInvariants
+from simulator.invariants.clones import check_machines
 from simulator.invariants.conditions import check_conditions
 from simulator.invariants.containers import ContainerInvariants
 from simulator.invariants.data import check_request
@@ -176,6 +177,7 @@ class Invariants:
         for check in (self.tasks, self.placement, self.carried, self.volumes):
             check.check_entry(changes)
         check_feature_level(self._cluster, changes)
+        check_machines(changes)
         check_conditions(self.mirror, changes)
         check_autoscaling(self.mirror, self._loads, changes)
         self.drains.check_entry()

@@ -58,3 +58,9 @@ def acknowledged_when_relayed(
     session.reports.acks.extend(session.reports.waiting.values())
     session.reports.waiting.clear()
     return real(self, session, view, now, out)
+
+
+@mutant(Sessions.is_displaced)
+def former_machine_let_in(_real: Real, *_arguments: Any) -> bool:
+    """Plant a bug in which each machine that has a node's key counts as that node."""
+    return False

@@ -736,9 +736,14 @@ class Daemon(_Calls):
     ) -> api.JoinResponse:
         return self._connection.call_once(lambda s: s.daemon.Join(request, timeout_s))
 
-    def leave(self, *, force: bool = False) -> None:
+    def leave(self, *, force: bool = False) -> api.LeaveResponse:
         request = api.LeaveRequest(force=force)
-        self._connection.call_once(lambda s: s.daemon.Leave(request, _LEAVE_TIMEOUT_S))
+        return self._connection.call_once(lambda s: s.daemon.Leave(request, _LEAVE_TIMEOUT_S))
+
+    def resume(self, advertise_address: str = "") -> None:
+        """Let this machine continue as its node, although its hardware has changed."""
+        request = api.ResumeRequest(advertise_address=advertise_address)
+        self._connection.call_once(lambda s: s.daemon.Resume(request, _START_TIMEOUT_S))
 
     def unlock(self, unlock_key: str) -> None:
         request = api.UnlockRequest(unlock_key=unlock_key)

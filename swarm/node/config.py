@@ -71,6 +71,8 @@ class NodeConfig:
     # The node serves Prometheus metrics at this address. If it is empty, metrics are off.
     metrics_addr: str = ""
     hostname: str = ""
+    # This text replaces the firmware's id and the network cards when swarmd recognises its machine.
+    hardware_id: str = ""
     runtime: str = "auto"
     label: tuple[str, ...] = ()
     log_level: str = "info"
@@ -200,6 +202,7 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         data_path_addr=str(values.get("data_path_addr") or ""),
         metrics_addr=str(values.get("metrics_addr") or ""),
         hostname=hostname or socket.gethostname(),
+        hardware_id=str(values.get("hardware_id") or ""),
         runtime=runtime,
         label=labels,
         log_level=level,

@@ -24,7 +24,7 @@ from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.manager.storage.backup import BackupError
 from swarm.model.calls.local_calls import ACCEPTS_LOCAL, LOCAL_METHODS
-from swarm.model.calls.rejections import NOT_IN_A_SWARM, ON_A_WORKER
+from swarm.model.calls.rejections import FOREIGN_MACHINE, NOT_IN_A_SWARM, ON_A_WORKER
 from swarm.node import restoring
 from swarm.node.agent_control import call_agent, stream_from_agent
 from swarm.node.errors import DISK_ERRORS, AddressError, NodeError
@@ -129,10 +129,15 @@ class DaemonApi(DaemonServicer):
             await self._node.unlock(request.unlock_key)
         return api.UnlockResponse()
 
+    async def Resume(self, request: api.ResumeRequest, context: Context) -> api.ResumeResponse:  # type: ignore[override]
+        with _as_request_errors():
+            await self._node.resume(request.advertise_address)
+        return api.ResumeResponse()
+
     async def Leave(self, request: api.LeaveRequest, context: Context) -> api.LeaveResponse:  # type: ignore[override]
         with _as_request_errors():
-            await self._node.leave(force=request.force)
-        return api.LeaveResponse()
+            aside = await self._node.leave(force=request.force)
+        return api.LeaveResponse(cloned_data_dir=str(aside or ""))
 
     async def Info(self, request: api.InfoRequest, context: Context) -> api.InfoResponse:  # type: ignore[override]
         node, identity = self._node, self._node.identity
@@ -155,7 +160,9 @@ class DaemonApi(DaemonServicer):
             info.node_address = identity.known_addresses.advertise_host
         info.manager_addresses.extend(identity.state.managers)
         info.state = api.LOCAL_NODE_STATE_ACTIVE
-        if identity.is_manager:
+        if identity.machine.is_foreign:
+            info.state, info.is_foreign_machine = api.LOCAL_NODE_STATE_ERROR, True
+        elif identity.is_manager:
             info.role = api.NODE_ROLE_MANAGER
             if identity.is_locked:
                 info.state = api.LOCAL_NODE_STATE_LOCKED
@@ -221,7 +228,7 @@ class ControlOnSocket:
             identity = self._node.identity
             reason = ON_A_WORKER if identity.exists else NOT_IN_A_SWARM
             reason = LOCKED if identity.is_locked else reason
-            raise FailedPrecondition(reason)
+            raise FailedPrecondition(FOREIGN_MACHINE if identity.machine.is_foreign else reason)
         return server
 
 

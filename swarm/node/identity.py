@@ -3,6 +3,7 @@
 import logging
 from datetime import UTC, datetime
 
+from swarm.model.calls.rejections import FOREIGN_MACHINE
 from swarm.model.networks.networks import JOIN_PORT
 from swarm.node.addresses import (
     LOOPBACK,
@@ -18,6 +19,7 @@ from swarm.node.addresses import (
 )
 from swarm.node.config import NodeConfig
 from swarm.node.errors import DISK_ERRORS, NodeError, StateError
+from swarm.node.own_machine import OwnMachine
 from swarm.node.state import StateFolder, StoredState
 from swarm.security.certificates import Role, check_pair, check_validity, load_certificates
 from swarm.security.encryption import rewrite_key
@@ -46,6 +48,7 @@ class NodeIdentity:
             self.keys.remove()
             self.folder.forget_all()
         self.state = self.folder.load()
+        self.machine = OwnMachine(config)
         self._bundle: NodeBundle | None = None
         self._addresses: Addresses | None = None
         # Maps a component ("certificate", "manager" or "agent") to its current error message.
@@ -66,11 +69,14 @@ class NodeIdentity:
         """Whether this node has a manager's certificate. A locked node is always a manager."""
         if not self.exists or self.is_locked:
             return self.exists
+        if self.machine.is_foreign:
+            return bool(self.state.raft_id)
         return self.bundle.identity.role is Role.MANAGER
 
     @property
     def is_worker(self) -> bool:
-        return self.exists and self._bundle is not None and not self.is_manager
+        is_started = self._bundle is not None and not self.machine.is_foreign
+        return self.exists and is_started and not self.is_manager
 
     @property
     def is_locked(self) -> bool:
@@ -80,10 +86,17 @@ class NodeIdentity:
     @property
     def problem(self) -> str:
         """The most important current error of this node, or "" if it is healthy."""
+        if self.machine.is_foreign:
+            return FOREIGN_MACHINE
         found = (self.problems.get(part) for part in ("certificate", "manager", "agent"))
         return next((text for text in found if text), "")
 
+    def refuse_if_foreign(self) -> None:
+        if self.machine.is_foreign:
+            raise NodeError(FOREIGN_MACHINE)
+
     def refuse_if_exists(self) -> None:
+        self.refuse_if_foreign()
         if self.exists:
             raise NodeError(
                 "This node is already part of a swarm. Use `swarmctl leave` to leave this swarm "

@@ -81,6 +81,9 @@ _EXAMPLE = "\b\nExample:\n  # Check if this machine can run swarm\n  swarmd chec
 @click.option(
     "--hostname", metavar="NAME", help="Set the name of this node (default: the machine's)"
 )
+@click.option(
+    "--hardware-id", metavar="TEXT", help="Tell this machine from its clones by this text"
+)
 @click.option("--runtime", metavar="NAME", help=RUNTIME_HELP)
 @click.option(
     "--label", multiple=True, metavar="K=V", help="Set a label, to choose nodes with --constraint"

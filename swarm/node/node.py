@@ -12,7 +12,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any
+from pathlib import Path
+from typing import Any, TypeVar
 
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
@@ -21,11 +22,12 @@ from swarm.host.trees import remove_tree
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import RemovedFromCluster
+from swarm.model.calls.rejections import FOREIGN_MACHINE, NODE_DISPLACED
 from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.model.networks.networks import agent_port
 from swarm.node import bootstrap, errors
-from swarm.node.addresses import Addresses, address_towards, is_unspecified
+from swarm.node.addresses import Addresses, address_towards, is_local_address, is_unspecified
 from swarm.node.agent_process import AgentProcess, Stop
 from swarm.node.config import NodeConfig
 from swarm.node.identity import LOCKED, NodeIdentity
@@ -42,6 +44,7 @@ from swarm.security.node_keys import NodeBundle
 from swarm.version import VERSION
 
 log = logging.getLogger(__name__)
+_T = TypeVar("_T")
 
 _RENEWAL_PAUSE_MIN_S = 1.0
 _RENEWAL_RETRY_MAX_S = 60.0
@@ -71,7 +74,7 @@ class Node:
         self._agent: AgentProcess | None = None
         self._agent_connected_or_failed = asyncio.Event()
         self._lifecycle.is_agent_starting = lambda: not self._agent_connected_or_failed.is_set()
-        self._requests: set[asyncio.Task[None]] = set()
+        self._requests: set[asyncio.Task[Any]] = set()
         self._is_stopping = False
         # A worker hears about new managers only through its agent.
         self._managers_of_agent: list[str] = []
@@ -123,11 +126,18 @@ class Node:
         """
         await self._run_shielded(self._unlock_keys(unlock_key))
 
-    async def leave(self, *, force: bool) -> None:
-        """Stop this node's tasks and leave the cluster. A manager needs `force`."""
-        await self._run_shielded(self._leave_cluster(force=force))
+    async def resume(self, advertise: str) -> None:
+        """Start the node on a machine whose hardware has changed. Raise NodeError on any other."""
+        await self._run_shielded(self._resume_node(advertise))
 
-    async def _run_shielded(self, work: Coroutine[Any, Any, None]) -> None:
+    async def leave(self, *, force: bool) -> Path | None:
+        """Stop this node's tasks and leave the cluster. A manager or a clone needs `force`.
+
+        Return the folder to which a clone has moved its original's data.
+        """
+        return await self._run_shielded(self._leave_cluster(force=force))
+
+    async def _run_shielded(self, work: Coroutine[Any, Any, _T]) -> _T:
         """Run a command to completion, even if its client disconnects.
 
         Raise NodeError while swarmd is stopping, because the agent may already be gone.
@@ -138,9 +148,9 @@ class Node:
         task = asyncio.get_running_loop().create_task(work)
         self._requests.add(task)
         task.add_done_callback(self._request_done)
-        await asyncio.shield(task)
+        return await asyncio.shield(task)
 
-    def _request_done(self, task: "asyncio.Task[None]") -> None:
+    def _request_done(self, task: "asyncio.Task[Any]") -> None:
         self._requests.discard(task)
         if not task.cancelled():
             # If the client has disconnected, nobody else retrieves the exception, and asyncio would
@@ -173,6 +183,7 @@ class Node:
     async def _force_new_cluster(self, request: api.InitRequest) -> None:
         identity = self.identity
         async with self._changing:
+            identity.refuse_if_foreign()
             if identity.is_locked:
                 raise errors.NodeError(LOCKED)
             self._lifecycle.check_force()
@@ -288,6 +299,7 @@ class Node:
         async with self._changing:
             if not identity.exists:
                 raise errors.NodeError("This node is not part of a swarm")
+            identity.refuse_if_foreign()
             if not identity.is_locked:
                 raise errors.NodeError("swarm is not locked")
             lock = identity.folder.lock
@@ -305,17 +317,45 @@ class Node:
                 identity.problems["manager"] = LOCKED
                 raise
 
-    async def _leave_cluster(self, *, force: bool) -> None:
+    async def _resume_node(self, advertise: str) -> None:
+        identity = self.identity
+        async with self._changing:
+            if not identity.machine.is_foreign:
+                raise errors.NodeError("This machine's hardware hasn't changed. Nothing was done.")
+            wanted = advertise or identity.state.advertise_addr
+            host = identity.addresses_with(identity.listen_addr(), wanted).advertise_host
+            if not advertise and not is_local_address(host):
+                raise errors.NodeError(
+                    f"This machine doesn't have the address {host}. Give the address at which "
+                    "other nodes reach it with --advertise-addr."
+                )
+            await self._background.cancel()
+            identity.update_state(advertise_addr=wanted)
+            identity.machine.adopt_hardware()
+            await self._start_saved_role()
+        if not identity.is_locked:
+            await self.wait_for_agent()
+
+    async def _leave_cluster(self, *, force: bool) -> Path | None:
+        identity, aside = self.identity, None
         if not force:
+            identity.refuse_if_foreign()
             await self._wait_for_demotion()
         self._check_leave(force=force)
         await self._background.cancel()
         async with self._changing:
             self._check_leave(force=force)
-            self._start_agent_if_locked()
+            if identity.is_locked or identity.machine.is_foreign:
+                self._start_stopping_agent()
+            if identity.machine.is_foreign:
+                await self._stop_agent(Stop.LEAVE)
+                aside = await asyncio.to_thread(identity.folder.set_data_aside)
             await self._tear_down()
-            self.identity.keys.remove()
+            identity.keys.remove()
+            if identity.machine.is_foreign:
+                identity.machine.adopt_hardware()
             log.info("left the swarm")
+        return aside
 
     async def _wait_for_demotion(self) -> None:
         """Let a demotion finish, so that a script can run `leave` right after `node demote`."""
@@ -359,10 +399,46 @@ class Node:
 
         Failures raise StateError, SecurityError, ListenError or a disk error.
         """
-        await asyncio.to_thread(remove_tree, self.identity.folder.downloads)
-        if not self.identity.exists:
+        identity = self.identity
+        await asyncio.to_thread(remove_tree, identity.folder.downloads)
+        identity.machine.compare_hardware()
+        if not identity.exists:
+            if identity.machine.is_foreign:
+                # The key of an interrupted join would give two machines the same node id.
+                identity.keys.remove()
+                identity.machine.adopt_hardware()
             log.info("This node is not part of a swarm. Use `swarmctl init` or `swarmctl join`.")
-            return
+        elif identity.machine.is_foreign:
+            log.error("%s", FOREIGN_MACHINE)
+            self._background.spawn(self._wait_for_own_hardware())
+        else:
+            await self._start_saved_role()
+
+    async def _wait_for_own_hardware(self) -> None:
+        """Start the node if its network card was only late, as one on USB can be."""
+        while self.identity.machine.is_foreign:
+            await asyncio.sleep(_MAINTENANCE_S)
+            async with self._changing:
+                self.identity.machine.compare_hardware()
+                if not self.identity.machine.is_foreign:
+                    await self._start_saved_role()
+
+    async def _step_aside(self) -> None:
+        """Stop the manager and all tasks, because another machine has resumed this node."""
+        async with self._changing:
+            if self._agent is None:
+                return
+            log.error("%s %s", NODE_DISPLACED, FOREIGN_MACHINE)
+            self.identity.machine.mark_displaced()
+            await self._background.cancel()
+            await self._lifecycle.stop(resign=False)
+            # With the node's certificate, the agent would send its old data to the standbys.
+            await self._stop_agent()
+            self._start_stopping_agent()
+            await self._stop_agent(Stop.SHUTDOWN)
+            self.identity.problems.clear()
+
+    async def _start_saved_role(self) -> None:
         if self.identity.is_locked:
             self.identity.problems["manager"] = LOCKED
             log.warning("%s", LOCKED)
@@ -383,8 +459,8 @@ class Node:
         async with self._changing:
             await self._background.cancel()
             self._sync_autolock()
-            if how is Stop.SHUTDOWN:
-                self._start_agent_if_locked()
+            if how is Stop.SHUTDOWN and self.identity.is_locked:
+                self._start_stopping_agent()
             # The manager stops last, because it may be the leader that stores the agent's news.
             await self._stop_agent(how)
             await self._lifecycle.stop()
@@ -432,6 +508,7 @@ class Node:
             "hostname": config.hostname,
             "version": VERSION,
             "feature_level": FEATURE_LEVEL,
+            "resumed_at_ns": self.identity.machine.resumed_at_ns,
             "runtime": config.runtime,
             "localhost_lock": config.localhost_lock,
             "serves_metrics": bool(config.metrics_addr),
@@ -448,12 +525,11 @@ class Node:
         self._agent = AgentProcess(settings, self._on_agent_event)
         self._agent.start()
 
-    def _start_agent_if_locked(self) -> None:
-        """Start an agent that can only stop tasks, which keep running while a node is locked."""
-        if self.identity.is_locked:
-            state = self.identity.state
-            self.identity.set_identity(state, bootstrap.placeholder_identity(state))
-            self._start_agent()
+    def _start_stopping_agent(self) -> None:
+        """Start an agent that can only stop tasks, because no other node accepts it."""
+        state = self.identity.state
+        self.identity.set_identity(state, bootstrap.placeholder_identity(state))
+        self._start_agent()
 
     async def _stop_agent(self, how: Stop = Stop.SILENTLY) -> None:
         agent, self._agent = self._agent, None
@@ -491,6 +567,8 @@ class Node:
             case "roots":
                 self._announced_root_ids = list(event.get("ids", ()))
                 self._background.spawn(self._change_roots())
+            case "no_session" if str(event.get("reason")).endswith(NODE_DISPLACED):
+                self._background.spawn(self._run_shielded(self._step_aside()))
             case "no_session":
                 self._managers_of_agent = list(event.get("managers", ()))
                 problems["agent"] = str(event.get("reason", ""))

@@ -125,6 +125,19 @@ class StateFolder:
         self.lock.remove_lock()
         self._forgotten.unlink(missing_ok=True)
 
+    def set_data_aside(self) -> Path | None:
+        """Move the data that survives `forget_all` out of the node's sight, and return its folder.
+
+        A clone that reported its original's data could take it over while the original is down.
+        """
+        self._release_pool()
+        aside = self.folder / "cloned-data" / self.load().node_id
+        for path in (self.generations, self.volumes, self.backups, self.images):
+            if path.is_dir() and any(path.iterdir()):
+                aside.mkdir(parents=True, exist_ok=True)
+                path.rename(aside / path.name)
+        return aside if aside.exists() else None
+
     def _release_pool(self) -> None:
         """Unmount the btrfs pool. Its file stays, and the node mounts it again after a join."""
         from swarm.worker.volumes.outcome import StepFailed

@@ -142,6 +142,7 @@ class Config:
     # These two are swarmd's. An agent that restarts during an upgrade may already be newer.
     version: str = ""
     feature_level: int = 0
+    resumed_at_ns: int = 0
 
     @property
     def is_local(self) -> bool:
@@ -522,6 +523,7 @@ def _runtime_reason(asked_for: str, choice: Choice) -> str:
 def describe(config: Config, choice: Choice) -> api.NodeDescription:
     return api.NodeDescription(
         hostname=config.hostname,
+        resumed_at_ns=config.resumed_at_ns,
         platform=describe_platform(),
         resources=describe_resources(
             config.cpus, config.memory_bytes, parse_generic_resources(config.generic_resources)

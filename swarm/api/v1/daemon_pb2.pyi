@@ -378,6 +378,43 @@ class RestoreResponse(_message.Message):
 Global___RestoreResponse: _TypeAlias = RestoreResponse  # noqa: Y015
 
 @_typing.final
+class ResumeRequest(_message.Message):
+    """Lets a machine continue as its node, although its hardware has changed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADVERTISE_ADDRESS_FIELD_NUMBER: _builtins.int
+    advertise_address: _builtins.str
+    """If it is empty, the node keeps its address."""
+    def __init__(
+        self,
+        *,
+        advertise_address: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ResumeRequest: _TypeAlias = ResumeRequest  # noqa: Y015
+
+@_typing.final
+class ResumeResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ResumeResponse: _TypeAlias = ResumeResponse  # noqa: Y015
+
+@_typing.final
 class LeaveRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -400,12 +437,17 @@ Global___LeaveRequest: _TypeAlias = LeaveRequest  # noqa: Y015
 class LeaveResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    CLONED_DATA_DIR_FIELD_NUMBER: _builtins.int
+    cloned_data_dir: _builtins.str
+    """The folder to which a clone has moved its original's data."""
     def __init__(
         self,
+        *,
+        cloned_data_dir: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cloned_data_dir", b"cloned_data_dir"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -446,6 +488,7 @@ class InfoResponse(_message.Message):
     RAFT_ID_FIELD_NUMBER: _builtins.int
     PID_FIELD_NUMBER: _builtins.int
     INSECURE_REGISTRIES_FIELD_NUMBER: _builtins.int
+    IS_FOREIGN_MACHINE_FIELD_NUMBER: _builtins.int
     state: Global___LocalNodeState.ValueType
     node_id: _builtins.str
     cluster_id: _builtins.str
@@ -461,6 +504,8 @@ class InfoResponse(_message.Message):
     leader_raft_id: _builtins.int
     raft_id: _builtins.int
     pid: _builtins.int
+    is_foreign_machine: _builtins.bool
+    """True if the node has last run on another machine, so that swarmd doesn't start it."""
     @_builtins.property
     def manager_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -486,10 +531,11 @@ class InfoResponse(_message.Message):
         raft_id: _builtins.int = ...,
         pid: _builtins.int = ...,
         insecure_registries: _abc.Iterable[_builtins.str] | None = ...,
+        is_foreign_machine: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "error", b"error", "hostname", b"hostname", "insecure_registries", b"insecure_registries", "leader_raft_id", b"leader_raft_id", "manager_addresses", b"manager_addresses", "node_address", b"node_address", "node_id", b"node_id", "pid", b"pid", "raft_id", b"raft_id", "role", b"role", "runtime", b"runtime", "runtime_reason", b"runtime_reason", "state", b"state", "state_dir", b"state_dir", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "error", b"error", "hostname", b"hostname", "insecure_registries", b"insecure_registries", "is_foreign_machine", b"is_foreign_machine", "leader_raft_id", b"leader_raft_id", "manager_addresses", b"manager_addresses", "node_address", b"node_address", "node_id", b"node_id", "pid", b"pid", "raft_id", b"raft_id", "role", b"role", "runtime", b"runtime", "runtime_reason", b"runtime_reason", "state", b"state", "state_dir", b"state_dir", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

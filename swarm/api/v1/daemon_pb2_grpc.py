@@ -54,6 +54,11 @@ class DaemonStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_daemon__pb2.UnlockRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_daemon__pb2.UnlockResponse.FromString,
                 _registered_method=True)
+        self.Resume = channel.unary_unary(
+                '/swarm.api.v1.Daemon/Resume',
+                request_serializer=swarm_dot_api_dot_v1_dot_daemon__pb2.ResumeRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_daemon__pb2.ResumeResponse.FromString,
+                _registered_method=True)
         self.Leave = channel.unary_unary(
                 '/swarm.api.v1.Daemon/Leave',
                 request_serializer=swarm_dot_api_dot_v1_dot_daemon__pb2.LeaveRequest.SerializeToString,
@@ -94,6 +99,12 @@ class DaemonServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Resume(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Leave(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -128,6 +139,11 @@ def add_DaemonServicer_to_server(servicer, server):
                     servicer.Unlock,
                     request_deserializer=swarm_dot_api_dot_v1_dot_daemon__pb2.UnlockRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_daemon__pb2.UnlockResponse.SerializeToString,
+            ),
+            'Resume': grpc.unary_unary_rpc_method_handler(
+                    servicer.Resume,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_daemon__pb2.ResumeRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_daemon__pb2.ResumeResponse.SerializeToString,
             ),
             'Leave': grpc.unary_unary_rpc_method_handler(
                     servicer.Leave,
@@ -248,6 +264,33 @@ class Daemon:
             '/swarm.api.v1.Daemon/Unlock',
             swarm_dot_api_dot_v1_dot_daemon__pb2.UnlockRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_daemon__pb2.UnlockResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Resume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Daemon/Resume',
+            swarm_dot_api_dot_v1_dot_daemon__pb2.ResumeRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_daemon__pb2.ResumeResponse.FromString,
             options,
             channel_credentials,
             insecure,

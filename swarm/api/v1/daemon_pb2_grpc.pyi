@@ -39,6 +39,7 @@ class DaemonStub:
     Restore: _grpc.StreamUnaryMultiCallable[_daemon_pb2.RestoreRequest, _daemon_pb2.RestoreResponse]
     """Restores a backup as a new cluster. The node must not be in a cluster."""
     Unlock: _grpc.UnaryUnaryMultiCallable[_daemon_pb2.UnlockRequest, _daemon_pb2.UnlockResponse]
+    Resume: _grpc.UnaryUnaryMultiCallable[_daemon_pb2.ResumeRequest, _daemon_pb2.ResumeResponse]
     Leave: _grpc.UnaryUnaryMultiCallable[_daemon_pb2.LeaveRequest, _daemon_pb2.LeaveResponse]
     Info: _grpc.UnaryUnaryMultiCallable[_daemon_pb2.InfoRequest, _daemon_pb2.InfoResponse]
 
@@ -50,6 +51,7 @@ class DaemonAsyncStub(DaemonStub):
     Restore: _aio.StreamUnaryMultiCallable[_daemon_pb2.RestoreRequest, _daemon_pb2.RestoreResponse]  # type: ignore[assignment]
     """Restores a backup as a new cluster. The node must not be in a cluster."""
     Unlock: _aio.UnaryUnaryMultiCallable[_daemon_pb2.UnlockRequest, _daemon_pb2.UnlockResponse]  # type: ignore[assignment]
+    Resume: _aio.UnaryUnaryMultiCallable[_daemon_pb2.ResumeRequest, _daemon_pb2.ResumeResponse]  # type: ignore[assignment]
     Leave: _aio.UnaryUnaryMultiCallable[_daemon_pb2.LeaveRequest, _daemon_pb2.LeaveResponse]  # type: ignore[assignment]
     Info: _aio.UnaryUnaryMultiCallable[_daemon_pb2.InfoRequest, _daemon_pb2.InfoResponse]  # type: ignore[assignment]
 
@@ -82,6 +84,13 @@ class DaemonServicer(metaclass=_abc_1.ABCMeta):
         request: _daemon_pb2.UnlockRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_daemon_pb2.UnlockResponse, _abc.Awaitable[_daemon_pb2.UnlockResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def Resume(
+        self,
+        request: _daemon_pb2.ResumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_daemon_pb2.ResumeResponse, _abc.Awaitable[_daemon_pb2.ResumeResponse]]: ...
 
     @_abc_1.abstractmethod
     def Leave(

@@ -341,7 +341,10 @@ class NodeDescription(_message.Message):
     CONDITIONS_FIELD_NUMBER: _builtins.int
     STEP_RESULTS_FIELD_NUMBER: _builtins.int
     ROOT_IDS_FIELD_NUMBER: _builtins.int
+    RESUMED_AT_NS_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
+    resumed_at_ns: _builtins.int
+    """When a user last ran `swarm resume` on this machine. Only the latest machine is the node."""
     @_builtins.property
     def platform(self) -> _types_pb2.Platform: ...
     @_builtins.property
@@ -399,10 +402,11 @@ class NodeDescription(_message.Message):
         conditions: _abc.Iterable[Global___NodeCondition] | None = ...,
         step_results: _abc.Iterable[_transfer_pb2.StepResult] | None = ...,
         root_ids: _abc.Iterable[_builtins.str] | None = ...,
+        resumed_at_ns: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "pool", b"pool", "resources", b"resources"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data", b"data", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "outside_volumes", b"outside_volumes", "platform", b"platform", "pool", b"pool", "port_faults", b"port_faults", "resources", b"resources", "root_ids", b"root_ids", "routes", b"routes", "step_results", b"step_results"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data", b"data", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "outside_volumes", b"outside_volumes", "platform", b"platform", "pool", b"pool", "port_faults", b"port_faults", "resources", b"resources", "resumed_at_ns", b"resumed_at_ns", "root_ids", b"root_ids", "routes", b"routes", "step_results", b"step_results"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -22,6 +22,7 @@ from swarm.cli.framework.flags import (
     list_option,
     option_group,
 )
+from swarm.cli.framework.pruning import ask_at_terminal
 from swarm.cli.framework.session import Session
 from swarm.cli.service.values import int_between
 from swarm.client import Client
@@ -238,8 +239,24 @@ def join_token(session: Session, role: str, quiet: bool, rotate: bool) -> None:
 @docker_bool_option("--force", "-f", help="Force this node to leave the swarm, ignoring warnings")
 @click.pass_obj
 def leave(session: Session, force: bool) -> None:
-    session.client.daemon.leave(force=force)
+    aside = session.client.daemon.leave(force=force).cloned_data_dir
     click.echo("Node left the swarm.")
+    if aside:
+        click.echo(f"The copy of the original's data is in {aside}. You can delete it.")
+
+
+@swarm.command("resume", help="Continue as the same node after the hardware has changed")
+@click.option("--advertise-addr", type=STRING, help="Give the node this address or interface")
+@click.pass_obj
+def resume(session: Session, advertise_addr: str | None) -> None:
+    daemon = session.client.daemon
+    if daemon.info().is_foreign_machine:
+        ask_at_terminal(
+            "This machine takes the node over, with the data on this disk. Switch the node's "
+            "former machine off first."
+        )
+    daemon.resume(advertise_addr or "")
+    click.echo("This machine is the node now.")
 
 
 @swarm.command("update", help="Update the swarm", unsupported=_UNSUPPORTED_SETTINGS)

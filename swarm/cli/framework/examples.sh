@@ -476,6 +476,10 @@ swarmctl cluster upgrade
 swarmctl swarm ca
 # Replace it and the join tokens, while everything keeps running
 swarmctl swarm ca --rotate
+ip link set eth0 address 02:00:00:00:01:01
+systemctl restart swarmd
+# Start the node again on another machine, or with a new network card
+swarmctl swarm resume
 # Lock the managers. After a restart, each of them needs the unlock key
 swarmctl swarm update --autolock
 # Save the key that unlocks managers

@@ -233,6 +233,8 @@ class _Setup:
     def install(self, nodes: Sequence[api.NodeView]) -> None:
         """Start swarmd on the new machines, and test their ways to each other and to `nodes`."""
         flags = ("--allow", ",".join(self._allowed)) if self._allowed else ()
+        clones = [one for one in self._newcomers if one.survey.original_id]
+        stop_at(self._fleet.run(clones, self._forget_original), _AGAIN)
         stop_at(self._fleet.install(self._newcomers, *flags), _AGAIN)
         own = {
             one: [
@@ -244,6 +246,12 @@ class _Setup:
         node_ids = [view.node.id for view in nodes if is_up(view) and view.node.id not in named]
         others = [one for key in node_ids for one in _list_targets(self._session.client, key)]
         stop_at(self._fleet.test_ports(own, others), _AGAIN)
+
+    def _forget_original(self, clone: Machine) -> None:
+        original = name_of(self._session.client.nodes.get(clone.survey.original_id))
+        about_data = clone.run_swarmctl("swarm", "leave", "--force")[1:]
+        warning = f"It is a clone of {original}, and becomes a new node without data."
+        self._fleet.warn(clone, [" ".join([warning, *about_data])])
 
     def _list_ports(self, machine: Machine) -> list[Port]:
         ports = admission.list_tcp_ports(self._role_of(machine), machine.survey.join_port)

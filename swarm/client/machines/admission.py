@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from swarm import api
 from swarm.client.machines.survey import Port, Survey
+from swarm.model.calls.rejections import FOREIGN_MACHINE
 from swarm.model.networks.networks import agent_port, node_port_of, wireguard_port
 from swarm.model.units import NS_PER_SECOND, bytes_size, human_duration
 from swarm.security.certificates import BACKDATE
@@ -61,6 +62,12 @@ def check_newcomer(
 ) -> Iterator[str]:
     """Yield the reasons why a machine that is in no cluster can't join `nodes`."""
     yield from check_system(survey)
+    # A foreign machine never connects. So if its node is ready, it is a clone for certain.
+    if survey.original_id and not any(
+        n.id == survey.original_id and n.status.state == api.NODE_STATE_READY for n in nodes
+    ):
+        yield FOREIGN_MACHINE
+        return
     if abs(survey.clock_lead_s) > _CLOCK_LEAD_S_MAX:
         difference = human_duration(round(abs(survey.clock_lead_s)) * NS_PER_SECOND).lower()
         yield (

@@ -54,6 +54,8 @@ class Survey:
     cluster_id: str
     node_id: str
     node_address: str
+    # The id of the node whose disk this machine has, if that node has run on other hardware.
+    original_id: str = ""
 
     @property
     def listen_host(self) -> str:
@@ -99,6 +101,7 @@ def parse_survey(lines: Iterable[str], now_s: float) -> Survey:
             cluster_id=text["cluster_id"],
             node_id=text["node_id"],
             node_address=text["node_address"],
+            original_id=text["original_id"],
         )
     except (ValueError, OverflowError) as error:
         raise SwarmError(f"Can't read the machine's description: {error}") from None

@@ -24,6 +24,12 @@ echo "hostname=$(read_setting hostname || uname -n)"
 if sh -c "$1" >/dev/null || can_install_python; then echo python=yes; fi
 
 state_dir=$(read_setting 'state[-_]dir' || echo /var/lib/swarm)
+if swarmctl info --format '{{json .Swarm}}' | grep -q '"ForeignMachine":true'; then
+    echo "original_id=$(read_state node_id)"
+    read_state() { false; } # The saved state is that of another machine.
+else
+    echo "node_address=$(swarmctl info --format '{{.Swarm.NodeAddr}}')"
+fi
 echo "cluster_id=$(read_state cluster_id)"
 echo "node_id=$(read_state node_id)"
 if [ -n "$(read_state node_id)" ]; then
@@ -33,7 +39,6 @@ if [ -e "$state_dir/autolock" ]; then echo lock=yes; fi
 echo "listen_addr=$(read_state listen_addr || read_setting 'listen[-_]addr')"
 echo "advertise_addr=$(read_setting 'advertise[-_]addr')"
 echo "version=$(/usr/local/bin/swarmctl --version | sed 's/.* //')"
-echo "node_address=$(swarmctl info --format '{{.Swarm.NodeAddr}}')"
 if swarmctl version >/dev/null; then echo running=yes; fi
 timeout 60 df -Pk /opt /var/lib "$state_dir" | awk 'NR > 1 { print "free_kib=" $4 }'
 

@@ -41,6 +41,7 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     "/swarm.api.v1.Daemon/Init": _ON_THE_NODE,
     "/swarm.api.v1.Daemon/Join": _ON_THE_NODE,
     "/swarm.api.v1.Daemon/Unlock": _ON_THE_NODE,
+    "/swarm.api.v1.Daemon/Resume": _ON_THE_NODE,
     "/swarm.api.v1.Daemon/Leave": _ON_THE_NODE,
     "/swarm.api.v1.Daemon/Restore": _ON_THE_NODE,
     "/swarm.api.v1.Daemon/Info": _USERS,

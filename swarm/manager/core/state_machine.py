@@ -24,7 +24,7 @@ from swarm.manager.core.leader.reconciler import Budget
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.store import Ids, Store, StoreChange
 from swarm.model.calls.message_limits import clamp_message
-from swarm.model.calls.rejections import NODE_TOO_OLD
+from swarm.model.calls.rejections import NODE_DISPLACED, NODE_TOO_OLD
 from swarm.model.cluster.features import is_too_old
 from swarm.model.cluster.scale import Scale
 from swarm.model.limits import FROM_NODE, NOTICE_PERIOD_S
@@ -298,6 +298,9 @@ class ManagerCore:
             return
         if kind != "hello" and not self.sessions.is_open(session_id):
             return  # Otherwise a node could stay up while a recovered cluster awaits its report.
+        if self.sessions.is_displaced(session_id, message, self.store.node(node_id)):
+            self._close_session(session_id, NODE_DISPLACED, out)
+            return
         self._forwarder.add_heartbeat(node_id, session_id, message, now)
         match kind:
             case "hello":

@@ -101,6 +101,8 @@ def info_to_json(
         "Error": info.error,
         "RemoteManagers": peers or None,
     }
+    if info.is_foreign_machine:
+        shown["ForeignMachine"] = True
     if view is not None:
         shown |= {"Nodes": view.nodes, "Managers": view.managers}
         shown["Cluster"] = cluster_to_json(view.cluster, tls_info)

@@ -240,7 +240,8 @@ class Machines:
             f"ip link add {here} netns {switch} type veth peer name eth0 netns {machine.init}",
             f"nsenter -t {switch} -n ip link set {here} master br0 up",
             f"nsenter -t {machine.init} -n ip addr add 10.77.0.{number}/24 dev eth0",
-            f"nsenter -t {machine.init} -n ip link set eth0 up",
+            # A node recognises its machine by this address.
+            f"nsenter -t {machine.init} -n ip link set eth0 up address 02:00:00:00:00:{number:02x}",
         ]
         for command in commands:
             subprocess.run(shlex.split(command), check=True)

@@ -93,6 +93,7 @@ BUGS = {
         recipe="leader_kill schedules",
     ),
     "elements-before-routes": Bug(UNROUTED, recipe="networks"),
+    "former-machine-let-in": Bug("only one machine acts as a node", recipe="cloned_machine"),
     "fsync-retried": Bug(
         "the log is readable after a crash", *LOST, recipe="all_managers_crash failed_sync"
     ),

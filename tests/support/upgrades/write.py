@@ -140,6 +140,7 @@ def run_cluster(folder: Path) -> None:
         for machine in (n1, n2):
             machine.cut_power()
             subprocess.run(["cp", "-a", machine.state, folder / machine.name], check=True)
+            (folder / machine.name / "machine.json").unlink()  # The tests run on other hardware.
 
 
 def check_data(folder: Path, rows: dict[str, dict[str, object]]) -> None:

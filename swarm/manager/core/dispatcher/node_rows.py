@@ -11,6 +11,7 @@ from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft
 from swarm.manager.core.store.kinds import by_wireguard_key
 from swarm.model.messages import copy_with
+from swarm.model.nodes.clones import is_displaced
 
 # Thousands of nodes can go down or return together. This many keep a pass below 0.1 s.
 _NODES_PER_PASS = 300
@@ -91,6 +92,8 @@ class NodeRows:
     def _apply_report(self, node: api.Node) -> None:
         description, address = self._reported.get(node.id, (None, ""))
         if description is not None:
+            if is_displaced(description.resumed_at_ns, node):
+                return  # A manager that lags behind has let the node's former machine in.
             node.description.CopyFrom(description)
         if address:
             node.status.address = address

@@ -34,6 +34,7 @@ from swarm.manager.core.transfers.steps import assignments_of_node
 from swarm.model.cluster.ca import trusted_root_ids, trusted_roots
 from swarm.model.cluster.scale import Scale
 from swarm.model.limits import TASKS_PER_NODE_MAX
+from swarm.model.nodes.clones import is_displaced
 from swarm.model.services.tasks import is_terminal
 from swarm.model.time.timers import Wakeups
 
@@ -75,6 +76,7 @@ class _Session:
     seen_incarnation: int
     seen_revision: int
     reports: Reports
+    resumed_at_ns: int = 0
     owes_info: bool = True
     owes_complete: bool = True
     owes_duties: bool = True
@@ -124,6 +126,7 @@ class Sessions:
             self.close_session(older.id)
         seen_version = max(hello.store_version, hello.routes_version)
         session = _Session(session_id, node_id, hello.incarnation, seen_version, Reports(node_id))
+        session.resumed_at_ns = hello.description.resumed_at_ns
         self._feeds.open_feed(session_id, node_id, hello)
         self._sessions[session_id] = self._session_by_node[node_id] = session
         self._schedule_flush(session, now)
@@ -131,6 +134,13 @@ class Sessions:
 
     def is_open(self, session_id: str) -> bool:
         return session_id in self._sessions
+
+    def is_displaced(
+        self, session_id: str, message: api.AgentMessage, node: api.Node | None
+    ) -> bool:
+        """Return True if a hello, or a message of an open session, is from a former machine."""
+        sender = self._sessions.get(session_id) or message.hello.description
+        return is_displaced(sender.resumed_at_ns, node)
 
     def close_session(self, session_id: str) -> None:
         session = self._sessions.pop(session_id, None)

@@ -12,6 +12,7 @@ from swarm.manager.core.dispatcher.reports import supersedes
 from swarm.manager.core.store import View
 from swarm.model.calls.rate_limit import RateLimit
 from swarm.model.limits import DESCRIPTIONS_PER_NODE
+from swarm.model.nodes.clones import is_displaced
 
 # A status that hasn't reached the store is resent after this many seconds, because the message or
 # the leader's proposal may have been lost.
@@ -36,7 +37,8 @@ class _Description:
     sent_at: float = float("-inf")
 
     def compare_with(self, node: api.Node | None) -> None:
-        self.stored = (
+        # The leader never stores the description of a former machine.
+        self.stored = is_displaced(self.description.resumed_at_ns, node) or (
             node is not None
             and node.description == self.description
             and self.address in ("", node.status.address)

@@ -1,0 +1,77 @@
+"""A state folder recognises its machine, and a clone starts nothing."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from swarm import api
+from swarm.model.nodes.clones import Hardware, is_same_machine
+from swarm.node.config import NodeConfig
+from swarm.node.errors import NodeError
+from swarm.node.node import Node
+from swarm.node.own_machine import OwnMachine
+from swarm.node.state import StoredState
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "is_same"),
+    [
+        (Hardware("u", ("a", "b")), Hardware("u", ("b", "c")), True),
+        (Hardware("u", ("a",)), Hardware("", ("a",)), True),
+        (Hardware("u"), Hardware("u", ("a",)), True),
+        (Hardware("u", ("a",)), Hardware("u", ("b",)), False),
+        (Hardware("u", ("a",)), Hardware("v", ("a",)), False),
+        (Hardware("u", ("a",)), Hardware("u"), False),
+    ],
+)
+def test_machine_keeps_its_firmware_and_one_card(
+    before: Hardware, now: Hardware, is_same: bool
+) -> None:
+    assert is_same_machine(before, now) == is_same
+
+
+def boot(config: NodeConfig) -> OwnMachine:
+    machine = OwnMachine(config)
+    machine.compare_hardware()
+    return machine
+
+
+@pytest.fixture
+def clone(tmp_path: Path) -> NodeConfig:
+    original = NodeConfig(tmp_path, tmp_path / "socket", hardware_id="original")
+    assert not boot(original).is_foreign
+    return replace(original, hardware_id="clone")
+
+
+def test_machine_is_foreign_until_it_is_adopted(clone: NodeConfig) -> None:
+    assert boot(clone).is_foreign
+    assert boot(clone).is_foreign
+    boot(clone).adopt_hardware()
+    assert not boot(clone).is_foreign
+    assert boot(clone).resumed_at_ns
+    boot(clone).mark_displaced()
+    assert boot(clone).is_foreign
+
+
+async def test_cloned_manager_refuses_each_way_to_start(clone: NodeConfig) -> None:
+    Node(clone).identity.folder.save(StoredState("c1", "n1", raft_id=1))
+    node = Node(clone)
+    await node.start()
+    recreate = api.InitRequest(force_new_cluster=True)
+    for command in (node.init(recreate), node.unlock("key"), node.leave(force=False)):
+        with pytest.raises(NodeError, match="If this machine is a clone"):
+            await command
+    node.identity.update_state(advertise_addr="203.0.113.1")
+    with pytest.raises(NodeError, match=r"doesn't have the address 203\.0\.113\.1"):
+        await node.resume("")
+    assert node.manager_server is None
+    await node.stop()
+
+
+async def test_clone_drops_the_key_of_an_interrupted_join(clone: NodeConfig) -> None:
+    node = Node(clone)
+    pending = node.identity.keys.pending_request().key_pem
+    await node.start()
+    assert node.identity.keys.pending_request().key_pem != pending
+    assert not node.identity.problem
