@@ -53,6 +53,7 @@ class DiskSpace:
         self._inventory = inventory
         self._machine_by_id = tasks
         self._deliver = deliver
+        self._cleaning = asyncio.Lock()
         self._measuring: asyncio.Task[api.NodeDiskUsage] | None = None
 
     async def measure(self) -> api.NodeDiskUsage:
@@ -119,6 +120,12 @@ class DiskSpace:
 
     async def watch(self, threshold_percent: Callable[[], int]) -> None:
         """Clean up whenever a disk is fuller than the threshold, until cancelled."""
+
+        async def free_space() -> bool:
+            is_on = threshold_percent() < 100
+            return is_on and await self._clean_up("A new image doesn't fit", is_urgent=True)
+
+        self._images.store.free_space = free_space
         with suppress(RuntimeFailed):
             await self._runtime.ping()  # This finds the runtime's folders.
         while True:
@@ -128,14 +135,20 @@ class DiskSpace:
                 await self._clean_up(f"The disk is {used_percent}% full")
                 await asyncio.sleep(_CLEANUP_INTERVAL_S - _CHECK_INTERVAL_S)
 
-    async def _clean_up(self, reason: str) -> None:
-        """Remove what nothing needs. Images come last, because tasks and builds hold on to them."""
+    async def _clean_up(self, reason: str, *, is_urgent: bool = False) -> bool:
+        """Remove what nothing needs, and return True if an image was among it."""
+        async with self._cleaning:
+            return await self._remove_unneeded(reason, is_urgent)
+
+    async def _remove_unneeded(self, reason: str, is_urgent: bool) -> bool:
+        """Remove images last, because tasks and builds hold on to them."""
 
         def report(what: Sequence[str], freed_bytes: int) -> None:
             if what:
                 log.info("%s. Removed %s (%s).", reason, ", ".join(what), human_size(freed_bytes))
 
         images: list[LocalImage] = []
+        removed: list[LocalImage] = []
         answer = api.ReleaseImagesResponse()
         with _log_failure("the build cache"):
             freed = await self._images.builder.prune()
@@ -144,7 +157,7 @@ class DiskSpace:
             images = await self._list_images()
             keys = {key for image in images for key in cleanup.keys_of(image, images)}
             keys |= cleanup.held_keys(self._machine_by_id.values())
-            answer = await self._images.release(sorted(keys))
+            answer = await self._images.release(sorted(keys), is_urgent=is_urgent)
         with _log_failure("the files of stopped tasks"):
             report(*await self._discard_tasks(set(answer.unneeded)))
         with _log_failure("images"):
@@ -154,6 +167,7 @@ class DiskSpace:
             freed += await self._images.finish_removal(name_by_id.keys() & {i.id for i in removed})
             freed += await self._runtime.images.prune(every=False)
             report([_describe_image(image, name_by_id) for image in removed], freed)
+        return bool(removed)
 
     async def _discard_tasks(self, unneeded: set[str]) -> tuple[list[str], int]:
         """Remove the containers of stopped tasks. Return their descriptions and their size."""

@@ -16,7 +16,6 @@ from swarm.api.v1.image_pb2_grpc import ImagePeerStub
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.layout import ImageDamaged, Layout
 from swarm.images.pieces import PartialBlob, list_digest
-from swarm.images.room import check_room
 from swarm.model.limits import PIECE_BYTES
 from swarm.worker.actions import CONTAINER_ACTIONS
 from swarm.worker.core import fetch as core
@@ -92,7 +91,7 @@ class ImageFetcher:
         try:
             with layout.protect_blobs(blobs), CONTAINER_ACTIONS["pull"].measure():
                 while missing := [blob for blob in blobs if not layout.has_blob(blob)]:
-                    check_room(layout.directory, _bytes_left(layout, blobs, missing), "the image")
+                    await self._store.make_room(_bytes_left(layout, blobs, missing), "the image")
                     await self._fetch_blobs(found, [blobs[blob] for blob in missing])
                 await self._store.adopt_image(found.image)
         except OSError as error:

@@ -4,9 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import math
+import shutil
 import tempfile
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Sequence,
+)
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
@@ -17,7 +26,7 @@ from swarm.images.description import describe_image
 from swarm.images.former import is_former, record_names
 from swarm.images.layout import MALFORMED, NAME, Descriptor, ImageDamaged, Layout, is_pinned
 from swarm.images.pieces import PartialBlob
-from swarm.images.room import check_more, check_room
+from swarm.images.room import check_more, check_room, room_bytes
 from swarm.model.images.reference import parse
 from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.worker.images import file_trees
@@ -41,6 +50,8 @@ class ImageStore:
         self.layout = layout
         self.changed = changed
         self._lost = lost
+        # This removes some old images, and returns False if none was left.
+        self.free_space: Callable[[], Awaitable[bool]] | None = None
         self._examining = asyncio.Lock()
         # Blobs that are still downloading. Their completed pieces can already be served to peers.
         self.partial: dict[str, PartialBlob] = {}
@@ -75,6 +86,17 @@ class ImageStore:
         """Delete temporary files left by a crashed agent, but keep resumable downloads."""
         remove_tree(self.layout.directory / "incoming")
 
+    async def make_room(self, needed_bytes: int, what: str) -> None:
+        """Remove old images until `needed_bytes` fit on the disk, or raise NoRoom."""
+        await self._free_up_to(needed_bytes)
+        check_room(self.layout.directory, needed_bytes, what)
+
+    async def _free_up_to(self, needed_bytes: int) -> None:
+        folder = self.layout.directory
+        while room_bytes(folder) < needed_bytes < shutil.disk_usage(folder).total:
+            if not (self.free_space and await self.free_space()):
+                return
+
     async def spool_upload(
         self, portions: AsyncIterator[bytes], target: Path, size_bytes: int, what: str
     ) -> None:
@@ -83,11 +105,12 @@ class ImageStore:
         `size_bytes` is its total size, or 0 if unknown. Raise NoRoom unless twice that size is
         free, because importing the upload makes a second copy.
         """
-        check_room(target.parent, 2 * size_bytes, what)
+        await self.make_room(2 * size_bytes, what)
         written = 0
         file = await asyncio.to_thread(target.open, "wb")
         try:
             async for data in portions:
+                await self._free_up_to(len(data) + written)
                 check_more(target.parent, len(data) + written, what)
                 written += await asyncio.to_thread(file.write, data)
         finally:

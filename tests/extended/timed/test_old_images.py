@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
+from swarm.images.room import room_bytes
 from tests.support.loopback.small_node import MIB, small_node
 from tests.support.needs import needs
 from tests.support.waiting import until
@@ -57,3 +58,22 @@ def test_full_disk_keeps_only_images_for_a_rollback(
             assert "foreign" in docker("images")
             assert "Build Cache 0B" in docker("system", "df", "--format={{.Type}} {{.Size}}")
         node.do("service", "rollback", "--quiet", "web")
+
+
+def test_tag_for_each_release_never_fills_the_disk(request: pytest.FixtureRequest) -> None:
+    with small_node(request, "oci") as node:
+        node.load_image("tools:1", 0)
+        node.load_image("app:1", 1)
+        node.do("service", "create", "--quiet", "--name=web", "app:1", "sleep", "1000")
+        # The tests' nodes clean only when asked. With 99, only a lack of room starts a cleanup.
+        node.daemon.terminate()
+        node.daemon.start("--clean-disk-above", "99")
+        until(lambda: "running" in node.do("service", "ps", "web").lower())
+        filler_bytes = room_bytes(node.daemon.state_dir) - 40 * MIB
+        (node.daemon.state_dir.parent / "filler").write_bytes(bytes(filler_bytes))
+        for version in range(2, 14):
+            node.load_image(f"app:{version}", version)
+        names = set(node.do("images", "--format={{.Repository}}:{{.Tag}}").split())
+        assert names >= {"tools:1", "app:1", "app:11", "app:12", "app:13"}
+        assert "app:2" not in names
+        assert "A new image doesn't fit. Removed image app:2" in node.daemon.log()

@@ -1,9 +1,11 @@
 """Answer a node that is short of disk space, and say which images it may delete.
 
-See docs/design/nodes.md.
+See docs/design/images.md.
 """
 
-from collections.abc import Iterable
+import re
+from collections import Counter
+from collections.abc import Iterable, Sequence
 
 from swarm import api
 from swarm.manager.core.controlapi import images
@@ -11,37 +13,74 @@ from swarm.manager.core.orchestrator.image_placement import serves_images
 from swarm.manager.core.store import View
 from swarm.manager.core.store.objects import deletion_of
 from swarm.model.images.reference import image_key
+from swarm.model.stacks.project_files import stack_of_files_image
 from swarm.model.stacks.stacks import stack_of
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
 
 # A user who has just built or pulled an image gets this long to name it or to run it.
 NEW_IMAGE_NS = 60 * NS_PER_SECOND
+# The newest tags of a repository stay, because a deployment may be about to use one.
+TAGS_KEPT = 3
+# More numbered names stay, because "app-1" and "app-2" may be different programs.
+NAMES_KEPT = 5
+# This matches a number or a commit's hash.
+_VERSION = re.compile(r"[0-9a-f]{7,}|[0-9]+")
+# The node asks again if it needs more room, so that no more images are lost than necessary.
+_NAMED_REMOVALS_MAX = 5
 
 
 def release(
-    view: View, node_id: str, keys: Iterable[str], now_ns: int
+    view: View, node_id: str, keys: Iterable[str], now_ns: int, *, is_urgent: bool = False
 ) -> tuple[api.Transaction, api.ReleaseImagesResponse]:
     """Return the transaction that removes images from the cluster, and the answer to the node.
 
     A node may delete its copy of an unneeded image if other nodes keep the image. If the node is a
-    keeper itself, the whole image is removed, unless a user has named it.
+    keeper itself, the whole image is removed, unless a user has named it and it isn't outdated.
     """
     transaction, answer = api.Transaction(who=f"node {node_id}"), api.ReleaseImagesResponse()
-    for key in dict.fromkeys(keys):
-        image = view.image(key)
-        if images.is_needed(view, key):
-            continue
-        answer.unneeded.append(key)
-        if image is None:
-            continue
-        if node_id in image.keeper_node_ids:
-            if _is_named_by_user(image) or now_ns < image.meta.created_at_ns + NEW_IMAGE_NS:
+    image_by_key = {key: view.image(key) for key in keys}
+    answer.unneeded.extend(key for key in image_by_key if not images.is_needed(view, key))
+    unneeded = list(filter(None, map(image_by_key.get, answer.unneeded)))
+    kept_ids = {image.id for image in unneeded if node_id in image.keeper_node_ids}
+    outdated = _list_outdated(list(filter(None, image_by_key.values())), now_ns, is_urgent)
+    outdated_ids = [image.id for image in outdated if image.id in kept_ids][:_NAMED_REMOVALS_MAX]
+    for image in unneeded:
+        if image.id in kept_ids:
+            # A deployment sends its files, and may then build for a long time.
+            has_files = any(map(stack_of_files_image, image.names))
+            grace_ns = NS_PER_HOUR if has_files else NEW_IMAGE_NS
+            is_new = now_ns < image.meta.created_at_ns + grace_ns
+            if image.id not in outdated_ids and (is_new or _list_user_names(image)):
                 continue
-            transaction.changes.append(deletion_of(api.TABLE_IMAGE, key, image.meta.version))
+            transaction.changes.append(deletion_of(api.TABLE_IMAGE, image.id, image.meta.version))
         elif not _is_stored_by_keepers(view, image):
             continue
-        answer.spare.add(id=key, names=image.names)
+        answer.spare.add(id=image.id, names=image.names)
     return transaction, answer
+
+
+def _list_outdated(held: Sequence[api.Image], now_ns: int, is_urgent: bool) -> list[api.Image]:
+    """Return the named images that newer ones have replaced, in the order in which they may go.
+
+    If a new image doesn't fit, one user's names such as "shop-41" and "shop-42" count as versions
+    too. So a deployer's flood can't outdate the images of others.
+    """
+    old_tags: list[api.Image] = []
+    old_names: list[api.Image] = []
+    newer_by_repository, newer_by_series = Counter[str](), Counter[tuple[str, str]]()
+    for image in sorted(held, key=lambda one: -one.meta.created_at_ns):
+        repositories = {name.rpartition(":")[0] for name in _list_user_names(image)}
+        series = {(image.user_id, _VERSION.sub("#", one)) for one in repositories}
+        # A late change may be a new tag, which a user has given for a deployment.
+        changed_ns, created_ns = image.meta.updated_at_ns, image.meta.created_at_ns
+        if repositories and changed_ns <= max(created_ns + NS_PER_HOUR, now_ns - NS_PER_HOUR):
+            if all(newer_by_repository[one] >= TAGS_KEPT for one in repositories):
+                old_tags.append(image)
+            elif is_urgent and all(newer_by_series[one] >= NAMES_KEPT for one in series):
+                old_names.append(image)
+        newer_by_repository.update(repositories)
+        newer_by_series.update(series)
+    return [*reversed(old_tags), *reversed(old_names)]
 
 
 def describe_item(view: View, item: api.DiskItem) -> None:
@@ -59,9 +98,10 @@ def describe_item(view: View, item: api.DiskItem) -> None:
     item.in_use |= bool(revisions)
 
 
-def _is_named_by_user(image: api.Image) -> bool:
-    """Return True if the image has a name under which no registry has it."""
-    return any(name not in image.registry_digests for name in image.names)
+def _list_user_names(image: api.Image) -> list[str]:
+    """Return the image's names, except those that a pull or a deployment would bring back."""
+    names = (name for name in image.names if name not in image.registry_digests)
+    return [name for name in names if not stack_of_files_image(name)]
 
 
 def _is_stored_by_keepers(view: View, image: api.Image) -> bool:

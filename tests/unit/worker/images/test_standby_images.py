@@ -42,7 +42,9 @@ async def test_full_disk_spares_the_images_of_a_standby(tmp_path: Path) -> None:
     stored = [LocalImage(name, (f"{name}:latest",), is_pulled=True) for name in ("db", "web")]
     images.fetch_image, images.store.remove_local = AsyncMock(), AsyncMock(return_value=0)
     images.store.list_images = AsyncMock(return_value=stored)
-    images.release = AsyncMock(side_effect=lambda keys: api.ReleaseImagesResponse(unneeded=keys))
+    images.release = AsyncMock(
+        side_effect=lambda keys, **_: api.ReleaseImagesResponse(unneeded=keys)
+    )
     disk = DiskSpace(tmp_path, runtime, images, Mock(), {}, lambda _: None)
     for kept, removed in (({"db": ""}, stored[1:]), ({}, stored)):
         images.keep_for_standby(kept)

@@ -54,6 +54,57 @@ def test_keeper_removes_an_image_unless_a_user_named_it(store: Store, fields, ex
     assert (outcome(store, "keeper"), outcome(store, "other")) == (expected, "spare")
 
 
+def add_images(store: Store, *names: str, user_id: str = "") -> None:
+    """Add an image for each name, a second after the previous one. Its id is its name."""
+    for name in names:
+        image = api.Image(id=name, names=[name], keeper_node_ids=["keeper"], user_id=user_id)
+        transaction = api.Transaction(changes=[api.Change(create=api.Object(image=image))])
+        at_ns = len(store.images()) * 10**9
+        payload = api.LogPayload(proposed_at_ns=at_ns, transactions=[transaction])
+        store.apply(store.applied_index + 1, 1, payload)
+
+
+def list_removed(store: Store, *, is_urgent: bool = False, now_s: int = 30) -> list[str]:
+    keys = [image.id for image in store.images()]
+    transaction, answer = release(store, "keeper", keys, now_s * 10**9, is_urgent=is_urgent)
+    assert len(transaction.changes) == len(answer.spare)
+    return [image.id for image in answer.spare]
+
+
+def test_oldest_unneeded_tags_go_five_at_a_time(store: Store) -> None:
+    add_images(store, "tools:1", *(f"web:{number}" for number in range(10)))
+    create_service(store, "web:1")
+    assert list_removed(store) == ["web:0", "web:2", "web:3", "web:4", "web:5"]
+
+
+def test_three_newest_tags_stay(store: Store) -> None:
+    add_images(store, "web:1", "web:2", "web:3", "web:4")
+    assert list_removed(store, is_urgent=True) == ["web:1"]
+
+
+def test_old_image_with_a_new_tag_stays(store: Store) -> None:
+    add_images(store, "web:1", "web:2", "web:3", "web:4")
+    tagging = images.tag(store, "web:1", "web:stable", "me")
+    payload = api.LogPayload(proposed_at_ns=10_000 * 10**9, transactions=[tagging])
+    store.apply(store.applied_index + 1, 1, payload)
+    assert list_removed(store, now_s=13_000) == []
+    assert list_removed(store, now_s=14_000) == ["web:1"]
+
+
+def test_numbered_names_go_only_if_an_image_does_not_fit(store: Store) -> None:
+    add_images(store, "shop-99:1", *(f"{letter}:1" for letter in "abcdefg"), user_id="admin")
+    add_images(store, *(f"shop-{number}:1" for number in range(7)), user_id="shop")
+    assert list_removed(store) == []
+    assert list_removed(store, is_urgent=True) == ["shop-0:1", "shop-1:1"]
+
+
+def test_unused_sent_files_go_after_an_hour(store: Store) -> None:
+    names = [f"swarm/files:{stack}-abc" for stack in "abcd"]
+    add_images(store, *names)
+    assert list_removed(store, now_s=3_000) == []
+    assert list_removed(store, now_s=4_000) == names
+
+
 def test_new_image_is_not_removed(store: Store) -> None:
     create_image(store)
     assert outcome(store, "keeper", store.image(A).meta.created_at_ns + NEW_IMAGE_NS - 1) == "kept"
