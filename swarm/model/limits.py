@@ -226,6 +226,8 @@ NETWORKS_PER_STACK_MAX = 100
 # Secrets and configs must be smaller than these sizes, as in Docker.
 SECRET_BYTES_END = 500 << 10
 CONFIG_BYTES_END = 1000 << 10
+# An agent renders a task's templated secrets and configs at once, and keeps them in memory.
+RENDERED_BYTES_PER_TASK_MAX = 16 << 20
 # A project's small files are secrets and mounts, and all of them fit into one request.
 SENT_SECRETS_MAX = 400
 SENT_SECRET_BYTES_MAX = 3 << 20
@@ -510,3 +512,11 @@ def time_after(at_ns: int, by_ns: int) -> int:
 def reserved_inodes(total: int) -> int:
     """Return how many of a disk's inodes must stay free when images are unpacked or built."""
     return min(total // 20, 100_000)
+
+
+def secrets_share_bytes(total_bytes: int, free_bytes: int, own_bytes: int) -> int:
+    """Return how much of a node's /run a deployer's stack may use, if it now uses `own_bytes`.
+
+    A quarter stays for the system and the admins. The stack gets half of what the others leave.
+    """
+    return (free_bytes + own_bytes - total_bytes // 4) // 2

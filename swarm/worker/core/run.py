@@ -29,6 +29,7 @@ from swarm.model.services.containers import (
 from swarm.model.services.defaults import stop_grace_s
 from swarm.model.services.placeholders import Values, expand_container, placeholder_values
 from swarm.model.services.tasks import container_name_of
+from swarm.model.stacks.stacks import stack_of_annotations
 from swarm.model.units import parse_bytes
 from swarm.model.volumes import has_scratch_volumes
 from swarm.worker.core.network.facts import DNS_ADDRESS
@@ -160,6 +161,7 @@ def task_run(
         engine_networks=_engine_networks(task, spec, node),
         predefined_network=predefined_network_of(spec.task),
         is_confined=spec.confined,
+        stack=stack_of_annotations(spec.annotations),
     )
 
 

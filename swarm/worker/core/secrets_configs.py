@@ -17,8 +17,10 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.model.containers.file_target import target_path
 from swarm.model.gotemplate import Limits, Template, TemplateError
+from swarm.model.limits import RENDERED_BYTES_PER_TASK_MAX
 from swarm.model.services import defaults
 from swarm.model.services.placeholders import Values
+from swarm.model.units import bytes_size
 from swarm.worker.runtime.driver import RuntimeRefused, TaskFile
 
 GOLANG = "golang"
@@ -138,6 +140,7 @@ class _Expansion:
         self, secrets: Sequence[_File], configs: Sequence[_File], values: Values, env: Sequence[str]
     ) -> None:
         self._values = values
+        self._rendered_by_id: dict[tuple[str, str], bytes] = {}
         self._functions = {
             "secret": _file_reader("secret", api.SecretReference, secrets),
             "config": _file_reader("config", api.ConfigReference, configs),
@@ -148,7 +151,13 @@ class _Expansion:
         """Return the file's content. Raise RuntimeRefused if its template can't be rendered."""
         if file.row.spec.template_driver != GOLANG:
             return file.row.spec.data
-        return self._render_template(file).encode()
+        rendered, key = self._rendered_by_id, (file.noun, file.row.id)
+        if key not in rendered:
+            rendered[key] = self._render_template(file).encode()
+            if sum(map(len, rendered.values())) > RENDERED_BYTES_PER_TASK_MAX:
+                most = bytes_size(RENDERED_BYTES_PER_TASK_MAX)
+                raise _bad_template(file, f"a task's templates can have at most {most} together")
+        return rendered[key]
 
     def _render_template(self, file: _File) -> str:
         try:

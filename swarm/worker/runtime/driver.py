@@ -192,6 +192,7 @@ class TaskRun:
     predefined_network: str = ""
     # True if a deployer has written the spec. The task must then get nothing that the spec lacks.
     is_confined: bool = False
+    stack: str = ""
 
     def with_image(self, image: str) -> TaskRun:
         container = deepcopy(self.container)

@@ -189,7 +189,7 @@ class DockerRuntime(driver.Runtime):
             return await self._networks.use_router(links, engine_url(self._host))
 
     async def prepare(self, run: driver.TaskRun) -> Sequence[str]:
-        files = await finish_in_thread(self._files.write, run.task_id, run.files)
+        files = await finish_in_thread(self._files.write_for_run, run)
         image = run.container.image
         if is_demo(image):
             async with self._loading_builtin:

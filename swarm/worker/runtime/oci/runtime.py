@@ -213,7 +213,7 @@ class OciRuntime(MonitoredRuntime):
                 rootfs_store=self._rootfs_store,
                 layers=layers,
                 image=image,
-                files=self._files.write(run.task_id, run.files),
+                files=self._files.write_for_run(run),
                 network=network,
                 cgroup=self._cgroup_path(run.task_id, record),
                 program=self._program,

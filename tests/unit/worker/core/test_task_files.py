@@ -28,6 +28,17 @@ def needs(*keys: str) -> api.ServiceSpec:
     return spec
 
 
+def test_templates_of_a_task_have_a_common_limit() -> None:
+    keys = [f"k{number}" for number in range(40)]
+    dependencies = Dependencies()
+    secrets = [a_secret(key, b"x" * 500_000, GOLANG) for key in keys]
+    dependencies.stage_message(api.Dependencies(secrets=secrets))
+    dependencies.apply_assignments(api.Assignments(complete=True))
+    assert len(task_files(needs(*["k0"] * 40).task.container, dependencies, VALUES, ENV)) == 40
+    with pytest.raises(RuntimeRefused, match="at most 16MiB together"):
+        task_files(needs(*keys).task.container, dependencies, VALUES, ENV)
+
+
 def filled(text: str, noun: str = "config") -> bytes:
     """Render a template for a task that has the secret `key` and the config `other`."""
     container = needs("k").task.container

@@ -38,6 +38,17 @@ def test_files_are_written_rewritten_and_removed(files: TaskFiles) -> None:
     assert not directory.parent.exists()
 
 
+def test_file_that_is_mounted_twice_is_written_once(files: TaskFiles) -> None:
+    copies = (TaskFile("/a", b"one"), TaskFile("/b", b"one"), TaskFile("/c", b"one", mode=0o400))
+    laid = files.write("t1", copies)
+    files.remove("t1")
+    assert [(file.path.name, file.target) for file in laid] == [
+        ("0", "/a"),
+        ("0", "/b"),
+        ("1", "/c"),
+    ]
+
+
 def test_a_directory_that_was_there_before_is_not_trusted(files: TaskFiles, tmp_path: Path) -> None:
     node = files.write("t1", FILES)[0].path.parent.parent
     files.remove("t1")
