@@ -39,4 +39,5 @@ jobs:
           python-version: |
             3.12
             3.13
+            3.14
       - run: .ci/extended pythons

@@ -168,6 +168,7 @@ def _download_file(url: str, root: Path) -> None:
     # This import takes 20 ms, and few commands need it.
     from http.client import HTTPException
     from urllib import request
+    from urllib.error import HTTPError
 
     web, logins = _WEB_URL.fullmatch(url), request.HTTPPasswordMgrWithPriorAuth()
     if web and (login := _find_login(web, api.BuildSettings())):
@@ -177,6 +178,9 @@ def _download_file(url: str, root: Path) -> None:
         with opener.open(hide_login(url), timeout=_SILENCE_TIMEOUT_S) as answer:
             if text := save_context(answer, root):
                 (root / "Dockerfile").write_text(text)
+    except HTTPError as error:
+        error.close()  # It holds the connection.
+        raise
     except (HTTPException, ValueError) as error:
         raise SwarmError(repr(error)) from None
 

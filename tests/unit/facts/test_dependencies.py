@@ -37,7 +37,9 @@ def imported_modules(source: str) -> set[str]:
 
 def test_declared_packages_are_the_imported_packages() -> None:
     # The README's tests don't install the certificate service's packages.
-    packages_by_module = {"lexicon": ["dns-lexicon"], **packages_distributions()}
+    # Python 3.14 doesn't get the backport.
+    uninstalled = {"lexicon": ["dns-lexicon"], "backports": ["backports.zstd"]}
+    packages_by_module = {**uninstalled, **packages_distributions()}
     imported_by_extra: dict[str, set[str]] = {}
     for path in SOURCES:
         extras = (name for top, name in EXTRA_BY_PATH.items() if path.is_relative_to(ROOT / top))
