@@ -8,7 +8,8 @@ Options:
     --wheel FILE      install this wheel of a release, and not the checkout
     --wheelhouse DIR  install offline from a folder of wheels
     --root DIR        install under DIR, which will become another machine's root
-    --print-id        only print an id that changes with the code and its packages
+    --copy-python     run on a copy of this Python, which survives an upgrade of the system
+    --print-id        only print an id that changes with the code, its packages and Python
 
 To fill a wheelhouse, run:
 
@@ -32,6 +33,7 @@ import zipfile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
+PYTHON = Path(sys.executable).resolve()
 # Each file includes all packages of the files before it.
 BASE, TEST, DEV = REQUIREMENTS = [ROOT / f"requirements{end}.txt" for end in ("", "-test", "-dev")]
 BUILD_TOOLS = ROOT / "tools" / "wheel" / "requirements.txt"
@@ -52,6 +54,7 @@ def main() -> int:
     parser.add_argument("--venv", type=Path, default=ROOT / ".venv", help="where to make it")
     parser.add_argument("--wheelhouse", type=Path, help="a folder of wheels to install from")
     parser.add_argument("--root", type=Path, help="put the environment below this folder")
+    parser.add_argument("--copy-python", action="store_true", help="run on a copy of this Python")
     parser.add_argument("--print-id", action="store_true", help="only identify this build")
     given = parser.parse_args()
     if given.wheel and (given.test or given.dev):
@@ -66,10 +69,13 @@ def main() -> int:
         if wheel is not None:
             check_wheel(wheel)
         if given.print_id:
-            print(hashlib.sha256(compute_stamp(BASE, wheel).encode()).hexdigest()[:12])
+            build = f"{compute_stamp(BASE, wheel)}{PYTHON} {sys.version_info[:2]}"
+            print(hashlib.sha256(build.encode()).hexdigest()[:12])
             return 0
         environment = Environment(folder, wheelhouse, wheel)
         environment.make(DEV if given.dev else TEST if given.test else BASE)
+        if given.copy_python:
+            environment.copy_python(given.venv.absolute())
         if given.root is not None:
             environment.move_to(given.venv)
     except KeyboardInterrupt:
@@ -102,7 +108,14 @@ class Environment:
             self.create()
         self.stamp.unlink(missing_ok=True)
         print(f"Installing the packages of {requirements.name} into {self.folder}", flush=True)
-        self.pip_install(*LOCKED, str(requirements))
+        try:
+            self.pip_install(*LOCKED, str(requirements))
+        except SetupError:
+            raise SetupError(
+                f"pip can't install the packages for Python {sys.version.split()[0]} (see above). "
+                "Check the network and the disk. If this Python is too new for the packages, use a "
+                "newer release of swarm, or set PYTHON=/path/to/python3."
+            ) from None
         if self.wheel is None:
             self.install_checkout(editable=requirements != BASE)
         else:
@@ -168,6 +181,28 @@ class Environment:
         wheels = ("--no-index", "--find-links", str(self.wheelhouse)) if self.wheelhouse else ()
         run(str(self.python), *PIP, "install", "--no-cache-dir", *wheels, *words, **variables)
 
+    def copy_python(self, final_folder: Path) -> None:
+        """Switch to a copy of this Python, if it is the system's.
+
+        deploy/launcher and swarm/host/python_origin.py read the links. They lead to different
+        files once the system has another Python.
+        """
+        copy = self.folder / "python"
+        copy.mkdir(exist_ok=True)
+        replace_link(copy / "default", vars(sys)["_base_executable"])
+        replace_link(copy / "original", PYTHON)
+        if not is_copy_useful():
+            return
+        script = shutil.copy(ROOT / "deploy" / "python_copy.py", copy / "update.py")
+        run(str(PYTHON), "-I", "-S", str(script), str(copy))
+        settings = self.folder / "pyvenv.cfg"
+        home = f"home = {final_folder}/python/bin"
+        if home not in (lines := settings.read_text().splitlines()):
+            lines = [home if line.startswith("home =") else line for line in lines]
+            settings.write_text("\n".join([*lines, ""]))
+        for name in ("python", "python3", PYTHON.name):
+            replace_link(self.folder / "bin" / name, f"../python/bin/{PYTHON.name}")
+
     def move_to(self, folder: Path) -> None:
         """Rewrite the scripts' shebang lines for the environment's final location."""
         here, there = f"#!{self.folder}/".encode(), f"#!{folder}/".encode()
@@ -176,6 +211,24 @@ class Environment:
                 content = path.read_bytes()
                 if content.startswith(here):
                     path.write_bytes(there + content.removeprefix(here))
+
+
+def is_copy_useful() -> bool:
+    """Return True if this Python is the system's, and works without its package.
+
+    Fedora's needs libpython, which an upgrade removes too.
+    """
+    if sys.base_prefix != "/usr":
+        return False
+    return b"libpython" not in subprocess.run(["ldd", PYTHON], capture_output=True).stdout
+
+
+def replace_link(path: Path, target: Path | str) -> None:
+    """Let a link lead to `target`. The link exists at all times, because swarmd may be running."""
+    new = path.with_name(f"{path.name}.new")
+    new.unlink(missing_ok=True)
+    new.symlink_to(target)
+    new.replace(path)
 
 
 def compile_checkout() -> None:

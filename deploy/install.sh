@@ -177,8 +177,8 @@ make_environment() {
     venv=/opt/swarm-builds/$build
     [ -z "$root" ] || set -- "$@" --root "$root"
     [ -z "$wheelhouse" ] || set -- "$@" --wheelhouse "$wheelhouse"
-    "$@" --venv "$venv"
-    # A new system Python makes us install the same build again, and then no link or unit changes.
+    "$@" --venv "$venv" --copy-python
+    # A damaged build is installed again, and then no link or unit changes.
     synced=$root$venv/swarm-synced
     if [ -e "$synced" ] && [ -z "$(find "$root$venv/swarm-stamp" -newer "$synced")" ]; then return; fi
     note_change
@@ -210,6 +210,15 @@ make_user() {
     note_change
 }
 
+write_launchers() {
+    programs=$venv/launchers
+    for program in swarmd swarmctl; do
+        put "$programs/$program" 0755 <<END
+$(sed "s|^build=.*|build=$venv program=$program|" "$here/launcher")
+END
+    done
+}
+
 write_files() {
     folder /etc/swarm 755
     folder /var/lib/swarm 700
@@ -220,10 +229,12 @@ write_files() {
         note_change
     fi
     put /usr/local/bin/swarm-uninstall 0755 <"$here/uninstall.sh"
-    link "$venv/bin/swarmd" /usr/local/bin/swarmd
-    link "$venv/bin/swarmctl" /usr/local/bin/swarmctl
+    programs=$venv/bin
+    [ -z "$build" ] || write_launchers
+    link "$programs/swarmd" /usr/local/bin/swarmd
+    link "$programs/swarmctl" /usr/local/bin/swarmctl
     for unit in swarmd.service swarm-ui.service; do
-        put_text "/usr/local/lib/systemd/system/$unit" "$(sed "s|/opt/swarm/|$venv/|" "$here/systemd/$unit")"
+        put_text "/usr/local/lib/systemd/system/$unit" "$(sed "s|/opt/swarm/bin/|$programs/|" "$here/systemd/$unit")"
     done
     put_text /usr/local/share/bash-completion/completions/swarmctl "$(completion bash)"
     put_text /usr/local/share/zsh/site-functions/_swarmctl "$(completion zsh)"

@@ -54,7 +54,8 @@ stop_in_background() {
 remove_tasks() {
     [ -e /var/lib/swarm/node.json ] || return 0
     echo "swarmd was not running. Removing its tasks. Remove this node with \`swarmctl node rm\` on a manager."
-    "$(dirname "$(readlink -f /usr/local/bin/swarmctl)")/python" -P -m swarm.local.tasks /var/lib/swarm
+    program=$(readlink -f /usr/local/bin/swarmctl)
+    "${program%/*/*}/bin/python" -P -m swarm.local.tasks /var/lib/swarm
 }
 
 # The deployers' cgroup outlives their tasks. It stays if another swarmd still has tasks in it.

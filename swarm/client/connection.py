@@ -424,7 +424,10 @@ class Connection:
             # A manager that no longer accepts the token's root just closes the connection.
             hint = "Either swarmd is down, or your token's root is too old. Ask an admin."
         else:
-            hint = "Check the address and the firewall, and that swarmd is running there."
+            hint = (
+                "Check the address and the firewall, and that swarmd is running there. If it can't "
+                "start, repair it with `swarmctl cluster upgrade ssh://USER@HOST`."
+            )
         return SwarmError(f"Cannot connect to swarmd at {names}. {hint}")
 
 

@@ -92,7 +92,10 @@ class Tunnel:
                     "key."
                 )
             if "connect failed" in said:
-                return "Check that swarmd runs there as an unlocked manager."
+                return (
+                    "Check that swarmd runs there as an unlocked manager. If it can't start, "
+                    f"repair it with `swarmctl cluster upgrade {self._address}`."
+                )
         return ""
 
     def _is_running(self) -> bool:

@@ -8,6 +8,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 
+from swarm.host.python_origin import is_python_replaced
 from swarm.images.room import is_disk_full_error
 from swarm.worker.core import events
 from swarm.worker.core.conditions import has_full_disk
@@ -52,7 +53,7 @@ class Vitals:
     def _measure_machine(self) -> events.MachineMeasured:
         spare = PoolFile(self._folder / STORE_FOLDER).measure_spare()
         disks = list(_measure_disks([self._folder, *self._runtime.data_folders], spare))
-        return events.MachineMeasured(disks, measure_memory())
+        return events.MachineMeasured(disks, measure_memory(), is_python_replaced())
 
     async def _check_runtime(self) -> str:
         try:

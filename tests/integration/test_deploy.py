@@ -124,6 +124,17 @@ def test_only_a_rebuilt_environment_counts_as_a_change(tmp_path: Path) -> None:
     assert run(*install, PATH=path) == "same\nsync\n"
 
 
+def test_copy_of_python_is_updated_and_loses_no_file(tmp_path: Path) -> None:
+    update = (sys.executable, "-I", "-S", ROOT / "deploy/python_copy.py", tmp_path)
+    run(*update)
+    (module,) = tmp_path.glob("lib*/python*/os.py")
+    module.write_text("before a security update")
+    module.with_name("uninstalled.py").touch()
+    run(*update)
+    assert module.read_text() == Path(os.__file__).read_text()
+    assert module.with_name("uninstalled.py").exists()
+
+
 def test_install_checks_allow_before_anything_else(tmp_path: Path) -> None:
     def is_accepted(kinds: str) -> bool:
         words = [ROOT / "deploy/install.sh", "--allow", kinds, "--venv", tmp_path / "missing"]

@@ -76,6 +76,8 @@ class _ConditionKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Conditi
     """The machine is shutting down. This is the only kind that evicts running tasks."""
     CONDITION_KIND_POOL: _ConditionKind.ValueType  # 6
     """The node has a btrfs pool, but can't mount it or write to it."""
+    CONDITION_KIND_PYTHON: _ConditionKind.ValueType  # 7
+    """The node runs on a Python that an upgrade of its system has replaced."""
 
 class ConditionKind(_ConditionKind, metaclass=_ConditionKindEnumTypeWrapper): ...
 
@@ -88,6 +90,8 @@ CONDITION_KIND_SHUTDOWN: ConditionKind.ValueType  # 5
 """The machine is shutting down. This is the only kind that evicts running tasks."""
 CONDITION_KIND_POOL: ConditionKind.ValueType  # 6
 """The node has a btrfs pool, but can't mount it or write to it."""
+CONDITION_KIND_PYTHON: ConditionKind.ValueType  # 7
+"""The node runs on a Python that an upgrade of its system has replaced."""
 Global___ConditionKind: _TypeAlias = ConditionKind  # noqa: Y015
 
 class _ConditionEffect:

@@ -14,7 +14,7 @@ import click
 
 from swarm import api
 from swarm.cli.cluster.flags import SETTINGS, address_flags, machine_flags, parse_availability
-from swarm.cli.cluster.unlock_keys import print_unlock_key
+from swarm.cli.cluster.unlock_keys import print_unlock_key, read_unlock_key
 from swarm.cli.framework.command import docker_command, was_given
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.flags import DURATION, STRING
@@ -55,6 +55,7 @@ def init_machines(ctx: click.Context, machines: Sequence[str]) -> int:
         raise CliError("Run --force-new-cluster on the manager, without an address.", EXIT_USAGE)
     roles = admission.choose_roles(len(machines))
     setup = _Setup(ctx, machines, roles, ctx.params["data_path_port"])
+    setup.repair(setup.machines[0].survey.cluster_id if setup.machines else "")
     cluster_id = setup.find_own_cluster()
     setup.admit(cluster_id, nodes=())
     if ctx.params["plan"]:
@@ -94,6 +95,7 @@ def add(
     require_admin(session)
     cluster, nodes = session.client.cluster.get().cluster, session.client.nodes.list()
     setup = _Setup(ctx, machines, [role] * len(machines), cluster.network.data_path_port)
+    setup.repair(cluster.id)
     setup.admit(cluster.id, nodes)
     if plan:
         return setup.print_plan()
@@ -154,6 +156,8 @@ class _Setup:
         if len(self._role_by_address) < len(hosts):
             raise CliError("You have named the same machine twice. Name it once.")
         self._own_node_ids: list[str] = []
+        # This line follows the reasons why machines can't join.
+        self._advice = UNCHANGED
         self._fleet = Fleet()
         self.machines, self._problems = self._fleet.survey(self._role_by_address)
         self._newcomers = [one for one in self.machines if not one.survey.cluster_id]
@@ -164,11 +168,36 @@ class _Setup:
         for machine in self._newcomers:
             machine.survey = replace(machine.survey, **given)
 
+    def repair(self, cluster_id: str) -> None:
+        """Install the software again on this cluster's nodes on which it doesn't start.
+
+        Another release is left to `cluster upgrade`, which first saves a backup.
+        """
+        ours = release_of(software.find_version())
+        broken = [
+            one
+            for one in self.machines
+            if one.survey.is_broken and cluster_id and one.survey.cluster_id == cluster_id
+            if release_of(one.survey.version) == ours
+        ]
+        if not broken or self._ctx.params["plan"]:
+            return
+        key = read_unlock_key() if any(one.survey.has_lock for one in broken) else ""
+
+        def reinstall(machine: Machine) -> None:
+            machine.install(unlock_key=key if machine.survey.has_lock else "")
+            machine.take_survey()
+            self._ip_by_machine[machine] = machine.survey.node_address
+
+        stop_at(self._fleet.run(broken, reinstall), _AGAIN)
+        self._advice = f"Repaired {join_names([one.name for one in broken])}. {_AGAIN}"
+
     def find_own_cluster(self) -> str:
         """Return the id of the cluster that an earlier `init` has begun, or ""."""
         members = [one for one in self.machines if one not in self._newcomers]
         if members and self.machines[0].address != next(iter(self._role_by_address)):
-            stop_at(self._problems, UNCHANGED)  # Only the first machine can tell whose they are.
+            # Only the first machine can tell whose they are.
+            stop_at(self._problems, self._advice)
         if not members or members[0] is not self.machines[0]:
             return ""
         first, list_names = members[0], ("node", "ls", "--format={{.Hostname}}")
@@ -202,7 +231,7 @@ class _Setup:
         version_by_ip |= {v.node.status.address: version_of(v) for v in nodes if v.manager.leader}
         if self._newcomers and not twins:
             problems += self._fit_newcomers(version_by_ip)
-        stop_at(problems, UNCHANGED)
+        stop_at(problems, self._advice)
         if any(ip_address(self._ip_by_machine[one]).is_global for one in self._newcomers):
             warning = "Only networks with the option `encrypted` hide their traffic."
             print_warnings([f"The nodes use public addresses. {warning}"])

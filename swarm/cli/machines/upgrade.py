@@ -121,6 +121,7 @@ class _Upgrade:
             self._client.nodes.list()
         except SwarmError as error:
             if isinstance(error, InvalidTokenError) or not (may_repair and self._repair_managers()):
+                print_warnings(self._failed_logins)
                 raise
         require_admin(self._session)
 
@@ -212,8 +213,9 @@ class _Upgrade:
         self, view: api.NodeView, machine: Machine, nodes: Sequence[api.NodeView]
     ) -> bool:
         """Return True if a node that is down was named alone, or an upgrade may have broken it."""
-        is_broken = upgrades.is_half_upgraded(view, machine.survey.version, nodes, self.version)
-        return is_broken or self._named == [machine]
+        if machine.survey.is_broken or self._named == [machine]:
+            return True
+        return upgrades.is_half_upgraded(view, machine.survey.version, nodes, self.version)
 
     def _find_unmet_preconditions(self, nodes: Sequence[api.NodeView]) -> list[str]:
         transfers = [view.transfer for view in self._client.transfers.list()]

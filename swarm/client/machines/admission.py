@@ -96,6 +96,8 @@ def check_member(survey: Survey, cluster_id: str, node_ids: Sequence[str]) -> It
         )
     elif survey.node_id not in node_ids:
         yield "It was removed from the cluster. Run `swarmctl leave --force` on it."
+    elif survey.is_broken:
+        yield "Its swarmd can't start. Repair it with `swarmctl cluster upgrade`."
     elif not survey.is_running:
         yield "It has joined, but its swarmd doesn't run. Run `systemctl start swarmd` there."
 

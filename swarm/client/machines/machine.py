@@ -55,7 +55,9 @@ else
     swarmctl user create --role admin --description "swarmctl init" "$1"
 fi
 """
-_PYTHON = '"$(dirname "$(readlink -f /usr/local/bin/swarmctl)")/python" -I -S -c "$@"'
+_PYTHON = """program=$(readlink -f /usr/local/bin/swarmctl)
+"${program%/*/*}/bin/python" -I -S -c "$@"
+"""
 
 
 class Target(NamedTuple):

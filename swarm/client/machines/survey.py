@@ -43,6 +43,8 @@ class Survey:
     used_ports: frozenset[Port]
     # The installed version, which may not be the one that runs.
     version: str
+    # True if the installed programs don't start, for example because their Python is gone.
+    is_broken: bool
     is_running: bool
     # These are swarmd's settings, and may be empty.
     listen_addr: str
@@ -93,6 +95,7 @@ def parse_survey(lines: Iterable[str], now_s: float) -> Survey:
                 for socket in values[protocol]
             ),
             version=text["version"],
+            is_broken=bool(text["broken"]),
             is_running=bool(text["running"]),
             listen_addr=text["listen_addr"],
             advertise_addr=text["advertise_addr"],

@@ -38,7 +38,12 @@ fi
 if [ -e "$state_dir/autolock" ]; then echo lock=yes; fi
 echo "listen_addr=$(read_state listen_addr || read_setting 'listen[-_]addr')"
 echo "advertise_addr=$(read_setting 'advertise[-_]addr')"
-echo "version=$(/usr/local/bin/swarmctl --version | sed 's/.* //')"
+if version=$(/usr/local/bin/swarmctl --version); then
+    echo "version=${version##* }"
+elif program=$(readlink /usr/local/bin/swarmctl); then
+    echo broken=yes
+    sed -n 's/^VERSION = "\(.*\)"$/version=\1/p' "${program%/*/*}"/lib/*/site-packages/swarm/version.py
+fi
 if swarmctl version >/dev/null; then echo running=yes; fi
 timeout 60 df -Pk /opt /var/lib "$state_dir" | awk 'NR > 1 { print "free_kib=" $4 }'
 

@@ -42,7 +42,12 @@ def is_up(view: api.NodeView) -> bool:
 
 
 def is_outdated(view: api.NodeView, version: str) -> bool:
-    """Return True if the node may run other code. Some versions don't name exact code."""
+    """Return True if the node has an old Python, or may run other code.
+
+    Some versions don't name exact code.
+    """
+    if any(one.kind == api.CONDITION_KIND_PYTHON for one in view.node.description.conditions):
+        return True
     return version_of(view) != version or version.endswith((".dirty", "+unknown"))
 
 

@@ -14,6 +14,7 @@ _ADVICE_BY_KIND = {
     api.CONDITION_KIND_CLOCK: "Switch on NTP on both machines.",
     api.CONDITION_KIND_SHUTDOWN: "See which tasks it waits for with `swarmctl node ps NODE`.",
     api.CONDITION_KIND_POOL: "Run `swarmd check` on the node, and look at its `dmesg`.",
+    api.CONDITION_KIND_PYTHON: "Move it to the new Python with `swarmctl cluster upgrade`.",
 }
 _CONSEQUENCE_BY_EFFECT = {
     api.CONDITION_EFFECT_AVOID: ", so new tasks prefer other nodes",

@@ -176,7 +176,7 @@ def _write_files(place: Path, program: str, env: Mapping[str, str]) -> list[Bind
     (files / "runc").write_text(script)
     (files / "runc").chmod(0o700)
     shutil.copy(step_runtime.__file__, files)
-    needed = [*_MACHINE_PATHS, sys.base_prefix, python, program]
+    needed = [*_MACHINE_PATHS, os.path.realpath(sys.base_prefix), python, program]
     for name in _PROGRAMS:
         needed.append(os.path.realpath(shutil.which(name) or name))
         (files / name).symlink_to(needed[-1])

@@ -106,6 +106,11 @@ class Conditions:
         message = f"has a clock that is over {_CLOCK_OFFSET_MAX_S} s {side} a manager's"
         self._observe(kind, api.CONDITION_EFFECT_NONE, message if is_off else "", now)
 
+    def ingest_python(self, now: float, *, is_replaced: bool) -> None:
+        kind, effect = api.CONDITION_KIND_PYTHON, api.CONDITION_EFFECT_NONE
+        message = "runs on an old Python, which its system no longer updates" if is_replaced else ""
+        self._observe(kind, effect, message, now, is_urgent=True)
+
     def report_shutdown(self, now: float) -> None:
         kind, block = api.CONDITION_KIND_SHUTDOWN, api.CONDITION_EFFECT_BLOCK
         self._observe(kind, block, "is shutting down", now, is_urgent=True)

@@ -255,6 +255,7 @@ class MachineMeasured:
 
     disks: Sequence[DiskUse]
     memory: Supply
+    is_python_replaced: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -46,6 +46,7 @@ ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/ssh_host_ed25519_key
 cat /etc/ssh/ssh_host_ed25519_key.pub
 """
 LOG = "/var/log/swarmd.log"
+NEXT_DEBIAN = _CACHE / "systems/packages/next"
 
 
 @dataclass(frozen=True)

@@ -167,6 +167,13 @@ def test_upgrade_refuses_a_release_from_before_the_promise() -> None:
     assert not list(upgrades.check_versions("0.4.0.dev0+gab", "0.4.0"))
 
 
+def test_node_with_an_old_python_is_upgraded_to_its_version() -> None:
+    view = node("a")
+    assert not upgrades.is_outdated(view, "1.2.0")
+    view.node.description.conditions.add(kind=api.CONDITION_KIND_PYTHON)
+    assert upgrades.is_outdated(view, "1.2.0")
+
+
 def test_order_is_repairs_followers_leader_workers() -> None:
     nodes = [node("a"), node("b", "leader"), node("c", "follower"), node("d", "follower", up=False)]
     assert "".join(map(upgrades.name_of, upgrades.sort_nodes(nodes))) == "dcba"
