@@ -31,9 +31,9 @@ NODE_REMOVED = (
 NO_LONGER_A_MANAGER = "This node is no longer a manager. Use another manager."
 NODE_DISPLACED = "Another machine has resumed this node."
 FOREIGN_MACHINE = (
-    "This disk has last been a node on other hardware, so swarmd doesn't start the node. If this "
-    "machine is a clone, run `swarmctl leave --force` on it, and add it as a new node. If it "
-    "replaces the old machine or has a new network card, run `swarmctl swarm resume` on it."
+    "This node last ran on other hardware, so swarmd doesn't start it. If this machine is a clone, "
+    "run `swarmctl leave --force` on it, and add it as a new node. If it replaces the old machine "
+    "or has a new network card, run `swarmctl swarm resume` on it."
 )
 NODE_TOO_OLD = (
     "This node's swarmd is older than the cluster, and could damage its data. Install the version "

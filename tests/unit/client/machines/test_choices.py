@@ -112,6 +112,15 @@ def test_hostname_is_taken_unless_its_join_broke_off() -> None:
     assert "already has a node" in next(admission.check_newcomer(survey(), [], [row]))
 
 
+def test_clone_is_admitted_only_while_its_original_is_ready() -> None:
+    row, clone = api.Node(id="abc"), survey("original_id=abc")
+    row.status.state = api.NODE_STATE_READY
+    assert not list(admission.check_newcomer(clone, [], [row]))
+    row.status.state = api.NODE_STATE_RESTARTING
+    [problem] = admission.check_newcomer(clone, [], [row])
+    assert "swarmctl swarm resume" in problem
+
+
 def test_one_machine_or_hostname_twice_is_refused() -> None:
     same, namesake = admission.find_twins({"a": survey(), "b": survey(), "c": survey("identity=c")})
     assert same.startswith("a and b are the same machine")
