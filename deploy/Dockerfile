@@ -16,7 +16,7 @@ RUN python3 /src/deploy/environment.py --venv /opt/swarm && /opt/swarm/bin/pip u
 FROM ${BASE}
 COPY deploy/packages /tmp/
 RUN apt-get update -qq \
-    && apt-get install -y -qq --no-install-recommends python3 tini \
+    && apt-get install -y -qq --no-install-recommends apparmor python3 tini \
     && sh /tmp/packages --no-python \
     && rm -rf /var/lib/apt/lists/* /tmp/packages \
     && ln -s /opt/swarm/bin/swarmd /opt/swarm/bin/swarmctl /usr/local/bin/

@@ -10,11 +10,10 @@ import os
 import platform
 import shutil
 import statistics
-import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
@@ -31,11 +30,16 @@ from swarm.node.listeners import check_ports_free, listen_on
 from swarm.node.runc_escapes import warn_of_escapes
 from swarm.node.state import StateFolder
 from swarm.node.state_format import check_format
-from swarm.worker.builds.sandbox import list_missing_programs
+from swarm.worker.builds.sandbox import list_missing_programs, try_sandbox
+from swarm.worker.network.kernel.namespace import CURRENT, Namespace
+from swarm.worker.network.kernel.netlink import Netlink
+from swarm.worker.network.kernel.wireguard import try_wireguard
+from swarm.worker.runtime import apparmor
 from swarm.worker.runtime.driver import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.oci.runtime import PROGRAMS as OCI_PROGRAMS
 from swarm.worker.runtime.select import choose_runtime, driver_class, find_kept_runtime
 from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.passes import RSYNC_FLAGS
 from swarm.worker.volumes.pool import Pool
 from swarm.worker.volumes.programs import PACKAGE_BY_PROGRAM, locate_program
 from swarm.worker.volumes.sandbox import Sandbox
@@ -50,6 +54,12 @@ _STATUS_OFFSET = 40  # offset of `status` in struct timex on 64-bit Linux
 _TIMEX_BYTES = 256  # larger than sizeof(struct timex)
 _FSYNCS = 30
 _RECORD_BYTES = 4096
+_DATABASE_USER = 999  # PostgreSQL's image has this user.
+_SELINUX_UNSUPPORTED = (
+    "SELinux is enforcing, which swarm doesn't support. It labels no files, so containers may be "
+    "unable to read their secrets and volumes. Use a system with AppArmor, or run `setenforce 0` "
+    "and set SELINUX=permissive in /etc/selinux/config."
+)
 
 
 class Severity(StrEnum):
@@ -102,7 +112,12 @@ def run_checks(config: NodeConfig) -> Iterator[Finding]:
     yield from _check_runtimes(config.runtime, config.state_dir)
     if (runc := shutil.which("runc")) and (escapes := warn_of_escapes(Path(runc))):
         yield _warning("runc", escapes)
+    if is_selinux_enforcing():
+        yield _warning("SELinux", _SELINUX_UNSUPPORTED)
     if os.geteuid() == 0:
+        if apparmor.is_enabled():
+            yield check_apparmor()
+        yield check_encryption()
         yield check_volume_programs()
         yield check_pool(config)
 
@@ -304,7 +319,12 @@ def check_build_programs(oci_program: str) -> Finding:
             f"This node can't build images, because it lacks {', '.join(missing)}. Run "
             "deploy/install.sh again, which installs Docker's programs but doesn't start Docker.",
         )
-    return _ok("builds", f"dockerd, containerd and {oci_program} are installed")
+    with tempfile.TemporaryDirectory(prefix="swarm-check-") as folder:
+        if reason := asyncio.run(try_sandbox(Path(folder), oci_program)):
+            return _warning(
+                "builds", f"This node can't build images, because its sandbox fails: {reason}"
+            )
+    return _ok("builds", f"dockerd and containerd start in a sandbox of {oci_program}")
 
 
 async def _probe_runtime(name: str, place: Path | None) -> tuple[str, str, str]:
@@ -332,14 +352,48 @@ def check_volume_programs() -> Finding:
             "volumes", f"{limit} It lacks {', '.join(missing)}. Run `apt-get install {packages}`."
         )
     try:
-        exit_code, errors = asyncio.run(Sandbox().run(["restic", "version"]))
-    except StepFailed as error:
+        asyncio.run(_try_volume_programs())
+    except (StepFailed, OSError) as error:
         return _warning("volumes", f"{limit} {error}")
-    if exit_code:
-        return _warning("volumes", f"{limit} restic fails in its sandbox: {' '.join(errors)}")
-    return _ok(
-        "volumes", "the programs for backups and moves are installed, and their sandbox works"
-    )
+    return _ok("volumes", "the programs for backups and moves work in their sandbox")
+
+
+async def _try_volume_programs() -> None:
+    """Copy a folder that only a database's user can read. Raise StepFailed with the reason."""
+    with tempfile.TemporaryDirectory(prefix="swarm-check-") as folder:
+        (data := Path(folder, "data")).mkdir(mode=0o700)
+        (data / "row").touch(mode=0o600)
+        os.chown(data, _DATABASE_USER, _DATABASE_USER)
+        sandbox = Sandbox(writable={"/.swarm": Path(folder)})
+        copy = ["rsync", *RSYNC_FLAGS, "/.swarm/data/", "/.swarm/copy/"]
+        for command in (copy, ["restic", "version"]):
+            exit_code, errors = await sandbox.run(command)
+            if exit_code:
+                raise StepFailed(f"{command[0]} fails in its sandbox: {errors[0]}")
+
+
+def check_encryption() -> Finding:
+    try:
+        try_wireguard()
+    except OSError as error:
+        limit = "This node can't join encrypted networks, which the add-on https needs"
+        return _warning("wireguard", f"{limit}, because {error}.")
+    return _ok("wireguard", "encrypted networks work")
+
+
+def check_apparmor() -> Finding:
+    try:
+        apparmor.load_profiles()
+    except OSError as error:
+        return _warning("AppArmor", f"Containers and sandboxes get no profile, because {error}.")
+    return _ok("AppArmor", "the profiles for containers and sandboxes are loaded")
+
+
+def is_selinux_enforcing(root: Path = Path("/")) -> bool:
+    try:
+        return (root / "sys/fs/selinux/enforce").read_text().strip() == "1"
+    except OSError:
+        return False
 
 
 def check_pool(config: NodeConfig) -> Finding:
@@ -377,18 +431,9 @@ def _file_systems(root: Path) -> set[str]:
 
 
 def has_link_type(kind: str) -> bool:
-    """Return True if the kernel can create network links of this type.
-
-    This needs root. A test link is created in a temporary namespace, which also works on kernels
-    without modules.
-    """
-    command = ["unshare", "--net", "ip", "link", "add", "swarm-check", "type", kind]
-    if kind == "vxlan":
-        command += ["id", "1"]
-    try:
-        return subprocess.run(command, capture_output=True, check=False).returncode == 0
-    except OSError:
-        return False
+    """Return True if the kernel can create network links of this type. This needs root."""
+    with closing(Namespace(CURRENT)) as machine, closing(Netlink(machine)) as netlink:
+        return netlink.supports_kind(kind)
 
 
 def cgroup_controllers(root: Path = Path("/sys/fs/cgroup")) -> tuple[int, set[str]]:

@@ -163,6 +163,7 @@ def check(config: NodeConfig) -> None:
     """
     from swarm.node.check import check_machine
 
+    logging.disable(logging.WARNING)  # The findings say the same.
     text, is_fit = check_machine(config)
     click.echo(text)
     sys.exit(0 if is_fit else 1)

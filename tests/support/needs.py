@@ -64,6 +64,7 @@ NEEDS = {
     "btrfs-kernel": Need(is_met=_can_mount_btrfs),
     "ipv6": Need(is_met=_has_ipv6),
     "x86-or-arm": Need(is_met=lambda: platform.machine() in ("x86_64", "aarch64")),
+    "apparmor_parser": Need("apparmor"),
     "arping": Need("iputils-arping"),
     "btrfs": Need("btrfs-progs"),
     "busybox": Need("busybox-static"),

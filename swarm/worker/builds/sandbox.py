@@ -27,6 +27,7 @@ from swarm.images.room import room_bytes
 from swarm.model.containers.oom_scores import HELPER_OOM_SCORE
 from swarm.worker.builds import step_runtime
 from swarm.worker.core.network.facts import DNS_ADDRESS
+from swarm.worker.runtime import apparmor
 from swarm.worker.runtime.driver import TaskRun
 from swarm.worker.runtime.measured import CGROUPS
 from swarm.worker.runtime.oci import bundle, cgroup
@@ -127,8 +128,10 @@ async def open_sandbox(
     try:
         binds = await finish_in_thread(_write_files, place, program, env)
         config = await asyncio.to_thread(_sandbox_config, place, script, env, netns, binds)
+        # A change of the profile clears the signal of --pdeathsig, so it must come first.
+        prefix = await asyncio.to_thread(apparmor.sandbox_prefix)
         process = await asyncio.create_subprocess_exec(
-            *_START, netns, program, place.name,
+            *prefix, *_START, netns, program, place.name,
             stdin=PIPE, stdout=PIPE, stderr=STDOUT, cwd=place, start_new_session=True,
             env={"PATH": os.environ.get("PATH", os.defpath)},
         )  # fmt: skip
@@ -145,6 +148,14 @@ def list_missing_programs(oci_program: str) -> list[str]:
     """Return the programs that a builder in a sandbox needs, and that this machine lacks."""
     needed = (*_PROGRAMS, oci_program, "setpriv", "unshare")
     return [name for name in needed if not shutil.which(name)]
+
+
+async def try_sandbox(folder: Path, program: str) -> str:
+    """Run the builder's programs in a sandbox. Return the reason if that fails, or ""."""
+    script = "".join(f"{name} --version; " for name in _PROGRAMS) + "echo done"
+    async with open_sandbox(folder, program, script, {}, "") as sandbox:
+        last_line = await sandbox.read_last_line()
+    return "" if last_line == "done" else last_line or "it ended without a message"
 
 
 def list_sandboxes(worker_folder: Path) -> list[Path]:
@@ -233,7 +244,8 @@ def _sandbox_config(
     container = api.ContainerSpec(
         command=["sh", "-ec", script],
         capability_add=["ALL"],
-        privileges=api.Privileges(seccomp_mode="unconfined"),
+        # The builder keeps the profile of the runc that starts it.
+        privileges=api.Privileges(seccomp_mode="unconfined", apparmor_mode="disabled"),
         mounts=[api.Mount(type=api.MOUNT_TYPE_TMPFS, target=target) for target in _IN_MEMORY],
     )
     # A cgroup namespace would change the steps' paths. The builder must survive a step's fork bomb.

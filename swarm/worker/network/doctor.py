@@ -55,11 +55,8 @@ class Doctor:
         faults = list(self._find_lost_links(wrong))
         # Ignore task interfaces here, because they don't exist yet while an image is downloading.
         if others := [fact for fact in wrong if not facts.is_about_link(fact)]:
-            problem = (
-                "The router differs from the cluster's state, for example in "
-                f"{min(map(repr, others))}. The node's log says why it can't be repaired."
-            )
-            faults.append(api.NetworkFault(problem=problem))
+            reason = self._router.change_fault or f"it differs in {min(map(repr, others))}"
+            faults.append(api.NetworkFault(problem=f"The router can't be repaired: {reason}."))
         if reason := self._router.firewall_fault:
             problem = f"The firewall may block published ports and the tasks' way out: {reason}."
             faults.append(api.NetworkFault(problem=problem))
@@ -84,7 +81,9 @@ class Doctor:
 
     async def _examine_paths(self, peer_ids: Iterable[str], ruleset: str) -> list[api.PathFailure]:
         topology, own = self._plan.topology, self._router.data_path
-        encrypted = {fact.address for fact in self._plan.facts if isinstance(fact, Peer)}
+        # If a peer couldn't be added, the fault is on this node and not on the way.
+        present = self._plan.facts & await self._router.read_facts()
+        encrypted = {fact.address for fact in present if isinstance(fact, Peer)}
         node_ids_by_symptom: defaultdict[api.PathSymptom.ValueType, list[str]] = defaultdict(list)
         underlay_mtus = [own.mtu]
 

@@ -123,6 +123,11 @@ class Router:
         """The reason why the machine's firewall can't be told to let our packets pass, or ""."""
         return self._kernel.firewall_fault
 
+    @property
+    def change_fault(self) -> str:
+        """The reason why the last `perform_steps` failed, or ""."""
+        return self._kernel.change_fault
+
     async def configure(self, number: int, port: int) -> None:
         """Set the node number and VXLAN port used for tunnels to other nodes.
 

@@ -33,6 +33,7 @@ from swarm.host.uninterrupted import uninterrupted
 from swarm.model.containers.oom_scores import HELPER_OOM_SCORE
 from swarm.model.limits import PIPE_CHUNK_BYTES_MAX
 from swarm.model.units import blank_unprintable
+from swarm.worker.runtime import apparmor
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 from swarm.worker.volumes.outcome import StepFailed
@@ -180,7 +181,8 @@ class Sandbox:
         self, command: Sequence[str], stdin: int, stdout: int
     ) -> tuple[Process, ProcessId | None]:
         """Return bubblewrap's process, and the first process in the sandbox if it still exists."""
-        prefix = (*_OOM_SCORE, *(() if self.is_urgent else _LOW_PRIORITY))
+        confine = await asyncio.to_thread(apparmor.sandbox_prefix)
+        prefix = (*confine, *_OOM_SCORE, *(() if self.is_urgent else _LOW_PRIORITY))
         reader, writer = os.pipe()
         with os.fdopen(reader, "rb") as info:
             with ExitStack() as passed:

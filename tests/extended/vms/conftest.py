@@ -5,14 +5,7 @@ from collections.abc import Generator
 import pytest
 
 from tests.support.images.debian import write_postgres_image
-from tests.support.vms.vagrant import Machine, eventually, run_machines
-
-USE_DOCKER = """
-! grep -q ^runtime /etc/swarm/swarmd.toml || exit 0
-systemctl enable --now docker
-echo 'runtime = "docker"' >>/etc/swarm/swarmd.toml
-systemctl restart swarmd
-"""
+from tests.support.vms.vagrant import USE_DOCKER, Machine, eventually, run_machines
 
 
 @pytest.fixture(scope="session")

@@ -27,11 +27,20 @@ from tests.support.waiting import until
 T = TypeVar("T")
 
 _CACHE = Path("/var/cache/swarm-vagrant")
-_PACKAGES = ("crun", "docker-cli", "firewalld", "nfs-kernel-server")
+_PACKAGES_BY_RELEASE = {
+    "trixie": ("crun", "docker-cli", "firewalld", "nfs-kernel-server"),
+    "sid": ("apparmor-profiles", "crun", "docker-cli"),
+}
 # This limit only catches hangs.
 _WAIT_S = 600.0
 # Each look takes CPU time from an emulated machine.
 _PAUSE_S = 4.0
+USE_DOCKER = """
+! grep -q ^runtime /etc/swarm/swarmd.toml || exit 0
+systemctl enable --now docker
+echo 'runtime = "docker"' >>/etc/swarm/swarmd.toml
+systemctl restart swarmd
+"""
 # Building a wheel takes an emulated machine minutes, so this copies the changed files.
 _UPDATE = """
 cd /opt/swarm-source
@@ -117,7 +126,7 @@ class Machine:
 
 @contextmanager
 def run_machines(
-    part: str, managers: int, workers: int, *, provision: bool = True
+    part: str, managers: int, workers: int, *, provision: bool = True, release: str = "trixie"
 ) -> Generator[list[Machine]]:
     """Yield the machines of a cluster, with the managers first. `provision` installs swarm."""
     require("root", "vagrant", "curl", "ip", "iptables", "mkfs.ext4", "rsync")
@@ -135,10 +144,12 @@ def run_machines(
         yield machines
         return
     shutil.rmtree(host.folder, ignore_errors=True)
-    subprocess.run([ROOT / "vagrant/make-box", _CACHE, *_PACKAGES], check=True)
+    boxes = _CACHE / release
+    make_box = [ROOT / "vagrant/make-box", boxes, *_PACKAGES_BY_RELEASE[release]]
+    subprocess.run(make_box, env=os.environ | {"RELEASE": release}, check=True)
     with _run_libvirt(host.folder) as pid:
-        _write_access(host.folder, pid, f"MANAGERS={managers} WORKERS={workers}")
-        host.run("vagrant", "box", "add", "--name", "swarm", str(_CACHE / "swarm.box"))
+        _write_access(host.folder, boxes, pid, f"MANAGERS={managers} WORKERS={workers}")
+        host.run("vagrant", "box", "add", "--name", "swarm", str(boxes / "swarm.box"))
         host.run(*up)
         yield machines
 
@@ -167,17 +178,17 @@ def _run_libvirt(folder: Path) -> Generator[int]:
             shutil.rmtree(folder)
 
 
-def _write_access(folder: Path, pid: int, variables: str) -> None:
+def _write_access(folder: Path, boxes: Path, pid: int, variables: str) -> None:
     """Write the script `enter`, which runs a command in the namespaces, and the settings of ssh."""
     (folder / "enter").write_text(f"""#!/bin/sh
-export {variables} BOX=swarm MEMORY=1536 DRIVER={"kvm" if _can_boot_with_kvm() else "qemu"}
+export {variables} BOX=swarm MEMORY=1536 DRIVER={"kvm" if _can_boot_with_kvm(boxes) else "qemu"}
 export VAGRANT_HOME={folder}/home VAGRANT_DOTFILE_PATH={folder}/machines
 export VAGRANT_DEFAULT_PROVIDER=libvirt VAGRANT_CHECKPOINT_DISABLE=1
 exec nsenter --target {pid} --net --mount --pid env -C {shlex.quote(str(ROOT))}/vagrant "$@"
 """)
     (folder / "enter").chmod(0o700)
     (folder / "ssh_config").write_text(f"""User vagrant
-IdentityFile {_CACHE}/swarm-box/key
+IdentityFile {boxes}/swarm-box/key
 StrictHostKeyChecking no
 UserKnownHostsFile /dev/null
 LogLevel ERROR
@@ -191,9 +202,9 @@ ControlPath /run/ssh-%h
 """)
 
 
-def _can_boot_with_kvm() -> bool:
+def _can_boot_with_kvm(boxes: Path) -> bool:
     """Return True if the box's kernel gets as far as looking for its disk."""
     qemu = "timeout 20 qemu-system-x86_64 -accel kvm -cpu host -m 512 -nographic -nic none"
-    kernel = ("-kernel", _CACHE / "swarm-box/root/vmlinuz", "-append", "console=ttyS0 panic=-1")
+    kernel = ("-kernel", boxes / "swarm-box/root/vmlinuz", "-append", "console=ttyS0 panic=-1")
     done = subprocess.run([*qemu.split(), "-no-reboot", *kernel], input=b"", capture_output=True)
     return b"Unable to mount root" in done.stdout

@@ -14,6 +14,7 @@ import pytest
 from swarm.node import check
 from swarm.node.check import Severity
 from swarm.node.config import NodeConfig
+from tests.support.needs import TRANSFERS, find_program, needs
 from tests.support.waiting import WAIT_S
 
 GIB = 1 << 30
@@ -110,6 +111,53 @@ def test_missing_programs_for_builds_are_named(
     finding = check.check_build_programs("runc")
     assert finding.severity is Severity.WARNING
     assert "it lacks dockerd, containerd, setpriv, unshare. " in finding.text
+
+
+def wrap_program(folder: Path, monkeypatch: pytest.MonkeyPatch, name: str, script: str) -> None:
+    """Put a shell script in front of a real program, which the script can run as $real."""
+    (folder / name).write_text(f"#!/bin/bash\nreal={find_program(name)}\n{script}\n")
+    (folder / name).chmod(0o755)
+    monkeypatch.setenv("PATH", f"{folder}:{os.environ['PATH']}")
+
+
+@needs(*TRANSFERS)
+def test_sandbox_without_capabilities_is_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert check.check_volume_programs().severity is Severity.OK
+    wrap_program(tmp_path, monkeypatch, "bwrap", 'exec $real "${@/#--cap-add/--cap-drop}"')
+    finding = check.check_volume_programs()
+    assert finding.severity is Severity.WARNING
+    assert "Permission denied" in finding.text
+
+
+@needs("root", "ip", "wg", "wireguard-go")
+def test_wg_that_cant_set_a_key_is_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert check.check_encryption().severity is Severity.OK
+    refuse = '[ $1 != set ] || { echo "fopen: Permission denied" >&2; exit 1; }; exec $real "$@"'
+    wrap_program(tmp_path, monkeypatch, "wg", refuse)
+    finding = check.check_encryption()
+    assert finding.severity is Severity.WARNING
+    assert "fopen: Permission denied" in finding.text
+
+
+@needs("root", "runc", "dockerd", "unshare")
+def test_builder_whose_sandbox_fails_is_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert check.check_build_programs("runc").severity is Severity.OK
+    wrap_program(tmp_path, monkeypatch, "unshare", "echo Operation not permitted >&2; exit 1")
+    assert check.check_build_programs("runc").text.endswith("fails: Operation not permitted")
+
+
+def test_only_enforcing_selinux_counts(tmp_path: Path) -> None:
+    assert not check.is_selinux_enforcing(tmp_path)
+    (enforce := tmp_path / "sys/fs/selinux/enforce").parent.mkdir(parents=True)
+    for text, is_enforcing in (("0", False), ("1", True)):
+        enforce.write_text(text)
+        assert check.is_selinux_enforcing(tmp_path) is is_enforcing
 
 
 def test_suitable_machine_passes(tmp_path: Path) -> None:

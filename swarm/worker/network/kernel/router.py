@@ -67,6 +67,8 @@ class KernelRouter:
         self._legacy_check_at = 0.0
         # The reason why our rules can't be added to the machine's firewall, or "".
         self.firewall_fault = ""
+        # The reason why the last change of the router failed, or "".
+        self.change_fault = ""
         watch.mark_thread_as_ours()
         with ExitStack() as stack:
             machine = stack.enter_context(closing(Namespace(CURRENT)))
@@ -170,6 +172,7 @@ class KernelRouter:
             except OSError as error:
                 fact = (step.added or step.removed)[0]
                 failures.append(f"can't change {fact}: {error.strerror or error}")
+        self.change_fault = failures[0] if failures else ""
         if failures:
             raise OSError(failures[0])
 

@@ -6,9 +6,12 @@ The kernel's implementation is used if available, with wireguard-go as the fallb
 from __future__ import annotations
 
 import logging
+import os
 import shutil
+import socket
 from base64 import b64decode, b64encode
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -17,6 +20,7 @@ from swarm.model.networks.networks import join_host_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import WIREGUARD, Peer
 from swarm.worker.network.kernel.names import RouterNames
+from swarm.worker.network.kernel.namespace import CURRENT, Namespace, remove_namespace
 from swarm.worker.network.kernel.netlink import Netlink
 from swarm.worker.network.kernel.programs import run_program
 
@@ -27,6 +31,7 @@ _SUBNET = f"{facts.wireguard_address(0)}/{_PREFIX_LENGTH}"
 # With keepalives enabled, a recreated device starts a new handshake immediately. Otherwise peers
 # would keep using stale sessions for 15 s. WireGuard's manual recommends this interval.
 _KEEPALIVE_S = 25
+_MTU_MIN = 1280
 _CONTROL_SOCKETS = Path("/run/wireguard")
 
 
@@ -60,7 +65,9 @@ class WireGuard:
         if not self._router.find_index(WIREGUARD):
             self._create_device()
         if self._run_wg("show", "listen-port").strip() != str(port):
-            self._run_wg("set", "private-key", str(self._names.key_file), "listen-port", str(port))
+            # Ubuntu's AppArmor profile lets wg open no file outside /etc/wireguard.
+            key = self._names.key_file.read_text()
+            self._run_wg("set", "private-key", "/dev/stdin", "listen-port", str(port), stdin=key)
         address = facts.wireguard_address(node_number)
         self._router.add_address(WIREGUARD, f"{address}/{_PREFIX_LENGTH}")
         self._router.set_device(WIREGUARD, mtu=mtu, state="up")
@@ -109,7 +116,26 @@ class WireGuard:
         self._run_wg("show", "listen-port")
         self._host.set_device(name, net_ns_fd=router, ifname=WIREGUARD)
 
-    def _run_wg(self, verb: str, *arguments: str) -> str:
+    def _run_wg(self, verb: str, *arguments: str, stdin: str = "") -> str:
         name = WIREGUARD if self._in_kernel else self._names.wireguard_go
         with self._router.namespace.entered():
-            return run_program("wg", verb, name, *arguments)
+            return run_program("wg", verb, name, *arguments, stdin=stdin)
+
+
+def try_wireguard() -> None:
+    """Set up a device in a temporary namespace, as a router does. Raise OSError with the reason."""
+    names = RouterNames("", f"c{os.getpid()}")
+    with ExitStack() as stack:
+        stack.callback(remove_namespace, names.namespace)
+        host, router = (
+            stack.enter_context(closing(Netlink(stack.enter_context(closing(namespace)))))
+            for namespace in (Namespace(CURRENT), Namespace.ensure(names.namespace))
+        )
+        wireguard = WireGuard(host, router, names)
+        stack.callback(wireguard.remove)
+        if not wireguard.ensure_key():
+            raise OSError("it lacks wireguard-tools, or its kernel has no WireGuard")
+        with socket.socket(type=socket.SOCK_DGRAM) as free:
+            free.bind(("", 0))
+            _, port = free.getsockname()
+        wireguard.ensure_device(node_number=1, port=port, mtu=_MTU_MIN)

@@ -15,6 +15,7 @@ from typing import Any
 from swarm import api
 from swarm.model.networks.networks import HOST_GATEWAY
 from swarm.model.volumes import clean_path
+from swarm.worker.runtime import apparmor
 from swarm.worker.runtime.builtin_images.demo import is_static
 from swarm.worker.runtime.driver import LOOPBACK, RuntimeRefused, TaskRun
 from swarm.worker.runtime.measured import is_unified
@@ -163,7 +164,7 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
 def describe_host(
     rootfs: str, group: str, netns: str, hostname: str, binds: Sequence[BindMount]
 ) -> HostSetup:
-    """Return a container's HostSetup, with the features of this machine."""
+    """Return a container's HostSetup, with the features of this machine. This call blocks."""
     return HostSetup(
         rootfs=rootfs,
         cgroup=group,
@@ -177,6 +178,7 @@ def describe_host(
         recursive_sources=_list_recursive_sources(binds),
         masked_paths=_list_thermal_counters(),
         all_groups=Path("/proc/self/gid_map").read_text().split() == ["0", "0", str(2**32 - 1)],
+        default_apparmor_profile=apparmor.CONTAINER_PROFILE if apparmor.ensure_profiles() else "",
     )
 
 

@@ -91,6 +91,8 @@ class HostSetup:
     devices: DeviceEdits = field(default_factory=DeviceEdits)
     # If this is True, a hook checks that /dev isn't a link. That takes a few milliseconds.
     dev_may_be_link: bool = True
+    # The AppArmor profile of a container that names none. It is "" on a machine without AppArmor.
+    default_apparmor_profile: str = ""
 
 
 def runtime_config(
@@ -106,9 +108,13 @@ def runtime_config(
     if host.dev_may_be_link:
         hooks["createContainer"] = [_check_dev(host.rootfs), *hooks.get("createContainer", ())]
     image = {**image, "Env": [*(image.get("Env") or ()), *devices.env]}
+    process = _process_config(run, image, user, capabilities)
+    # crun fails on an empty name if the machine has no AppArmor.
+    if profile := _choose_apparmor_profile(container, host.default_apparmor_profile):
+        process["apparmorProfile"] = profile
     return {
         "ociVersion": "1.0.2",
-        "process": _process_config(run, image, user, capabilities),
+        "process": process,
         "root": {"path": host.rootfs, "readonly": run.container.read_only},
         "hostname": host.hostname,
         "mounts": _mounts_config(run, host) + devices.mounts,
@@ -172,12 +178,11 @@ def container_env(run: TaskRun, image: Mapping[str, Any], hostname: str, home: s
 def _process_config(
     run: TaskRun, image: Mapping[str, Any], user: ContainerUser, capabilities: list[str]
 ) -> dict[str, Any]:
-    hostname, apparmor_profile = run.hostname, run.container.privileges.apparmor_profile
     return {
         **user_config(user, capabilities),
         "terminal": run.container.tty,
         "args": command_line(run, image),
-        "env": container_env(run, image, hostname, user.home),
+        "env": container_env(run, image, run.hostname, user.home),
         "cwd": run.container.dir or image.get("WorkingDir") or "/",
         "rlimits": [
             {
@@ -189,9 +194,16 @@ def _process_config(
         ],
         "oomScoreAdj": oom_score_of(run),
         "noNewPrivileges": run.container.privileges.no_new_privileges,
-        # crun fails on an empty name if the machine has no AppArmor.
-        **({"apparmorProfile": apparmor_profile} if apparmor_profile else {}),
     }
+
+
+def _choose_apparmor_profile(container: api.ContainerSpec, default: str) -> str:
+    """Return the name of a container's profile, or "" for none. Docker has the same rules."""
+    if named := container.privileges.apparmor_profile:
+        # Compose files name Docker's profile, which a machine without Docker lacks.
+        return default if named == "docker-default" else named
+    is_unconfined = container.privileged or container.privileges.apparmor_mode == "disabled"
+    return "" if is_unconfined else default
 
 
 def user_config(user: ContainerUser, capabilities: list[str]) -> dict[str, Any]:

@@ -305,3 +305,24 @@ def test_resolv_conf_uses_upstreams_of_systemd_resolved(tmp_path: Path):
         resolv_conf(api.DnsConfig(nameservers=("1.1.1.1",)), asked)
         == "search a.example\nnameserver 1.1.1.1\n"
     )
+
+
+@pytest.mark.parametrize(
+    ("container", "default", "profile"),
+    [
+        ({}, "ours", "ours"),
+        ({}, "", None),
+        ({"privileged": True}, "ours", None),
+        ({"privileges": {"apparmor_mode": "default"}}, "ours", "ours"),
+        ({"privileges": {"apparmor_mode": "disabled"}}, "ours", None),
+        ({"privileges": {"apparmor_profile": "strict"}, "privileged": True}, "ours", "strict"),
+        ({"privileges": {"apparmor_profile": "docker-default"}}, "ours", "ours"),
+        ({"privileges": {"apparmor_profile": "docker-default"}}, "", None),
+    ],
+)
+def test_apparmor_profile_by_dockers_rules(
+    container: dict[str, Any], default: str, profile: str | None
+):
+    place = HostSetup("/r", "/swarm-x", "", "host", [], default_apparmor_profile=default)
+    made = runtime_config(run(**container), {"Cmd": ["serve"]}, ROOT, place)
+    assert made["process"].get("apparmorProfile") == profile
