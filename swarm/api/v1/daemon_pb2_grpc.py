@@ -5,7 +5,7 @@ import warnings
 
 from swarm.api.v1 import daemon_pb2 as swarm_dot_api_dot_v1_dot_daemon__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 

@@ -7,7 +7,7 @@ from swarm.api.v1 import attach_pb2 as swarm_dot_api_dot_v1_dot_attach__pb2
 from swarm.api.v1 import logs_pb2 as swarm_dot_api_dot_v1_dot_logs__pb2
 from swarm.api.v1 import managers_pb2 as swarm_dot_api_dot_v1_dot_managers__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
