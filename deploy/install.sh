@@ -219,6 +219,11 @@ END
     done
 }
 
+# This is so on RHEL, and on Debian after version 13.
+sudo_skips_local_programs() {
+    grep -hs '^Defaults.*secure_path' "$root/etc/sudoers" "$root"/etc/sudoers.d/* | tail -n 1 | grep -qv /usr/local/bin
+}
+
 write_files() {
     folder /etc/swarm 755
     folder /var/lib/swarm 700
@@ -233,6 +238,11 @@ write_files() {
     [ -z "$build" ] || write_launchers
     link "$programs/swarmd" /usr/local/bin/swarmd
     link "$programs/swarmctl" /usr/local/bin/swarmctl
+    if sudo_skips_local_programs; then
+        for name in swarmd swarmctl swarm-uninstall; do
+            [ -e "$root/usr/bin/$name" ] || link "../local/bin/$name" "/usr/bin/$name"
+        done
+    fi
     for unit in swarmd.service swarm-ui.service; do
         put_text "/usr/local/lib/systemd/system/$unit" "$(sed "s|/opt/swarm/bin/|$programs/|" "$here/systemd/$unit")"
     done

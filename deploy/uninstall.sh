@@ -82,6 +82,9 @@ if [ -z "$root" ] && [ -x /usr/local/bin/swarmctl ]; then
     remove_cgroup
 fi
 
+for name in swarmd swarmctl swarm-uninstall; do
+    [ "$(readlink "$root/usr/bin/$name")" != "../local/bin/$name" ] || rm "$root/usr/bin/$name"
+done
 rm -f "$root/usr/local/bin/swarmd" "$root/usr/local/bin/swarmctl" "$root/usr/local/bin/swarm-uninstall" \
     "$root/usr/local/lib/systemd/system/swarmd.service" \
     "$root/usr/local/lib/systemd/system/swarm-ui.service" \

@@ -85,6 +85,17 @@ def test_install_verify_and_uninstall_in_a_scratch_root(tmp_path: Path) -> None:
 
 
 @needs("systemd-sysusers")
+@pytest.mark.parametrize(("path", "is_linked"), [("/usr/bin", True), ("/usr/local/bin", False)])
+def test_sudo_finds_the_programs(tmp_path: Path, path: str, is_linked: bool) -> None:
+    (tmp_path / "etc").mkdir()
+    (tmp_path / "etc/sudoers").write_text(f'Defaults\tsecure_path="/usr/sbin:{path}"\n')
+    run(ROOT / "deploy/install.sh", "--root", tmp_path, "--venv", VENV)
+    assert (tmp_path / "usr/bin/swarmctl").exists() is is_linked
+    run(ROOT / "deploy/uninstall.sh", "--root", tmp_path)
+    assert not list(tmp_path.glob("usr/bin/*"))
+
+
+@needs("systemd-sysusers")
 def test_install_rewrites_and_reports_a_changed_unit(tmp_path: Path) -> None:
     """A changed unit file must be reported, so that the installer restarts swarmd."""
     install = (ROOT / "deploy/install.sh", "--root", tmp_path, "--venv", VENV)
