@@ -8,8 +8,13 @@ from swarm import api
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
-from swarm.manager.core.store.image_names import find_by_name, is_own, without_address
-from swarm.manager.core.store.kinds import KIND_BY_TYPE, by_image
+from swarm.manager.core.store.image_names import (
+    find_by_name,
+    find_revisions,
+    is_own,
+    without_address,
+)
+from swarm.manager.core.store.kinds import KIND_BY_TYPE
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
 from swarm.manager.core.store.tables import revisions_in_use
 from swarm.model.calls.rejections import IMAGE_CONFLICT
@@ -261,11 +266,12 @@ def is_needed(view: View, key: str) -> bool:
 def revisions_needing(view: View, key: str) -> Iterator[api.ServiceRevision]:
     """Yield the revisions with this `image_key` that a service runs or could roll back to.
 
-    A revision without a digest needs the cluster's image that has its name.
+    A revision without a digest needs the cluster's image that has its name, with or without the
+    registry's address.
     """
     image = view.image(key)
     for known_as in (key, *(image.names if image is not None else ())):
-        for row in view.find(api.ServiceRevision, by_image, known_as):
+        for row in find_revisions(view, known_as):
             service = view.service(row.service_id)
             in_use = revisions_in_use(api.TABLE_IMAGE, service) if service is not None else ()
             if row.revision in in_use or view.releases_with(row.service_id, row.revision):

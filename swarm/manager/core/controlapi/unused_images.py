@@ -4,8 +4,9 @@ See docs/design/images.md.
 """
 
 import re
-from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from typing import NamedTuple
 
 from swarm import api
 from swarm.manager.core.controlapi import images
@@ -29,6 +30,25 @@ _VERSION = re.compile(r"[0-9a-f]{7,}|[0-9]+")
 _NAMED_REMOVALS_MAX = 5
 
 
+class _Rule(NamedTuple):
+    """Says which names count as versions of one thing, and how many of them stay."""
+
+    kept: int
+    # This maps an image, a repository and a tag to a series, and to the version in that series.
+    place: Callable[[api.Image, str, str], tuple[tuple[str, ...], str]]
+
+
+# A node tries the later rules only if a new image doesn't fit, and the earlier ones find nothing.
+_RULES = (
+    # "app:41" and "app:42" are versions, but "app:web" and "app:stable" aren't.
+    _Rule(TAGS_KEPT, lambda image, name, tag: ((name, _VERSION.sub("#", tag)), image.id)),
+    # Tags may also be named after branches.
+    _Rule(TAGS_KEPT, lambda image, name, _: ((name,), image.id)),
+    # "shop-41" and "shop-42" must be one user's, so that a deployer can't outdate others' images.
+    _Rule(NAMES_KEPT, lambda image, name, _: ((image.user_id, _VERSION.sub("#", name)), name)),
+)
+
+
 def release(
     view: View, node_id: str, keys: Iterable[str], now_ns: int, *, is_urgent: bool = False
 ) -> tuple[api.Transaction, api.ReleaseImagesResponse]:
@@ -42,8 +62,8 @@ def release(
     answer.unneeded.extend(key for key in image_by_key if not images.is_needed(view, key))
     unneeded = list(filter(None, map(image_by_key.get, answer.unneeded)))
     kept_ids = {image.id for image in unneeded if node_id in image.keeper_node_ids}
-    outdated = _list_outdated(list(filter(None, image_by_key.values())), now_ns, is_urgent)
-    outdated_ids = [image.id for image in outdated if image.id in kept_ids][:_NAMED_REMOVALS_MAX]
+    held = list(filter(None, image_by_key.values()))
+    outdated_ids = _choose_outdated(held, kept_ids, now_ns, is_urgent)
     for image in unneeded:
         if image.id in kept_ids:
             # A deployment sends its files, and may then build for a long time.
@@ -59,28 +79,36 @@ def release(
     return transaction, answer
 
 
-def _list_outdated(held: Sequence[api.Image], now_ns: int, is_urgent: bool) -> list[api.Image]:
-    """Return the named images that newer ones have replaced, in the order in which they may go.
+def _choose_outdated(
+    held: Sequence[api.Image], unneeded_ids: Collection[str], now_ns: int, is_urgent: bool
+) -> list[str]:
+    """Return the ids of a few unneeded images that newer ones have replaced, oldest first."""
+    for rule in _RULES if is_urgent else _RULES[:1]:
+        found = [
+            image.id
+            for image in _find_replaced(held, rule)
+            if image.id in unneeded_ids and not _may_have_new_tag(image, now_ns)
+        ]
+        if found:
+            return found[::-1][:_NAMED_REMOVALS_MAX]
+    return []
 
-    If a new image doesn't fit, one user's names such as "shop-41" and "shop-42" count as versions
-    too. So a deployer's flood can't outdate the images of others.
-    """
-    old_tags: list[api.Image] = []
-    old_names: list[api.Image] = []
-    newer_by_repository, newer_by_series = Counter[str](), Counter[tuple[str, str]]()
+
+def _find_replaced(held: Sequence[api.Image], rule: _Rule) -> Iterator[api.Image]:
+    """Yield the images that have enough newer versions under all their names, newest first."""
+    newer_by_series = defaultdict[tuple[str, ...], set[str]](set)
     for image in sorted(held, key=lambda one: -one.meta.created_at_ns):
-        repositories = {name.rpartition(":")[0] for name in _list_user_names(image)}
-        series = {(image.user_id, _VERSION.sub("#", one)) for one in repositories}
-        # A late change may be a new tag, which a user has given for a deployment.
-        changed_ns, created_ns = image.meta.updated_at_ns, image.meta.created_at_ns
-        if repositories and changed_ns <= max(created_ns + NS_PER_HOUR, now_ns - NS_PER_HOUR):
-            if all(newer_by_repository[one] >= TAGS_KEPT for one in repositories):
-                old_tags.append(image)
-            elif is_urgent and all(newer_by_series[one] >= NAMES_KEPT for one in series):
-                old_names.append(image)
-        newer_by_repository.update(repositories)
-        newer_by_series.update(series)
-    return [*reversed(old_tags), *reversed(old_names)]
+        places = [rule.place(image, *name.rsplit(":", 1)) for name in _list_user_names(image)]
+        if places and all(len(newer_by_series[series]) >= rule.kept for series, _ in places):
+            yield image
+        for series, version in places:
+            newer_by_series[series].add(version)
+
+
+def _may_have_new_tag(image: api.Image, now_ns: int) -> bool:
+    """Return True if an old image has just changed. A user may have tagged it for a deployment."""
+    since_ns = max(image.meta.created_at_ns + NS_PER_HOUR, now_ns - NS_PER_HOUR)
+    return image.meta.updated_at_ns > since_ns
 
 
 def describe_item(view: View, item: api.DiskItem) -> None:

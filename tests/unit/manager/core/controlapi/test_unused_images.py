@@ -8,6 +8,7 @@ from swarm import api
 from swarm.manager.core.controlapi import images
 from swarm.manager.core.controlapi.unused_images import NEW_IMAGE_NS, describe_item, release
 from swarm.manager.core.store import Store
+from swarm.manager.core.store.image_names import addresses
 from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.store import create_rows
 
@@ -82,9 +83,30 @@ def test_three_newest_tags_stay(store: Store) -> None:
     assert list_removed(store, is_urgent=True) == ["web:1"]
 
 
+def test_tags_without_a_version_go_last(store: Store) -> None:
+    add_images(store, "app:web", "app:worker", "app:api", "app:cron")
+    assert list_removed(store) == []
+    assert list_removed(store, is_urgent=True) == ["app:web"]
+    add_images(store, "app:v1.9", "app:v1.10", "app:v2.0", "app:v2.1")
+    assert list_removed(store, is_urgent=True) == ["app:v1.9"]
+
+
+def test_tags_of_one_numbered_name_count_once(store: Store) -> None:
+    add_images(store, "shop-1:1", *(f"shop-{name}:{tag}" for name in (2, 3) for tag in range(3)))
+    assert list_removed(store, is_urgent=True) == []
+
+
+def test_name_with_the_registrys_address_is_needed(store: Store) -> None:
+    member = api.Member(id="1", raft_id=1, node_id="keeper", join_address="10.0.0.1:2377")
+    create_image(store, names=["web:1"])
+    create_rows(store, api.Cluster(id="c"), member)
+    create_service(store, f"{addresses(store)[0]}/web:1")
+    assert outcome(store, "keeper") == "needed"
+
+
 def test_old_image_with_a_new_tag_stays(store: Store) -> None:
     add_images(store, "web:1", "web:2", "web:3", "web:4")
-    tagging = images.tag(store, "web:1", "web:stable", "me")
+    tagging = images.tag(store, "web:1", "web:5", "me")
     payload = api.LogPayload(proposed_at_ns=10_000 * 10**9, transactions=[tagging])
     store.apply(store.applied_index + 1, 1, payload)
     assert list_removed(store, now_s=13_000) == []
