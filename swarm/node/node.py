@@ -416,12 +416,22 @@ class Node:
 
     async def _wait_for_own_hardware(self) -> None:
         """Start the node if its network card was only late, as one on USB can be."""
-        while self.identity.machine.is_foreign:
+        machine = self.identity.machine
+        while machine.is_foreign:
             await asyncio.sleep(_MAINTENANCE_S)
             async with self._changing:
-                self.identity.machine.compare_hardware()
-                if not self.identity.machine.is_foreign:
-                    await self._start_saved_role()
+                machine.compare_hardware()
+                if not machine.is_foreign:
+                    await self._start_or_keep_waiting()
+
+    async def _start_or_keep_waiting(self) -> None:
+        try:
+            await self._start_saved_role()
+        except errors.EXPECTED_ERRORS as error:
+            # A card that has just appeared has no address yet.
+            log.warning("%s Trying again.", error)
+            await self._lifecycle.stop()
+            self.identity.machine.is_foreign = True
 
     async def _step_aside(self) -> None:
         """Stop the manager and all tasks, because another machine has resumed this node."""

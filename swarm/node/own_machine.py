@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarm.host.disk import write_durably
-from swarm.model.nodes.clones import Hardware, is_same_machine
+from swarm.model.nodes.clones import Hardware, is_same_machine, merge_hardware
 from swarm.node.config import NodeConfig
 from swarm.node.errors import DISK_ERRORS, StateError
 
@@ -49,11 +49,12 @@ class OwnMachine:
             ) from None
 
     def compare_hardware(self) -> None:
-        """Set `is_foreign`. On the same machine, record the cards that were added or removed."""
+        """Set `is_foreign`. On the same machine, record the cards that were added."""
         found = read_hardware(self._config)
         self.is_foreign = self._is_displaced or not is_same_machine(self._hardware, found)
-        if not self.is_foreign and found != self._hardware:
-            self._hardware = found
+        merged = merge_hardware(self._hardware, found)
+        if not self.is_foreign and merged != self._hardware:
+            self._hardware = merged
             self._try_to_save()
 
     def adopt_hardware(self) -> None:

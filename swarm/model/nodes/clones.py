@@ -22,6 +22,12 @@ def is_same_machine(before: Hardware, now: Hardware) -> bool:
     return not before.card_addresses or bool({*before.card_addresses} & {*now.card_addresses})
 
 
+def merge_hardware(before: Hardware, now: Hardware) -> Hardware:
+    """Return all marks of one machine. A card that is missing now may only be late."""
+    cards = sorted({*before.card_addresses, *now.card_addresses})
+    return Hardware(now.firmware_id or before.firmware_id, tuple(cards))
+
+
 def is_displaced(resumed_at_ns: int, node: api.Node | None) -> bool:
     """Return True if a user has resumed the node on another machine after `resumed_at_ns`."""
     return node is not None and resumed_at_ns < node.description.resumed_at_ns

@@ -1,5 +1,6 @@
 """A state folder recognises its machine, and a clone starts nothing."""
 
+import asyncio
 from dataclasses import replace
 from pathlib import Path
 
@@ -8,7 +9,7 @@ import pytest
 from swarm import api
 from swarm.model.nodes.clones import Hardware, is_same_machine
 from swarm.node.config import NodeConfig
-from swarm.node.errors import NodeError
+from swarm.node.errors import AddressError, NodeError
 from swarm.node.node import Node
 from swarm.node.own_machine import OwnMachine
 from swarm.node.state import StoredState
@@ -52,6 +53,33 @@ def test_machine_is_foreign_until_it_is_adopted(clone: NodeConfig) -> None:
     assert boot(clone).resumed_at_ns
     boot(clone).mark_displaced()
     assert boot(clone).is_foreign
+
+
+def test_card_that_was_late_once_still_counts(clone: NodeConfig, monkeypatch) -> None:
+    boots = [Hardware("u", ("original", "wifi")), Hardware("", ("wifi",))]
+    boots += [Hardware("v", ("wifi",)), Hardware("u", ("original",))]
+    monkeypatch.setattr("swarm.node.own_machine.read_hardware", lambda _: boots.pop(0))
+    assert [boot(clone).is_foreign for _ in range(4)] == [False, False, True, False]
+
+
+async def test_node_starts_when_a_late_card_has_an_address(clone: NodeConfig, monkeypatch) -> None:
+    Node(clone).identity.folder.save(StoredState("c1", "n1"))
+    node, started, failures = Node(clone), asyncio.Event(), [AddressError("eth0 has no address.")]
+
+    async def start() -> None:
+        if failures:
+            raise failures.pop()
+        started.set()
+
+    monkeypatch.setattr("swarm.node.node._MAINTENANCE_S", 0)
+    monkeypatch.setattr(node, "_start_saved_role", start)
+    await node.start()
+    monkeypatch.setattr(
+        "swarm.node.own_machine.read_hardware", lambda _: Hardware("", ("original",))
+    )
+    await asyncio.wait_for(started.wait(), 10)
+    assert not node.identity.machine.is_foreign
+    await node.stop()
 
 
 async def test_cloned_manager_refuses_each_way_to_start(clone: NodeConfig) -> None:
