@@ -83,6 +83,11 @@ def test_three_newest_tags_stay(store: Store) -> None:
     assert list_removed(store, is_urgent=True) == ["web:1"]
 
 
+def test_repositories_behind_one_port_stay_apart(store: Store) -> None:
+    add_images(store, "hub:5000/db:1", *(f"hub:5000/web:{number}" for number in range(4)))
+    assert list_removed(store) == ["hub:5000/web:0"]
+
+
 def test_tags_without_a_version_go_last(store: Store) -> None:
     add_images(store, "app:web", "app:worker", "app:api", "app:cron")
     assert list_removed(store) == []
