@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.model.nodes.clones import Hardware, is_same_machine
+from swarm.model.nodes.clones import Hardware, is_displaced, is_same_machine
 from swarm.node.config import NodeConfig
 from swarm.node.errors import AddressError, NodeError
 from swarm.node.node import Node
@@ -53,6 +53,15 @@ def test_machine_is_foreign_until_it_is_adopted(clone: NodeConfig) -> None:
     assert boot(clone).resumed_at_ns
     boot(clone).mark_displaced()
     assert boot(clone).is_foreign
+
+
+def test_latest_resume_wins_even_with_a_slow_clock(clone: NodeConfig, monkeypatch) -> None:
+    (former := boot(clone)).adopt_hardware()
+    monkeypatch.setattr("swarm.node.own_machine.time.time_ns", lambda: 0)
+    (latest := boot(clone)).adopt_hardware()
+    node = api.Node(description={"resumed_at_ns": latest.resumed_at_ns})
+    assert is_displaced(former.resumed_at_ns, node)
+    assert not is_displaced(latest.resumed_at_ns, node)
 
 
 def test_card_that_was_late_once_still_counts(clone: NodeConfig, monkeypatch) -> None:

@@ -48,6 +48,12 @@ def test_only_the_owner_reads_the_image(cluster: StacksWithUsers) -> None:
             cluster.call(cluster.deployer, method, request)
 
 
+def test_other_images_and_own_files_stay_readable(cluster: StacksWithUsers) -> None:
+    register(cluster, ROOT, api.Image(id=OTHER, names=["bank/web:1"]))
+    request = api.SaveImageRequest(references=["bank/web:1", "swarm/files:shop-1a"])
+    cluster.call(cluster.deployer, "SaveImage", request)
+
+
 def test_other_stack_neither_runs_nor_mounts_it(cluster: StacksWithUsers) -> None:
     specs = [mounting("shop_web", one) for one in (f"swarm/files:shop-1a@{ID}", f"{NAME}@{OTHER}")]
     for image in (f"shop/web@{ID}", NAME, "docker.io/swarm/files:bank-2b"):
