@@ -6,7 +6,7 @@ See docs/design/images.md.
 import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from swarm import api
 from swarm.manager.core.controlapi import images
@@ -30,7 +30,8 @@ _VERSION = re.compile(r"[0-9a-f]{7,}|[0-9]+")
 _NAMED_REMOVALS_MAX = 5
 
 
-class _Rule(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class _Rule:
     """Says which names count as versions of one thing, and how many of them stay."""
 
     kept: int
