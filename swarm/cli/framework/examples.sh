@@ -217,12 +217,13 @@ OLDEST=$(swarmctl volume generation ls --quiet books | head -1)
 swarmctl volume generation rm --force "$OLDEST"
 # Move the volumes of a stack or service to another node, with their tasks
 swarmctl volume move books
-swarmctl volume move --detach books
-# Cancel a backup, a restore or a move that runs
-swarmctl volume cancel books
 swarmctl backup create books
 # Delete the backups from before the restore, without asking
 swarmctl backup prune --force books
+swarmctl service update --label-add swarm.snapshot.before="sleep 3000" books
+swarmctl backup create --detach books
+# Cancel a backup, a restore or a move that runs
+swarmctl volume cancel books
 # Forget a target. The backups in it stay
 swarmctl backup target rm spare
 swarmctl service rm books
