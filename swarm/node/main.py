@@ -43,9 +43,9 @@ _EXIT_USAGE = 125
 GRPC_SETTINGS = {
     # Hide gRPC's internal log messages, except for errors that explain a crash.
     "GRPC_VERBOSITY": "ERROR",
-    # Disable gRPC's event engine, which wakes two extra threads for every message received and one
-    # for every message sent. See docs/design/raft.md.
-    "GRPC_EXPERIMENTS": "-event_engine_client,-event_engine_listener",
+    # Keep outgoing connections off gRPC's event engine, which wakes two extra threads for every
+    # message received and one for every message sent. See docs/design/raft.md.
+    "GRPC_EXPERIMENTS": "-event_engine_client",
 }
 """Default environment variables for gRPC, which reads them when it is imported."""
 
