@@ -97,6 +97,8 @@ def node(session: Session, reference: str) -> None:
     lines += [f"  {problem.text}" for problem in answer.problems]
     if answer.note:
         lines.append(f"  {answer.note}")
+    if found.status.state == api.NODE_STATE_DOWN:
+        lines.append("  If its machine is on, run `swarmctl info` and `swarmd check` there.")
     conditions = conditions_of(found)
     if answer.node.refusal not in ("", *(condition.message for condition in conditions)):
         lines.append(f"  gets no new tasks, because it {answer.node.refusal}")

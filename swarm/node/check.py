@@ -21,12 +21,14 @@ from functools import partial
 from pathlib import Path
 
 from swarm.host.sockets.unix_path import is_listening
+from swarm.model.calls.rejections import FOREIGN_MACHINE
 from swarm.model.networks.networks import agent_port
 from swarm.model.nodes.runtimes import AUTOMATIC_DRIVERS
 from swarm.node.addresses import resolve_addresses
 from swarm.node.config import NodeConfig
-from swarm.node.errors import AddressError, ListenError, StateFormatError
+from swarm.node.errors import AddressError, ListenError, StateError, StateFormatError
 from swarm.node.listeners import check_ports_free, listen_on
+from swarm.node.own_machine import OwnMachine, read_hardware
 from swarm.node.runc_escapes import warn_of_escapes
 from swarm.node.state import StateFolder
 from swarm.node.state_format import check_format
@@ -107,6 +109,7 @@ def run_checks(config: NodeConfig) -> Iterator[Finding]:
     yield _check_cgroups()
     yield _check_clock(datetime.now(UTC), is_clock_synchronised())
     yield from _check_disk(config.state_dir)
+    yield from check_hardware(config)
     yield _check_address(config)
     yield _check_ports(config)
     yield from _check_runtimes(config.runtime, config.state_dir)
@@ -246,6 +249,13 @@ def _check_fsync(folder: Path, median_ms: float, slowest_ms: float) -> Finding:
             f"{text}. Every change to the cluster takes at least that long. An SSD takes 1 ms.",
         )
     return _ok("disk", text)
+
+
+def check_hardware(config: NodeConfig) -> Iterator[Finding]:
+    with suppress(StateError):  # Only root can read the state.
+        is_node = StateFolder(config.state_dir).load().node_id
+        if is_node and not OwnMachine(config).owns_node(read_hardware(config)):
+            yield _problem("hardware", FOREIGN_MACHINE)
 
 
 def _check_address(config: NodeConfig) -> Finding:

@@ -48,10 +48,14 @@ class OwnMachine:
                 f"{self._path} can't be read. Delete it, unless this machine is a clone."
             ) from None
 
+    def owns_node(self, found: Hardware) -> bool:
+        """Return True if a machine with this hardware may act as the node."""
+        return not self._is_displaced and is_same_machine(self._hardware, found)
+
     def compare_hardware(self) -> None:
         """Set `is_foreign`. On the same machine, record the cards that were added."""
         found = read_hardware(self._config)
-        self.is_foreign = self._is_displaced or not is_same_machine(self._hardware, found)
+        self.is_foreign = not self.owns_node(found)
         merged = merge_hardware(self._hardware, found)
         if not self.is_foreign and merged != self._hardware:
             self._hardware = merged

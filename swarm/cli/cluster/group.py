@@ -242,7 +242,7 @@ def leave(session: Session, force: bool) -> None:
     aside = session.client.daemon.leave(force=force).cloned_data_dir
     click.echo("Node left the swarm.")
     if aside:
-        click.echo(f"The copy of the original's data is in {aside}. You can delete it.")
+        click.echo(f"The old node's data is in {aside}. Delete it only if another machine has it.")
 
 
 @swarm.command("resume", help="Continue as the same node after the hardware has changed")

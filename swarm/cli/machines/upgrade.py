@@ -31,6 +31,7 @@ from swarm.client.machines.machine import SSH_LABEL, Machine
 from swarm.client.machines.upgrades import is_outdated, is_up, name_of, version_of
 from swarm.client.operations.health import list_broken_stacks
 from swarm.client.tokens import cluster_id_of
+from swarm.model.calls.rejections import FOREIGN_MACHINE
 from swarm.model.units import join_names
 
 _STEADY_S = 3.0  # a new agent needs a moment to report the tasks that it has lost
@@ -170,7 +171,9 @@ class _Upgrade:
         found: dict[str, Machine] = {}
         problems: list[str] = []
         for machine in self._named:
-            if not any(view.node.id == machine.survey.node_id for view in nodes):
+            if machine.survey.original_id:
+                problems.append(f"{machine.address}: {FOREIGN_MACHINE}")
+            elif not any(view.node.id == machine.survey.node_id for view in nodes):
                 problems.append(f"{machine.address} isn't a node of this cluster.")
             elif (first := found.setdefault(machine.survey.node_id, machine)) is not machine:
                 problems.append(f"{first.address} and {machine.address} are the same node.")
@@ -187,6 +190,8 @@ class _Upgrade:
             machine = machine_by_address.get(address)
             if machine and machine.survey.node_id == view.node.id:
                 found[view.node.id] = machine
+            elif machine and machine.survey.original_id == view.node.id:
+                self._failed_logins.append(f"{address}: {FOREIGN_MACHINE}")
             elif machine:
                 self._failed_logins.append(
                     f"{address} leads to another machine than the node {name_of(view)}. Correct it "

@@ -119,3 +119,5 @@ def test_node(manager, cluster, swarmctl) -> None:
         "  2 of db wait: is paused\n"
     )
     assert manager.requests[-1].node == "m1"
+    cluster.explanation.node.node.status.state = api.NODE_STATE_DOWN
+    assert "run `swarmctl info`" in swarmctl("explain", "node", "self").out

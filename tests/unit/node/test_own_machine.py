@@ -8,6 +8,7 @@ import pytest
 
 from swarm import api
 from swarm.model.nodes.clones import Hardware, is_displaced, is_same_machine
+from swarm.node.check import check_hardware
 from swarm.node.config import NodeConfig
 from swarm.node.errors import AddressError, NodeError
 from swarm.node.node import Node
@@ -53,6 +54,15 @@ def test_machine_is_foreign_until_it_is_adopted(clone: NodeConfig) -> None:
     assert boot(clone).resumed_at_ns
     boot(clone).mark_displaced()
     assert boot(clone).is_foreign
+
+
+def test_check_names_the_remedy_on_a_foreign_node(clone: NodeConfig) -> None:
+    assert not list(check_hardware(clone))
+    Node(clone).identity.folder.save(StoredState("c1", "n1"))
+    [finding] = check_hardware(clone)
+    assert "swarmctl swarm resume" in finding.text
+    boot(clone).adopt_hardware()
+    assert not list(check_hardware(clone))
 
 
 def test_latest_resume_wins_even_with_a_slow_clock(clone: NodeConfig, monkeypatch) -> None:

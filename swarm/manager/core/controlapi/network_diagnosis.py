@@ -67,7 +67,8 @@ def _explain_silence(node: api.Node) -> api.NetworkFault:
     if node.status.state == api.NODE_STATE_RESTARTING:
         return api.NetworkFault(problem="The node is restarting. Try again in a moment.")
     if node.status.state != api.NODE_STATE_READY:
-        return api.NetworkFault(problem="The node is down.", command="systemctl start swarmd")
+        command = "systemctl start swarmd; swarmctl info"
+        return api.NetworkFault(problem="The node is down.", command=command)
     if path.fallback == api.NETWORK_FALLBACK_ENGINE_NETWORKS:
         return api.NetworkFault(problem="The node uses Docker's own networks, which aren't tested.")
     if not has_networks(path):
