@@ -291,6 +291,12 @@ start_in_background() {
     done
 }
 
+# swarmd reads the hostname when it starts. A clone that was renamed later would join with its old name.
+was_renamed() {
+    found=$(swarmctl info --format '{{.Swarm.LocalNodeState}} {{.Name}}' 2>/dev/null) || return 1
+    [ "${found%% *}" = inactive ] && [ "${found#* }" != "$(uname -n)" ]
+}
+
 enter_cluster() {
     [ -n "$mode" ] || return 0
     state=$(swarmctl info --format '{{.Swarm.LocalNodeState}}')
@@ -323,6 +329,7 @@ if [ $start = no ]; then
     if [ -n "$root" ] || [ ! -e /opt/swarm ]; then replace_old_builds; fi
     exit 0
 fi
+if was_renamed; then note_change; fi
 if [ $systemd = yes ] && [ -d /run/systemd/system ]; then
     start_with_systemd
 else

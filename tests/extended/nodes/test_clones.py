@@ -63,3 +63,11 @@ def test_only_one_copy_of_a_disk_is_the_node() -> None:
         until(lambda: n1.shell(place) == "n4 ready reachable\n")
         assert n1.shell(show + "'{{.ManagerStatus.Addr}}'") == f"{heir.address}:2377\n"
         assert n1.shell(tasks) == "n4\n"
+
+
+def test_machine_joins_with_a_name_that_it_got_after_its_boot() -> None:
+    with closing(installed_machines(["n1"])) as machines:
+        n1 = machines.all["n1"]
+        n1.shell("/root/swarm/deploy/install.sh")
+        n1.shell("hostname renamed; /root/swarm/deploy/install.sh --init --advertise-addr eth0")
+        assert n1.shell("swarmctl node ls --format '{{.Hostname}}'") == "renamed\n"
