@@ -379,8 +379,7 @@ async def _try_volume_programs() -> None:
         for command in (copy, ["restic", "version"]):
             exit_code, errors = await sandbox.run(command)
             if exit_code:
-                reason = errors[0] if errors else f"exit code {exit_code}"
-                raise StepFailed(f"{command[0]} fails in its sandbox: {reason}")
+                raise StepFailed(f"{command[0]} fails in its sandbox: {errors[0]}")
 
 
 def check_encryption() -> Finding:

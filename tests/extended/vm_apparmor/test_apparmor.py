@@ -37,6 +37,8 @@ def machines() -> Generator[list[Machine]]:
             machine.run(ENFORCE)
             loaded = machine.run("cat /sys/kernel/security/apparmor/profiles").splitlines()
             assert {"bwrap (enforce)", "unshare (enforce)", "wg (enforce)"} <= set(loaded)
+        nodes = "swarmctl node ls --format '{{.Status}}'"
+        eventually(lambda: machines[0].run(nodes) == "Ready\nReady", "both nodes are ready")
         yield machines
 
 
@@ -44,8 +46,6 @@ def machines() -> Generator[list[Machine]]:
 def manager(machines: list[Machine]) -> Generator[Machine]:
     manager = machines[0]
     manager.run("swarmctl service ls -q | xargs -r swarmctl service rm")
-    nodes = "swarmctl node ls --format '{{.Status}}'"
-    eventually(lambda: manager.run(nodes) == "Ready\nReady", "both nodes are ready")
     for machine in machines:
         machine.run("dmesg --clear")
     yield manager
@@ -120,8 +120,7 @@ def test_database_is_restored_and_copied_to_its_standby(manager: Machine, worker
     # The manager has the quorum, so only the worker can be a standby.
     manager.run(f"""swarmctl node update --availability pause {worker.name}
         swarmctl service create -q --name {name} {labels} {mount} swarm/demo {DATABASE}
-        swarmctl node update --availability active {worker.name}
-        swarmctl volume move -q {name} --to {manager.name}""")
+        swarmctl node update --availability active {worker.name}""")
 
     def write(row: str) -> None:
         manager.run(f"swarmctl exec -u 999 {name} sh -c 'umask 77; echo {row} >/data/row'")
