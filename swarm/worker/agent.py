@@ -477,9 +477,8 @@ class Agent:
             task = self._core.tasks.get(request.task_id)
             return bool(task and task.running)
 
-        channel = self._streams.open_side_channel(effect.session)
-        if channel is not None:
-            async with channel:
+        async with self._streams.open_side_channel(effect.session) as channel:
+            if channel is not None:
                 call = DispatcherStub(channel).Attach()
                 if request.HasField("exec"):
                     await execute(self._runtime, request, call, error_text)

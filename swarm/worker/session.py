@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime
 
 import grpc
@@ -12,6 +13,7 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.host.background import cancel_and_wait
+from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.security.clocks import clock_problem
 from swarm.worker.core.events import Event, Received, SessionClosed
 
@@ -70,13 +72,22 @@ class ManagerStreams:
             raise ConnectionError("the session is over")
         stream.outgoing.put_nowait((message, True))
 
-    def open_side_channel(self, session: int) -> grpc.aio.Channel | None:
-        """Open a separate channel to the current manager, for calls that may outlive a session.
+    @asynccontextmanager
+    async def open_side_channel(self, session: int) -> AsyncGenerator[grpc.aio.Channel | None]:
+        """Connect to the current manager again, for calls that may outlive a session.
 
-        Return None if the session has already ended.
+        Yield None if the session has already ended.
         """
         stream = self._streams.get(session)
-        return self._open_channel(stream.address) if stream is not None else None
+        if stream is None:
+            yield None
+            return
+        async with self._open_channel(stream.address) as channel:
+            # A busy machine may need several attempts. After a failed call, the manager's client
+            # would wait forever. If the manager is gone, the end of the session tells that client.
+            with suppress(TimeoutError):
+                await asyncio.wait_for(channel.channel_ready(), HANG_TIMEOUT_S)
+            yield channel
 
     def disconnect(self, session: int) -> None:
         stream = self._streams.pop(session, None)
