@@ -164,7 +164,10 @@ def check(config: NodeConfig) -> None:
     from swarm.node.check import check_machine
 
     logging.disable(logging.WARNING)  # The findings say the same.
-    text, is_fit = check_machine(config)
+    try:
+        text, is_fit = check_machine(config)
+    finally:
+        logging.disable(logging.NOTSET)
     click.echo(text)
     sys.exit(0 if is_fit else 1)
 
