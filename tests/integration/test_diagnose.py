@@ -65,7 +65,7 @@ def test_no_secret_is_in_the_bundle(daemons: Daemons, tmp_path: Path) -> None:
     assert "TASK_STATE_RUNNING" in files["tasks.json"]
     assert "swarmd is ready on" in files["swarmd.log"]
     assert 'runtime = "process"' in files["swarmd.toml"]
-    assert "runtime  process works" in files["check.txt"]
+    assert "runtime process works" in " ".join(files["check.txt"].split())
 
 
 def test_bundle_lists_errors_if_daemon_is_down(tmp_path: Path, daemons: Daemons) -> None:
