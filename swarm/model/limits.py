@@ -79,8 +79,7 @@ JOIN_CONNECTION_S = 20.0
 # A joining manager has four ports, and asks for probes to two addresses.
 JOIN_PROBES_MAX = 8
 JOIN_PROBES_S = 8.0  # TCP tries to connect at least four times in this time.
-# The other gRPC ports disconnect clients that don't show a certificate within this time. Our own
-# nodes give up on a connection much sooner.
+# The other gRPC ports disconnect clients that don't show a certificate within this time.
 HANDSHAKE_S = 10.0
 # gRPC needs 44 KiB for each handshake. This rate keeps one address below 30 MiB. A client that
 # exceeds it repeats its first packet after a second.

@@ -22,14 +22,13 @@ from swarm.security.node_keys import NodeBundle
 
 ChannelOptions = Sequence[tuple[str, str | int]]
 
-# Reconnect quickly enough for a failover, without flooding a dead peer. gRPC's "minimum backoff" is
-# really the timeout of one connection attempt, so it must allow for a slow handshake on a busy
-# machine.
+# Reconnect quickly enough for a failover, without flooding a dead peer.
 _RECONNECT: ChannelOptions = (
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 2000),
     ("grpc.max_reconnect_backoff_ms", 1000),
 )
+# After this time, the caller is better off with another manager.
+_MANAGER_CONNECT_S = 2.0
 
 # Before replacing a certificate, wait this long for TLS handshakes that are about to use it.
 _HANDSHAKE_GRACE_S = 0.1
@@ -122,10 +121,13 @@ def manager_channel(
 def node_channel(
     target: str, node_id: str, bundle: NodeBundle, options: ChannelOptions = ()
 ) -> grpc.aio.Channel:
-    """Open a channel that connects only to the node with the given id."""
-    return _tls_channel(
-        target, bundle.root_pem, bundle.key_pem, bundle.certificate_pem, options, name=node_id
-    )
+    """Open a channel that connects only to the node with the given id.
+
+    No other node can answer, so a busy one gets all the time that its port allows for a handshake.
+    The kernel notices a dead machine sooner (see swarm.host.keepalive).
+    """
+    credentials = (bundle.root_pem, bundle.key_pem, bundle.certificate_pem)
+    return _tls_channel(target, *credentials, options, name=node_id, connect_s=HANDSHAKE_S)
 
 
 def join_channel(target: str, root_pem: bytes, options: ChannelOptions = ()) -> grpc.aio.Channel:
@@ -150,6 +152,7 @@ def _tls_channel(
     certificate_pem: bytes | None,
     options: ChannelOptions,
     name: str = Role.MANAGER.value,
+    connect_s: float = _MANAGER_CONNECT_S,
 ) -> grpc.aio.Channel:
     credentials = grpc.ssl_channel_credentials(root_pem, key_pem, certificate_pem)
     own = [
@@ -157,6 +160,8 @@ def _tls_channel(
         # The node may have an HTTP proxy for pulling images, but that proxy can't reach other
         # nodes.
         ("grpc.enable_http_proxy", 0),
+        # gRPC's "minimum backoff" is really the timeout of one connection attempt.
+        ("grpc.min_reconnect_backoff_ms", int(connect_s * 1000)),
     ]
     options = [*own, *_RECONNECT, *CHANNEL_KEEPALIVE, *options]
     return grpc.aio.secure_channel(target, credentials, options=options)
