@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import ssl
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
@@ -97,6 +98,27 @@ async def test_nodes_and_users_are_authenticated(
         Peer(Role.WORKER, "w1", "c1", "node w1", ANY),
         Peer(Role.USER, "", "c1", "user jane", ANY),
     ]
+
+
+async def test_busy_node_has_longer_for_its_handshake_than_a_manager(
+    root: certificates.KeyPair,
+) -> None:
+    """The node starts to serve only when a caller with a manager's timeout has given up."""
+    node, service = bundle(root, "w1", Role.WORKER), Service(root.certificate_pem)
+    is_awake = threading.Event()
+
+    def read_bundle() -> NodeBundle:
+        if threading.current_thread() is not threading.main_thread():
+            is_awake.wait(WAIT_S)
+        return node
+
+    async with serving(service, tls.node_server_credentials(read_bundle)) as port:
+        target = f"127.0.0.1:{port}"
+        patient = asyncio.create_task(ask(tls.node_channel(target, "w1", node)))
+        await asyncio.sleep(0)
+        await refused(ask(tls.manager_channel(target, node)))
+        is_awake.set()
+        assert await patient == root.certificate_pem
 
 
 async def test_node_channels_ignore_the_http_proxy(
