@@ -140,7 +140,7 @@ def _check_kernel() -> Iterator[Finding]:
         yield _ok("kernel", "overlay file systems")
     else:
         yield _lacks_module("overlay", "images can't be unpacked in layers")
-    if os.geteuid() != 0 or shutil.which("ip") is None:
+    if os.geteuid() != 0:
         return
     for kind in ("veth", "bridge", "vxlan"):
         if has_link_type(kind):
@@ -388,7 +388,7 @@ def check_encryption() -> Finding:
     except OSError as error:
         limit = "This node can't join encrypted networks, which the add-on https needs"
         return _warning("wireguard", f"{limit}, because {error}.")
-    return _ok("wireguard", "encrypted networks work")
+    return _ok("wireguard", "a device for encrypted networks can be set up")
 
 
 def check_apparmor() -> Finding:

@@ -45,6 +45,7 @@ class DiskSpace:
         inventory: Inventory,
         tasks: Mapping[str, TaskStateMachine],
         deliver: Callable[[events.Event], None],
+        threshold_percent: Callable[[], int],
     ) -> None:
         self._state_dir = state_dir
         self._runtime = runtime
@@ -53,6 +54,7 @@ class DiskSpace:
         self._inventory = inventory
         self._machine_by_id = tasks
         self._deliver = deliver
+        self._threshold_percent = threshold_percent
         self._cleaning = asyncio.Lock()
         self._measuring: asyncio.Task[api.NodeDiskUsage] | None = None
 
@@ -118,20 +120,19 @@ class DiskSpace:
             freed += (await self._remove_images(leftovers, images))[1]
         return freed
 
-    async def watch(self, threshold_percent: Callable[[], int]) -> None:
+    async def free_for_image(self) -> bool:
+        """Clean up now, unless cleanup is off. Return True if that has removed an image."""
+        is_on = self._threshold_percent() < 100
+        return is_on and await self._clean_up("A new image doesn't fit", is_urgent=True)
+
+    async def watch(self) -> None:
         """Clean up whenever a disk is fuller than the threshold, until cancelled."""
-
-        async def free_space() -> bool:
-            is_on = threshold_percent() < 100
-            return is_on and await self._clean_up("A new image doesn't fit", is_urgent=True)
-
-        self._images.store.free_space = free_space
         with suppress(RuntimeFailed):
             await self._runtime.ping()  # This finds the runtime's folders.
         while True:
             await asyncio.sleep(_CHECK_INTERVAL_S)
             used_percent = max((disk.used_percent for disk in await self._read_disks()), default=0)
-            if used_percent > threshold_percent():
+            if used_percent > self._threshold_percent():
                 await self._clean_up(f"The disk is {used_percent}% full")
                 await asyncio.sleep(_CLEANUP_INTERVAL_S - _CHECK_INTERVAL_S)
 

@@ -302,7 +302,16 @@ class Process:
         images.managers = lambda: core.managers
         images.insecure.entries = config.insecure_registries
         inventory = Inventory(store, runtime.volumes, core, state.parent)
-        disk = DiskSpace(state, runtime, images, inventory, core.tasks, self._deliver_event)
+        disk = DiskSpace(
+            state,
+            runtime,
+            images,
+            inventory,
+            core.tasks,
+            self._deliver_event,
+            lambda: self._config.clean_disk_above,
+        )
+        images.store.free_space = disk.free_for_image
         sizes = VolumeSizes(inventory.list_volumes)
         usage = UsageRecorder(state, runtime, sizes, core.tasks)
         steps = self._create_steps(runtime, inventory, images)
@@ -360,7 +369,7 @@ class Process:
             inventory.list_volumes,
             lambda: api.Node(id=config.node_id, description=self._describe_node()),
         )
-        background.spawn(disk.watch(lambda: self._config.clean_disk_above))
+        background.spawn(disk.watch())
         background.spawn(usage.run())
         store.start()
         steps.start()

@@ -247,13 +247,17 @@ class NodeImages:
             digest = ""
         if not digest:
             return await self._from_registry(run)
+        # With a tag, a deployer's "postgres:17@sha256:..." would become the engine's postgres:17.
+        return await self._use_stored(run, digest, tag="" if run.is_confined else name)
+
+    async def _use_stored(self, run: TaskRun, digest: str, tag: str) -> TaskRun:
+        """Return the task with a stored image, which an engine gets under `tag` if there is one."""
+        name = run.container.image.partition("@")[0]
         # The managers can't check an image that they have refused or removed.
         if run.is_confined and await asyncio.to_thread(self._holds_sent_files, digest):
             raise RuntimeRefused(f"Image {name} holds a project's files, and can't run.", "image")
         if self._engine is None:
             return run.with_image(f"{name}@{digest}")
-        # With a tag, a deployer's "postgres:17@sha256:..." would become the engine's postgres:17.
-        tag = "" if run.is_confined else name
         return run.with_image(await self.load_into(self._engine, tag, digest))
 
     def _holds_sent_files(self, digest: str) -> bool:
@@ -309,14 +313,8 @@ class NodeImages:
         if not digest:
             return run
         name, is_pinned, _ = run.container.image.partition("@")
-        # The managers can't check an image that they have refused or removed.
-        if run.is_confined and await asyncio.to_thread(self._holds_sent_files, digest):
-            raise RuntimeRefused(f"Image {name} holds a project's files, and can't run.", "image")
-        if self._engine is None:
-            return run.with_image(f"{name}@{digest}")
         # A pull by digest gives no tag in Docker, because the tag may belong to a newer image.
-        tag = "" if is_pinned else name
-        return run.with_image(await self.load_into(self._engine, tag, digest))
+        return await self._use_stored(run, digest, tag="" if is_pinned else name)
 
     async def load_into(self, engine: ImageEngine, name: str, digest: str) -> str:
         """Load an image into a container engine such as Docker, and return its image ID."""

@@ -34,24 +34,25 @@ class Doctor:
         """Check this node's network configuration and its connectivity to the given nodes."""
         report = api.ExamineNetworkResponse()
         try:
-            report.faults.extend(await self._examine_router())
+            wrong = await self._find_lasting_faults()
+            report.faults.extend(self._describe_router(wrong))
             listing = ("nft", "--terse", "--stateless", "list", "ruleset")
             ruleset = await asyncio.to_thread(run_program, *listing)
             report.faults.extend(find_forward_faults(ruleset, self._router.machine_device))
-            report.failures.extend(await self._examine_paths(peer_ids, ruleset))
+            report.failures.extend(await self._examine_paths(peer_ids, ruleset, wrong))
         except OSError as error:
             report.faults.add(problem=f"The node couldn't be examined completely: {error}.")
         return report
 
-    async def _examine_router(self) -> list[api.NetworkFault]:
-        try:
-            wrong = await self._find_wrong_facts()
-        except OSError as error:
-            return [api.NetworkFault(problem=f"The node's network can't be repaired: {error}.")]
-        if wrong:
+    async def _find_lasting_faults(self) -> set[Fact]:
+        """Return the facts in which the router still differs from the plan after a repair."""
+        if wrong := await self._find_wrong_facts():
             self._request_repair()
             await asyncio.sleep(REPAIR_WAIT_S)
             wrong &= await self._find_wrong_facts()
+        return wrong
+
+    def _describe_router(self, wrong: Set[Fact]) -> list[api.NetworkFault]:
         faults = list(self._find_lost_links(wrong))
         # Ignore task interfaces here, because they don't exist yet while an image is downloading.
         if others := [fact for fact in wrong if not facts.is_about_link(fact)]:
@@ -79,11 +80,12 @@ class Doctor:
                     f"Replace it with `swarmctl service update --force {service.service_name}`."
                 )
 
-    async def _examine_paths(self, peer_ids: Iterable[str], ruleset: str) -> list[api.PathFailure]:
+    async def _examine_paths(
+        self, peer_ids: Iterable[str], ruleset: str, wrong: Set[Fact]
+    ) -> list[api.PathFailure]:
         topology, own = self._plan.topology, self._router.data_path
         # If a peer couldn't be added, the fault is on this node and not on the way.
-        present = self._plan.facts & await self._router.read_facts()
-        encrypted = {fact.address for fact in present if isinstance(fact, Peer)}
+        encrypted = {fact.address for fact in self._plan.facts - wrong if isinstance(fact, Peer)}
         node_ids_by_symptom: defaultdict[api.PathSymptom.ValueType, list[str]] = defaultdict(list)
         underlay_mtus = [own.mtu]
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from swarm.worker.core.network.facts import inner_address
+from swarm.worker.core.network.facts import WIREGUARD, inner_address
 from tests.support.needs import needs
 from tests.support.networks.lab import Lab, Node, start_lab
 from tests.support.waiting import WAIT_S, until
@@ -15,6 +15,15 @@ from tests.support.waiting import WAIT_S, until
 pytestmark = [needs("root", "ip"), pytest.mark.xdist_group("doctor")]
 
 HEALTHY = "No network faults found.\n"
+BREAK_WG = r"""
+wg=$(command -v wg); cd $(mktemp -d); cp $wg real
+cat >wg <<END
+#!/bin/sh
+[ \$3 != peer ] || { echo Denied >&2; exit 1; }
+exec $PWD/real "\$@"
+END
+chmod +x wg; mount --bind wg $wg
+"""
 
 
 @pytest.fixture(scope="module")
@@ -46,6 +55,16 @@ def test_blocked_udp_port_is_found_and_opened(patient: Lab, port: int, traffic: 
     node = patient.nodes[1]
     node.shell(f"iptables -A INPUT -p udp --dport {port} -j DROP")
     node.shell(find_repair(patient, node, f"n1, n3 failed. {traffic} traffic on UDP port {port}"))
+    wait_for_no_faults(patient)
+
+
+def test_tunnel_that_cant_be_made_is_not_blamed_on_a_firewall(patient: Lab):
+    node = patient.nodes[1]
+    node.shell(BREAK_WG)
+    node.run_in_router(f"ip link delete {WIREGUARD}")
+    command = find_repair(patient, node, "The router can't be repaired: .*Denied")
+    node.shell("umount $(command -v wg)")
+    assert not command
     wait_for_no_faults(patient)
 
 

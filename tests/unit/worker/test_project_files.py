@@ -21,10 +21,19 @@ from swarm.compose.persistent_paths import ClusterData
 from swarm.compose.project_files import place_files
 from swarm.images.layout import Layout
 from swarm.model.images.file_trees import Entry, build_config, check_tree, parse_entries
+from swarm.worker.images.node import NodeImages
 from swarm.worker.images.store import ImageStore
 from swarm.worker.project_files import ProjectFiles
-from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused, RunVolume, TaskFile, TaskRun
+from swarm.worker.runtime.driver import (
+    Capabilities,
+    RuntimeFailed,
+    RuntimeRefused,
+    RunVolume,
+    TaskFile,
+    TaskRun,
+)
 from swarm.worker.volumes import following
+from tests.support.fakes.runtime import FakeRuntime
 from tests.support.needs import needs
 
 FILE, FOLDER = stat.S_IFREG | 0o644, stat.S_IFDIR | 0o755
@@ -112,6 +121,19 @@ def read_folder(folder: Path) -> dict[str, str]:
 @pytest.fixture
 def node(tmp_path: Path) -> Node:
     return Node(tmp_path)
+
+
+def test_deployer_cant_run_sent_files_as_an_image(node: Node):
+    node.write(big="b" * LARGE_BYTES)
+    node.deploy("./app:/www:ro")
+    (digest,) = node.store.pinned_digests()
+    runtime = FakeRuntime()
+    runtime.capabilities = Capabilities(runs_containers=True)  # pyright: ignore
+    images = NodeImages(node.store.layout, "node", runtime, pytest.fail, lambda: None)
+    run = TaskRun("task", "thief", api.ContainerSpec(image=f"other-name@{digest}"))
+    assert asyncio.run(images.provide_image(run)) == run
+    with pytest.raises(RuntimeRefused, match="holds a project's files"):
+        asyncio.run(images.provide_image(replace(run, is_confined=True)))
 
 
 def test_read_only_folder_has_links_modes_and_mount_points(node: Node):

@@ -45,7 +45,7 @@ async def test_full_disk_spares_the_images_of_a_standby(tmp_path: Path) -> None:
     images.release = AsyncMock(
         side_effect=lambda keys, **_: api.ReleaseImagesResponse(unneeded=keys)
     )
-    disk = DiskSpace(tmp_path, runtime, images, Mock(), {}, lambda _: None)
+    disk = DiskSpace(tmp_path, runtime, images, Mock(), {}, lambda _: None, lambda: 80)
     for kept, removed in (({"db": ""}, stored[1:]), ({}, stored)):
         images.keep_for_standby(kept)
         await disk._clean_up("The disk is full")
