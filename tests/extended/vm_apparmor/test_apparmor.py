@@ -23,7 +23,7 @@ sed -i -E 's/flags=\\(complain\\)//; s/\\(complain,/(/' $(find . -maxdepth 1 -ty
 apparmor_parser --replace .
 sysctl kernel.printk_ratelimit=0
 """
-# An emulated CPU decrypts 1 MB/s. Behind this kernel's 32 MiB of buffers, gRPC's pings time out.
+# An emulated CPU decrypts 1 MB/s. Behind full buffers of 11 MB, gRPC's pings time out.
 SHRINK_BUFFERS = "sysctl net.ipv4.tcp_rmem='4096 131072 2097152'"
 PROFILE = "cat /proc/self/attr/apparmor/current"
 MOUNT = "mount -t tmpfs none /tmp 2>/dev/null"
