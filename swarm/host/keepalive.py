@@ -19,3 +19,7 @@ SERVER_KEEPALIVE = (
     ("grpc.http2.min_ping_interval_without_data_ms", 1_000),
     ("grpc.http2.max_ping_strikes", 0),
 )
+# A peer can send 4 MiB on a stream that isn't being read, which allows about 40 MiB/s at a round
+# trip of 50 ms. By default, gRPC widens the window until it holds whole messages, and until a slow
+# receiver can't get through the data in front of a ping in time.
+FIXED_WINDOW = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 4 << 20))

@@ -19,7 +19,7 @@ from swarm.api.v1.dispatcher_pb2_grpc import add_DispatcherServicer_to_server
 from swarm.api.v1.join_pb2_grpc import add_CertificatesServicer_to_server
 from swarm.api.v1.managers_pb2_grpc import add_ManagersServicer_to_server
 from swarm.api.v1.raft_pb2_grpc import add_RaftServicer_to_server
-from swarm.host.keepalive import SERVER_KEEPALIVE
+from swarm.host.keepalive import FIXED_WINDOW, SERVER_KEEPALIVE
 from swarm.host.sockets.listener import bind
 from swarm.manager.api.calls import ControlWithCalls
 from swarm.manager.api.dispatcher import DispatcherApi
@@ -38,16 +38,11 @@ from swarm.worker.network.port_holder import holder_of
 log = logging.getLogger(__name__)
 
 _BIND_RETRY_S = 2.0
-# A peer can send this much on a stream that isn't being read. By default, gRPC widens the window
-# on a fast link until it holds whole messages. With this size, a stream carries about 40 MiB/s
-# at a round trip of 50 ms.
-_STREAM_WINDOW_BYTES = 4 << 20
 
 _LIMITS = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", -1),
-    ("grpc.http2.bdp_probe", 0),
-    ("grpc.http2.lookahead_bytes", _STREAM_WINDOW_BYTES),
+    *FIXED_WINDOW,
 )
 _SERVER_OPTIONS = (*_LIMITS, ("grpc.so_reuseport", 0), *SERVER_KEEPALIVE)
 # The options for reconnecting and keepalive are added by `swarm.security.tls`.

@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 import grpc.aio
 
-from swarm.host.keepalive import SERVER_KEEPALIVE
+from swarm.host.keepalive import FIXED_WINDOW, SERVER_KEEPALIVE
 from swarm.model.networks.networks import join_host_port
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import limit_strangers, node_server_credentials
@@ -24,6 +24,7 @@ _PORT_TAKEN = (
 _OPTIONS = (
     ("grpc.max_receive_message_length", 8 << 20),
     ("grpc.so_reuseport", 0),  # Otherwise two agents would share a port without noticing.
+    *FIXED_WINDOW,
     *SERVER_KEEPALIVE,
 )
 _KINDS = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")

@@ -23,8 +23,6 @@ sed -i -E 's/flags=\\(complain\\)//; s/\\(complain,/(/' $(find . -maxdepth 1 -ty
 apparmor_parser --replace .
 sysctl kernel.printk_ratelimit=0
 """
-# An emulated CPU decrypts 1 MB/s. Behind full buffers of 11 MB, gRPC's pings time out.
-SHRINK_BUFFERS = "sysctl net.ipv4.tcp_rmem='4096 131072 2097152'"
 PROFILE = "cat /proc/self/attr/apparmor/current"
 MOUNT = "mount -t tmpfs none /tmp 2>/dev/null"
 # Like PostgreSQL's, this folder belongs to the user 999 and has the mode 700.
@@ -139,8 +137,6 @@ def test_database_is_restored_and_copied_to_its_standby(manager: Machine, worker
 
 
 def test_https_crosses_the_encrypted_network(manager: Machine, worker: Machine) -> None:
-    for machine in (manager, worker):
-        machine.run(SHRINK_BUFFERS)
     load_images(lambda archive: manager.run("swarmctl image load", stdin=archive.read_bytes()))
     issued = issue(DOMAIN, ROOT, DOMAIN)
     manager.run("cat >shop.pem", stdin=(issued.pem + issued.key_pem()).encode())
