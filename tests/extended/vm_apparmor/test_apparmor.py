@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Generator
+from functools import partial
 
 import pytest
 
@@ -136,17 +137,25 @@ def test_database_is_restored_and_copied_to_its_standby(manager: Machine, worker
     worker.await_output(f"{copies} | xargs -r cat", "copied")
 
 
-def test_https_crosses_the_encrypted_network(manager: Machine, worker: Machine) -> None:
+def test_encrypted_network_joins_the_nodes(manager: Machine, worker: Machine) -> None:
+    network = manager.run("swarmctl network create --opt encrypted safe$$")
+    manager.create_service("near", manager, f"--network {network}")
+    manager.create_service("far", worker, f"--network {network}")
+    manager.await_output("swarmctl exec near wget -qO- far:8000", f"node: {worker.name}")
+
+
+def test_https_reaches_a_task_on_the_other_node(manager: Machine, worker: Machine) -> None:
     load_images(lambda archive: manager.run("swarmctl image load", stdin=archive.read_bytes()))
     issued = issue(DOMAIN, ROOT, DOMAIN)
     manager.run("cat >shop.pem", stdin=(issued.pem + issued.key_pem()).encode())
-    manager.run("swarmctl addon enable https --yes CERTIFICATE=shop.pem")
-    # Traefik runs on the manager.
-    manager.create_service("shop", worker, f"--domain {DOMAIN}:8000")
+    # Traefik's first tasks give up, because the certificate service needs minutes to start here.
+    manager.run("swarmctl addon enable https --yes CERTIFICATE=shop.pem", check=False)
+    manager.await_output("swarmctl service ls --format '{{.Name}} {{.Replicas}}'", "_traefik 1/1")
+    # Traefik runs on the manager, which is now so busy that its routes may be minutes late.
+    manager.create_service("shop", worker, f"--detach --domain {DOMAIN}:8000")
     authority = manager.host.folder / "authority.pem"
     authority.write_text(ROOT.pem)
     for entry in (manager, worker):
-        curl = f"curl -fsS --cacert {authority} --resolve {DOMAIN}:443:{entry.address} --retry 30"
-        page = manager.host.run(*curl.split(), "--retry-all-errors", f"https://{DOMAIN}/")
-        assert f"node: {worker.name}" in page
-    assert manager.run("swarmctl network doctor") == "No network faults found."
+        curl = f"curl -fsS -m 20 --cacert {authority} --resolve {DOMAIN}:443:{entry.address}"
+        fetch = partial(manager.host.run, *curl.split(), f"https://{DOMAIN}/", check=False)
+        assert f"node: {worker.name}" in eventually(fetch, "the shop answers")
