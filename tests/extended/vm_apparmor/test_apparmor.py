@@ -142,6 +142,7 @@ def test_encrypted_network_joins_the_nodes(manager: Machine, worker: Machine) ->
     manager.create_service("near", manager, f"--network {network}")
     manager.create_service("far", worker, f"--network {network}")
     manager.await_output("swarmctl exec near wget -qO- far:8000", f"node: {worker.name}")
+    assert manager.run("swarmctl network doctor") == "No network faults found."
 
 
 def test_https_reaches_a_task_on_the_other_node(manager: Machine, worker: Machine) -> None:

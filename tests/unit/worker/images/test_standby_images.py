@@ -51,3 +51,13 @@ async def test_full_disk_spares_the_images_of_a_standby(tmp_path: Path) -> None:
         await disk._clean_up("The disk is full")
         images.store.remove_local.assert_awaited_with(removed)
     await images.close()
+
+
+@pytest.mark.parametrize(("threshold_percent", "cleanups"), [(99, 1), (100, 0)])
+async def test_new_image_starts_no_cleanup_if_cleanup_is_off(
+    tmp_path: Path, threshold_percent: int, cleanups: int
+) -> None:
+    disk = DiskSpace(tmp_path, FakeRuntime(), Mock(), Mock(), {}, Mock(), lambda: threshold_percent)
+    disk._clean_up = AsyncMock(return_value=True)
+    assert await disk.free_for_image() == bool(cleanups)
+    assert disk._clean_up.await_count == cleanups
