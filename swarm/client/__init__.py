@@ -1,4 +1,4 @@
-"""The Python SDK, which swarmctl uses too. See docs/how-to/use-from-python.md."""
+"""The Python SDK, which swarmctl uses too. See docs/reference/python.md."""
 
 from typing import TYPE_CHECKING
 

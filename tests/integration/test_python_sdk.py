@@ -1,4 +1,4 @@
-"""Runs the examples in docs/how-to/use-from-python.md against a real cluster."""
+"""Runs the examples in docs/reference/python.md against a real cluster."""
 
 import re
 import subprocess
@@ -10,7 +10,7 @@ import pytest
 from tests.support.loopback.cluster import Cluster
 from tests.support.paths import ROOT
 
-PAGE = ROOT / "docs" / "how-to" / "use-from-python.md"
+PAGE = ROOT / "docs" / "reference" / "python.md"
 # An import of click fails after this line.
 WITHOUT_CLICK = "import sys; sys.modules['click'] = None\n"
 

@@ -24,7 +24,7 @@ _SECRET_LENGTH_MIN = 4
 _TITLE_MARKUP_LENGTH = 10
 _UNKNOWN_URL = (
     "The library apprise doesn't understand this URL. For a plain webhook, replace https:// with "
-    "jsons://, or http:// with json://. docs/how-to/notifications.md has more examples."
+    "jsons://, or http:// with json://. docs/how-to/monitor.md has more examples."
 )
 
 

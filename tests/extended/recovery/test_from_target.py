@@ -1,4 +1,4 @@
-"""The commands of docs/how-to/back-up-and-recover.md bring a cluster back from its target."""
+"""The commands of docs/how-to/recover-a-cluster.md bring a cluster back from its target."""
 
 import shutil
 import sys
@@ -52,7 +52,7 @@ secrets: {key: {file: key}}
 
 def find_command(words: str) -> str:
     """Return the page's only command with these words."""
-    blocks = blocks_of(DOCS / "how-to" / "back-up-and-recover.md")
+    blocks = blocks_of(DOCS / "how-to" / "recover-a-cluster.md")
     lines = (line for block in blocks for line in block.text.replace("\\\n", "").splitlines())
     (found,) = (line for line in lines if f"{line}\n".count(words))
     return found

@@ -9,6 +9,7 @@ from tests.support.ssh.releases import NEXT
 from tests.support.ssh.site import SshSite, start_site
 
 TUTORIAL = DOCS / "start" / "three-machines.md"
+NODES_PAGE = DOCS / "how-to" / "add-and-remove-nodes.md"
 TYPE_PASSWORD = """for prompt in 'Password of' Repeat; do
     until grep -q "$prompt" screen; do grep -q '^Script done' screen && exit; sleep 0.1; done
     echo correct horse battery
@@ -30,7 +31,7 @@ def test_reader_creates_grows_and_upgrades_a_cluster() -> None:
     first_line = TUTORIAL.read_text().splitlines().index("## Run a service")
     *uses, removal = (block.text for block in blocks_of(TUTORIAL) if block.line > first_line)
     with start_site("n1", "n2", "n3", "n4") as site:
-        for block in (commands.pop(TUTORIAL), *uses, commands.pop(DOCS / "how-to/nodes.md")):
+        for block in (commands.pop(TUTORIAL), *uses, commands.pop(NODES_PAGE)):
             type_block(site, block)
 
         site.install_swarmctl(f"{NEXT}+later")
