@@ -15,88 +15,108 @@ from swarm.cli.framework.flags import STRING, docker_bool_option, list_option
 from swarm.cli.framework.run import run
 from swarm.cli.framework.session import Session
 
-# A newcomer needs these commands, in this order.
-_COMMON = {
-    "init": "Create a cluster, here or on machines such as ssh://root@n1",
-    "service create": "Run replicas of an image",
-    "addon enable https": "Serve your domains with certificates",
-    "stack deploy": "Build and run a Compose project",
-    "backup target add": "Back up all data every night",
-    "ui": "Watch and change the cluster in your browser",
-    "explain": "Find out why something doesn't run",
-    "stack rollback": "Undo a bad release",
-    "drill": "Show what the loss of a machine would break",
-    "backup restore": "Get a stack's data back from a backup",
-    "cluster upgrade": "Give all nodes this version",
-}
+# A newcomer reads this from top to bottom, so a test keeps it short. The sections match the guides.
+_FIRST_PAGE = """\
+Usage:  swarmctl [OPTIONS] COMMAND
+
+Run containers on a cluster of machines
+
+Start:
+  init                Create a cluster on this machine, or on others through SSH
+  local               Try a cluster of several nodes on this machine
+
+Deploy:
+  stack deploy        Build and run a Compose project
+  stack rollback      Undo a bad release
+  service             Run, scale and update the replicas of one image
+  compose run         Run a one-off command, such as a migration
+  secret              Give passwords and keys to services
+
+Reach:
+  addon enable https  Serve your domains with certificates
+  port-forward        Reach a private service from this machine
+
+Data:
+  backup target add   Back up all data every night
+  backup restore      Get a stack's data back from a backup
+  volume              List, copy and move volumes
+
+Machines:
+  node                Add, list, drain and remove machines
+  join-token          Print the command that lets another machine join
+  drill               Show what the loss of a machine would break
+  cluster upgrade     Give all machines this version
+
+Access:
+  user                Give a person or a CI job a token
+  context             Choose the cluster that you talk to
+
+Look:
+  ui                  Watch and change the cluster in your browser
+  stack logs          Read what an application prints
+  exec                Run a command or a shell in a container
+  explain             Find out why something doesn't run
+  notify              Get a message when something needs you
+
+Global Options:
+  -c, --context string   Use this context instead of the current one
+  -H, --host list        Connect to one of these managers, such as n1,n2
+  -v, --version          Print version information and quit
+
+Run 'swarmctl COMMAND --help' for a command's options and an example.
+Run 'swarmctl help --all' to list all commands, such as Docker's run and ps."""
 _GROUPS = (
-    lazy_group("addon", "addon", "Deploy built-in stacks, such as HTTPS and monitoring"),
-    lazy_group("backup", "backup.group", "Back up and restore your data"),
-    lazy_group("cluster", "cluster.backup", "Back up, restore and upgrade the cluster"),
-    lazy_group("compose", "compose.group", "Define and run multi-container applications"),
-    lazy_group("config", "secrets_configs", "Manage Swarm configs"),
-    lazy_group("container", "container.group", "Manage containers"),
-    lazy_group("context", "cluster.context", "Manage contexts"),
-    lazy_group("explain", "explain", "Find out why something doesn't run"),
-    lazy_group("history", "history", "Show who changed what, and when"),
-    lazy_group("image", "image.group", "Manage images"),
-    lazy_group("local", "local", "Manage a test cluster on this machine"),
-    lazy_group("network", "network.group", "Manage networks"),
-    lazy_group("node", "node.group", "Manage Swarm nodes"),
-    lazy_group("notify", "notify", "Manage where the cluster reports its problems"),
-    lazy_group("registry", "image.registry", "Manage the registry that CI pushes images to"),
-    lazy_group("secret", "secrets_configs", "Manage Swarm secrets"),
-    lazy_group("service", "service.group", "Manage Swarm services"),
-    lazy_group("stack", "compose.stack", "Manage Swarm stacks"),
-    lazy_group("swarm", "cluster.group", "Manage Swarm"),
-    lazy_group("system", "cluster.system", "Manage the cluster"),
-    lazy_group("task", "service.task", "Manage Swarm tasks"),
-    lazy_group("user", "user", "Manage users and their tokens"),
-    lazy_group("volume", "volume.group", "Manage volumes"),
+    lazy_group("addon", "addon"),
+    lazy_group("backup", "backup.group"),
+    lazy_group("cluster", "cluster.backup"),
+    lazy_group("compose", "compose.group"),
+    lazy_group("config", "secrets_configs"),
+    lazy_group("container", "container.group"),
+    lazy_group("context", "cluster.context"),
+    lazy_group("explain", "explain"),
+    lazy_group("history", "history"),
+    lazy_group("image", "image.group"),
+    lazy_group("local", "local"),
+    lazy_group("network", "network.group"),
+    lazy_group("node", "node.group"),
+    lazy_group("notify", "notify"),
+    lazy_group("registry", "image.registry"),
+    lazy_group("secret", "secrets_configs"),
+    lazy_group("service", "service.group"),
+    lazy_group("stack", "compose.stack"),
+    lazy_group("swarm", "cluster.group"),
+    lazy_group("system", "cluster.system"),
+    lazy_group("task", "service.task"),
+    lazy_group("user", "user"),
+    lazy_group("volume", "volume.group"),
 )
 _VERBS = (
-    lazy_verb("audit", "audit:audit", "Show who did what, and what was refused"),
-    lazy_verb("build", "image.build:build", "Build an image from a Dockerfile"),
-    lazy_verb(
-        "diagnose",
-        "cluster.diagnose:diagnose",
-        "Collect information for a bug report, without secrets",
-    ),
-    lazy_verb("drill", "drill:drill", "Show what the loss of a node or a zone would break"),
-    lazy_verb("events", "events:events", "Get real time events from the server"),
-    lazy_verb("images", "image.group:ls", "List images"),
-    lazy_verb("info", "cluster.system:info", "Display system-wide information"),
-    lazy_verb("init", "cluster.group:init", "Initialize a swarm"),
-    lazy_verb(
-        "inspect",
-        "inspection:inspect",
-        "Return low-level information on containers, services, tasks, nodes and more",
-    ),
-    lazy_verb("join", "cluster.group:join", "Join a swarm as a node and/or manager"),
-    lazy_verb("join-token", "cluster.group:join_token", "Manage join tokens"),
-    lazy_verb("leave", "cluster.group:leave", "Leave the swarm"),
-    lazy_verb("load", "image.group:load", "Load an image from a tar archive or STDIN"),
-    lazy_verb("login", "image.login:login", "Authenticate to a registry"),
-    lazy_verb("logout", "image.login:logout", "Log out from a registry"),
-    lazy_verb(
-        "port-forward",
-        "container.port_forward:port_forward",
-        "Forward local ports to a service or a task",
-    ),
-    lazy_verb("ps", "container.list:ps", "List containers started with `swarmctl run`"),
-    lazy_verb("pull", "image.group:pull", "Download an image from a registry"),
-    lazy_verb("push", "image.group:push", "Upload an image to a registry"),
-    lazy_verb("rm", "container.list:rm", "Remove one or more containers"),
-    lazy_verb("rmi", "image.group:rm", "Remove one or more images"),
-    lazy_verb(
-        "save",
-        "image.group:save",
-        "Save one or more images to a tar archive (streamed to STDOUT by default)",
-    ),
-    lazy_verb("tag", "image.group:tag", "Create a tag TARGET_IMAGE that refers to SOURCE_IMAGE"),
-    lazy_verb("ui", "cluster.ui:ui", "Watch and change the cluster in your browser"),
-    lazy_verb("version", "cluster.system:version", "Show the Swarm version information"),
-    lazy_verb("whoami", "user:whoami", "Show your user, its rights and its token"),
+    lazy_verb("audit", "audit:audit"),
+    lazy_verb("build", "image.build:build"),
+    lazy_verb("diagnose", "cluster.diagnose:diagnose"),
+    lazy_verb("drill", "drill:drill"),
+    lazy_verb("events", "events:events"),
+    lazy_verb("images", "image.group:ls"),
+    lazy_verb("info", "cluster.system:info"),
+    lazy_verb("init", "cluster.group:init"),
+    lazy_verb("inspect", "inspection:inspect"),
+    lazy_verb("join", "cluster.group:join"),
+    lazy_verb("join-token", "cluster.group:join_token"),
+    lazy_verb("leave", "cluster.group:leave"),
+    lazy_verb("load", "image.group:load"),
+    lazy_verb("login", "image.login:login"),
+    lazy_verb("logout", "image.login:logout"),
+    lazy_verb("port-forward", "container.port_forward:port_forward"),
+    lazy_verb("ps", "container.list:ps"),
+    lazy_verb("pull", "image.group:pull"),
+    lazy_verb("push", "image.group:push"),
+    lazy_verb("rm", "container.list:rm"),
+    lazy_verb("rmi", "image.group:rm"),
+    lazy_verb("save", "image.group:save"),
+    lazy_verb("tag", "image.group:tag"),
+    lazy_verb("ui", "cluster.ui:ui"),
+    lazy_verb("version", "cluster.system:version"),
+    lazy_verb("whoami", "user:whoami"),
     *(verb for verb in CONTAINER_VERBS if verb.name not in ("inspect", "ls", "prune", "rm")),
 )
 _DOCKER_VERBS = (
@@ -117,7 +137,7 @@ _TOKEN_AS_ARGUMENT = (
     cls=DockerGroup,
     name="swarmctl",
     help="Run containers on a cluster of machines",
-    common=_COMMON,
+    first_page=_FIRST_PAGE,
     lazy=(*_GROUPS, *_VERBS),
     unsupported=(*_DOCKER_VERBS, *_DOCKER_FLAGS),
     invoke_without_command=True,

@@ -51,7 +51,7 @@ backup = DockerGroup(
     help="Back up and restore your data",
     lazy=(
         lazy_verb("restore", "backup.restore:restore"),
-        lazy_group("target", "backup.targets", "Manage where backups are stored"),
+        lazy_group("target", "backup.targets"),
     ),
 )
 

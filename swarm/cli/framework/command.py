@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import difflib
 import importlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple, cast
 
 import click
@@ -31,36 +31,28 @@ _ADVICE_BY_REMOVED = {
 
 
 class LazyCommand(NamedTuple):
-    """A subcommand whose module is imported on first use, to keep startup fast.
-
-    `target` is "module:attribute". `help` is the summary shown in the parent's help. If it is
-    empty, that help imports the command, which would be too slow for `swarmctl --help`.
-    """
+    """A subcommand whose module is imported on first use, to keep startup fast."""
 
     name: str
     target: str
-    help: str
     aliases: tuple[str, ...] = ()
-    is_group: bool = True
 
     def load(self) -> click.Command:
         module, _, attribute = self.target.partition(":")
         return cast("click.Command", getattr(importlib.import_module(module), attribute))
 
 
-def lazy_verb(
-    name: str, target: str, about: str = "", aliases: tuple[str, ...] = ()
-) -> LazyCommand:
+def lazy_verb(name: str, target: str, aliases: tuple[str, ...] = ()) -> LazyCommand:
     """Declare a lazily imported command.
 
     `target` is "module:attribute", relative to `swarm.cli`.
     """
-    return LazyCommand(name, f"swarm.cli.{target}", about, aliases, is_group=False)
+    return LazyCommand(name, f"swarm.cli.{target}", aliases)
 
 
-def lazy_group(name: str, module: str, about: str) -> LazyCommand:
+def lazy_group(name: str, module: str) -> LazyCommand:
     """Declare a lazily imported command group. `module` is relative to `swarm.cli`."""
-    return LazyCommand(name, f"swarm.cli.{module}:{name.replace('-', '_')}", about)
+    return lazy_verb(name, f"{module}:{name}")
 
 
 def was_given(ctx: click.Context, name: str) -> bool:
@@ -190,7 +182,7 @@ class DockerGroup(_DockerSyntax, click.Group):
     """A group of commands, such as `service` or swarmctl itself.
 
     `lazy` subcommands are imported on first use. `unsupported` lists Docker's flags and subcommands
-    that aren't implemented. The help begins with `common`, which maps commands to their summaries.
+    that aren't implemented. `first_page` replaces the help, which `help --all` then shows.
     """
 
     command_class = DockerCommand
@@ -200,12 +192,15 @@ class DockerGroup(_DockerSyntax, click.Group):
         self,
         *args: Any,
         lazy: Sequence[LazyCommand] = (),
-        common: Mapping[str, str] | None = None,
+        first_page: str = "",
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
         self._lazy = {command.name: command for command in lazy}
-        self._common = common or {}
+        self._first_page = first_page
+
+    def get_help(self, ctx: click.Context) -> str:
+        return self._first_page or super().get_help(ctx)
 
     def get_usage(self, ctx: click.Context) -> str:
         options = "[OPTIONS] " if help_text.visible_options(self) else ""
@@ -242,11 +237,11 @@ class DockerGroup(_DockerSyntax, click.Group):
         if ctx.resilient_parsing:  # don't report errors during tab completion
             return args[0], self.get_command(ctx, args[0]), args[1:]
         if args[0] == "help" and ctx.parent is None:
+            if args[1:] in ([], ["--all"], ["-a"]):
+                click.echo(super().get_help(ctx) if args[1:] else self.get_help(ctx))
+                ctx.exit(0)
             # As in Docker, `help service create` means `service create --help`.
             args = [*args[1:], "--help"]
-            if len(args) == 1:
-                click.echo(self.get_help(ctx))
-                ctx.exit(0)
         command = self.get_command(ctx, args[0])
         if command is not None:
             # Don't return `command.name`. The shortcut `rmi` points to `image rm`, whose name would
@@ -265,17 +260,13 @@ class DockerGroup(_DockerSyntax, click.Group):
         groups: list[tuple[str, str]] = []
         verbs: list[tuple[str, str]] = []
         for name in self.list_commands(ctx):
-            lazy = self._lazy.get(name)
-            if lazy and lazy.help:
-                (groups if lazy.is_group else verbs).append((name, lazy.help))
-            elif (command := self.get_command(ctx, name)) and not command.hidden:
+            if (command := self.get_command(ctx, name)) and not command.hidden:
                 about = (command.help or "").strip().partition("\n")[0]
                 (groups if isinstance(command, click.Group) else verbs).append((name, about))
         aliases, options = super()._help_sections(ctx)
         return [
             aliases,
             *([options] if ctx.parent else []),
-            help_text.describe_commands("Common Commands", list(self._common.items())),
             help_text.describe_commands("Management Commands", groups),
             help_text.describe_commands("Commands", verbs),
             *([] if ctx.parent else [options]),

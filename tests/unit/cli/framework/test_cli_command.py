@@ -22,7 +22,7 @@ SEEN: list[dict[str, Any]] = []
 @click.group(
     cls=DockerGroup,
     help="A cluster",
-    lazy=(LazyCommand("config", "no.such.module:config", "Manage configs", aliases=("configs",)),),
+    lazy=(LazyCommand("config", "swarm.cli.secrets_configs:config"),),
 )
 @click.option("--host", "-H", type=flags.STRING, help="Where the manager is")
 def root(host: str | None) -> None:
@@ -284,7 +284,7 @@ Usage:  swarmctl [OPTIONS] COMMAND
 A cluster
 
 Management Commands:
-  config      Manage configs
+  config      Manage Swarm configs
   service     Manage Swarm services
 
 Global Options:
@@ -324,7 +324,10 @@ def test_help_shows_aliases_and_hides_unsupported_flags(
 
 
 def test_lazy_commands_are_imported_when_used(capsys: pytest.CaptureFixture[str]) -> None:
-    assert call("configs", "ls") == 1
+    lazy = LazyCommand("config", "no.such.module:config", aliases=("configs",))
+    group = DockerGroup("swarmctl", lazy=[lazy], first_page="A cluster")
+    assert run(group, ["--help"]) == 0
+    assert run(group, ["configs", "ls"]) == 1
     assert "No module named 'no'" in capsys.readouterr().err
 
 

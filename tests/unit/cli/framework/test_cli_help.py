@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 import click
 import pytest
 
-from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.help import example_of
-from swarm.cli.main import cli
+from swarm.cli.main import cli, main
 from swarm.node.main import command as swarmd
 
 COLUMNS = 80
@@ -48,8 +48,21 @@ def test_help_has_no_semicolons() -> None:
     assert [(path, text) for path in texts for text in texts[path] if ";" in (text or "")] == []
 
 
-def test_lists_of_commands_show_the_help_of_each() -> None:
-    for path, command in COMMANDS.items():
-        for lazy in command._lazy.values() if isinstance(command, DockerGroup) else ():
-            about = COMMANDS[f"{path} {lazy.name}"].help or ""
-            assert lazy.help in ("", about.partition("\n")[0].rstrip(".")), path
+def test_first_page_names_at_most_30_real_commands(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--help"]) == 0
+    page = capsys.readouterr().out
+    entries = re.findall(r"(?m)^  (\w.*?)(?: https)?  ", page)  # "https" is an argument
+    assert {"init", "stack deploy", "service", "node", "join-token", "local"} <= set(entries)
+    assert [entry for entry in entries if f"swarmctl {entry}" not in COMMANDS] == []
+    assert len(re.findall(r"(?m)^  |^.*swarmctl", page)) <= 30
+    assert max(map(len, page.splitlines())) < COLUMNS
+    assert "'swarmctl help --all'" in page
+
+
+@pytest.mark.parametrize("flag", ["--all", "-a"])
+def test_help_all_lists_every_command(flag: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["help", flag]) == 0
+    page = capsys.readouterr().out
+    listed = {f"swarmctl {name}" for name in re.findall(r"(?m)^  (?!swarmctl)(\w\S*) ", page)}
+    assert listed == {path for path in COMMANDS if path.count(" ") == 1 and "swarmctl" in path}
+    assert "--tlsverify" in page
