@@ -22,7 +22,7 @@ Usage:  swarmctl [OPTIONS] COMMAND
 Run containers on a cluster of machines
 
 Start:
-  init                Create a cluster on this machine, or on others through SSH
+  init                Create a cluster here, or on other machines through SSH
   local               Try a cluster of several nodes on this machine
 
 Deploy:
