@@ -19,7 +19,7 @@ _INTRODUCTION = """\
 # Metrics
 
 A node with the setting `metrics-addr` serves these metrics at `/metrics`. To get started, read
-[Monitor the cluster](../how-to/monitor.md).
+[Get alerts and metrics](../how-to/monitor.md).
 
 If Docker's engine, SwarmKit or cAdvisor has a name for a metric, the metric has that name here too.
 A histogram has series that end with `_bucket`, `_sum` and `_count`. A summary has the last two.

@@ -12,7 +12,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No manager reports a leader. Containers keep running, but nothing can change.
-          runbook_url: docs/how-to/monitor.md#swarmnoleader
+          runbook_url: docs/reference/alerts.md#swarmnoleader
 
       - alert: SwarmCannotLoseManager
         # A cluster with a single manager has chosen this risk, so it gets no alert.
@@ -26,7 +26,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: If one more manager fails, the cluster has no leader.
-          runbook_url: docs/how-to/monitor.md#swarmcannotlosemanager
+          runbook_url: docs/reference/alerts.md#swarmcannotlosemanager
 
       - alert: SwarmFrequentElections
         # All managers share the term. Unlike a counter, it also survives their restarts.
@@ -34,7 +34,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The managers held {{ $value }} elections in 15 minutes.
-          runbook_url: docs/how-to/monitor.md#swarmfrequentelections
+          runbook_url: docs/reference/alerts.md#swarmfrequentelections
 
   - name: nodes
     rules:
@@ -45,7 +45,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The node {{ $labels.node }} is down.
-          runbook_url: docs/how-to/monitor.md#swarmnodedown
+          runbook_url: docs/reference/alerts.md#swarmnodedown
 
       - alert: SwarmNodeBlocked
         expr: max by (node, node_id, condition) (swarm_node_condition{effect="block"})
@@ -54,7 +54,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No task can start on {{ $labels.node }} because of its {{ $labels.condition }}.
-          runbook_url: docs/how-to/monitor.md#swarmnodeblocked
+          runbook_url: docs/reference/alerts.md#swarmnodeblocked
 
       - alert: SwarmNodeUnwell
         expr: max by (node, node_id, condition) (swarm_node_condition{effect!="block"})
@@ -63,14 +63,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The node {{ $labels.node }} has a problem with its {{ $labels.condition }}.
-          runbook_url: docs/how-to/monitor.md#swarmnodeunwell
+          runbook_url: docs/reference/alerts.md#swarmnodeunwell
 
       - alert: SwarmCertificateExpiring
         expr: max by (instance) (swarm_certificate_expiry_seconds) < 14 * 24 * 3600
         labels: {severity: warning}
         annotations:
           summary: The certificate of {{ $labels.instance }} expires in less than 14 days.
-          runbook_url: docs/how-to/monitor.md#swarmcertificateexpiring
+          runbook_url: docs/reference/alerts.md#swarmcertificateexpiring
 
   - name: disks
     rules:
@@ -83,7 +83,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Writes to the disk of the manager {{ $labels.instance }} take over 100 ms.
-          runbook_url: docs/how-to/monitor.md#swarmslowdisk
+          runbook_url: docs/reference/alerts.md#swarmslowdisk
 
       - alert: SwarmDiskAlmostFull
         expr: |
@@ -93,7 +93,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full.
-          runbook_url: docs/how-to/monitor.md#swarmdiskalmostfull
+          runbook_url: docs/reference/alerts.md#swarmdiskalmostfull
 
   - name: services
     rules:
@@ -106,7 +106,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The service {{ $labels.service }} lacks {{ $value }} of its tasks.
-          runbook_url: docs/how-to/monitor.md#swarmservicelackstasks
+          runbook_url: docs/reference/alerts.md#swarmservicelackstasks
 
       - alert: SwarmUpdatePaused
         expr: max by (service, stack) (swarm_service_update_state{state=~"paused|rollback_paused"})
@@ -114,7 +114,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The update or rollback of {{ $labels.service }} is paused.
-          runbook_url: docs/how-to/monitor.md#swarmupdatepaused
+          runbook_url: docs/reference/alerts.md#swarmupdatepaused
 
       - alert: SwarmBackupFailed
         expr: max by (service, stack) (swarm_service_backup_failed) > 0
@@ -122,7 +122,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The latest backup of {{ $labels.service }} has failed.
-          runbook_url: docs/how-to/monitor.md#swarmbackupfailed
+          runbook_url: docs/reference/alerts.md#swarmbackupfailed
 
   - name: standbys
     rules:
@@ -132,7 +132,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The standby's copy of {{ $labels.owner }} is {{ $value | humanizeDuration }} old.
-          runbook_url: docs/how-to/monitor.md#swarmstandbycopyold
+          runbook_url: docs/reference/alerts.md#swarmstandbycopyold
 
       - alert: SwarmFailoverBlocked
         # A standby that is missing or down publishes no age, so the leader must tell.
@@ -142,7 +142,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The data of {{ $labels.owner }} can't fail over.
-          runbook_url: docs/how-to/monitor.md#swarmfailoverblocked
+          runbook_url: docs/reference/alerts.md#swarmfailoverblocked
 
   - name: tasks
     rules:
@@ -153,7 +153,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: No node can take {{ $value }} of the tasks of {{ $labels.service }}.
-          runbook_url: docs/how-to/monitor.md#swarmtaskhasnonode
+          runbook_url: docs/reference/alerts.md#swarmtaskhasnonode
 
       - alert: SwarmTasksFailing
         # Each leader counts from zero, so the rule adds up the increases of all leaders.
@@ -161,7 +161,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Tasks of {{ $labels.service }} failed {{ $value }} times in 10 minutes.
-          runbook_url: docs/how-to/monitor.md#swarmtasksfailing
+          runbook_url: docs/reference/alerts.md#swarmtasksfailing
 
       - alert: SwarmTaskNearMemoryLimit
         expr: |
@@ -172,4 +172,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.name }} uses {{ $value | humanizePercentage }} of its memory limit."
-          runbook_url: docs/how-to/monitor.md#swarmtasknearmemorylimit
+          runbook_url: docs/reference/alerts.md#swarmtasknearmemorylimit

@@ -19,7 +19,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: No manager reports a leader. Containers keep running, but nothing can change.
-              runbook_url: docs/how-to/monitor.md#swarmnoleader
+              runbook_url: docs/reference/alerts.md#swarmnoleader
       - {alertname: SwarmNoLeader, eval_time: 3m, exp_alerts: []}
 
   - name: The leader is also missing if no manager answers
@@ -35,7 +35,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: No manager reports a leader. Containers keep running, but nothing can change.
-              runbook_url: docs/how-to/monitor.md#swarmnoleader
+              runbook_url: docs/reference/alerts.md#swarmnoleader
 
   - name: One of three managers is away for two minutes
     interval: 5s
@@ -54,7 +54,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: If one more manager fails, the cluster has no leader.
-              runbook_url: docs/how-to/monitor.md#swarmcannotlosemanager
+              runbook_url: docs/reference/alerts.md#swarmcannotlosemanager
       - {alertname: SwarmCannotLoseManager, eval_time: 3m35s, exp_alerts: []}
 
   - name: Five managers can lose one, but not two
@@ -78,7 +78,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: If one more manager fails, the cluster has no leader.
-              runbook_url: docs/how-to/monitor.md#swarmcannotlosemanager
+              runbook_url: docs/reference/alerts.md#swarmcannotlosemanager
 
   - name: A single manager raises no alert
     interval: 5s
@@ -103,7 +103,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: The managers held 4 elections in 15 minutes.
-              runbook_url: docs/how-to/monitor.md#swarmfrequentelections
+              runbook_url: docs/reference/alerts.md#swarmfrequentelections
       - {alertname: SwarmFrequentElections, eval_time: 16m, exp_alerts: []}
 
   - name: The alert about a node keeps firing during an election
@@ -121,21 +121,21 @@ tests:
           - exp_labels: {severity: warning, node: n4, node_id: x}
             exp_annotations:
               summary: The node n4 is down.
-              runbook_url: docs/how-to/monitor.md#swarmnodedown
+              runbook_url: docs/reference/alerts.md#swarmnodedown
       - alertname: SwarmNodeDown
         eval_time: 3m5s
         exp_alerts:
           - exp_labels: {severity: warning, node: n4, node_id: x}
             exp_annotations:
               summary: The node n4 is down.
-              runbook_url: docs/how-to/monitor.md#swarmnodedown
+              runbook_url: docs/reference/alerts.md#swarmnodedown
       - alertname: SwarmNodeDown
         eval_time: 4m
         exp_alerts:
           - exp_labels: {severity: warning, node: n4, node_id: x}
             exp_annotations:
               summary: The node n4 is down.
-              runbook_url: docs/how-to/monitor.md#swarmnodedown
+              runbook_url: docs/reference/alerts.md#swarmnodedown
       - {alertname: SwarmNodeDown, eval_time: 5m35s, exp_alerts: []}
 
   - name: A node has a full disk for two minutes, and a wrong clock for longer
@@ -153,7 +153,7 @@ tests:
           - exp_labels: {severity: critical, node: n4, node_id: x, condition: disk}
             exp_annotations:
               summary: No task can start on n4 because of its disk.
-              runbook_url: docs/how-to/monitor.md#swarmnodeblocked
+              runbook_url: docs/reference/alerts.md#swarmnodeblocked
       - {alertname: SwarmNodeBlocked, eval_time: 3m, exp_alerts: []}
       - {alertname: SwarmNodeUnwell, eval_time: 4m55s, exp_alerts: []}
       - alertname: SwarmNodeUnwell
@@ -162,7 +162,7 @@ tests:
           - exp_labels: {severity: warning, node: n4, node_id: x, condition: clock}
             exp_annotations:
               summary: The node n4 has a problem with its clock.
-              runbook_url: docs/how-to/monitor.md#swarmnodeunwell
+              runbook_url: docs/reference/alerts.md#swarmnodeunwell
 
   - name: A certificate has less than 14 days left until it is renewed
     interval: 5s
@@ -177,7 +177,7 @@ tests:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
               summary: The certificate of n1 expires in less than 14 days.
-              runbook_url: docs/how-to/monitor.md#swarmcertificateexpiring
+              runbook_url: docs/reference/alerts.md#swarmcertificateexpiring
       - {alertname: SwarmCertificateExpiring, eval_time: 2m, exp_alerts: []}
 
   - name: The disk of n1 is slow for six minutes, and n2 has a single slow write
@@ -203,7 +203,7 @@ tests:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
               summary: Writes to the disk of the manager n1 take over 100 ms.
-              runbook_url: docs/how-to/monitor.md#swarmslowdisk
+              runbook_url: docs/reference/alerts.md#swarmslowdisk
       - {alertname: SwarmSlowDisk, eval_time: 8m10s, exp_alerts: []}
 
   - name: A disk is 89 % full, then 95 %, then half empty
@@ -221,7 +221,7 @@ tests:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
               summary: The disk of n1 is 95% full.
-              runbook_url: docs/how-to/monitor.md#swarmdiskalmostfull
+              runbook_url: docs/reference/alerts.md#swarmdiskalmostfull
       - {alertname: SwarmDiskAlmostFull, eval_time: 4m, exp_alerts: []}
 
   - name: A task waits for a node for six minutes
@@ -241,7 +241,7 @@ tests:
           - exp_labels: {severity: critical, service: web}
             exp_annotations:
               summary: The service web lacks 1 of its tasks.
-              runbook_url: docs/how-to/monitor.md#swarmservicelackstasks
+              runbook_url: docs/reference/alerts.md#swarmservicelackstasks
       - {alertname: SwarmServiceLacksTasks, eval_time: 6m35s, exp_alerts: []}
       - {alertname: SwarmTaskHasNoNode, eval_time: 4m55s, exp_alerts: []}
       - alertname: SwarmTaskHasNoNode
@@ -250,7 +250,7 @@ tests:
           - exp_labels: {severity: warning, service: web}
             exp_annotations:
               summary: No node can take 1 of the tasks of web.
-              runbook_url: docs/how-to/monitor.md#swarmtaskhasnonode
+              runbook_url: docs/reference/alerts.md#swarmtaskhasnonode
       - {alertname: SwarmTaskHasNoNode, eval_time: 6m35s, exp_alerts: []}
 
   - name: An update pauses and is rolled back
@@ -270,7 +270,7 @@ tests:
           - exp_labels: {severity: warning, service: web}
             exp_annotations:
               summary: The update or rollback of web is paused.
-              runbook_url: docs/how-to/monitor.md#swarmupdatepaused
+              runbook_url: docs/reference/alerts.md#swarmupdatepaused
       - {alertname: SwarmUpdatePaused, eval_time: 2m35s, exp_alerts: []}
 
   - name: A backup fails, and the next one succeeds
@@ -286,7 +286,7 @@ tests:
           - exp_labels: {severity: warning, service: db}
             exp_annotations:
               summary: The latest backup of db has failed.
-              runbook_url: docs/how-to/monitor.md#swarmbackupfailed
+              runbook_url: docs/reference/alerts.md#swarmbackupfailed
       - {alertname: SwarmBackupFailed, eval_time: 2m35s, exp_alerts: []}
 
   - name: Copies stop for three minutes
@@ -302,7 +302,7 @@ tests:
           - exp_labels: {severity: warning, owner: shop}
             exp_annotations:
               summary: The standby's copy of shop is 2m 5s old.
-              runbook_url: docs/how-to/monitor.md#swarmstandbycopyold
+              runbook_url: docs/reference/alerts.md#swarmstandbycopyold
       - {alertname: SwarmStandbyCopyOld, eval_time: 3m, exp_alerts: []}
 
   - name: A standby dies, and returns after six minutes
@@ -318,7 +318,7 @@ tests:
           - exp_labels: {severity: warning, owner: shop}
             exp_annotations:
               summary: The data of shop can't fail over.
-              runbook_url: docs/how-to/monitor.md#swarmfailoverblocked
+              runbook_url: docs/reference/alerts.md#swarmfailoverblocked
       - {alertname: SwarmFailoverBlocked, eval_time: 7m35s, exp_alerts: []}
 
   - name: Failures under two leaders are added up
@@ -336,7 +336,7 @@ tests:
           - exp_labels: {severity: warning, service: web}
             exp_annotations:
               summary: Tasks of web failed 5 times in 10 minutes.
-              runbook_url: docs/how-to/monitor.md#swarmtasksfailing
+              runbook_url: docs/reference/alerts.md#swarmtasksfailing
       - {alertname: SwarmTasksFailing, eval_time: 11m30s, exp_alerts: []}
 
   - name: A task comes close to its memory limit, and another has no limit
@@ -358,5 +358,5 @@ tests:
           - exp_labels: {severity: warning, instance: n1, name: web.1}
             exp_annotations:
               summary: web.1 uses 95% of its memory limit.
-              runbook_url: docs/how-to/monitor.md#swarmtasknearmemorylimit
+              runbook_url: docs/reference/alerts.md#swarmtasknearmemorylimit
       - {alertname: SwarmTaskNearMemoryLimit, eval_time: 4m, exp_alerts: []}

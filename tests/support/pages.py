@@ -5,6 +5,9 @@ paragraph before a block says `On **n2**`. A block that can't be run has a comme
 right above it: `<!-- not tested: it needs a domain -->`. $TOKEN holds the last word that the block
 before printed, as a reader would paste it.
 
+Most guides take a cluster for granted. The comments `<!-- test: create a cluster -->` and
+`<!-- test: add the worker n2 -->` (or `the manager`) set one up at their place in the page.
+
 A block that needs SSH belongs to the laptop, and extended/ssh/test_pages.py runs it.
 """
 
@@ -38,6 +41,7 @@ _FENCE = re.compile(r"^```(\S*)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _PLACE = re.compile(r"On \*\*(n\d)\*\*")
 NEEDS_SSH = re.compile(r"^[^#\n]*(ssh://|cluster upgrade).*\n", re.MULTILINE)
 _NOT_RUN = re.compile(r"<!-- not tested: [^>]{10,} -->$")
+_SETUP = re.compile(r"<!-- test: (?:create a cluster|add the (manager|worker) (n\d)) -->")
 
 
 @dataclass(frozen=True)
@@ -62,6 +66,21 @@ def blocks_of(page: Path) -> list[Block]:
             machine = "laptop"
         line = text.count("\n", 0, fence.start()) + 1
         found.append(Block(line, machine, code, not _NOT_RUN.search(before)))
+    return found
+
+
+def setup_blocks_of(page: Path) -> list[Block]:
+    """Return the commands that the page's `<!-- test: ... -->` comments stand for."""
+    found: list[Block] = []
+    for line, text in enumerate(page.read_text().splitlines(), 1):
+        if not (comment := _SETUP.fullmatch(text)):
+            continue
+        role, machine = comment.groups()
+        if machine:
+            found.append(Block(line, "n1", f"swarmctl join-token --quiet {role}", is_run=True))
+            found.append(Block(line, machine, 'deploy/install.sh --join "$TOKEN" n1', is_run=True))
+        else:
+            found.append(Block(line, "n1", "deploy/install.sh --init", is_run=True))
     return found
 
 
@@ -132,7 +151,8 @@ def installed_machines(names: Sequence[str]) -> Machines:
 
 def run_page(page: Path) -> None:
     """Run a page's blocks on as many fresh machines as the page names."""
-    blocks = [block for block in blocks_of(page) if block.machine != "laptop"]
+    in_order = sorted(setup_blocks_of(page) + blocks_of(page), key=lambda block: block.line)
+    blocks = [block for block in in_order if block.machine != "laptop"]
     with closing(installed_machines(sorted({block.machine for block in blocks}))) as machines:
         run_blocks(blocks, machines)
 

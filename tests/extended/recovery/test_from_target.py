@@ -1,4 +1,4 @@
-"""The commands of docs/how-to/recover-a-cluster.md bring a cluster back from its target."""
+"""The commands of the guides back a cluster up to a bucket, and bring it back from there."""
 
 import shutil
 import sys
@@ -51,8 +51,9 @@ secrets: {key: {file: key}}
 
 
 def find_command(words: str) -> str:
-    """Return the page's only command with these words."""
-    blocks = blocks_of(DOCS / "how-to" / "recover-a-cluster.md")
+    """Return the only command with these words among those that need a bucket."""
+    pages = (DOCS / "how-to" / name for name in ("back-up-and-restore.md", "recover-a-cluster.md"))
+    blocks = (block for page in pages for block in blocks_of(page) if "s3:" in block.text)
     lines = (line for block in blocks for line in block.text.replace("\\\n", "").splitlines())
     (found,) = (line for line in lines if f"{line}\n".count(words))
     return found
@@ -62,7 +63,7 @@ def start_node(node: Node, s3: S3, identity: str) -> None:
     """Start swarmd on a machine that has only the target's keys and password."""
     s3.introduce(node)
     node.shell("mkdir -p /etc/swarm")
-    node.path("/etc/swarm/password").write_text(f"{PASSWORD}\n")
+    node.path("/etc/swarm/backup-password").write_text(f"{PASSWORD}\n")
     node.path("/etc/swarm/keys.env").write_text(s3.format_keys(identity))
     node.start_swarmd("oci", "env SSL_CERT_FILE=/etc/private-ca.pem")
     until(node.path(SOCKET).exists, saying=f"swarmd listens on {node.name}")
@@ -70,7 +71,7 @@ def start_node(node: Node, s3: S3, identity: str) -> None:
 
 def run(node: Node, command: str) -> str:
     print(f"{node.name}# {command}")
-    print(output := node.machine.shell(f"{command} 2>&1"))
+    print(output := node.machine.shell(f"cd /etc/swarm; {command} 2>&1"))
     return output
 
 
@@ -162,7 +163,7 @@ def test_applications_return_in_a_test_restore_and_after_a_loss(tmp_path: Path) 
         restore = find_command("restore --volumes")
         assert "Check the keys in the --env-file" in run(new, f"! {restore}")
         new.path("/etc/swarm/keys.env").write_text(s3.format_keys("swarm"))
-        assert "doesn't open" in run(new, f"! {restore.replace('swarm/password', 'hostname')}")
+        assert "doesn't open" in run(new, f"! {restore.replace('backup-password', '../hostname')}")
         # A command that stops before the volumes is like one that was interrupted there.
         assert "2 images" in run(new, restore.replace("--volumes", ""))
         assert "already restored" in run(new, restore)
