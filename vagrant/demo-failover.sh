@@ -1,12 +1,6 @@
 #!/bin/sh
-# Power off the leader's machine. Show that another manager takes over, and that a service survives.
+# Run a shop with PostgreSQL, and cut the power of the machine that has the database and leads the cluster.
 # Run this after `vagrant up`, with the same variables. `vagrant up NAME` brings the machine back.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
-number=1
-set --
-while [ "$number" -le "${MANAGERS:-3}" ]; do
-    set -- "$@" "manager-$number"
-    number=$((number + 1))
-done
-exec "$here/../deploy/demo-failover.sh" "$here/reach" "$@"
+exec python3 -u "$here/../deploy/demo/story.py" "$here/reach"

@@ -228,20 +228,6 @@ def heal(folder: str | None) -> None:
         partition.heal(cluster)
 
 
-@local.group("demo", cls=DockerGroup, help="Show what a cluster can do, step by step")
-def demo() -> None: ...
-
-
-@demo.command("failover", help="Stop the leader and then a worker, while clients write")
-@_runtime_option
-@_dir_option
-def failover(runtime: str, folder: str | None) -> None:
-    from swarm.local.demonstration import run
-
-    with _sigterm_interrupts():
-        run(_cluster_dir(folder), runtime, click.echo)
-
-
 def _on_nodes(
     act: Callable[[LocalCluster, list[str]], list[str] | None],
     nodes: tuple[str, ...],

@@ -63,7 +63,7 @@ class Stage:
 
         return self._poll_until(look, timeout_s, "the cluster had no leader")
 
-    def running_on(self, service: str) -> list[str]:
+    def _running_on(self, service: str) -> list[str]:
         """Return the name of the node that hosts each of the service's running tasks."""
         service_id = self.client.services.get(service).service.id
         tasks = self.client.tasks.list(service_ids=[service_id])
@@ -84,7 +84,7 @@ class Stage:
         """
 
         def look() -> bool:
-            nodes = [name for name in self.running_on(service) if name not in without]
+            nodes = [name for name in self._running_on(service) if name not in without]
             return len(nodes) >= replicas
 
         problem = f"{service} didn't have {replicas} running tasks"

@@ -529,6 +529,3 @@ swarmctl local partition worker-1
 swarmctl local heal
 # Stop and delete the test cluster
 swarmctl local down
-
-# Watch how a cluster survives when its leader fails
-swarmctl local demo failover

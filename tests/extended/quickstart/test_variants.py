@@ -1,8 +1,7 @@
-"""Run the quickstart and the failover demo on each runtime, as a newcomer would."""
+"""Run the quickstart on each runtime, as a newcomer would."""
 
 from __future__ import annotations
 
-import re
 import signal
 import subprocess
 import sys
@@ -88,27 +87,6 @@ def test_a_quickstart_that_is_interrupted_leaves_nothing(clusters: Clusters) -> 
     cluster = clusters.folder()
     assert ended(cluster, signal.SIGINT) == 130
     assert not cluster.folder.exists()
-
-
-def shows_a_failover(told: str) -> None:
-    assert re.search(r"manager-\d is the new leader\. .* after \d+ ms", told)
-    assert told.count("All 3 tasks run on other nodes") == 2
-    assert re.search(r"All \d+ changes that were confirmed are still there", told)
-
-
-@pytest.mark.parametrize("runtime", ["oci", "docker"], indirect=True)
-def test_the_failover_demonstration(clusters: Clusters, runtime: str) -> None:
-    cluster = clusters.folder()
-    shows_a_failover(cluster.do("local", "demo", "failover", "--runtime", runtime, timeout_s=200))
-    assert not cluster.folder.exists()
-
-
-def test_demonstration_leaves_existing_cluster_unchanged(clusters: Clusters) -> None:
-    cluster = clusters.up(3, 1, detects_failures=True)
-    cluster.do("service", "create", "--name", "web", "swarm/demo")
-    shows_a_failover(cluster.do("local", "demo", "failover", timeout_s=200))
-    assert [row["Name"] for row in cluster.rows("service", "ls")] == ["web"]
-    assert {row["State"] for row in cluster.nodes().values()} == {"running"}
 
 
 @pytest.mark.parametrize("runtime", ["oci", "docker"], indirect=True)

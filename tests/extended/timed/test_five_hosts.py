@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -12,11 +13,12 @@ import pytest
 
 from tests.support.linux.machines import Machine, Machines
 from tests.support.paths import ROOT
+from tests.support.waiting import until
 
 MANAGERS = ("manager-1", "manager-2", "manager-3")
 WORKERS = ("worker-1", "worker-2")
 INSTALL = (f"{ROOT}/deploy/install.sh", "--without-systemd", "--venv", sys.prefix)
-TAKEOVER_MS_MAX = 5_000
+TAKEOVER_S_MAX = 5.0
 
 
 @pytest.fixture
@@ -49,23 +51,33 @@ def test_five_machines_install_and_one_uninstalls(machines: Machines) -> None:
         ]
     the_group_may_use_the_socket(first)
 
-    demo = [f"{ROOT}/deploy/demo-failover.sh", str(machines.reach()), *MANAGERS]
-    done = subprocess.run(demo, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    took = re.search(r"^(\S+) is the new leader, (\d+) ms after", done.stdout, re.MULTILINE)
-    assert took is not None, done.stdout
-    # On a busy machine, the first manager may have lost its leadership before the demo began.
-    (halted,) = re.findall(r"^(\S+) is the leader\. ", done.stdout, re.MULTILINE)
-    assert took[1] in set(MANAGERS) - {halted}
-    assert int(took[2]) < TAKEOVER_MS_MAX
-    assert re.search(rf"{halted} +Down +Active +Unreachable", done.stdout)
-    assert "service: web" in done.stdout
-    assert done.stdout.endswith("web still answers. Its 3 tasks run on the other machines.\n")
+    service_survives_the_leader(machines)
 
     gone = others[-1]
     assert "Node left the swarm." in gone.run(f"{ROOT}/deploy/uninstall.sh", "--purge")
     found = "ls -d /usr/local/bin/swarm* /etc/swarm /usr/local/lib/systemd/system/swarmd.service"
     assert gone.run("sh", "-c", f"{found} 2>/dev/null; pgrep -fa '[s]warmd --config' || true") == ""
+
+
+def service_survives_the_leader(machines: Machines) -> None:
+    def list_managers(machine: Machine, status: str) -> list[str]:
+        rows = machine.shell("swarmctl node ls --format '{{.Hostname}} {{.ManagerStatus}}' || true")
+        return re.findall(rf"^(\S+) {status}$", rows, re.MULTILINE)
+
+    first = machines.all[MANAGERS[0]]
+    # A manager can't vote until it has caught up.
+    until(lambda: len(list_managers(first, "Reachable")) == 2)
+    first.shell("swarmctl service create -q --name web --replicas 3 -p 8080:8000 swarm/demo")
+    # On a busy machine, the first manager may have lost its leadership.
+    (leader,) = list_managers(first, "Leader")
+    survivor = machines.all[max(set(MANAGERS) - {leader})]
+    machines.all[leader].cut_power()
+    cut_at = time.monotonic()
+    until(lambda: set(list_managers(survivor, "Leader")) - {leader})
+    assert time.monotonic() - cut_at < TAKEOVER_S_MAX
+    until(lambda: re.search(rf"{leader} +Down +Active +Unreach", survivor.shell("swarmctl node ls")))
+    until(lambda: "3/3" in survivor.shell("swarmctl service ls"))
+    assert "service: web" in survivor.shell("curl -fsS --max-time 5 http://127.0.0.1:8080/")
 
 
 def the_group_may_use_the_socket(machine: Machine) -> None:

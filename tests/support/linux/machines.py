@@ -246,18 +246,6 @@ class Machines:
         for command in commands:
             subprocess.run(shlex.split(command), check=True)
 
-    def reach(self) -> Path:
-        """Write the script through which deploy/demo-failover.sh controls the hosts."""
-        cases = "".join(
-            f'    on:{machine.name}) shift 2; exec {shlex.join(machine.command())} "$@" ;;\n'
-            f"    halt:{machine.name}) exec kill -KILL {machine.init} ;;\n"
-            for machine in self.all.values()
-        )
-        path = self.folder / "reach"
-        path.write_text(f'#!/bin/sh\ncase "$1:$2" in\n{cases}esac\nexit 1\n')
-        path.chmod(0o755)
-        return path
-
     def close(self) -> None:
         for machine in self.all.values():
             machine.close()

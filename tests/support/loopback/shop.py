@@ -61,6 +61,14 @@ def count_sold(address: str) -> int:
     return sum(map(int, re.findall(r"(\d+) sold", request_page(address))))
 
 
+def read_demo_outcome(output: str) -> tuple[str, str]:
+    """Return the database's old and new node from the output of deploy/demo/story.py."""
+    (victim,) = re.findall(r"^(\S+) has the database, and leads", output, re.MULTILINE)
+    (home,) = re.findall(r"Its database now runs on (\S+)\.", output)
+    assert re.search(r"It has [1-9]\d* of the \d+ orders", output)
+    return victim, home
+
+
 @dataclass
 class Visits:
     """The titles that customers have seen, their accepted orders, and their failed requests."""
