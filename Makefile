@@ -33,8 +33,8 @@ docs: venv  ## build the documentation site in .state/site, and fail if a link i
 	$(BIN)/zensical build --strict --clean
 
 .PHONY: pictures
-pictures: venv  ## record the pictures of the README and the docs from real runs (needs root and Docker, takes ten minutes)
-	$(BIN)/python tools/pictures
+pictures: venv  ## record the pictures of the README and the docs from real runs (needs root, takes five minutes)
+	$(BIN)/python -m tools.pictures
 
 .PHONY: commands
 commands: venv  ## write docs/reference/commands from the help texts

@@ -13,7 +13,7 @@ _REPLICAS = 3
 
 
 class Failover:
-    """Runs a web service, kills the leader and shows the recovery. A failed step raises LocalError."""
+    """Runs a web service, and kills the leader. A failed step raises LocalError."""
 
     def __init__(self, stage: Stage, service: str) -> None:
         self._stage = stage

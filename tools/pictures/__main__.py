@@ -1,41 +1,33 @@
 """Generate the pictures for the README and the docs from real runs (`make pictures`).
 
-The chart comes from the failover benchmark. The recording and screenshots come from a local
-cluster. This needs root and Docker, and takes about ten minutes.
+They come from local clusters. This needs root, Chromium and what the shop's tests need.
 """
 
 from __future__ import annotations
 
-import argparse
 import io
-import json
 import os
 import re
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
-from statistics import median
 
-from chart import draw_chart
-from recorder import Recorder
 from rich.console import Console
 from rich.terminal_theme import TerminalTheme
 from rich.text import Text
 
-HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
+from tests.support.loopback.cluster import Clusters
+from tests.support.loopback.shop import load_shop_images
+from tests.support.paths import ROOT
+from tools.pictures import dashboard
+
 OUT = ROOT / "docs" / "pictures"
-COLUMNS, ROWS = 112, 22
+COLUMNS = 112
+RECORDING_SIZE = "92x22"
 BINARIES = Path(sys.executable).parent
-OURS, THEIRS = "swarm", "Docker Swarm"
-# Maps the benchmark's metric names to their titles in the chart.
-TITLES = {
-    "leader lost, SIGKILL: first write accepted": "The cluster accepts changes again",
-    "leader lost, SIGKILL: its tasks run elsewhere": "Its containers run on other machines",
-}
 # Colour themes in asciicast format. The palette lists the 16 ANSI colours.
 THEMES = {
     "light": {
@@ -57,52 +49,17 @@ STILLS = {"plan": "swarmctl service scale --plan web=6", "explain": "swarmctl ex
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=5, help="leaders lost by each system")
-    parser.add_argument("--keep-figures", action="store_true", help="draw the last benchmark again")
-    given = parser.parse_args()
-    OUT.mkdir(exist_ok=True)
-    figures = OUT / "recovery.json"
-    if not given.keep_figures:
-        run_benchmark(figures, given.rounds)
-    write_charts(figures)
+    os.environ["PATH"] = f"{BINARIES}:{os.environ['PATH']}"
     with tempfile.TemporaryDirectory() as folder, demo_cluster(folder):
         write_stills()
-        write_recording()
-    subprocess.run([sys.executable, "-m", "tools.pictures.dashboard"], cwd=ROOT, check=True)
-
-
-def run_benchmark(figures: Path, rounds: int) -> None:
-    """Run the failover benchmark on both systems and save the results to `figures`."""
-    subprocess.run(
-        [
-            *(sys.executable, "-m", "benchmarks.failover", "--json", str(figures)),
-            *("--rounds", str(rounds), "--worker-rounds", "0", "--swarm", str(rounds)),
-        ],
-        cwd=ROOT,
-        check=True,
-    )
-
-
-def write_charts(figures: Path) -> None:
-    rows = json.loads(figures.read_text())["rows"]
-    names = {"ours": OURS, THEIRS: THEIRS}
-    bars = [
-        (
-            title,
-            {names[row["system"]]: median(row["values"]) for row in rows if row["what"] == what},
-        )
-        for what, title in TITLES.items()
-    ]
-    for theme in THEMES:
-        (OUT / f"recovery-{theme}.svg").write_text(draw_chart(bars, OURS, theme))
+    write_recording()
+    dashboard.main()
 
 
 @contextmanager
 def demo_cluster(folder: str) -> Iterator[None]:
     """Run a five-node local cluster with a service `web` and an unschedulable service `db`."""
     os.environ["SWARM_LOCAL_DIR"] = f"{folder}/cluster"
-    os.environ["PATH"] = f"{BINARIES}:{os.environ['PATH']}"
     swarmctl("local", "up", "--managers", "3", "--workers", "2")
     try:
         manager = f"unix://{folder}/cluster/manager-%d/swarmd.sock"
@@ -131,21 +88,26 @@ def write_stills() -> None:
 
 
 def write_recording() -> None:
-    swarmctl("service", "rm", "db")
-    recorder = Recorder(COLUMNS, ROWS)
-    recorder.play((HERE / "failover.scenario").read_text())
-    recorder.close()
-    cast, svg = OUT / "failover.cast", OUT / "failover.svg"
-    recorder.write(cast)
-    look = ("--template", "window_frame", "--loop-delay", "4000", "--min-frame-duration", "90")
-    subprocess.run([BINARIES / "termtosvg", "render", cast, svg, *look], check=True)
+    """Record the story of deploy/demo-failover.sh, and cut each pause to a few seconds."""
+    with closing(Clusters()) as clusters, tempfile.TemporaryDirectory() as scratch:
+        cluster = clusters.up(3, 0, "oci", detects_failures=True)
+        load_shop_images(cluster, Path(scratch))
+        svg = Path(scratch, "failover.svg")
+        look = ("--template", "window_frame", "--screen-geometry", RECORDING_SIZE)
+        pace = ("--max-frame-duration", "3000", "--loop-delay", "9000")
+        story = ("--command", "python deploy/demo/story.py deploy/demo/reach")
+        environment = cluster.environment() | {"SWARM_LOCAL_DIR": str(cluster.folder)}
+        record = ["termtosvg", svg, *look, *pace, *story]
+        # The recording ends when its input does.
+        with subprocess.Popen(record, cwd=ROOT, env=environment, stdin=subprocess.PIPE) as recorder:
+            recorder.wait()
+        recording = svg.read_text()
     for theme, colours in THEMES.items():
         palette = enumerate(colours["palette"].split(":"))
         fills = {f"color{number}": colour for number, colour in palette}
         fills |= {"foreground": colours["fg"], "background": colours["bg"]}
-        drawn = FILL.sub(lambda rule: f".{rule[1]} {{fill: {fills[rule[1]]}}}", svg.read_text())  # noqa: B023
+        drawn = FILL.sub(lambda rule: f".{rule[1]} {{fill: {fills[rule[1]]}}}", recording)  # noqa: B023
         (OUT / f"failover-{theme}.svg").write_text(drawn)
-    svg.unlink()
 
 
 def _terminal_theme(colours: dict[str, str]) -> TerminalTheme:

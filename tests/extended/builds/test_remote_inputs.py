@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from deploy.demo.images import write_image
 from tests.support.builds.repositories import commit_files, serve_folder
 from tests.support.docker.cli import DockerCli
 from tests.support.docker.engine import CLASSIC_STORE, run_engine
-from tests.support.images.debian import write_image
 from tests.support.loopback.cluster import Cluster, Clusters
 from tests.support.needs import DOCKER, needs
 

@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from deploy.demo.images import write_image
 from swarm.model.failover import COPY_PERIOD_S
 from tests.support.https.site import DOMAIN, HttpsSite, start_site
 from tests.support.https.visitor import Visitor
-from tests.support.images.debian import write_debian_image, write_image, write_postgres_image
+from tests.support.images.debian import write_debian_image, write_postgres_image
 from tests.support.loopback.shop import copy_shop
 from tests.support.needs import POOL, find_program, needs
 from tests.support.networks.lab import Lab, Node

@@ -4,12 +4,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.pages import HTTPS_PAGE, MONITOR_PAGE, MOVING_PAGE, PAGES, blocks_of, run_page
+from tests.support.pages import (
+    HTTPS_PAGE,
+    MONITOR_PAGE,
+    MOVING_PAGE,
+    OLDER_RELEASE_PAGE,
+    PAGES,
+    blocks_of,
+    run_page,
+)
 
 OTHER_PAGES = [
     page
     for page in PAGES
-    if page not in (HTTPS_PAGE, MONITOR_PAGE, MOVING_PAGE)
+    if page not in (HTTPS_PAGE, MONITOR_PAGE, MOVING_PAGE, OLDER_RELEASE_PAGE)
     and any(block.is_run for block in blocks_of(page))
 ]
 

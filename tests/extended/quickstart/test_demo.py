@@ -10,8 +10,7 @@ from tests.support.needs import OCI, TRANSFERS, needs
 from tests.support.paths import ROOT
 
 
-# Without Docker Hub, the demo first makes its images from Debian's packages.
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(600)
 @needs(*OCI, "dockerd", *TRANSFERS)
 def test_shop_returns_with_its_orders_and_nothing_stays() -> None:
     before = set(Path("/var/tmp").glob("swarm-demo.*"))

@@ -12,7 +12,7 @@ from tests.support.images.debian import write_debian_image, write_postgres_image
 from tests.support.linux.machines import Machine, Machines
 from tests.support.loopback.shop import PORT, copy_shop
 from tests.support.needs import TRANSFERS, needs
-from tests.support.pages import DOCS, blocks_of
+from tests.support.pages import OLDER_RELEASE_PAGE, blocks_of
 from tests.support.paths import ROOT
 
 RELEASE_0_3_0 = "12703d1a1579413ffcba929436ae35452a5d9580"
@@ -51,7 +51,7 @@ def count_sold(machine: Machine) -> int:
 @pytest.mark.timeout(900)
 @needs("dockerd", "postgresql", "python3-psycopg2", *TRANSFERS)
 def test_orders_come_from_the_folder_and_from_the_backup(tmp_path: Path) -> None:
-    blocks = blocks_of(DOCS / "how-to" / "from-an-older-release.md")
+    blocks = blocks_of(OLDER_RELEASE_PAGE)
     stop, uninstall, from_folder, restore, from_backup = (block.text for block in blocks)
     unpack_old_release(tmp_path)
     with closing(Machines(["n1", "n2"], shared=[tmp_path])) as machines:

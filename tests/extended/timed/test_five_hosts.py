@@ -75,7 +75,9 @@ def service_survives_the_leader(machines: Machines) -> None:
     cut_at = time.monotonic()
     until(lambda: set(list_managers(survivor, "Leader")) - {leader})
     assert time.monotonic() - cut_at < TAKEOVER_S_MAX
-    until(lambda: re.search(rf"{leader} +Down +Active +Unreach", survivor.shell("swarmctl node ls")))
+    until(
+        lambda: re.search(rf"{leader} +Down +Active +Unreach", survivor.shell("swarmctl node ls"))
+    )
     until(lambda: "3/3" in survivor.shell("swarmctl service ls"))
     assert "service: web" in survivor.shell("curl -fsS --max-time 5 http://127.0.0.1:8080/")
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from importlib.metadata import distributions
 from pathlib import Path
 
-from tests.support.images.debian import UNUSED_PYTHON, write_image
+from deploy.demo.images import UNUSED_PYTHON, write_image
 from tests.support.needs import find_program
 from tests.support.paths import ROOT
 

@@ -18,7 +18,7 @@ from urllib.parse import urlencode
 
 import yaml
 
-from tests.support.images.debian import write_image
+from deploy.demo.images import write_image
 from tests.support.needs import find_program
 from tests.support.networks.callers import Caller
 from tests.support.networks.lab import Lab
