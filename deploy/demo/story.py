@@ -106,7 +106,7 @@ def wait_for(look: Callable[[], T], problem: str) -> T:
 def deploy_shop(machines: Machines) -> str:
     """Run the shop with its database on the leader, which is the worst case. Return the leader."""
     wait_for(lambda: len(machines.list_managers("Reachable")) >= 2, "A manager is missing")
-    machines.show("stack deploy --quiet -c examples/shop/compose.yaml shop")
+    machines.show("stack deploy -c examples/shop/compose.yaml shop")
     (leader,) = wait_for(lambda: machines.list_managers("Leader"), "No manager leads")
     if machines.describe_volume("{{.Node}}") != leader:
         machines.show(f"volume move shop --to {leader}")
@@ -115,7 +115,7 @@ def deploy_shop(machines: Machines) -> str:
 
 def pull_plug(machines: Machines, customer: Customer, victim: str) -> None:
     """Place orders until the standby has some, and cut the victim's power between two of them."""
-    print("\nA customer places four orders a second.")
+    print("\nA customer places one order after another.")
     started = time.monotonic()
 
     def has_copy_with_orders() -> bool:
