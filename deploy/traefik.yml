@@ -152,6 +152,8 @@ services:
       # This socket can't change the cluster, and it hides passwords.
       - /var/run/swarm/docker-read.sock:/var/run/docker.sock
       - {type: tmpfs, target: /run/traefik}
+    # Traefik can't become healthy without that service, whose image is slow to unpack on a small node.
+    depends_on: [certificates]
     healthcheck:
       # The route to /ping comes from the labels below, and its middleware comes with the certificates.
       # So a new Traefik gets requests only after it has all routes and all certificates.

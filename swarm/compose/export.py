@@ -88,8 +88,7 @@ class _Writer:
                 driver=spec.task.log_driver.name, options=_sort(spec.task.log_driver.options)
             ),
             memswap_limit=_write_swap_limit(spec.task.resources),
-            **_write_rules(spec),
-        )
+        ) | _write_rules(spec)
 
     def _declare(self, section: str, name: str, **settings: object) -> str:
         """Declare a network, volume, secret or config, and return its key in the file."""
@@ -243,8 +242,8 @@ def _write_rules(spec: api.ServiceSpec) -> _Section:
         return {"deploy": deploy}
     restart = _RESTART_BY_CONDITION[policy.condition]
     has_count = policy.max_attempts and policy.condition == api.RESTART_CONDITION_ON_FAILURE
-    return _section(
-        scale=deploy["replicas"] != 1 and str(deploy["replicas"]),
+    scale: _Section = {} if deploy["replicas"] == 1 else {"scale": deploy["replicas"]}
+    return scale | _section(
         restart=f"{restart}:{policy.max_attempts}" if has_count else restart,
         deploy=_section(resources=deploy.get("resources")),
     )

@@ -341,7 +341,8 @@ def test_build_reaches_no_other_build_and_no_task(cluster: Cluster, deployer: Us
     # A stack's build may have any name in its file, and replaces no other stack's image.
     banks = cluster.do("image", "inspect", "--format", "{{.Id}}", "bank/app")
     (folder / "Dockerfile").write_text("FROM base\nRUN echo shop >/owner")
-    named = "services: {app: {build: context, image: bank/app, command: sleep 999, init: true}}"
+    keys = "build: context, image: bank/app, pull_policy: build, command: sleep 999, init: true"
+    named = f"services: {{app: {{{keys}}}}}"
     (deployer.home / "named.yml").write_text(named)
     deployer.run("stack deploy -c named.yml shop")
     assert cluster.do("exec", "shop_app", "cat", "/owner") == "shop\n"

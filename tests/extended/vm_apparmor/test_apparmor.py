@@ -149,9 +149,7 @@ def test_https_reaches_a_task_on_the_other_node(manager: Machine, worker: Machin
     load_images(lambda archive: manager.run("swarmctl image load", stdin=archive.read_bytes()))
     issued = issue(DOMAIN, ROOT, DOMAIN)
     manager.run("cat >shop.pem", stdin=(issued.pem + issued.key_pem()).encode())
-    # Traefik's first tasks give up, because the certificate service needs minutes to start here.
-    manager.run("swarmctl addon enable https --yes CERTIFICATE=shop.pem", check=False)
-    manager.await_output("swarmctl service ls --format '{{.Name}} {{.Replicas}}'", "_traefik 1/1")
+    manager.run("swarmctl addon enable https --yes CERTIFICATE=shop.pem")
     # Traefik runs on the manager, which is now so busy that its routes may be minutes late.
     manager.create_service("shop", worker, f"--detach --domain {DOMAIN}:8000")
     authority = manager.host.folder / "authority.pem"
