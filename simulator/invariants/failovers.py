@@ -125,13 +125,15 @@ class FailoverInvariants:
 
 
 def find_standby_problem(cluster: Cluster, view: View) -> str | None:
-    """Describe a missing copy or lease, or a copy that nobody needs."""
+    """Describe a missing copy, row or lease, or a copy that nobody needs."""
     for row in (row for row in view.rows(api.Dataset) if row.standby_node_id):
         if lack := _find_lack(view, row):
             return f"the data of {row.owner.name} {lack}"
     for name, machine in cluster.machines.items():
-        for key in machine.containers.store.copies:
+        for key, copy in machine.containers.store.copies.items():
             row = view.get(api.Dataset, key) or api.Dataset()
+            if name == row.standby_node_id and (copy.dataset or api.Dataset()).id != key:
+                return f"{name} lacks the row of dataset {short_id(key)}, which a recovery needs"
             if not row.standby_node_id or name not in (row.node_id, row.standby_node_id):
                 return f"{name} has an obsolete copy of dataset {short_id(key)}"
     return None

@@ -186,6 +186,9 @@ class AgentHost(Restartable):
                 address=self.name,
                 boot=str(self._boots),
                 generations=self.containers.store.list_generations(),
+                copied_datasets=[
+                    one.dataset for one in self.containers.store.copies.values() if one.dataset
+                ],
             )
         )
         self.pool = Pool(self)

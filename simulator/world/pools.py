@@ -103,6 +103,7 @@ class Pool:
         self._store.copies.setdefault(key, sent)
         yield self._rng.uniform(0.05, 1.0)
         self._check_stream(peer, label)
+        copy.dataset = peer.awake_core and peer.awake_core.find_copied_dataset(key)
         sync_s = self._rng.uniform(0.01, 0.3)
         peer.call_later(sync_s, receiver.record_copy, copy)
         yield sync_s + 0.002

@@ -43,6 +43,7 @@ class Copy:
     taken_at: float = 0.0
     volumes: dict[str, Volume] = field(default_factory=dict[str, Volume])
     is_synced: bool = False
+    dataset: api.Dataset | None = None
 
 
 @dataclass(slots=True)

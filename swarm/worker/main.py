@@ -390,6 +390,7 @@ class Process:
                     grpc_ports=(config.node_port, port),
                     boot=_identify_boot(),
                     generations=store.list_generations(),
+                    copied_datasets=steps.list_copied_datasets(),
                 )
             )
             agent.watch_conditions()

@@ -374,6 +374,7 @@ class DataReport(_message.Message):
     POOLED_IDS_FIELD_NUMBER: _builtins.int
     COPIES_FIELD_NUMBER: _builtins.int
     COPY_ERRORS_FIELD_NUMBER: _builtins.int
+    COPIED_DATASETS_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     """The incarnation of the assignments that the node has compared its disk with."""
     @_builtins.property
@@ -392,6 +393,10 @@ class DataReport(_message.Message):
     def copy_errors(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Maps a dataset's id to the reason why its copies keep failing to reach the standby."""
 
+    @_builtins.property
+    def copied_datasets(self) -> _containers.RepeatedCompositeFieldContainer[Global___Dataset]:
+        """The rows that are stored with the node's copies, unless it is their standby now."""
+
     def __init__(
         self,
         *,
@@ -400,10 +405,11 @@ class DataReport(_message.Message):
         pooled_ids: _abc.Iterable[_builtins.str] | None = ...,
         copies: _abc.Iterable[_standby_pb2.StandbyCopy] | None = ...,
         copy_errors: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        copied_datasets: _abc.Iterable[Global___Dataset] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copies", b"copies", "copy_errors", b"copy_errors", "generations", b"generations", "incarnation", b"incarnation", "pooled_ids", b"pooled_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_datasets", b"copied_datasets", "copies", b"copies", "copy_errors", b"copy_errors", "generations", b"generations", "incarnation", b"incarnation", "pooled_ids", b"pooled_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -9,6 +9,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from swarm.api.v1 import dataset_pb2 as _dataset_pb2
 from swarm.api.v1 import standby_pb2 as _standby_pb2
 import builtins as _builtins
 import sys
@@ -126,20 +127,26 @@ class CopyRecord(_message.Message):
 
     COPY_FIELD_NUMBER: _builtins.int
     SNAPSHOT_FIELD_NUMBER: _builtins.int
+    DATASET_FIELD_NUMBER: _builtins.int
     snapshot: _builtins.str
     @_builtins.property
     def copy(self) -> _standby_pb2.StandbyCopy:
         """It has only the dataset's id once the node has begun to send that dataset."""
+
+    @_builtins.property
+    def dataset(self) -> _dataset_pb2.Dataset:
+        """The managers' row, which a recovery may forget."""
 
     def __init__(
         self,
         *,
         copy: _standby_pb2.StandbyCopy | None = ...,
         snapshot: _builtins.str = ...,
+        dataset: _dataset_pb2.Dataset | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["copy", b"copy"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["copy", b"copy", "dataset", b"dataset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copy", b"copy", "snapshot", b"snapshot"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copy", b"copy", "dataset", b"dataset", "snapshot", b"snapshot"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -851,6 +851,7 @@ class DataAssignments(_message.Message):
     PAIRS_FIELD_NUMBER: _builtins.int
     OBSOLETE_COPY_IDS_FIELD_NUMBER: _builtins.int
     STANDBY_IMAGES_FIELD_NUMBER: _builtins.int
+    STANDBY_DATASETS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def datasets(self) -> _containers.RepeatedCompositeFieldContainer[_dataset_pb2.Dataset]:
         """The generations that are in force on the node. Tasks start only on these."""
@@ -879,6 +880,10 @@ class DataAssignments(_message.Message):
     def standby_images(self) -> Global___FetchImagesStep:
         """The images of the services that the node is the standby for."""
 
+    @_builtins.property
+    def standby_datasets(self) -> _containers.RepeatedCompositeFieldContainer[_dataset_pb2.Dataset]:
+        """The datasets that the node is the standby of. It stores each with its copy."""
+
     def __init__(
         self,
         *,
@@ -889,10 +894,11 @@ class DataAssignments(_message.Message):
         pairs: _abc.Iterable[_standby_pb2.StandbyPair] | None = ...,
         obsolete_copy_ids: _abc.Iterable[_builtins.str] | None = ...,
         standby_images: Global___FetchImagesStep | None = ...,
+        standby_datasets: _abc.Iterable[_dataset_pb2.Dataset] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["standby_images", b"standby_images"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["datasets", b"datasets", "obsolete_copy_ids", b"obsolete_copy_ids", "obsolete_ids", b"obsolete_ids", "pairs", b"pairs", "standby_images", b"standby_images", "steps", b"steps", "working_ids", b"working_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["datasets", b"datasets", "obsolete_copy_ids", b"obsolete_copy_ids", "obsolete_ids", b"obsolete_ids", "pairs", b"pairs", "standby_datasets", b"standby_datasets", "standby_images", b"standby_images", "steps", b"steps", "working_ids", b"working_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from swarm import api
 from swarm.model.failover import COPY_AGE_MAX_S, COPY_PERIOD_S, describe_copy_age
-from swarm.model.limits import TRANSFER_ERROR_MAX
+from swarm.model.limits import DATA_REPORT_BYTES_MAX, TRANSFER_ERROR_MAX
 from swarm.model.messages import copy_with
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.volumes import describe_volume, list_created
@@ -42,6 +42,9 @@ class Copies:
         self.stored: dict[str, api.StandbyCopy] = {}
         self._leases = leases
         self._retries = retries
+        # Both map a dataset's id to its row. A stored row outlives the managers' memory of it.
+        self._assigned_rows: dict[str, api.Dataset] = {}
+        self._stored_rows: dict[str, api.Dataset] = {}
         self._sender_by_dataset: dict[str, _Sender] = {}
         # Maps a dataset's id to the sender whose SendCopy hasn't ended.
         self._running: dict[str, _Sender] = {}
@@ -62,7 +65,17 @@ class Copies:
         times = (*(one.due_at for one in idle), self._next_old_at, self._retries.next_wakeup())
         return min((at for at in times if at is not None), default=None)
 
+    def load_rows(self, rows: Iterable[api.Dataset]) -> None:
+        self._stored_rows = {row.id: row for row in rows}
+
+    def find_row(self, dataset_id: str) -> api.Dataset | None:
+        """Return the row that a new copy of the dataset must be stored with."""
+        return self._assigned_rows.get(dataset_id) or self._stored_rows.get(dataset_id)
+
     def assign(self, assigned: api.DataAssignments) -> list[effects.Effect]:
+        rows = {row.id: row for row in assigned.standby_datasets}
+        self.changed |= rows.keys() != self._assigned_rows.keys()
+        self._assigned_rows = rows
         self._obsolete_ids = list(assigned.obsolete_copy_ids)
         known, self._images = self._images, dict(assigned.standby_images.images)
         return [effects.KeepStandbyImages(self._images)] if known != self._images else []
@@ -74,6 +87,10 @@ class Copies:
                 return self._end_copy(dataset_id, error, now)
             case events.CopyStored(copy):
                 self.stored[copy.label.dataset_id], self.changed = copy, True
+                if not copy.label.generation_id:
+                    self._stored_rows.pop(copy.label.dataset_id, None)
+                elif row := self.find_row(copy.label.dataset_id):
+                    self._stored_rows[row.id] = row
             case events.CopiesDeleted(dataset_id, error):
                 self._deleting_ids.remove(dataset_id)
                 if error:
@@ -81,6 +98,7 @@ class Copies:
                     return [effects.Warn(f"The node can't delete a standby's copy: {error}")]
                 self._retries.note_success(dataset_id)
                 del self.stored[dataset_id]
+                self._stored_rows.pop(dataset_id, None)
                 self.changed = True
             case _:
                 pass
@@ -176,6 +194,10 @@ class Copies:
             report.copies.append(copy if key in self._old_ids else copy_with(copy, taken_at_ns=0))
         senders = self._sender_by_dataset.items()
         report.copy_errors.update({key: one.error for key, one in senders if one.error})
+        room_bytes = DATA_REPORT_BYTES_MAX - report.ByteSize()
+        for key, row in sorted(self._stored_rows.items()):
+            if key not in self._assigned_rows and (room_bytes := room_bytes - row.ByteSize()) > 0:
+                report.copied_datasets.append(row)
 
     def why_no_takeover(self, step: api.VolumeStep, now_ns: int) -> str:
         """Return why the node's copy must not become the step's generation, or "" (rule 5)."""

@@ -51,6 +51,8 @@ class Loaded:
     grpc_ports: Sequence[int] = ()
     boot: str = ""
     generations: Mapping[str, StoredGeneration] = field(default_factory=dict[str, StoredGeneration])
+    # These rows are stored with the copies that the node has received as a standby.
+    copied_datasets: Sequence[api.Dataset] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -185,6 +185,9 @@ class AgentCore:
         """Return True if that node may send this copy now."""
         return self._leases.accepts_copy(node_id, label)
 
+    def find_copied_dataset(self, dataset_id: str) -> api.Dataset | None:
+        return self._copies.find_row(dataset_id)
+
     def grant_leases(self, node_id: str, request: api.Leases) -> api.Leases:
         """Return the answer to a node that asks its standby for leases."""
         return self._leases.grant_leases(node_id, request)
@@ -353,6 +356,7 @@ class AgentCore:
         self._boot = loaded.boot.encode()
         self._network.load_rows(loaded)
         self._leases.load_rows(loaded.rows)
+        self._copies.load_rows(loaded.copied_datasets)
         self._network.leased.set_leases(self._leases.end_by_generation)
         self._set_facts(loaded.description)
         tasks: list[api.Task] = []

@@ -89,6 +89,14 @@ class CopyStore:
                 self._deliver(events.CopyStored(record.copy))
                 await self.delete_leftovers(dataset_id)
 
+    def list_datasets(self) -> list[api.Dataset]:
+        """Return the rows in the records, even if the pool can't be read. This call blocks."""
+        rows: list[api.Dataset] = []
+        for path in sorted(self._records.glob("[!.]*")):
+            with suppress(OSError, DecodeError):
+                rows.append(api.CopyRecord.FromString(path.read_bytes()).dataset)
+        return [row for row in rows if row.id]
+
     def read_record(self, dataset_id: str) -> api.CopyRecord:
         """Return the dataset's record, or one with only its id. This call blocks."""
         with suppress(FileNotFoundError, DecodeError):

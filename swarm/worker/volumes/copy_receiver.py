@@ -86,7 +86,8 @@ class CopyReceiver:
             # Without this, a power cut can leave wrong files in a snapshot that looks complete.
             await self._pool.sync()
         copy.volumes.extend(await finish_in_thread(_list_volumes, folder / name))
-        return api.CopyRecord(copy=copy, snapshot=name)
+        dataset = self._agent.find_copied_dataset(label.dataset_id)
+        return api.CopyRecord(copy=copy, snapshot=name, dataset=dataset)
 
     async def _run_receive(self, folder: Path, kept: list[str], stream: CopyStream) -> None:
         allowed_bytes, is_complete = await self._find_allowance(folder), False

@@ -111,6 +111,7 @@ class CopySender:
         if record.copy.label.generation_id:
             # The node was a standby. Its copy is now only something to start from.
             record.copy.CopyFrom(api.StandbyCopy(label=api.CopyLabel(dataset_id=dataset_id)))
+            record.ClearField("dataset")
             await self._copies.store_record(record)
         names = await self._copies.list_snapshots(dataset_id)
         parent = next((name for name in names if name in offer.snapshots), "")

@@ -82,6 +82,9 @@ class Steps:
         """Begin to report the copies that the node has."""
         self._background.spawn(self._copies.report_all())
 
+    def list_copied_datasets(self) -> list[api.Dataset]:
+        return self._copies.list_datasets()
+
     def perform_effect(self, effect: effects.DataEffect) -> None:
         match effect:
             case effects.ListGenerations():

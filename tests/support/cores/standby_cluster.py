@@ -17,6 +17,7 @@ class StandbyCluster(DataCluster):
         # These map a node's id and a dataset's id to the node's copy.
         self.copies: dict[tuple[str, str], api.StandbyCopy] = {}
         self.copied_files: dict[tuple[str, str], Files] = {}
+        self.copied_rows: dict[tuple[str, str], api.Dataset] = {}
         self.is_copying = True
         super().__init__()
 
@@ -62,6 +63,10 @@ class StandbyCluster(DataCluster):
         assigned = steps.assignments_of_node(self.store, node_id)
         for key in assigned.obsolete_copy_ids:
             self.copies.pop((node_id, key), None)
+            self.copied_rows.pop((node_id, key), None)
+        self.copied_rows |= {(node_id, row.id): row for row in assigned.standby_datasets}
+        rows = (row for (at, _), row in self.copied_rows.items() if at == node_id)
+        report.copied_datasets.extend(row for row in rows if row not in assigned.standby_datasets)
         for pair in assigned.pairs if self.is_copying else ():
             if pair.standby.node_id == node_id and pair.node_id not in self.silent:
                 self._copy(pair.node_id, node_id, pair)

@@ -111,6 +111,9 @@ class StepNode:
     def accepts_copy(self, node_id: str, label: api.CopyLabel) -> bool:
         return self.pairs.get(label.dataset_id, api.StandbyPair()).node_id == node_id
 
+    def find_copied_dataset(self, dataset_id: str) -> api.Dataset:
+        return api.Dataset(id=dataset_id)
+
     def grant_leases(self, node_id: str, request: api.Leases) -> api.Leases:
         own = {pair.generation_id for pair in self.pairs.values() if pair.node_id == node_id}
         granted = [key for key in request.generation_ids if key in own]

@@ -41,18 +41,19 @@ def has_first_report(view: View, node: api.Node) -> bool:
 
 def list_reported(node: api.Node) -> Iterator[api.Dataset]:
     """Yield the generations that the node reports, except those with invalid names."""
-    for one in node.description.data.generations:
-        names = [volume.name for volume in one.volumes]
-        plain = [one.owner.name, *filter(None, [one.owner.service])]
-        if (
-            _ID.fullmatch(one.id)
-            and _ID.fullmatch(one.generation.id)
-            and one.generation.origin.isprintable()
-            and all(map(VOLUME_NAME.fullmatch, plain))
-            and all(map(is_member_name, names))
-            and 0 < len(names) == len({*names})
-        ):
-            yield one
+    return filter(_is_valid, node.description.data.generations)
+
+
+def _is_valid(row: api.Dataset) -> bool:
+    names = [volume.name for volume in row.volumes]
+    plain = [row.owner.name, *filter(None, [row.owner.service])]
+    return (
+        all(map(_ID.fullmatch, (row.id, row.generation.id)))
+        and row.generation.origin.isprintable()
+        and all(map(VOLUME_NAME.fullmatch, plain))
+        and all(map(is_member_name, names))
+        and 0 < len(names) == len({*names})
+    )
 
 
 def find_counterpart(view: View, reported: api.Dataset, node_id: str) -> api.Dataset | None:
@@ -69,23 +70,54 @@ def find_counterpart(view: View, reported: api.Dataset, node_id: str) -> api.Dat
 def ingest_report(draft: Draft, node: api.Node) -> None:
     """Let the node's generations replace older ones, and record those that have forked."""
     for theirs in list_reported(node):
-        ours, generation = find_counterpart(draft, theirs, node.id), theirs.generation
-        if ours is None:
-            if not (generation.is_retired or generation.is_from_test):
-                draft.create(_adopt(api.Dataset(id=theirs.id), theirs, node))
-        elif generation.id == ours.generation.id:
-            if ours.node_id == node.id or _was_gone_before(draft.node(ours.node_id), node):
-                adopted = _adopt(ours, max(theirs, ours, key=_age_order), node)
-                adopted.generation.is_retired = generation.is_retired
-                draft.replace(adopted)
-        elif generation.is_from_test:
-            continue
-        elif descends_from(generation, ours.generation) and not _is_from_copy(draft, ours, theirs):
-            draft.replace(_without_settled_forks(draft, _adopt(ours, theirs, node)))
-        elif _has_forked(draft, ours, theirs) and len(ours.forks) < FORKS_MAX:
-            forked, place = copy_with(ours), api.GenerationPlace(id=generation.id, node_id=node.id)
-            forked.forks.extend([] if place in ours.forks else [place])
-            draft.replace(forked)
+        _ingest_generation(draft, theirs, node)
+    for theirs in node.description.data.copied_datasets:
+        if _is_valid(theirs) and _may_be_forgotten(draft, theirs):
+            _ingest_copied(draft, theirs, node.id)
+
+
+def _ingest_generation(draft: Draft, theirs: api.Dataset, node: api.Node) -> None:
+    ours, generation = find_counterpart(draft, theirs, node.id), theirs.generation
+    if ours is None:
+        if not (generation.is_retired or generation.is_from_test):
+            draft.create(_adopt(api.Dataset(id=theirs.id), theirs, node))
+    elif generation.id == ours.generation.id:
+        if ours.node_id == node.id or _was_gone_before(draft.node(ours.node_id), node):
+            adopted = _adopt(ours, max(theirs, ours, key=_age_order), node)
+            adopted.generation.is_retired = generation.is_retired
+            draft.replace(adopted)
+    elif generation.is_from_test:
+        return
+    elif descends_from(generation, ours.generation) and not _is_from_copy(draft, ours, theirs):
+        draft.replace(_without_settled_forks(draft, _adopt(ours, theirs, node)))
+    elif _has_forked(draft, ours, theirs) and len(ours.forks) < FORKS_MAX:
+        forked, place = copy_with(ours), api.GenerationPlace(id=generation.id, node_id=node.id)
+        forked.forks.extend([] if place in ours.forks else [place])
+        draft.replace(forked)
+
+
+def _may_be_forgotten(view: View, copied: api.Dataset) -> bool:
+    """Return True if a standby's row is from before a recovery, and can have a copy."""
+    return (
+        copied.generation.incarnation < view.incarnation
+        and bool(_ID.fullmatch(copied.node_id) and list_created(copied))
+        and copied.hostname.isprintable()
+        and not any(volume.device for volume in copied.volumes)
+    )
+
+
+def _ingest_copied(draft: Draft, theirs: api.Dataset, standby_id: str) -> None:
+    """Let a standby report for the dataset's node, which may be dead."""
+    unknown = api.Node(id=theirs.node_id, description=api.NodeDescription(hostname=theirs.hostname))
+    node = draft.node(theirs.node_id) or unknown
+    ours = find_counterpart(draft, theirs, node.id)
+    has_reported = node.reported_incarnation == draft.incarnation
+    if ours is not None and (has_reported or ours.generation.id == theirs.generation.id):
+        return
+    _ingest_generation(draft, theirs, node)
+    adopted = draft.get(api.Dataset, theirs.id)
+    if adopted is not None and adopted.generation.id == theirs.generation.id:
+        draft.replace(copy_with(adopted, standby_node_id=standby_id))
 
 
 def _is_from_copy(view: View, ours: api.Dataset, theirs: api.Dataset) -> bool:

@@ -19,6 +19,7 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_involved_node
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.transfers.outcomes import find_status
+from swarm.model.messages import copy_with
 from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE, SNAPSHOT_MAX_PAUSE
 from swarm.model.services.tasks import runs_as_desired
 from swarm.model.stacks.project_files import list_files_images
@@ -43,15 +44,15 @@ def assignments_of_node(view: View, node_id: str) -> api.DataAssignments:
     assigned = api.DataAssignments(obsolete_ids=list_obsolete(view, node_id))
     for dataset in sorted(rows.on_node(view, node_id), key=lambda row: row.id):
         if is_confirmed(view, dataset):
-            assigned.datasets.append(dataset)
-            for field in ("backup", "forks", "standby_node_id", "lease_id", "failovers"):
-                assigned.datasets[-1].ClearField(field)
+            assigned.datasets.append(_trim_for_node(dataset))
     guarded = standbys.on_standby(view, node_id)
     for dataset in sorted((*rows.on_node(view, node_id), *guarded), key=lambda row: row.id):
         if dataset.standby_node_id and is_confirmed(view, dataset):
             assigned.pairs.append(_build_pair(view, dataset))
     for dataset in guarded:
         assigned.standby_images.MergeFrom(_fetch_images(view, dataset))
+        if is_confirmed(view, dataset):
+            assigned.standby_datasets.append(_trim_for_node(dataset))
     assigned.obsolete_copy_ids.extend(standbys.list_obsolete_copies(view, node_id))
     for row in sorted(view.find(api.Transfer, by_involved_node, node_id), key=lambda row: row.id):
         assigned.steps.extend(step for at, step in steps_of(view, row) if at == node_id)
@@ -59,6 +60,13 @@ def assignments_of_node(view: View, node_id: str) -> api.DataAssignments:
             [row.id, row.next_id] if row.to_node_id == node_id else [row.id]
         )
     return assigned
+
+
+def _trim_for_node(dataset: api.Dataset) -> api.Dataset:
+    trimmed = copy_with(dataset)
+    for field in ("backup", "forks", "standby_node_id", "lease_id", "failovers"):
+        trimmed.ClearField(field)
+    return trimmed
 
 
 def _build_pair(view: View, dataset: api.Dataset) -> api.StandbyPair:

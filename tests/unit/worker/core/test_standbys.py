@@ -367,3 +367,16 @@ def test_copy_is_deleted_only_when_the_managers_name_it(world) -> None:
     world.pass_time(2)
     world.give(events.CopiesDeleted("d"))
     assert not [*world.core.copies, *world.description().data.copies]
+
+
+def test_standby_reports_its_row_once_managers_forget_it(world) -> None:
+    theirs = copy_with(DATASET, node_id="node2")
+    world.send_data(standby_datasets=[theirs])
+    store_copy(world)
+    assert not world.description().data.copied_datasets
+    world.send_data()
+    assert world.description().data.copied_datasets == [theirs]
+    assert world.core.find_copied_dataset("d") == theirs
+    world.send_data(obsolete_copy_ids=["d"])
+    world.give(events.CopiesDeleted("d"))
+    assert not world.description().data.copied_datasets

@@ -3,8 +3,9 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi import node
 from swarm.manager.core.controlapi.volumes import check_free
-from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
@@ -361,13 +362,36 @@ def test_constraint_keeps_copies_away_also_after_down() -> None:
     assert (cluster.pair(), cluster.problem()) == (("a", ""), "")
 
 
-def test_last_copy_outlives_a_state_that_lacks_its_dataset() -> None:
+@pytest.mark.parametrize("is_known", [False, True])
+def test_standby_saves_data_that_is_newer_than_the_state(is_known: bool) -> None:
+    cluster = with_standby() if is_known else StandbyCluster()
+    cluster.pass_time(1)
+    image = cluster.save_state()
+    if is_known:
+        cluster.transfer("move", to_node="b")
+    else:
+        cluster.deploy(db("g_data:/d"))
+    cluster.rows().append("new")
+    cluster.pass_time(12)
+    dead, standby = cluster.pair()
+    cluster.silent.add(dead)
+    cluster.recover(image, wait_s=70)
+    assert cluster.pair() == (dead, standby)
+    with pytest.raises(FailedPrecondition, match="first run `swarmctl volume move g`"):
+        node.remove(cluster.store, dead, False, "ada")
+    cluster.transfer("move", replace_silent=True)
+    cluster.deploy(db("g_data:/d"))
+    assert (cluster.task().node_id, cluster.rows()[-1]) == (standby, "new")
+
+
+def test_unknown_copy_stays_until_all_nodes_have_reported() -> None:
     cluster = StandbyCluster()
     cluster.pass_time(1)
     image = cluster.save_state()
     cluster.deploy(db("g_data:/d"))
     cluster.pass_time(1)
     cluster.silent.add("a")
+    cluster.copied_rows.clear()
     cluster.recover(image, wait_s=70)
     assert [node_id for node_id, _ in cluster.copies] == ["b"]
     agent = Agent(cluster, "b")
