@@ -137,6 +137,7 @@ def _list_followed(stack: Stack, disk: Disk, paths: PersistentPaths, path: str) 
     listing.entries = [
         entry._replace(
             is_untracked=is_in_git and entry.path not in known,
+            is_tracked=entry.path in known,
             has_own_owner=(entry.uid, entry.gid) != (checkout.uid, checkout.gid),
         )
         for entry in listing.entries

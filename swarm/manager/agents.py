@@ -49,6 +49,9 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 _CONCURRENT_CALLS = 32
+# A channel waits this long for the next poll, because a TLS handshake costs a slow node much time.
+_IDLE_S = 2.0
+_IDLE_CHANNELS_MAX = 32
 _ERROR_LENGTH_MAX = 500
 # A node reports its own address, so we can't trust it. Only HOST:PORT is accepted, because gRPC
 # would also connect to a URI such as "unix:/run/x.sock".
@@ -82,6 +85,14 @@ class Agents:
         self._manager = manager
         self.open_channel = open_channel
         self._asking = Background()
+        # Maps a node's address and id to a channel that no call uses, and to its expiry.
+        self._idle: dict[tuple[str, str], tuple[grpc.aio.Channel, asyncio.TimerHandle]] = {}
+
+    async def close(self) -> None:
+        await self._asking.cancel()
+        for place in list(self._idle):
+            self._close_idle(place)
+        await self._asking.wait()
 
     def addresses(self, node_ids: Iterable[str] | None = None) -> dict[str, str]:
         """Return the agent address of each ready node that has a valid one, keyed by node id.
@@ -111,18 +122,41 @@ class Agents:
         answers: dict[str, Answer] = {}
 
         async def ask(node_id: str, address: str) -> None:
-            async with limit, self.open_channel(address, node_id) as channel:
-                try:
+            try:
+                async with limit, self._borrow_channel((address, node_id)) as channel:
                     answers[node_id] = await call(channel, node_id)
-                except grpc.aio.AioRpcError as error:
-                    # Collapse a multi-line error message into a single log line.
-                    said = " ".join((error.details() or "").split())[:_ERROR_LENGTH_MAX]
-                    log.warning("node %s failed to do what a manager asked: %s", node_id, said)
+            except grpc.aio.AioRpcError as error:
+                # Collapse a multi-line error message into a single log line.
+                said = " ".join((error.details() or "").split())[:_ERROR_LENGTH_MAX]
+                log.warning("node %s failed to do what a manager asked: %s", node_id, said)
 
         asking = [self._asking.spawn(ask(*place)) for place in addresses.items()]
         if asking:
             await asyncio.wait(asking, timeout=within_s)
         return dict(answers)
+
+    @asynccontextmanager
+    async def _borrow_channel(self, place: tuple[str, str]) -> AsyncGenerator[grpc.aio.Channel]:
+        """Yield a channel, and keep it unless the call fails. Its certificate may be outdated."""
+        channel = self._take_idle(place) if place in self._idle else self.open_channel(*place)
+        try:
+            yield channel
+        except BaseException:
+            await channel.close()
+            raise
+        if place in self._idle or len(self._idle) >= _IDLE_CHANNELS_MAX:
+            await channel.close()
+        else:
+            expiry = asyncio.get_running_loop().call_later(_IDLE_S, self._close_idle, place)
+            self._idle[place] = channel, expiry
+
+    def _take_idle(self, place: tuple[str, str]) -> grpc.aio.Channel:
+        channel, expiry = self._idle.pop(place)
+        expiry.cancel()
+        return channel
+
+    def _close_idle(self, place: tuple[str, str]) -> None:
+        self._asking.spawn(self._take_idle(place).close())
 
 
 class Usages:

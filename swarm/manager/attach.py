@@ -30,6 +30,9 @@ _WAITING_MAX = 8
 _FOUND_WITHIN_S = 10.0
 _ASK_AGAIN_S = 0.2
 _ANSWER_S = 2.0
+# The agent of a running task answers immediately, unless it hangs.
+_AGENT_ANSWER_S = 60.0
+_NO_ANSWER = api.AttachExit(message="The task's node doesn't answer. See `swarmctl node ls`.")
 
 _T = TypeVar("_T")
 OutputStream = AsyncGenerator[api.AttachOutput, None]
@@ -117,13 +120,29 @@ class AttachBroker:
         session.outgoing.put_nowait(api.ManagerMessage(attach=request))
         try:
             yield api.AttachOutput()
-            while (output := await attachment.shown.get()) is not None:
+            output = await self._wait_for_agent(attachment, start.reference)
+            while output is not None:
                 yield output
+                output = await attachment.shown.get() if attachment.answered else None
         finally:
             del self._attachments[attach_id]
             session.outgoing.put_nowait(api.ManagerMessage(detach=attach_id))
             if attachment.answered:
                 _close_queue(typed)
+
+    async def _wait_for_agent(
+        self, attachment: _Attachment, task_id: str
+    ) -> api.AttachOutput | None:
+        """Return the agent's first output. A task that hasn't started may take any time."""
+        while True:
+            task = self._manager.store.task(task_id) or api.Task()
+            is_running = task.status.state == api.TASK_STATE_RUNNING
+            try:
+                async with asyncio.timeout(_AGENT_ANSWER_S):
+                    return await attachment.shown.get()
+            except TimeoutError:
+                if is_running and not attachment.answered:
+                    return api.AttachOutput(exit=_NO_ANSWER)
 
     async def serve_manager(
         self, inputs: AsyncIterator[api.AttachInput]

@@ -100,8 +100,8 @@ _SCHEDULABLE = LEADER_ONLY.define(
 _CONDITION = LEADER_ONLY.define(
     "swarm_node_condition",
     "gauge",
-    "Always 1, for each problem that a node reports. The condition is disk, memory, runtime, "
-    "network, clock or shutdown. Its effect on the scheduler is none, avoid or block.",
+    "Always 1, for each problem that a node reports. The condition is a word such as disk, "
+    "memory or network. Its effect on the scheduler is none, avoid or block.",
     (*_NODE_LABELS, "condition", "effect"),
 )
 _CPU_CAPACITY = LEADER_ONLY.define(

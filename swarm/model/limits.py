@@ -185,7 +185,7 @@ ADDRESSES_PER_PORT_MAX = 16
 # A node reports at most this many ports that it failed to bind, to keep its description small.
 PORT_FAULTS_MAX = 20
 # A node reports at most one condition of each kind.
-CONDITIONS_MAX = 7
+CONDITIONS_MAX = 9
 # A condition's message can quote an error, and is shown in lists.
 CONDITION_MESSAGE_MAX = 300
 # A node reports at most this many routes. That many /16 subnets can't fill the default pool.
@@ -253,6 +253,8 @@ DATA_REPORT_BYTES_MAX = 1 << 20
 
 # A node reports only its newest images. Managers assume that it may have older ones too.
 REPORTED_IMAGES_MAX = 2_000
+# A full disk keeps a repository's newest tags, because a deployment may be about to use one.
+TAGS_KEPT = 3
 # The limit on a node's description leaves room for 2,000 images and 2,000 volumes (370 KiB), and
 # for a DataReport, which is large only after a recovery.
 NODE_DESCRIPTION_BYTES_MAX = (512 << 10) + DATA_REPORT_BYTES_MAX

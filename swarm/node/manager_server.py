@@ -107,7 +107,7 @@ class ManagerServer:
         self.forwarding = Forwarding(self.manager, self._open_channel)
         self._logs = LogBroker(self.manager, self._open_channel)
         self._attached = AttachBroker(self.manager, self._open_channel)
-        agents = Agents(self.manager, self._open_node_channel)
+        agents = self._agents = Agents(self.manager, self._open_node_channel)
         usages = Usages(agents)
         self.manager.sample_load = usages.sample_load
         self.manager.visit_sites = partial(visit_sites, agents)
@@ -212,6 +212,7 @@ class ManagerServer:
         await self._background.cancel()
         await self._listeners.aclose()
         await self.forwarding.close()
+        await self._agents.close()
 
     @property
     def has_quorum(self) -> bool:

@@ -12,6 +12,7 @@ from swarm.host.python_origin import is_python_replaced
 from swarm.images.room import is_disk_full_error
 from swarm.worker.core import events
 from swarm.worker.core.conditions import has_full_disk
+from swarm.worker.runtime import apparmor
 from swarm.worker.runtime.driver import Runtime
 from swarm.worker.volumes.pool_file import PoolFile
 from swarm.worker.volumes.store import STORE_FOLDER
@@ -53,7 +54,9 @@ class Vitals:
     def _measure_machine(self) -> events.MachineMeasured:
         spare = PoolFile(self._folder / STORE_FOLDER).measure_spare()
         disks = list(_measure_disks([self._folder, *self._runtime.data_folders], spare))
-        return events.MachineMeasured(disks, measure_memory(), is_python_replaced())
+        return events.MachineMeasured(
+            disks, measure_memory(), is_python_replaced(), apparmor.has_failed()
+        )
 
     async def _check_runtime(self) -> str:
         try:

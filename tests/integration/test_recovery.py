@@ -16,7 +16,7 @@ from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
 from tests.support.loopback.cluster import Cluster
-from tests.support.loopback.daemon_calls import swarmctl
+from tests.support.loopback.daemon_calls import swarmctl, try_swarmctl
 from tests.support.loopback.daemons import Daemon, Daemons, follower_of, leader_of
 from tests.support.waiting import WAIT_S, until
 
@@ -61,8 +61,10 @@ def test_force_new_cluster_recovers_from_lost_quorum(
         survivor, "init", "--force-new-cluster", "--task-history-limit", "3", fails=True
     )
 
-    said = swarmctl(survivor, "init", "--force-new-cluster")
+    exit_code, said = try_swarmctl(survivor, "init", "--force-new-cluster")
 
+    assert exit_code == 0
+    assert "Keep the old managers switched off" in said
     assert "is now a manager" in said
     assert "swarm join --token SWMTKN-1-" in said
     after = survivor.info()

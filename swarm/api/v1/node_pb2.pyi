@@ -78,6 +78,8 @@ class _ConditionKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Conditi
     """The node has a btrfs pool, but can't mount it or write to it."""
     CONDITION_KIND_PYTHON: _ConditionKind.ValueType  # 7
     """The node runs on a Python that an upgrade of its system has replaced."""
+    CONDITION_KIND_APPARMOR: _ConditionKind.ValueType  # 8
+    """The machine has AppArmor and its parser, but the node can't load its profiles."""
 
 class ConditionKind(_ConditionKind, metaclass=_ConditionKindEnumTypeWrapper): ...
 
@@ -92,6 +94,8 @@ CONDITION_KIND_POOL: ConditionKind.ValueType  # 6
 """The node has a btrfs pool, but can't mount it or write to it."""
 CONDITION_KIND_PYTHON: ConditionKind.ValueType  # 7
 """The node runs on a Python that an upgrade of its system has replaced."""
+CONDITION_KIND_APPARMOR: ConditionKind.ValueType  # 8
+"""The machine has AppArmor and its parser, but the node can't load its profiles."""
 Global___ConditionKind: _TypeAlias = ConditionKind  # noqa: Y015
 
 class _ConditionEffect:

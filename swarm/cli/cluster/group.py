@@ -12,7 +12,7 @@ from swarm.cli.cluster.ca import ca
 from swarm.cli.cluster.flags import SETTINGS, address_flags, machine_flags, parse_availability
 from swarm.cli.cluster.unlock_keys import print_unlock_key, read_unlock_key
 from swarm.cli.framework.command import DockerGroup, was_given
-from swarm.cli.framework.errors import EXIT_USAGE, CliError
+from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.flags import (
     DURATION,
     INT,
@@ -67,6 +67,11 @@ _setting_flags = option_group(
         help="Number of log entries between Raft snapshots (default 10000)",
     ),
     click.option("--task-history-limit", type=INT, help="Task history retention limit (default 5)"),
+)
+
+_OLD_MANAGERS_WARNING = (
+    "Keep the old managers switched off until the new cluster is complete. They could elect "
+    "another leader, and changes that you make there would be lost."
 )
 
 
@@ -155,6 +160,8 @@ def init(
         "To add a manager to this swarm, run 'swarmctl swarm join-token manager' and follow the "
         "instructions."
     )
+    if force_new_cluster:
+        print_warnings([_OLD_MANAGERS_WARNING])
     if autolock:
         click.echo()
         print_unlock_key(answer.unlock_key)

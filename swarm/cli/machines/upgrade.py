@@ -47,6 +47,7 @@ _STEADY_S = 3.0  # a new agent needs a moment to report the tasks that it has lo
 @click.option(
     "--password-file", type=STRING, help="Read the backup's password from a file (default: ask)"
 )
+@click.option("--force", is_flag=True, help="Continue an upgrade although a stack doesn't work")
 @plan_flag
 @click.argument("machines", metavar="ssh://USER@HOST", nargs=-1)
 @click.pass_obj
@@ -55,6 +56,7 @@ def upgrade(
     machines: Sequence[str],
     no_images: bool,
     password_file: str | None,
+    force: bool,
     plan: bool,
 ) -> int:
     steps = _Upgrade(session, machines)
@@ -75,7 +77,7 @@ def upgrade(
         path = folder / f"{time.strftime('%Y%m%d-%H%M%S')}-before-{steps.version}.backup"
         save_backup(session.client, path, password, without_images=no_images)
         steps.prepare_nodes()
-        steps.switch_nodes(unlock_key)
+        steps.switch_nodes(unlock_key, force=force)
     stop_at(steps.skipped, "Run this command again when they are back, or use `swarmctl node rm`.")
     if plan and nodes:
         return EXIT_CHANGES
@@ -235,8 +237,10 @@ class _Upgrade:
         problems = self._fleet.install(machines, "--prepare")
         stop_at(problems, "No node was restarted. Fix that, and run this command again.")
 
-    def switch_nodes(self, unlock_key: str) -> None:
-        self._broken_stacks = list_broken_stacks(self._client)
+    def switch_nodes(self, unlock_key: str, *, force: bool) -> None:
+        # If an earlier run has installed this version somewhere, it may have broken a stack.
+        is_strict = not force and upgrades.is_resumed(self._client.nodes.list(), self.version)
+        self._broken_stacks = {} if is_strict else list_broken_stacks(self._client)
         print_warnings(
             f"The upgrade won't check stack {name}, which doesn't work already: {why}."
             for name, why in self._broken_stacks.items()
@@ -251,6 +255,11 @@ class _Upgrade:
             if is_up(view):
                 advice = f"{_describe_stop(waiting)} Fix that, and run this command again."
                 stop_at(self._find_unmet_preconditions(nodes), advice)
+                if is_strict and (broken := self._find_broken_stack()):
+                    stop_at(
+                        [f"The new version may have broken {broken}."],
+                        f"{advice} If the stack has failed for another reason, add --force.",
+                    )
             machine = self._machine_by_node_id.pop(view.node.id)
             problems = self._fleet.run([machine], partial(self._switch_node, view, unlock_key))
             self.print_node(view, "failed" if problems else "ready")

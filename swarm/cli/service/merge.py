@@ -15,6 +15,8 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.service.values import to_map
 from swarm.model.containers.file_target import target_path
 from swarm.model.docker.enum_names import PROTOCOL, PUBLISH_MODE
+from swarm.model.networks.networks import parse_host_ip
+from swarm.model.networks.ports import merge_duplicates
 
 _Reference = TypeVar("_Reference", api.SecretReference, api.ConfigReference)
 _Texts = Sequence[str]
@@ -128,11 +130,10 @@ def ports(current: _Ports, added: Iterable[_Ports], removed: Iterable[_Ports]) -
 
     Removals match on protocol, target port and mode, and also on the host IP if one is given.
     """
-    gone = {(_target(port), port.host_ip) for port in chain(*removed)}
+    gone = {(_target(port), parse_host_ip(port.host_ip)) for port in chain(*removed)}
     kept = (p for p in current if gone.isdisjoint({(_target(p), ""), (_target(p), p.host_ip)}))
     by_text = {_port_text(port): port for port in kept}
-    # If a port is added for both 0.0.0.0 and [::], then [::] comes last and wins.
-    for port in sorted(chain(*added), key=lambda port: not port.ipv4_only):
+    for port in merge_duplicates(chain(*added)):
         by_text.setdefault(_port_text(port), port).ipv4_only = port.ipv4_only
     return [by_text[text] for text in sorted(by_text)]
 

@@ -96,6 +96,12 @@ def find_unmet_preconditions(
     ]
 
 
+def is_resumed(nodes: Sequence[api.NodeView], version: str) -> bool:
+    """Return True if the version runs on some nodes, and another working node has yet to get it."""
+    versions = {version_of(view) for view in nodes if is_up(view)}
+    return version in versions and len(versions) > 1
+
+
 def sort_nodes(nodes: Iterable[api.NodeView]) -> list[api.NodeView]:
     """Sort the followers first, then the leader, then the workers.
 

@@ -221,6 +221,7 @@ class DeploymentMonitor:
                 f"service update rolled back: {update.reason.rstrip('.')}. "
                 f"Service {name} is back at its old version. Fix the cause, and update it again."
             )
+            message = " ".join([message, *_suggest_stack_rollback(state)])
             raise self.build_error(state, message, last_of_update(service, state.tasks))
 
     def _check_not_stopped(self, state: ServiceState) -> None:
@@ -351,11 +352,15 @@ def _describe_pause(state: ServiceState) -> str:
     parts = [f"service update paused: {reason}.", *_describe_old_tasks(state)]
     if service.previous_revision:
         parts.append(f"Undo the update with `swarmctl service rollback {name}`.")
-        if stack := stack_of(state.view.spec.annotations.labels):
-            parts.append(f"To undo a whole deployment, run `swarmctl stack rollback {stack}`.")
+        parts += _suggest_stack_rollback(state)
     else:
         parts.append(f"See `swarmctl service ps {name}`.")
     return " ".join(parts)
+
+
+def _suggest_stack_rollback(state: ServiceState) -> Iterator[str]:
+    if stack := stack_of(state.view.spec.annotations.labels):
+        yield f"To undo a whole deployment, run `swarmctl stack rollback {stack}`."
 
 
 def _describe_old_tasks(state: ServiceState) -> Iterator[str]:

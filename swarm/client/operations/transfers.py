@@ -19,10 +19,7 @@ from swarm.model.transfers import describe_transfer, has_ended, is_backup, is_mo
 from swarm.model.volumes import is_named_by
 
 # Progress is never stored, so no watch reports it.
-_POLL_S, _POLL_MAX_S = 0.25, 4.0
-# A transfer has a lower priority than the answers to our polls. On a slow node they would starve
-# it, so we pause this many times as long as an answer took.
-_PAUSE_FACTOR = 4
+_POLL_S = 0.25
 _ACTIVITY_BY_PHASE = {
     api.TRANSFER_PHASE_PREPARING: "preparing",
     api.TRANSFER_PHASE_STOPPING: "stopping the tasks",
@@ -44,13 +41,11 @@ def wait_for_transfers(
     ended_by_id: dict[str, api.TransferView] = {}
     # The managers forget a transfer an hour after its end, while another one may still run.
     while awaited := [key for key in ids if key not in ended_by_id]:
-        began = time.monotonic()
         views = _get_transfers(client, awaited)
-        pause_s = min(max(_PAUSE_FACTOR * (time.monotonic() - began), _POLL_S), _POLL_MAX_S)
         ended_by_id |= {view.transfer.id: view for view in views if _is_finished(view)}
         if running := [view for view in views if not _is_finished(view)]:
             on_progress(running)
-            time.sleep(pause_s)
+            time.sleep(_POLL_S)
     return [ended_by_id[key] for key in ids]
 
 

@@ -47,6 +47,8 @@ class Entry(NamedTuple):
     is_untracked: bool = False
     # True if the owner isn't the checkout's, so somebody has chosen it.
     has_own_owner: bool = False
+    # True if Git can bring the file back. Otherwise a volume saves it when the project drops it.
+    is_tracked: bool = False
 
     @property
     def id(self) -> bytes:
@@ -117,7 +119,7 @@ def check_tree(entries: Sequence[Entry]) -> None:
 
 
 def _is_valid(entry: Entry) -> bool:
-    if tuple(map(type, entry)) != (str, int, int, int, int, str, bool, bool):
+    if tuple(map(type, entry)) != (str, int, int, int, int, str, bool, bool, bool):
         return False
     kind = entry.mode & ~0o7777
     is_top = entry.path == TOP and kind == stat.S_IFDIR

@@ -12,6 +12,8 @@ from swarm.model.messages import copy_with
 from swarm.model.networks.networks import format_host_port, parse_host_ip
 
 EVERY_IPV4_ADDRESS = "0.0.0.0"  # noqa: S104 - it only names the address
+# `merge_duplicates` joins this with a port for IPv4. Managers refuse it if it is left over.
+EVERY_IPV6_ADDRESS = "::"
 _RANGE = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 
@@ -25,6 +27,8 @@ def parse_port_range(text: str) -> range:
 def set_address(port: api.PortConfig, text: str) -> None:
     """Publish the port on the address that a user has written. Raise ValueError if it's invalid."""
     port.host_ip, port.ipv4_only = parse_host_ip(text), text == EVERY_IPV4_ADDRESS
+    if ":" in text and not port.host_ip:
+        port.host_ip = EVERY_IPV6_ADDRESS
 
 
 def address_of(port: api.PortConfig) -> str:
@@ -36,13 +40,15 @@ def merge_duplicates(ports: Iterable[api.PortConfig]) -> list[api.PortConfig]:
     """Return copies of the ports, with each published port only once.
 
     Users often list a port for both 0.0.0.0 and [::], and then it is open for IPv6. Ports whose
-    number the cluster chooses are never duplicates.
+    number the cluster chooses have no other duplicates.
     """
     merged: list[api.PortConfig] = []
     first_by_key: dict[bytes, api.PortConfig] = {}
-    for port in ports:
-        key = copy_with(port, ipv4_only=False).SerializeToString()
-        if port.published_port and key in first_by_key:
+    for port in sorted(ports, key=lambda port: port.host_ip == EVERY_IPV6_ADDRESS):
+        is_ipv6 = port.host_ip == EVERY_IPV6_ADDRESS
+        host_ip = "" if is_ipv6 else port.host_ip
+        key = copy_with(port, host_ip=host_ip, ipv4_only=False).SerializeToString()
+        if key in first_by_key and (port.published_port or is_ipv6):
             first_by_key[key].ipv4_only &= port.ipv4_only
         else:
             first_by_key[key] = copy_with(port)

@@ -15,6 +15,7 @@ _ADVICE_BY_KIND = {
     api.CONDITION_KIND_SHUTDOWN: "See which tasks it waits for with `swarmctl node ps NODE`.",
     api.CONDITION_KIND_POOL: "Run `swarmd check` on the node, and look at its `dmesg`.",
     api.CONDITION_KIND_PYTHON: "Move it to the new Python with `swarmctl cluster upgrade`.",
+    api.CONDITION_KIND_APPARMOR: "Run `swarmd check` on the node.",
 }
 _CONSEQUENCE_BY_EFFECT = {
     api.CONDITION_EFFECT_AVOID: ", so new tasks prefer other nodes",

@@ -23,6 +23,11 @@ from swarm.model.traefik.rules import PATH_END, Match, list_host_patterns
 from swarm.model.traefik.short_form import read_domains
 
 _PROTECTING_TYPE = re.compile(r"\w+auth|ip(allow|white)list|chain|plugin")
+# These labels ask Traefik 1 or Caddy for a password, or for a check of the visitor's address.
+_FOREIGN_PROTECTION = re.compile(
+    r"traefik\.([^.]+\.)?frontend\.(auth|whitelist)|caddy.*\.(basic_?auth|forward_auth)",
+    re.IGNORECASE,
+)
 # The work grows with the square of a service's matches, and its labels with that of its routers.
 _ROUTERS_MAX, _MATCHES_MAX = 20, 120
 # One rule can quote another only if these options are equal. Even a negated Host gives that host
@@ -61,6 +66,13 @@ class Protections:
                     f"the label {key[:200]} has different values on the service and on its "
                     "container. Keep only the one under deploy.labels."
                 )
+        keys = sorted({*self._spec.annotations.labels, *self._spec.task.container.labels})
+        if self.routers and not any(map(self._list_guards, self.routers)):
+            for key in filter(_FOREIGN_PROTECTION.match, keys):
+                yield (
+                    f"Traefik 3 ignores the label {key[:200]}, so the site would be open to "
+                    "everybody. Replace it with a middleware such as basicauth, or remove it."
+                )
         ruled = [router.name[:100] for router in self.routers if router.options.get("rule")]
         for router in self.routers if ruled else ():
             if router.list_option("middlewares") and not router.options.get("rule"):
@@ -87,6 +99,7 @@ class Protections:
             # On port 80, another service's middleware is usually a redirect.
             if not (_has_https(router) or self._list_guards(router) & {*self._middleware_by_name}):
                 continue
+            yield from self._find_foreign_gap(router)
             for match in router.matches:
                 ports = self._list_ports(router, match)
                 if domain := next(self._find_unprotected(match, ports), ""):
@@ -97,6 +110,17 @@ class Protections:
                         f"Host(`{domain}`), or redirect the domain."
                     )
                     break
+
+    def _find_foreign_gap(self, router: Definition) -> Iterator[str]:
+        """Describe a protection of another service's pages, whose domains we don't know here."""
+        name = router.options.get("service", "").casefold().removesuffix("@swarm")
+        own = {one.name for one in self.definitions if one.kind == SERVICE}
+        has_www = any(host.startswith("www.") for host in router.hosts)
+        if name and "@" not in name and name not in own and not has_www:
+            yield (
+                f"The {router} protects {name[:100]} only on the domains in its rule. If that "
+                "service has more, such as a www name, add them to the rule."
+            )
 
     def _list_guards(self, router: Definition) -> set[str]:
         """Return the middlewares that may refuse a visitor, including other services' ones."""

@@ -111,6 +111,11 @@ class Conditions:
         message = "runs on an old Python, which its system no longer updates" if is_replaced else ""
         self._observe(kind, effect, message, now, is_urgent=True)
 
+    def ingest_apparmor(self, now: float, *, has_failed: bool) -> None:
+        kind, effect = api.CONDITION_KIND_APPARMOR, api.CONDITION_EFFECT_NONE
+        message = "starts containers without their AppArmor profile" if has_failed else ""
+        self._observe(kind, effect, message, now, is_urgent=True)
+
     def report_shutdown(self, now: float) -> None:
         kind, block = api.CONDITION_KIND_SHUTDOWN, api.CONDITION_EFFECT_BLOCK
         self._observe(kind, block, "is shutting down", now, is_urgent=True)

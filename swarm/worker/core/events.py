@@ -258,6 +258,7 @@ class MachineMeasured:
     disks: Sequence[DiskUse]
     memory: Supply
     is_python_replaced: bool = False
+    has_apparmor_failed: bool = False
 
 
 @dataclass(frozen=True, slots=True)

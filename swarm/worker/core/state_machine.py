@@ -297,10 +297,11 @@ class AgentCore:
     def _judge_conditions(self, event: events.Event, now: float, now_ns: int) -> None:
         conditions, network = self._conditions, self._network
         match event:
-            case events.MachineMeasured(disks, memory, is_python_replaced):
+            case events.MachineMeasured(disks, memory, is_python_replaced, has_apparmor_failed):
                 conditions.ingest_disks(disks, now, can_save=not self._retries.is_failing("save"))
                 conditions.ingest_memory(memory, now)
                 conditions.ingest_python(now, is_replaced=is_python_replaced)
+                conditions.ingest_apparmor(now, has_failed=has_apparmor_failed)
                 conditions.ingest_network(network.fault, network.unreached_peers, now)
             case events.RuntimeChecked(error):
                 conditions.ingest_runtime(error, now)

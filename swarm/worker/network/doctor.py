@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import closing
 
 from swarm import api
-from swarm.model.networks.networks import wireguard_port
+from swarm.model.networks.networks import join_host_port, wireguard_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Fact, Peer, Port
 from swarm.worker.core.network.plan import Plan
@@ -33,9 +33,13 @@ class Doctor:
     async def examine_node(self, peer_ids: Iterable[str]) -> api.ExamineNetworkResponse:
         """Check this node's network configuration and its connectivity to the given nodes."""
         report = api.ExamineNetworkResponse()
+        wrong: set[Fact] = set()
         try:
             wrong = await self._find_lasting_faults()
-            report.faults.extend(self._describe_router(wrong))
+        except OSError as error:
+            report.faults.add(problem=f"The router can't be read: {error}.")
+        report.faults.extend(self._describe_router(wrong))
+        try:
             listing = ("nft", "--terse", "--stateless", "list", "ruleset")
             ruleset = await asyncio.to_thread(run_program, *listing)
             report.faults.extend(find_forward_faults(ruleset, self._router.machine_device))
@@ -56,7 +60,8 @@ class Doctor:
         faults = list(self._find_lost_links(wrong))
         # Ignore task interfaces here, because they don't exist yet while an image is downloading.
         if others := [fact for fact in wrong if not facts.is_about_link(fact)]:
-            reason = self._router.change_fault or f"it differs in {min(map(repr, others))}"
+            first = min(map(_describe_fact, others))
+            reason = self._router.change_fault or f"it differs in {first}"
             faults.append(api.NetworkFault(problem=f"The router can't be repaired: {reason}."))
         if reason := self._router.firewall_fault:
             problem = f"The firewall may block published ports and the tasks' way out: {reason}."
@@ -143,3 +148,9 @@ class Doctor:
         command = ("ip", "-oneline", "address", "show", "to", self._router.data_path.address)
         words = (await asyncio.to_thread(run_program, *command)).split()
         return words[1] if words else "INTERFACE"
+
+
+def _describe_fact(fact: Fact) -> str:
+    if isinstance(fact, Peer):
+        return f"the WireGuard peer {join_host_port(*fact.endpoint)}"
+    return repr(fact)

@@ -38,8 +38,7 @@ def is_enabled() -> bool:
 
 def load_profiles() -> None:
     """Load or replace our profiles. Raise OSError with the reason. This call blocks."""
-    parser = shutil.which("apparmor_parser") or shutil.which("/sbin/apparmor_parser")
-    if parser is None:
+    if (parser := _find_parser()) is None:
         raise OSError("the package apparmor isn't installed")
     command = (parser, "--replace", "--skip-cache", SOURCE)
     try:
@@ -71,9 +70,18 @@ def ensure_profiles() -> bool:
         return not _last_error
 
 
+def has_failed() -> bool:
+    """Return True if the latest attempt to load our profiles has failed, despite a parser."""
+    return bool(_last_error and _find_parser())
+
+
 def sandbox_prefix() -> tuple[str, ...]:
     """Return the words that run a command with the sandboxes' profile, if any. This call blocks."""
     return ("setpriv", "--apparmor-profile", SANDBOX_PROFILE) if ensure_profiles() else ()
+
+
+def _find_parser() -> str | None:
+    return shutil.which("apparmor_parser") or shutil.which("/sbin/apparmor_parser")
 
 
 def _are_loaded() -> bool:

@@ -3,6 +3,7 @@
 A record in the volume says what was copied last. Only the difference to it is applied, so whatever
 containers have written, changed or deleted stays. If both sides have changed a file, the project's
 wins, as an edit on one host would. The container's version is then moved aside.
+So is a file that the project no longer has, unless Git can bring it back.
 
 Containers can forge the record, so it is checked like any other input.
 See docs/design/deployments.md.
@@ -32,6 +33,8 @@ from swarm.worker.volumes.live_folder import LiveFolder
 
 _OWN_FOLDER = ".swarm"
 _FOLDER_MODE, _PRIVATE_MODE = stat.S_IFDIR | 0o755, stat.S_IFREG | 0o600
+# The record has this content for a file that is about to be written, and may be incomplete.
+_UNFINISHED = "unfinished"
 
 
 def copy_changes(root: Path, tree: Tree, data_by_path: Mapping[str, bytes]) -> list[str]:
@@ -77,6 +80,8 @@ class _Volume:
         check_room(self._folder.root, sum(one.size_bytes for one in changed), "the project")
         if self._is_new:
             self._write_record([])
+        elif unfinished := self._mark_unfinished(changed, old_by_path):
+            self._write_record([*(old_by_path | unfinished).values()][:TREE_ENTRIES_MAX])
         for old in reversed(gone):
             if not _stays(old):
                 self._remove(old)
@@ -86,6 +91,21 @@ class _Volume:
             self._apply(wanted, old, sources[entry])
         sync_file_system(self._folder.root)
         self._write_record(record)
+
+    def _mark_unfinished(
+        self, changed: list[Entry], old_by_path: Mapping[str, Entry]
+    ) -> dict[str, Entry]:
+        """Return marks for the files that we write, so that none passes for a container's later."""
+        return {
+            entry.path: entry._replace(content=_UNFINISHED, size_bytes=1)
+            for entry in changed
+            if stat.S_ISREG(entry.mode) and _is_edited(entry, old := old_by_path.get(entry.path))
+            if not self._is_theirs(entry, old)
+        }
+
+    def _is_theirs(self, entry: Entry, old: Entry | None) -> bool:
+        """Return True if something else than our last version is at the entry's path."""
+        return self._exists(entry.path) and not (self._is_new or (old and self._has(old)))
 
     def has_other(self, entry: Entry) -> bool:
         """Return True if something else than the entry is at its path."""
@@ -99,6 +119,7 @@ class _Volume:
         with self._folder.pin(entry.path) as pinned:
             found = pinned.stat() if pinned else None
         owner = entry.uid, entry.gid
+        old = None if old and old.content == _UNFINISHED else old
         if old and found and stat.S_IFMT(found.st_mode) == stat.S_IFMT(entry.mode):
             if entry.mode == old.mode:
                 entry = entry._replace(mode=entry.mode & ~0o777 | found.st_mode & 0o777)
@@ -109,12 +130,10 @@ class _Volume:
         return entry._replace(uid=owner[0], gid=owner[1])
 
     def _apply(self, entry: Entry, old: Entry | None, source: Path | bytes) -> None:
-        is_edited = old is None or _content_of(old) != _content_of(entry)
-        if is_edited and not self._has(entry):
-            is_theirs = self._exists(entry.path) and not (self._is_new or (old and self._has(old)))
-            if is_theirs and entry.is_untracked:
-                return
-            if is_theirs:
+        if _is_edited(entry, old) and not self._has(entry):
+            if self._is_theirs(entry, old):
+                if entry.is_untracked and not (old and old.content == _UNFINISHED):
+                    return
                 self._save_aside(entry.path)
             self._write(entry, source)
         elif old is None and not self._is_new:
@@ -122,7 +141,11 @@ class _Volume:
         self._set_metadata(entry)
 
     def _remove(self, old: Entry) -> None:
-        if old.path != TOP and self._has(old):
+        if old.path == TOP or not self._has(old):
+            return
+        if old.size_bytes and not old.is_tracked:
+            self._save_aside(old.path, is_removed=True)
+        else:
             # A folder stays if it has files that a container has written.
             with self._folder.locate(old.path) as path, suppress(OSError):
                 (path.rmdir if stat.S_ISDIR(old.mode) else path.unlink)()
@@ -145,12 +168,12 @@ class _Volume:
                     return not entry.size_bytes or _hash_file(file) == entry.content
         return False
 
-    def _save_aside(self, name: str) -> None:
-        """Copy a regular file to our own folder, or move anything else there."""
+    def _save_aside(self, name: str, *, is_removed: bool = False) -> None:
+        """Move a path to our own folder. A regular file that we will overwrite is copied."""
         folder, target = self._folder, f"{self._aside}/{name}"
         self._make_folder(posixpath.dirname(target))
         with folder.locate(name) as path, folder.locate(target) as aside:
-            if not stat.S_ISREG((found := path.lstat()).st_mode):
+            if not stat.S_ISREG((found := path.lstat()).st_mode) or is_removed:
                 path.rename(aside)
                 return
         check_room(folder.root, found.st_size, f"the old version of {name}")
@@ -232,6 +255,10 @@ def _is_key(entry: Entry) -> bool:
 def _stays(entry: Entry) -> bool:
     """Return True if the volume keeps a file that the project no longer has."""
     return entry.is_untracked and not _is_key(entry)
+
+
+def _is_edited(entry: Entry, old: Entry | None) -> bool:
+    return old is None or _content_of(old) != _content_of(entry)
 
 
 def _content_of(entry: Entry) -> tuple[int, str]:

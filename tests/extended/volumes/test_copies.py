@@ -134,6 +134,10 @@ def damage_copy(pair: Pair) -> Path:
     return complete
 
 
+async def test_record_has_the_row_that_a_recovery_needs(pair: Pair):
+    assert pair.standby.steps.list_copied_datasets() == [api.Dataset(id="d")]
+
+
 async def test_step_makes_all_three_tries(pair: Pair):
     damage_copy(pair)
     copy = {"label": label_of(pair.node), "to": pair.standby.address}

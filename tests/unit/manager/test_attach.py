@@ -1,4 +1,4 @@
-"""Tests for attaching to a task that was never assigned to a node."""
+"""Tests for attaching to a task whose agent never answers."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from swarm import api
 from swarm.manager.api import attach
 from swarm.manager.api.attach import AttachMethods
 from swarm.manager.api.callers import CallContext
+from swarm.manager.attach import AttachBroker
 from swarm.manager.watches import Watches
 from tests.support.users import ROOT
 
@@ -54,3 +55,16 @@ async def test_a_task_that_was_rejected_ends_the_call_with_its_reason(
         (output,) = [o async for o in methods.Attach(inputs(), CallContext(ROOT))]
     assert output.exit.message == "no such image"
     assert broker.given_up
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_silent_agent_ends_the_call_once_its_task_runs() -> None:
+    task, session = api.Task(id="t1"), SimpleNamespace(outgoing=asyncio.Queue())
+    store = SimpleNamespace(task=lambda _: task)
+    manager = cast("Any", SimpleNamespace(store=store, session_of=lambda _: session))
+    broker, loop = AttachBroker(manager, cast("Any", None)), asyncio.get_running_loop()
+    loop.call_later(590, setattr, task.status, "state", api.TASK_STATE_RUNNING)
+    began, start = loop.time(), api.AttachStart(reference="t1")
+    _, last = [output async for output in broker.attach_local(start, asyncio.Queue())]
+    assert last.exit.message.startswith("The task's node doesn't answer.")
+    assert round(loop.time() - began) == 660

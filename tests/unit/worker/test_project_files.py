@@ -214,7 +214,8 @@ def test_volume_gets_edits_and_keeps_what_containers_did(node: Node):
     }
     assert (node.volume / "edited").stat().st_ino == inode
     assert not (node.volume / "old").exists()
-    assert not node.read_replaced()
+    # Without Git, the volume may have had the last copy of these.
+    assert node.read_replaced() == {"removed": "1", "old/file": "1"}
 
 
 def test_file_that_both_have_changed_is_replaced_and_saved(node: Node):
@@ -315,6 +316,28 @@ def test_interrupted_first_copy_is_completed(node: Node, monkeypatch):
     (node.volume / "vendor").write_text("comp")
     assert node.follow() == {"code": "1", "vendor": "complete"}
     assert not node.read_replaced()
+
+
+@pytest.mark.parametrize("name", ["old", "new"])
+def test_interrupted_copy_of_untracked_file_is_completed(node: Node, monkeypatch, name: str):
+    monkeypatch.setattr(LocalDisk, "list_tracked", lambda *_: ["code"])
+    node.write(code="1", old="1")
+    node.follow()
+    node.write(**{name: "complete"})
+    with monkeypatch.context() as patch:
+        patch.setattr(following, "sync_file_system", lambda _: os.close(-1))
+        with pytest.raises(RuntimeFailed):
+            node.follow()
+    (node.volume / name).write_text("")
+    assert node.follow()[name] == "complete"
+
+
+def test_removed_file_that_git_tracks_isnt_saved(node: Node, monkeypatch):
+    monkeypatch.setattr(LocalDisk, "list_tracked", lambda *_: ["code", "removed"])
+    node.write(code="1", removed="1")
+    node.follow()
+    (node.project / "app/removed").unlink()
+    assert (node.follow(), node.read_replaced()) == ({"code": "1"}, {})
 
 
 @needs("root")

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm import api
+from swarm.compose.file_kinds import is_key
 from swarm.manager.core.controlapi.failover_warnings import warn_of_failovers
 from swarm.manager.core.controlapi.visible_data import new_revisions
 from swarm.manager.core.datasets import rows
@@ -29,10 +30,12 @@ def warn_of_data(view: View, transaction: api.Transaction) -> list[str]:
     revisions = new_revisions(transaction)
     return [
         *(text for row in revisions for text in _describe_inherited(view, row)),
+        *(text for row in revisions for text in _describe_driver_volumes(row.spec)),
         *_describe_split(view, revisions),
         *warn_of_failovers(view, revisions),
         *_describe_missing_external(view, revisions),
         *(text for row in revisions for text in _describe_older_secrets(view, row)),
+        *(text for row in revisions for text in _describe_lost_keys(view, row)),
         *(text for row in revisions for text in _describe_lost_backups(view, row)),
     ]
 
@@ -57,6 +60,16 @@ def _describe_inherited(view: View, row: api.ServiceRevision) -> Iterator[str]:
         )
     if left:
         yield f"An earlier service {name} wrote to {join_names(sorted(left))}. This one doesn't."
+
+
+def _describe_driver_volumes(spec: api.ServiceSpec) -> Iterator[str]:
+    """Yield a warning for each volume that its driver deletes together with the container."""
+    for mount in spec.task.container.mounts:
+        if not mount.source and mount.volume_driver not in ("", "local"):
+            yield (
+                f"The volume at {mount.target} of {spec.annotations.name} has a driver but no "
+                "name, so it is deleted with its container. To keep its data, give it a name."
+            )
 
 
 def _describe_split(view: View, revisions: Iterable[api.ServiceRevision]) -> Iterator[str]:
@@ -135,6 +148,23 @@ def _describe_lost_backups(view: View, row: api.ServiceRevision) -> Iterator[str
         yield (
             f"Service {name} writes to {join_names(folders)}, which isn't backed up. To include "
             f"it, add the label {BACKUP_FOLDERS.label}={named}."
+        )
+
+
+def _describe_lost_keys(view: View, row: api.ServiceRevision) -> Iterator[str]:
+    """Yield a warning if a sent key is gone. Git ignores most keys, so a checkout may lack one."""
+    kept = {one.file.name for one in row.spec.task.container.secrets}
+    lost = [
+        one.file.name
+        for one in view.current_spec(row.service_id).task.container.secrets
+        if one.file.name not in kept and sent_file_version(one.secret_name)
+        if (secret := view.secret(one.secret_id))
+        and is_key(one.file.name, secret.spec.data, is_hidden=False)
+    ]
+    if lost:
+        yield (
+            f"Service {row.spec.annotations.name} loses {join_names(lost)}. If it still needs "
+            "that, add it to your project's folder and deploy again."
         )
 
 

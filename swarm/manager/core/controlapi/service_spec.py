@@ -13,6 +13,7 @@ from swarm.manager.core.scheduler.constraint import label_key, parse_all
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.limits import ADDRESSES_PER_PORT_MAX, PORT_MAX, TASKS_MAX
 from swarm.model.networks.networks import addresses_overlap, ingress_ports, parse_host_ip
+from swarm.model.networks.ports import EVERY_IPV6_ADDRESS
 from swarm.model.services import restart, settings
 from swarm.model.services.autoscaling import policy_of
 from swarm.model.services.containers import is_container
@@ -298,6 +299,11 @@ def _check_numbers(port: api.PortConfig) -> None:
 
 
 def _check_address(port: api.PortConfig) -> None:
+    if port.host_ip == EVERY_IPV6_ADDRESS:
+        raise InvalidRequest(
+            "A port on [::] would be open for IPv4 too. If you want that, leave the address out. "
+            "Otherwise name a node's IPv6 address."
+        )
     canonical = apply_rule(parse_host_ip, port.host_ip)
     # Require the canonical form, because addresses are compared as strings and agents write them
     # into firewall rules.

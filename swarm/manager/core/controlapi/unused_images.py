@@ -14,14 +14,13 @@ from swarm.manager.core.orchestrator.image_placement import serves_images
 from swarm.manager.core.store import View
 from swarm.manager.core.store.objects import deletion_of
 from swarm.model.images.reference import image_key
+from swarm.model.limits import TAGS_KEPT
 from swarm.model.stacks.project_files import stack_of_files_image
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
 
 # A user who has just built or pulled an image gets this long to name it or to run it.
 NEW_IMAGE_NS = 60 * NS_PER_SECOND
-# The newest tags of a repository stay, because a deployment may be about to use one.
-TAGS_KEPT = 3
 # More numbered names stay, because "app-1" and "app-2" may be different programs.
 NAMES_KEPT = 5
 # This matches a number or a commit's hash.

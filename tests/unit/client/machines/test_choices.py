@@ -183,6 +183,16 @@ def test_node_with_an_old_python_is_upgraded_to_its_version() -> None:
     assert upgrades.is_outdated(view, "1.2.0")
 
 
+@pytest.mark.parametrize(
+    ("versions", "is_up", "is_resumed"),
+    [("1 1", True, False), ("2 1", True, True), ("2 1", False, False), ("2 2", True, False)],
+)
+def test_upgrade_resumes_if_a_node_runs_its_version(versions, is_up, is_resumed) -> None:
+    first, second = versions.split()
+    nodes = [node("a", up=is_up, version=first), node("b", version=second)]
+    assert upgrades.is_resumed(nodes, "2") == is_resumed
+
+
 def test_order_is_repairs_followers_leader_workers() -> None:
     nodes = [node("a"), node("b", "leader"), node("c", "follower"), node("d", "follower", up=False)]
     assert "".join(map(upgrades.name_of, upgrades.sort_nodes(nodes))) == "dcba"

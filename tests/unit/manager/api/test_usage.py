@@ -3,7 +3,6 @@
 import asyncio
 import math
 import time
-from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import grpc.aio
@@ -41,8 +40,7 @@ class UsageManager:
             task.status.state, task.meta.updated_at_ns = api.TASK_STATE_RUNNING, time.time_ns()
             self.tasks.append(task)
 
-    @asynccontextmanager
-    async def open_channel(self, _address, node_id):
+    def open_channel(self, _address, node_id):
         async def call(*_, **__):
             self.asked.append(node_id)
             if node_id not in self.report_by_node:
@@ -50,7 +48,7 @@ class UsageManager:
                 raise grpc.aio.AioRpcError(code, metadata, metadata)
             return self.report_by_node[node_id]
 
-        yield SimpleNamespace(unary_unary=lambda *_, **__: call)
+        return SimpleNamespace(unary_unary=lambda *_, **__: call, close=lambda: asyncio.sleep(0))
 
     async def get_usage(self, **fields):
         """Return the memory that a viewer sees, with None for a gap, and whether it is partial."""

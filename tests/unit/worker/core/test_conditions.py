@@ -89,6 +89,13 @@ def test_manager_hears_of_a_full_disk_once(world):
     assert told.conditions[0].message == "has a full disk (under 128MiB free at /state)"
 
 
+def test_manager_hears_that_containers_lack_apparmor(world):
+    world.give(events.MachineMeasured([], PLENTY, has_apparmor_failed=True))
+    world.pass_time(1)
+    (condition,) = world.description().conditions
+    assert (condition.kind, condition.effect) == (api.CONDITION_KIND_APPARMOR, 0)
+
+
 def test_clock_is_compared_with_the_answers_to_heartbeats(world):
     for _ in range(2):
         world.pass_time(STEADY_S)

@@ -62,8 +62,10 @@ def test_failure_is_logged_once_and_tried_again(
     assert [apparmor.ensure_profiles(), apparmor.ensure_profiles()] == [False, False]
     [message] = caplog.messages
     assert "apparmor_parser failed (Permission denied)" in message
+    assert apparmor.has_failed()
     (kernel / "broken").unlink()
     assert apparmor.ensure_profiles()
+    assert not apparmor.has_failed()
 
 
 @needs("apparmor_parser")

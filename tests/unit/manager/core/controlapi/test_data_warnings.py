@@ -122,3 +122,18 @@ def test_rollback_is_silent_about_files_and_same_secrets() -> None:
         sent = api.SecretSpec(annotations={"name": file}, data=text)
         cluster.deploy(spec, secrets=[password, sent])
     assert cluster.roll_back_to(1) == ""
+
+
+@pytest.mark.parametrize(("driver", "is_warned"), [("rexray", True), ("local", False)])
+def test_unnamed_volume_of_a_driver_gets_a_warning(driver: str, is_warned: bool) -> None:
+    spec = db()
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, target="/e", volume_driver=driver)
+    assert ("deleted with its container" in DataCluster().deploy(spec)) == is_warned
+
+
+@pytest.mark.parametrize(("name", "is_warned"), [(".env", True), ("page.html", False)])
+def test_checkout_that_lacks_a_key_gets_a_warning(name: str, is_warned: bool) -> None:
+    cluster, spec, file = DataCluster(), db(), sent_file_name("g", name)
+    spec.task.container.secrets.add(secret_name=file, file={"name": f"/app/{name}"})
+    cluster.deploy(spec, secrets=[api.SecretSpec(annotations={"name": file}, data=b"text")])
+    assert (f"g_db loses /app/{name}." in cluster.deploy(db())) == is_warned

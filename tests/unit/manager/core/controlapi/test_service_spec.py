@@ -216,6 +216,7 @@ def test_good(text: str) -> None:
             "must be pause or continue",
         ),
         ("endpoint { ports { target_port: 0 } }", "invalid target port 0"),
+        ("endpoint { ports { target_port: 1 host_ip: '::' } }", "open for IPv4 too"),
         ("endpoint { ports { target_port: 65536 } }", "invalid target port 65536"),
         (
             "endpoint { ports { target_port: 1 published_port: 65536 } }",

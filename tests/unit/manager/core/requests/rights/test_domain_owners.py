@@ -370,11 +370,21 @@ ADMIN = AUTH | {
         (ADMIN | {f"{ROUTERS}.admin.middlewares": "traefik-sso"}, "middleware traefik-sso"),
         (ADMIN | {f"{ROUTERS}.admin.middlewares": "auth@docker"}, "Remove its @docker"),
         (ADMIN | {f"{ROUTERS}.admin.entrypoints": "websecure"}, "Rename that to https"),
+        ({"traefik.frontend.auth.basic.users": "a:b"}, "Traefik 3 ignores the label"),
+        ({"traefik.web.frontend.whiteList.sourceRange": "::1"}, "Traefik 3 ignores the label"),
     ],
 )
 def test_protection_that_cannot_work_is_refused(with_addon: Sites, labels, words: str) -> None:
     with pytest.raises(FailedPrecondition, match=words):
         with_addon.deploy(ROOT, "shop", short_spec("shop.example.com:80", labels))
+
+
+def test_containers_old_password_is_refused_when_added(with_addon: Sites) -> None:
+    spec = short_spec("shop.example.com:80", {})
+    with_addon.deploy(ROOT, "shop", spec)
+    spec.task.container.labels["traefik.frontend.auth.basic"] = "a:b"
+    with pytest.raises(FailedPrecondition, match="open to everybody"):
+        with_addon.deploy(ROOT, "shop", spec)
 
 
 def test_label_with_two_values_is_refused(with_addon: Sites) -> None:
@@ -402,7 +412,11 @@ def test_label_with_two_values_is_refused(with_addon: Sites) -> None:
         ("", ADMIN | {f"{ROUTERS}.admin.rule": "PathPrefix(`/`)"}, "com is open to everybody"),
         ("", ADMIN | {f"{ROUTERS}.admin.rule": "Host('typo')"}, "com is open to everybody"),
         ("", ADMIN | {f"{ROUTERS}.admin.rule": "PathPrefix(`/admin`)"}, ""),
-        ("", ADMIN | {f"{ROUTERS}.admin.rule": "Host(`b`)", f"{ROUTERS}.admin.service": "b"}, ""),
+        (
+            "",
+            ADMIN | {f"{ROUTERS}.admin.rule": "Host(`b`)", f"{ROUTERS}.admin.service": "b"},
+            "protects b only on the domains in its rule",
+        ),
     ],
 )
 def test_gap_in_a_protection_gets_a_warning(with_addon: Sites, entry, labels, words) -> None:
