@@ -93,13 +93,14 @@ class FailoverFaults:
 
     def _let_node_leave(self) -> control.Steps:
         node, is_drained = self._node, self._rng.random() < 0.4
+        # The node may delete this generation before its shutdown ends.
+        old = node.containers.store.volumes_of(self._dataset.generation.id)[VOLUME]
         if is_drained:
             yield from self._user.set_availability(node.name, api.NODE_AVAILABILITY_DRAIN)
         else:
             node.agent.shut_down()
             yield from self._wait_for(lambda _: node.agent.has_shut_down, 2 * _FAILOVER_S)
             node.power_off()
-        old = node.containers.store.volumes_of(self._dataset.generation.id)[VOLUME]
         if not (yield from self._wait_for(self._has_moved, TAKEOVER_WAIT_S)):
             raise Violation("a drain or a clean shutdown moves data to its standby", node.name)
         volumes = (v for m in self._cluster.machines.values() for v in m.containers.written_now())
