@@ -15,12 +15,14 @@ from swarm.manager.core.store.kinds import by_involved_node
 from swarm.manager.core.transfers.new_rows import goes_to_pool, new_transfer
 from swarm.model.nodes.conditions import is_shutting_down
 from swarm.model.transfers import is_backup
-from swarm.model.units import NS_PER_MINUTE
+from swarm.model.units import NS_PER_MINUTE, NS_PER_SECOND
 from swarm.model.volumes import is_folder
 
 _RETRY_NS = NS_PER_MINUTE
 # A move that always fails late must not stop a database every minute.
 _RETRY_AFTER_STOPS_NS = 15 * NS_PER_MINUTE
+# A shutdown has stopped the tasks already, and its machine waits only for a few seconds.
+_RETRY_IN_SHUTDOWN_NS = 5 * NS_PER_SECOND
 # Single faults of nodes and networks explain this many of those failures in an hour.
 _QUICK_RETRIES = 3
 
@@ -75,6 +77,8 @@ def _retry_at_ns(view: View, dataset: api.Dataset) -> int:
     """Return when the drain may try to move the dataset again, or 0 if it hasn't failed to."""
     moves = (row for row in transfers_of(view, dataset.id) if row.by_drain and row.error)
     failed = [row for row in moves if row.generation_id == dataset.generation.id]
+    if is_shutting_down(view.node(dataset.node_id) or api.Node()):
+        return max((row.ended_at_ns + _RETRY_IN_SHUTDOWN_NS for row in failed), default=0)
     is_harmful = sum(row.stops_tasks for row in failed) > _QUICK_RETRIES
     times_ns = (
         row.ended_at_ns + (_RETRY_AFTER_STOPS_NS if row.stops_tasks and is_harmful else _RETRY_NS)

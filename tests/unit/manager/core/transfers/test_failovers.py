@@ -273,6 +273,18 @@ def test_drain_and_shutdown_move_the_data(is_shutdown: bool, mode: str, node_id:
     assert (cluster.pair()[0], list(cluster.dataset().failovers)) == (node_id, [])
 
 
+def test_shutdown_moves_data_soon_after_a_failed_drain() -> None:
+    cluster = with_standby()
+    cluster.result_by_action["copy"] = {"error": "no space left on device"}
+    cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
+    cluster.pass_time(12)
+    cluster.result_by_action.clear()
+    assert cluster.pair()[0] == "a"
+    cluster.announce_shutdown("a")
+    cluster.pass_time(1)
+    assert cluster.pair()[0] == "b"
+
+
 def test_shutdown_moves_all_datasets_at_once() -> None:
     cluster = with_standby()
     cluster.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
