@@ -116,7 +116,7 @@ hunt: venv  ## try new seeds, and list the branches of the cores that none reach
 
 .PHONY: mutate
 mutate: venv  ## list small bugs that no test notices: [IN=folder] [SINCE=branch] [COUNT=100] [SEED=0] [ARGS=--help]
-	@$(BIN)/python -m tools.mutate $(IN) $(if $(SINCE),--since '$(SINCE)') \
+	@SWARM_TEST_FULL_SIZE=1 $(BIN)/python -m tools.mutate $(IN) $(if $(SINCE),--since '$(SINCE)') \
 	  $(if $(COUNT),--count '$(COUNT)') $(if $(SEED),--seed '$(SEED)') $(ARGS)
 
 .PHONY: torture

@@ -4,9 +4,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.simulation.seeds import EXTENDED_SEEDS, check_seed_passes
+from simulator.scenario import WORKLOADS
+from tests.support.simulation.seeds import EXTENDED_SEEDS, check_seed_passes, run_without_faults
 
 LINES = Path(__file__).with_name("regressions.txt").read_text().splitlines()
+
+
+@pytest.mark.timeout(900)  # This runs ten seeds.
+def test_clusters_without_faults_reach_their_goals() -> None:
+    results = [run_without_faults(seed) for seed in range(10)]
+    for name in WORKLOADS:
+        missed = [one.missed_steps[name] for one in results if name in one.missed_steps]
+        assert 2 * missed.count([]) >= len(missed) > 0, f"the seeds of {name} miss {missed}"
 
 
 @pytest.mark.parametrize("seed", EXTENDED_SEEDS)

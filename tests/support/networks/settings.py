@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-# `make test-networks` sets this variable. Without it, the tests are short enough for CI.
+# `make test-networks` and `.ci/extended sweeps` set this. Without it, tests fit into the gate.
 FULL_SIZE = bool(os.environ.get("SWARM_TEST_FULL_SIZE"))
 
 

@@ -8,12 +8,14 @@ import subprocess
 import sys
 
 from simulator.runner import Setup
+from simulator.scenario import draw_scenario
+from simulator.simulation import Result, simulate
 from tests.support.simulation.planted_bugs import BUGS
 
-# Each block of ten seeds switches on every fault and workload.
-SMOKE_SEEDS = range(10)
-GATE_SEEDS = range(10, 20)
-EXTENDED_SEEDS = range(20, 40)
+# Each block of ten seeds switches on every fault and workload. The gate runs the first block.
+SMOKE_SEEDS = range(2)
+GATE_SEEDS = range(2, 10)
+EXTENDED_SEEDS = range(10, 40)
 # These bugs come from different parts of the code. tests/extended/mutants has many more.
 SMOKE_BUGS = ("ack-before-fsync", "stale-reads", "request-twice", "acknowledged-when-relayed")
 # A recipe should need at most 10 seeds. The others allow for changes that shift what a seed does.
@@ -27,6 +29,16 @@ def check_seed_passes(seed: int, setup: Setup = _DRAWN) -> None:
     assert not result.failed, (
         f"{result.invariant}: {result.detail}. Replay it: {setup.replay_command(seed)}"
     )
+
+
+def run_without_faults(seed: int) -> Result:
+    """Run the seed's workloads, and check that each request gets an answer."""
+    workloads = draw_scenario(seed).workloads | {"updates"}
+    result = simulate(draw_scenario(seed, faults=(), workloads=workloads))
+    assert not result.failed, f"seed {seed}: {result.invariant}: {result.detail}"
+    assert result.operations["writes"] > 5
+    assert result.operations["unknown"] == 0
+    return result
 
 
 def find_bug(name: str) -> tuple[int, Setup]:

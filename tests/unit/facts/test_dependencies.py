@@ -4,6 +4,7 @@ import ast
 import re
 import sys
 import tomllib
+from collections.abc import Iterator
 from importlib.metadata import packages_distributions
 
 from tests.support.paths import ROOT
@@ -24,10 +25,18 @@ def normalize(name: str) -> str:
     return re.sub(r"[_.]", "-", name).lower()
 
 
+def walk_statements(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield all statements. `ast.walk` would spend most of its time on expressions."""
+    yield node
+    for field in ("body", "orelse", "handlers", "finalbody", "cases"):
+        for child in getattr(node, field, ()):
+            yield from walk_statements(child)
+
+
 def imported_modules(source: str) -> set[str]:
     """Return the top-level names of all imports, including those inside functions."""
     names: list[str] = []
-    for node in ast.walk(ast.parse(source)):
+    for node in walk_statements(ast.parse(source)):
         if isinstance(node, ast.Import):
             names += (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and not node.level:

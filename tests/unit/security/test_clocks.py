@@ -61,12 +61,13 @@ def failure_at(target: str, pair: KeyPair) -> str:
 def test_error_names_clock_and_difference(issued_days_ago: int, lead: timedelta, text: str) -> None:
     with manager(NOW - timedelta(days=issued_days_ago)) as (target, pair):
         details = failure_at(target, pair)
+    now = datetime.now(UTC)  # The manager reports the real time, and NOW may be long ago.
     with manager() as (target, _):
-        problem = clocks.clock_problem(target, details, now=NOW + lead)
+        problem = clocks.clock_problem(target, details, now=now + lead)
         assert problem == f"this machine's clock is {text} that of {target}"
-        assert not clocks.clock_problem(target, details, now=NOW), "the clocks agree"
-        assert not clocks.clock_problem(target, "Connection refused", now=NOW + lead)
-    assert not clocks.clock_problem(target, details, now=NOW + lead), "nobody listens there"
+        assert not clocks.clock_problem(target, details, now=now), "the clocks agree"
+        assert not clocks.clock_problem(target, "Connection refused", now=now + lead)
+    assert not clocks.clock_problem(target, details, now=now + lead), "nobody listens there"
 
 
 def test_random_time_of_another_tls_library_is_no_clock(monkeypatch: pytest.MonkeyPatch) -> None:

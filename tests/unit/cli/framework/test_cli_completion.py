@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import subprocess
 import sys
@@ -13,7 +14,6 @@ from swarm import api
 from swarm.model.stacks.stacks import RUN_LABEL, STACK_LABEL
 
 BASH = """
-eval "$(swarmctl completion bash)"
 COMP_WORDS=("$@")
 COMP_CWORD=$(($# - 1))
 _swarmctl_completion swarmctl
@@ -33,8 +33,13 @@ def run(*words: str) -> list[str]:
     return done.stdout.split()
 
 
+@functools.cache
+def completion_script() -> str:
+    return subprocess.check_output(["swarmctl", "completion", "bash"], text=True)
+
+
 def bash(*line: str) -> list[str]:
-    return run("bash", "--norc", "-c", BASH, "bash", "swarmctl", *line)
+    return run("bash", "--norc", "-c", completion_script() + BASH, "bash", "swarmctl", *line)
 
 
 def create(swarmctl, *names: str) -> None:

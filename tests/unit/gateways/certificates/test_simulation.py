@@ -13,6 +13,7 @@ from swarm.gateways.certificates.lease import LeaseObserver
 from swarm.gateways.certificates.orders import Plan, Progress
 from swarm.gateways.certificates.served import Certificate
 from tests.support.simulation.certificates import InvariantError, Simulation, require
+from tests.support.sweeps import sample
 
 SEEDS = range(50)
 DOMAINS = {"a.example", "b.example", "c.example"}
@@ -48,7 +49,7 @@ def simulate(seed: int) -> list[float]:
         return world.authority.request_times
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", sample(SEEDS))
 def test_invariants_hold_under_faults(seed: int) -> None:
     simulate(seed)
 
@@ -172,7 +173,7 @@ def test_endless_deployments_stay_within_the_limit() -> None:
         assert all(at - times[0] >= (number - 4) * 720 - 6 for number, at in enumerate(times))
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", sample(range(20)))
 def test_dns_challenges_survive_faults_and_leave_no_record(seed: int) -> None:
     domains = {"*.a.example", "a.example", "foreign.example"}
     with closing(Simulation(seed, domains, lifetime_s=9e6, zones={"a.example"})) as world:

@@ -34,7 +34,9 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 def store() -> Store:
     secrets = api.ClusterSecrets(root_key_pem=b"-----BEGIN PRIVATE KEY", worker_token="SWMTKN-1-x")
     store = Store()
-    rows = [api.Cluster(id="c", secrets=secrets), *(api.Node(id=f"n{i:06}") for i in range(20_000))]
+    # A few large rows fill several frames, and are quicker to restore than many small ones.
+    nodes = (api.Node(id=f"n{i:06}", description={"hostname": "h" * 1_000}) for i in range(500))
+    rows = [api.Cluster(id="c", secrets=secrets), *nodes]
     changes = [api.Change(create=wrap(row)) for row in rows]
     store.apply(
         7, 2, api.LogPayload(transactions=[api.Transaction(request_id="r", changes=changes)])

@@ -13,6 +13,7 @@ import pytest
 from swarm import api
 from swarm.worker.core import effects, events
 from swarm.worker.runtime.driver import ContainerState, HealthStatus
+from tests.support.sweeps import sample
 
 FAILURES = {
     effects.Prepare: lambda e: events.PrepareFailed(e.run.task_id, "failed"),
@@ -163,6 +164,6 @@ def check_end(world, chance):
 
 
 @pytest.mark.parametrize("failures", [False, True])
-@pytest.mark.parametrize("seed", range(15))
+@pytest.mark.parametrize("seed", sample(range(15)))
 def test_random_run_ends_consistent(new_world, seed, failures):
     run(new_world, Random(seed), 400, failures=failures)

@@ -21,6 +21,7 @@ from tests.support.cores.routed_cluster import (
     report_path,
     update_service,
 )
+from tests.support.sweeps import sample
 
 
 @pytest.fixture
@@ -214,7 +215,7 @@ def test_labels_and_options_of_a_network_reach_no_node(routed, kept):
     assert agent.receive().networks == [network]
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", sample(range(5)))
 def test_changes_from_any_manager_match_a_new_session(routed, seed):
     rng = random.Random(seed)
     for name in "xy":

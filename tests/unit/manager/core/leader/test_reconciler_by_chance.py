@@ -8,6 +8,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 from swarm import api
 from swarm.manager.core.orchestrator import context, replicated
 from swarm.model.services.tasks import SlotKey, is_desired_running, is_terminal, slot_key
+from tests.support.sweeps import sample_size
 
 NAMES = st.sampled_from(["x", "y"])
 NODE_NAMES = "abcd"
@@ -207,7 +208,7 @@ def test_invariants_hold_under_random_events(new_cluster, monkeypatch, slice_):
         monkeypatch.setattr(module, "SLICE", slice_)
     chance = machine(new_cluster)
     chance.TestCase.settings = settings(
-        max_examples=25,
+        max_examples=sample_size(25),
         stateful_step_count=25,
         suppress_health_check=list(HealthCheck),
     )

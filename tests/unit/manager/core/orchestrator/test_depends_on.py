@@ -10,6 +10,7 @@ from swarm.manager.core.orchestrator.depends_on import (
 )
 from swarm.manager.core.planning.explanation import explain
 from swarm.model.messages import copy_with
+from tests.support.sweeps import sample
 
 
 def create_held(cluster, name, needs, condition=api.DEPENDENCY_CONDITION_STARTED, spec=None):
@@ -201,7 +202,7 @@ def test_task_on_drained_or_removed_node_is_not_awaited(cluster, goes):
     assert len(cluster.live("web")) == 1
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", sample(range(60)))
 def test_start_order_holds_under_random_failures(new_cluster, seed):
     """Services start in dependency order despite random task failures and leader changes."""
     rng = random.Random(seed)

@@ -6,6 +6,7 @@ import pytest
 
 from swarm import api
 from tests.support.cores.placement import drain
+from tests.support.sweeps import sample
 
 CPU = 1_000_000_000
 SECOND = 1_000_000_000
@@ -238,7 +239,7 @@ def test_removed_label_moves_task_during_a_drain(cluster) -> None:
     assert running_on(cluster, "web") == ["b", "b"]
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", sample(range(40)))
 def test_drain_invariants_hold_under_random_events(new_cluster, seed: int) -> None:
     """Drains finish without losing replicas despite random updates and leader changes."""
     chance = random.Random(seed)

@@ -14,6 +14,7 @@ from swarm.manager.core.store import RandomIds, Store
 from swarm.model.services.defaults import with_defaults
 from swarm.model.services.tasks import is_desired_running
 from tests.support.cores.data_cluster import db
+from tests.support.sweeps import sample
 
 CPU = 1_000_000_000
 
@@ -252,7 +253,7 @@ def test_a_large_update_takes_few_turns(new_cluster) -> None:
     assert (answer.tasks_started, answer.tasks_stopped, answer.cut_off) == (120, 120, False)
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", sample(range(40)))
 def test_plans_match_the_real_outcome(new_cluster, seed: int) -> None:
     """Applying a change gives the planned result.
 

@@ -8,6 +8,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.store import Draft, Store, StoreObject, precondition, table_of
 from swarm.model.services.tasks import slot_key
+from tests.support.sweeps import sample
 
 BUCKETS = (
     "tasks_unassigned",
@@ -119,7 +120,7 @@ def shown(view: Any) -> dict[str, Any]:
     }
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", sample(range(60)))
 def test_draft_matches_the_store_after_it_is_applied(seed: int) -> None:
     rng = Random(seed)
     store = store_with(api.Cluster(id="c", spec={"task_history_limit": seed % 3 - 1}))

@@ -13,6 +13,7 @@ from swarm.manager.core.store import Store, table_of
 from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.store.retention import prunable_revisions
 from swarm.model.services.tasks import is_desired_running, slot_key
+from tests.support.sweeps import sample_size
 
 STATES = (0, 64, 192, 320, 512, 576, 640, 704, 832)
 DESIRED = (384, 512, 640, 800)
@@ -400,5 +401,5 @@ def is_unsettled(
     return not (len(live) == len(slots) == spec.replicated.replicas and same)
 
 
-StoreMachine.TestCase.settings = settings(max_examples=40, stateful_step_count=30)
+StoreMachine.TestCase.settings = settings(max_examples=sample_size(40), stateful_step_count=30)
 TestStore = StoreMachine.TestCase

@@ -23,6 +23,7 @@ from swarm.worker.core.network.plan import Plan
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.topology import Topology
 from tests.support.agent.routes import RouteFeed, build_routes
+from tests.support.sweeps import sample
 
 PORT = api.PortConfig(published_port=8080, target_port=80)
 
@@ -349,7 +350,7 @@ def perform_step(kernel: set[Fact], step: Step) -> None:
                 assert (Element, "ports", key) in keys
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", sample(range(5)))
 def test_random_changes_match_a_plan_from_scratch(seed: int) -> None:
     rng, plan, kernel = random.Random(seed), FedPlan("n1", balanced_tasks_max=seed + 1), set()
     for _ in range(200):

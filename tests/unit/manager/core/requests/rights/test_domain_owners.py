@@ -1,5 +1,7 @@
 """No stack takes or breaks the routes of another (docs/design/networks.md)."""
 
+from itertools import product
+
 import pytest
 
 from swarm import api
@@ -12,6 +14,7 @@ from tests.support.cores.sites import read_addon_labels
 from tests.support.cores.stacks_with_users import StacksWithUsers, named, spec_of
 from tests.support.https import attacks
 from tests.support.https.attacks import BANK, MIDDLEWARES, ROUTERS, SERVICES, SHOP, site_labels
+from tests.support.sweeps import sample
 from tests.support.users import ROOT
 
 API = f"{BANK} && PathPrefix(`/api`)"
@@ -57,8 +60,10 @@ def short_spec(entries: str, labels: dict[str, str] | None = None) -> api.Servic
     return spec
 
 
-@pytest.mark.parametrize("sites", ["cluster", "with_addon"])
-@pytest.mark.parametrize("domain", ["shop.example.com", "*.example.com", "*"])
+@pytest.mark.parametrize(
+    ("sites", "domain"),
+    sample([*product(["cluster", "with_addon"], ["shop.example.com", "*.example.com", "*"])]),
+)
 def test_hostile_labels_are_refused(request, sites: str, domain: str) -> None:
     cluster: Sites = request.getfixturevalue(sites)
     shop = cluster.add_deployer("shop", domain)
