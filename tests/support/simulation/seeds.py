@@ -57,7 +57,8 @@ def find_bug(name: str) -> tuple[int, Setup]:
 def run_simulator(*arguments: str, hash_seed: str = "0") -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [sys.executable, "-m", "simulator", *arguments],
-        env={**os.environ, "PYTHONHASHSEED": hash_seed},
+        # Without a buffer, each line of a trace would cost two system calls.
+        env={**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONUNBUFFERED": ""},
         capture_output=True,
         text=True,
         check=False,
