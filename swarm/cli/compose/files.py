@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache, cached_property
 from pathlib import Path
@@ -18,7 +18,7 @@ from swarm.cli.framework.session import Session
 from swarm.client import SwarmError
 from swarm.client.operations.builds import read_file
 from swarm.client.operations.service_states import ServiceState, read_states
-from swarm.client.operations.services import services_of
+from swarm.client.operations.services import services_of, stack_name
 from swarm.client.operations.stacks import (
     Reader,
     as_swarm_error,
@@ -166,13 +166,28 @@ class ComposeOptions:
         """Return the deployed services that match `names`. Raise CliError if there are none."""
         found = self.find_services(names, project)
         if names and not found:
-            raise CliError(f'service "{names[0]}" is not running')
+            hints = self.suggest_stack(project or self.name, names[0])
+            raise CliError("\n".join([f'service "{names[0]}" is not running', *hints]))
         if not found:
             raise CliError(f"nothing found in stack: {project or self.name}")
         return found
 
     def require_states(self, names: Sequence[str], project: str = "") -> list[ServiceState]:
         return read_states(self.session.client, self.require_services(names, project))
+
+    def suggest_stack(self, project: str, service: str) -> Iterator[str]:
+        """Yield advice if the project isn't deployed, but another stack has this service.
+
+        `stack deploy` takes any name, while `compose` defaults to the folder's name.
+        """
+        views = [] if self.project_name else self.session.client.services.list()
+        stack_by_service = {view.service.name: stack_name(view) for view in views}
+        others = [one for name, one in stack_by_service.items() if name == f"{one}_{service}"]
+        if others and project not in stack_by_service.values():
+            yield (
+                f"This project is named {project}, and isn't deployed. If you mean the stack "
+                f"{min(others)}, use `swarmctl compose -p {min(others)}`."
+            )
 
     def _check_declared(self, service: str) -> None:
         try:

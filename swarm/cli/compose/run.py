@@ -129,8 +129,10 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
     chosen = read_options(options.session, flags, **read_image_flags(flags))
     if deployed:
         stack = _select_one_service(client, stack, original, deployed, flags)
-    elif flags["no_deps"]:
-        stack = stack.only([original])
+    else:
+        hints = options.suggest_stack(stack.name, service)
+        print_warnings(f"The command won't see another stack's data. {hint}" for hint in hints)
+        stack = stack.only([original]) if flags["no_deps"] else stack
     one_off = _one_off_spec(stack.services[stack.names.index(original)], flags)
     _apply_command(one_off.task.container, command, flags["entrypoint"])
     _apply_settings(one_off.task.container, project, flags)

@@ -120,6 +120,14 @@ def test_run_may_use_the_volume_of_a_running_service(shop: Shop) -> None:
     assert shop.run_once("db").task.container.mounts[0].source == "shop_data"
 
 
+def test_project_with_another_name_is_shown_the_stack(shop: Shop) -> None:
+    Path("compose.yaml").write_text(SHOP.replace("name: shop", "name: checkout"))
+    hint = "isn't deployed. If you mean the stack shop, use `swarmctl compose -p shop`."
+    assert hint in shop.swarmctl("compose", "exec", "db", "ls").err
+    assert hint not in shop.swarmctl("compose", "-p", "new", "exec", "db", "ls").err
+    assert hint in shop.swarmctl("compose", "run", "-d", "db").err
+
+
 def test_volume_flag_replaces_a_sent_folder(shop: Shop) -> None:
     container = shop.run_once("-v", "data:/conf", "web").task.container
     assert [one.secret_name for one in container.secrets] == ["shop_key"]
