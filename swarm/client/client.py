@@ -228,8 +228,13 @@ class Nodes(Collection[api.NodeView]):
     def update(self, request: api.UpdateNodeRequest) -> api.UpdateNodeResponse:
         return self._connection.call(lambda s: s.control.UpdateNode, request)
 
-    def remove(self, reference: str, *, force: bool = False, abandon_volumes: bool = False) -> None:
-        self._call("RemoveNode", reference=reference, force=force, abandon_volumes=abandon_volumes)
+    def remove(
+        self, reference: str, *, force: bool = False, abandon_volumes: bool = False
+    ) -> Sequence[str]:
+        """Remove a node, and return the warnings about the data that it had."""
+        return self._call(
+            "RemoveNode", reference=reference, force=force, abandon_volumes=abandon_volumes
+        ).warnings
 
     def remove_stolen(self, request: api.RemoveStolenNodeRequest) -> api.RemoveStolenNodeResponse:
         """Take one step of the removal. `operations.roots.remove_stolen_node` takes all."""

@@ -49,7 +49,7 @@ def rm(
 
     def remove(reference: str) -> None:
         key = removal_of(reference).remove_node.reference
-        client.nodes.remove(key, force=force, abandon_volumes=abandon_volumes)
+        print_warnings(client.nodes.remove(key, force=force, abandon_volumes=abandon_volumes))
         if abandon_volumes:
             print_warnings([f"Switch {reference} off, because its containers may still run."])
 

@@ -68,12 +68,13 @@ class NodeMethods(requests.ControlRequests):
         store = self.store
         node_id = resolve.node(store, request.reference).id
         force, abandon = request.force, request.abandon_volumes
+        warnings = list(node.warn_of_lost_writes(store, node_id))
         await self.commit(
             caller,
             request.request_id,
             lambda: node.remove(self.store, node_id, force, caller.who, abandon_volumes=abandon),
         )
-        return api.RemoveNodeResponse(node_id=node_id)
+        return api.RemoveNodeResponse(node_id=node_id, warnings=warnings)
 
     async def _get_node(
         self, request: api.GetNodeRequest, caller: api.Caller

@@ -18,6 +18,7 @@ from swarm.model.calls.rejections import NODE_TOO_OLD
 from swarm.model.cluster.features import is_too_old
 from swarm.model.messages import copy_with
 from swarm.model.services.tasks import is_terminal
+from swarm.model.time.cron import format_time
 from swarm.model.units import join_names
 from swarm.model.volumes import describe_volume, is_folder
 
@@ -187,6 +188,18 @@ def remove(
         )
     changes = [*abandon_data(view, node_id), deletion_of(api.TABLE_NODE, node_id, version)]
     return api.Transaction(who=who, changes=changes)
+
+
+def warn_of_lost_writes(view: View, node_id: str) -> Iterator[str]:
+    """Yield a warning for each failover from the node. Removing the node ends their alerts."""
+    for dataset in view.rows(api.Dataset):
+        for failover in standbys.list_unmerged(view, dataset.failovers):
+            if failover.old_node_id == node_id:
+                yield (
+                    f"The last writes of {dataset.owner.name} before its failover, from "
+                    f"{format_time(failover.copied_at_ns, 'UTC')} on, are only on the disk of "
+                    f"{view.node_name(node_id)}. Keep that disk if you need them."
+                )
 
 
 def abandon_data(view: View, node_id: str) -> list[api.Change]:

@@ -56,6 +56,16 @@ def test_standby_takes_over_and_the_loss_needs_attention() -> None:
     assert not cluster.list_problems()
 
 
+def test_removal_of_the_old_node_warns_of_lost_writes() -> None:
+    cluster = with_standby()
+    assert not list(node.warn_of_lost_writes(cluster.store, "a"))
+    cluster.lose("a")
+    (warning,) = node.warn_of_lost_writes(cluster.store, "a")
+    assert warning.startswith("The last writes of g before its failover, from ")
+    assert "are only on the disk of a." in warning
+    assert not list(node.warn_of_lost_writes(cluster.store, "b"))
+
+
 def test_lost_writes_can_be_copied_into_a_new_volume() -> None:
     cluster = with_standby()
     old_id, cluster.is_copying = cluster.dataset().generation.id, False
