@@ -287,7 +287,10 @@ class DeploymentMonitor:
         if policy.max_attempts and not policy.window_ns:
             return False  # The policy says when to give up.
         runs_once = self.progress_by_name[state.name].view.job
-        limit = JOB_FAILURES_MAX if runs_once or is_rejected else _SERVICE_FAILURES_MAX
+        # A health check has had its own retries, which take 90 s by default.
+        is_unhealthy = task.status.cause == api.TASK_CAUSE_UNHEALTHY
+        needs_few = runs_once or is_rejected or is_unhealthy
+        limit = JOB_FAILURES_MAX if needs_few else _SERVICE_FAILURES_MAX
         # A replica that failed before the command has long delays, so one more failure is enough.
         is_old_problem = self._failures_by_slot[key] == 1 and task.failures >= limit
         return is_old_problem or self._failures_by_slot[key] >= limit

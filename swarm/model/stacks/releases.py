@@ -35,7 +35,7 @@ def describe_serving(
     elif serving:
         yield f"R{names[1:]} is serving."
     elif offers_rollback:
-        yield "No earlier release serves."
+        yield "No release is serving now."
     if offers_rollback and (is_newest_serving or not earlier):
         yield f"To go back, run `swarmctl stack rollback {newest.stack}`."
 

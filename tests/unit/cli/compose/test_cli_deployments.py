@@ -129,7 +129,7 @@ def test_log_has_each_step_once_and_nothing_unchanged(managers, cluster, swarmct
     ("is_serving", "last_line"),
     [
         (True, "Release 11 still serves."),
-        (False, "No earlier release serves. To go back, run `swarmctl stack rollback shop`."),
+        (False, "No release is serving now. To go back, run `swarmctl stack rollback shop`."),
     ],
 )
 def test_failure_ends_with_the_release_that_serves(

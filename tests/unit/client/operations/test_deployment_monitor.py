@@ -125,6 +125,16 @@ def test_crash_loop_never_converges_and_ends_the_wait(shop):
         shop.has_converged("web")
 
 
+def test_third_unhealthy_task_ends_the_wait(shop):
+    shop.deploy("web")
+    shop.begin_wait(verify_s=2)
+    for _ in range(3):
+        assert not shop.wait(1, "web")
+        shop.end_newest("web", error="unhealthy", cause=api.TASK_CAUSE_UNHEALTHY)
+    with pytest.raises(DeploymentError, match="Service web keeps failing: unhealthy"):
+        shop.has_converged("web")
+
+
 def test_failures_before_the_wait_do_not_count(shop):
     shop.deploy("web")
     for _ in range(6):
