@@ -138,5 +138,5 @@ async def test_file_or_folder_comes_out_of_a_backup(volume: Path, tmp_path: Path
         backup = (await steps.back_up({"data": volume}, max_pause_ns=0)).backup
         assert await dump("a b/[file]") == {"[file]": b"rows"}
         assert await dump("../a b/") == {"a b": 0o1750, "a b/[file]": b"rows"}
-        with pytest.raises(StepFailed, match="has no file or folder /volumes/data/gone"):
+        with pytest.raises(StepFailed, match=r"has no file or folder data/gone\. To list a"):
             await dump("gone")

@@ -291,7 +291,9 @@ class Restic:
         argv = python_command(archives.__name__, command, backup_id, path, _RESTIC, "--no-lock")
         ended = await self._run_once(self._complete_sandbox(sandbox, ""), argv, write=write)
         if archives.NO_SUCH_PATH in ended.errors:
-            raise StepFailed(f"Backup {backup_id[:8]} has no file or folder {path}.")
+            shown = path.removeprefix(f"{VOLUMES}/").removeprefix(FOLDERS)
+            hint = " To list a folder, copy it to `-` and pipe that into `tar t`." if write else ""
+            raise StepFailed(f"Backup {backup_id[:8]} has no file or folder {shown}.{hint}")
         if ended.exit_code:
             raise self._explain(ended.errors)
 
