@@ -180,7 +180,9 @@ class ComposeOptions:
 
         `stack deploy` takes any name, while `compose` defaults to the folder's name.
         """
-        views = [] if self.project_name else self.session.client.services.list()
+        if self.project_name:
+            return
+        views = self.session.client.services.list()
         stack_by_service = {view.service.name: stack_name(view) for view in views}
         others = [one for name, one in stack_by_service.items() if name == f"{one}_{service}"]
         if others and project not in stack_by_service.values():
