@@ -25,6 +25,7 @@ ORDER_INTERVAL_S = 0.25
 SHOPPING_S = 15.0  # The standby gets a copy every 10 s, and must have some of the orders.
 REQUEST_TIMEOUT_S = 5.0
 STEP_TIMEOUT_S = 600.0  # Emulated machines need minutes.
+RED, GREEN, BLUE = 31, 32, 34
 
 
 class Machines:
@@ -36,8 +37,17 @@ class Machines:
 
     def show(self, arguments: str) -> None:
         """Print a command and run it. Exit if it fails."""
-        print(f"\n$ swarmctl {arguments}")
-        if subprocess.call(self._command(*arguments.split()), stdin=subprocess.DEVNULL):
+        say(f"\n$ swarmctl {arguments}", BLUE)
+        # Through a pipe, the command prints each step once and doesn't redraw its lines.
+        with subprocess.Popen(
+            self._command(*arguments.split()),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        ) as command:
+            sys.stdout.writelines(command.stdout or ())
+        if command.returncode:
             sys.exit(1)
 
     def ask(self, *words: str) -> str:
@@ -94,6 +104,10 @@ class Customer:
             return ""
 
 
+def say(text: str, colour: int) -> None:
+    print(f"\x1b[1;{colour}m{text}\x1b[0m" if sys.stdout.isatty() else text)
+
+
 def wait_for(look: Callable[[], T], problem: str) -> T:
     deadline = time.monotonic() + STEP_TIMEOUT_S
     while not (found := look()):
@@ -126,7 +140,7 @@ def pull_plug(machines: Machines, customer: Customer, victim: str) -> None:
 
     wait_for(has_copy_with_orders, "The database has no standby")
     machines.show("volume ls")
-    print(f"\n{victim} has the database, and leads the cluster. Now it loses its power.")
+    say(f"\n{victim} has the database, and leads the cluster. Now it loses its power.", RED)
     halt = subprocess.Popen([machines.reach, "halt", victim])
     customer.order_while(lambda: halt.poll() is None)
     if halt.returncode:
@@ -155,7 +169,10 @@ def main(reach: str) -> None:
     home = machines.describe_volume("{{.Node}}")
     if kept <= 0:
         sys.exit("The shop has returned without the orders.")
-    print(f"\nThe shop takes orders again after {gap_s:.0f} s. Its database now runs on {home}.")
+    say(
+        f"\nThe shop takes orders again after {gap_s:.0f} s. Its database now runs on {home}.",
+        GREEN,
+    )
     print(f"It has {kept} of the {len(confirmed_at)} orders that it had confirmed.")
     if lost := confirmed_at[kept:]:
         lost_s = lost[-1] - lost[0] + ORDER_INTERVAL_S

@@ -8,6 +8,7 @@ from __future__ import annotations
 import io
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -26,7 +27,7 @@ from tools.pictures import dashboard
 
 OUT = ROOT / "docs" / "pictures"
 COLUMNS = 112
-RECORDING_SIZE = "92x22"
+RECORDING_SIZE = "88x25"
 BINARIES = Path(sys.executable).parent
 # Colour themes in asciicast format. The palette lists the 16 ANSI colours.
 THEMES = {
@@ -88,18 +89,23 @@ def write_stills() -> None:
 
 
 def write_recording() -> None:
-    """Record the story of deploy/demo-failover.sh, and cut each pause to a few seconds."""
+    """Record the story of deploy/demo-failover.sh, and cut each pause to about a second."""
     with closing(Clusters()) as clusters, tempfile.TemporaryDirectory() as scratch:
         cluster = clusters.up(3, 0, "oci", detects_failures=True)
         load_shop_images(cluster, Path(scratch))
         svg = Path(scratch, "failover.svg")
         look = ("--template", "window_frame", "--screen-geometry", RECORDING_SIZE)
-        pace = ("--max-frame-duration", "3000", "--loop-delay", "9000")
-        story = ("--command", "python deploy/demo/story.py deploy/demo/reach")
+        pace = ("--max-frame-duration", "1200", "--loop-delay", "12000")
+        story = ("--command", "python -u deploy/demo/story.py deploy/demo/reach")
         environment = cluster.environment() | {"SWARM_LOCAL_DIR": str(cluster.folder)}
+        # In the checkout, the release would be named after its latest commit.
+        for folder in ("deploy/demo", "examples/shop"):
+            shutil.copytree(ROOT / folder, Path(scratch, folder))
         record = ["termtosvg", svg, *look, *pace, *story]
         # The recording ends when its input does.
-        with subprocess.Popen(record, cwd=ROOT, env=environment, stdin=subprocess.PIPE) as recorder:
+        with subprocess.Popen(
+            record, cwd=scratch, env=environment, stdin=subprocess.PIPE
+        ) as recorder:
             recorder.wait()
         recording = svg.read_text()
     for theme, colours in THEMES.items():
