@@ -69,30 +69,27 @@ class _Writer:
         container = spec.task.container
         secrets = [(one.secret_name, one.file) for one in container.secrets]
         configs = [(one.config_name, one.file) for one in container.configs]
-        return (
-            _write_container(container)
-            | _section(
-                container_name=spec.annotations.labels.get(CONTAINER_NAME_LABEL),
-                ports=list(map(_write_port, spec.endpoint.ports)),
-                **{DOMAINS_KEY: domains},
-                **self._write_networks(spec),
-                volumes=list(map(self._write_mount, container.mounts)),
-                secrets=[self._write_file("secrets", *one) for one in secrets],
-                configs=[self._write_file("configs", *one) for one in configs],
-                depends_on={
-                    short_name(self._stack, one.service_name): {
-                        "condition": _CONDITION_NAMES[one.condition]
-                    }
-                    for one in spec.depends_on
-                    if one.service_name in self._service_names
-                },
-                logging=_section(
-                    driver=spec.task.log_driver.name, options=_sort(spec.task.log_driver.options)
-                ),
-                memswap_limit=_write_swap_limit(spec.task.resources),
-            )
-            | _write_rules(spec)
+        keys = _section(
+            container_name=spec.annotations.labels.get(CONTAINER_NAME_LABEL),
+            ports=list(map(_write_port, spec.endpoint.ports)),
+            **{DOMAINS_KEY: domains},
+            **self._write_networks(spec),
+            volumes=list(map(self._write_mount, container.mounts)),
+            secrets=[self._write_file("secrets", *one) for one in secrets],
+            configs=[self._write_file("configs", *one) for one in configs],
+            depends_on={
+                short_name(self._stack, one.service_name): {
+                    "condition": _CONDITION_NAMES[one.condition]
+                }
+                for one in spec.depends_on
+                if one.service_name in self._service_names
+            },
+            logging=_section(
+                driver=spec.task.log_driver.name, options=_sort(spec.task.log_driver.options)
+            ),
+            memswap_limit=_write_swap_limit(spec.task.resources),
         )
+        return _write_container(container) | keys | _write_rules(spec)
 
     def _declare(self, section: str, name: str, **settings: object) -> str:
         """Declare a network, volume, secret or config, and return its key in the file."""

@@ -1,4 +1,4 @@
-"""Tells keys, databases and settings from a project's other files."""
+"""Tells databases and settings from a project's other files."""
 
 from __future__ import annotations
 
@@ -6,17 +6,9 @@ import posixpath
 import re
 
 from swarm.compose.disk import Status
+from swarm.model.containers.key_files import BLANK_BYTES_MAX
 from swarm.model.databases import DATABASE_FILE, SQLITE_HEADER
 
-# Manuals tell people to create a file with `touch` or `echo {}`, so that a program can fill it.
-_BLANK_BYTES_MAX = 3
-# Code mentions the first line of a key too, but has no Base64 after it.
-_PRIVATE_KEY = re.compile(rb"PRIVATE KEY( BLOCK)?-----(\s|\\n)+[A-Za-z0-9]{4}|AGE-SECRET-KEY-1")
-_KEY_NAME = re.compile(
-    r"\.env(\.\w+)?|\.?(htpasswd|pgpass|netrc)|.*\.(env|key|p12|pfx|jks|keystore|keytab|ppk)"
-    r"|[\w.-]*(password|passwd|secret|token|credential|api.?key)[\w-]*(\.txt)?",
-    re.IGNORECASE,
-)
 _SETTINGS_NAME = re.compile(r"[^.]*|.*\.(ya?ml|json|toml|ini|conf|cfg|cnf|properties|xml|txt|php)")
 _PASSWORD = re.compile(rb"(?i)(pass(word|wd)?|secret|token|key)['\"]? *[:=,]|://[^\s/@]{1,200}@")
 # By convention, programs only read drop-in folders such as conf.d. The others are as common.
@@ -26,17 +18,6 @@ _READ_FOLDER = re.compile(
 _READ_FILE = re.compile(
     r"(.*/etc|/usr/share)/.*|.*\.(sh|sql|py|rb|css|html|png|jpe?g|svg|ico|pem|crt|conf|template)"
 )
-
-
-def is_key(path: str, data: bytes, *, is_hidden: bool) -> bool:
-    """Return True if a file must reach no disk. `is_hidden` says that its mode keeps others out."""
-    has_name = _KEY_NAME.fullmatch(posixpath.basename(path))
-    is_private = is_hidden and len(data) > _BLANK_BYTES_MAX
-    return bool(has_name or is_private or has_private_key(data))
-
-
-def has_private_key(data: bytes) -> bool:
-    return _PRIVATE_KEY.search(data) is not None
 
 
 def may_hold_password(path: str, data: bytes) -> bool:
@@ -58,5 +39,5 @@ def is_only_read(target: str, status: Status) -> bool:
     """Return True if a program won't write to what it finds at `target`, even without `ro`."""
     if status.is_folder:
         return is_read_folder(target)
-    is_data = status.size_bytes <= _BLANK_BYTES_MAX or is_database(status.real_path, status)
+    is_data = status.size_bytes <= BLANK_BYTES_MAX or is_database(status.real_path, status)
     return not is_data and (is_read_folder(target) or _READ_FILE.fullmatch(target) is not None)

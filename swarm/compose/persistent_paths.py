@@ -21,9 +21,10 @@ from swarm.compose.disk import (
     is_missing_file,
     list_tracked,
 )
-from swarm.compose.file_kinds import is_database, is_key, is_only_read, may_hold_password
+from swarm.compose.file_kinds import is_database, is_only_read, may_hold_password
 from swarm.compose.path_volumes import PathVolume, PathVolumes
 from swarm.compose.stack import Stack
+from swarm.model.containers.key_files import is_key
 from swarm.model.limits import SECRET_BYTES_END
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.modes import is_per_node

@@ -12,7 +12,8 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from swarm.compose.disk import GIT_FOLDER, Disk, Status, is_in_project
-from swarm.compose.file_kinds import has_private_key, is_database, is_key, may_hold_password
+from swarm.compose.file_kinds import is_database, may_hold_password
+from swarm.model.containers.key_files import has_private_key, is_key
 from swarm.model.databases import DATABASE_MARKER
 from swarm.model.images.file_trees import IN_SECRET, KEY, TOP, Entry, hash_content
 from swarm.model.limits import (

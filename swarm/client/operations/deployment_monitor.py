@@ -35,7 +35,6 @@ from swarm.model.services.updates import (
     is_paused,
     last_of_update,
 )
-from swarm.model.stacks.stacks import stack_of
 from swarm.model.units import NS_PER_SECOND
 
 # The wait ends after this many failures in a row of a replica that would be restarted forever.
@@ -221,7 +220,6 @@ class DeploymentMonitor:
                 f"service update rolled back: {update.reason.rstrip('.')}. "
                 f"Service {name} is back at its old version. Fix the cause, and update it again."
             )
-            message = " ".join([message, *_suggest_stack_rollback(state)])
             raise self.build_error(state, message, last_of_update(service, state.tasks))
 
     def _check_not_stopped(self, state: ServiceState) -> None:
@@ -355,15 +353,9 @@ def _describe_pause(state: ServiceState) -> str:
     parts = [f"service update paused: {reason}.", *_describe_old_tasks(state)]
     if service.previous_revision:
         parts.append(f"Undo the update with `swarmctl service rollback {name}`.")
-        parts += _suggest_stack_rollback(state)
     else:
         parts.append(f"See `swarmctl service ps {name}`.")
     return " ".join(parts)
-
-
-def _suggest_stack_rollback(state: ServiceState) -> Iterator[str]:
-    if stack := stack_of(state.view.spec.annotations.labels):
-        yield f"To undo a whole deployment, run `swarmctl stack rollback {stack}`."
 
 
 def _describe_old_tasks(state: ServiceState) -> Iterator[str]:

@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm import api
-from swarm.compose.file_kinds import is_key
 from swarm.manager.core.controlapi.failover_warnings import warn_of_failovers
 from swarm.manager.core.controlapi.visible_data import new_revisions
 from swarm.manager.core.datasets import rows
@@ -18,6 +17,7 @@ from swarm.manager.core.scheduler.colocation import has_common_data
 from swarm.manager.core.scheduler.demand import Demand, demand_of
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_outside_volume, by_user
+from swarm.model.containers.key_files import is_key
 from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
 from swarm.model.stacks.project_files import sent_file_version
 from swarm.model.stacks.stacks import STACK_LABEL, stack_of

@@ -13,13 +13,14 @@ from swarm import api
 from swarm.manager.core.alerts.problems import (
     TASKS,
     kind_of,
+    problems_of_data,
     problems_of_node,
     problems_of_service,
 )
 from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.controlapi.docker_socket import warn_of_worker_socket
 from swarm.manager.core.controlapi.writers import warn_of_twin
-from swarm.manager.core.datasets.rows import describe_dataset
+from swarm.manager.core.datasets.rows import describe_dataset, of_service, of_task
 from swarm.manager.core.datasets.writers import find_stopping_writer
 from swarm.manager.core.dispatcher.liveness import restart_grace_s
 from swarm.manager.core.errors import InvalidRequest
@@ -84,6 +85,8 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
             answer.unmet_dependencies.extend(waited_for(view, service))
             answer.waits_for.extend(map(describe_wait, answer.unmet_dependencies))
             found = problems_of_service(view, service, now_ns)
+            for owner in sorted({row.owner.name for row in of_service(view, service)}):
+                found += problems_of_data(view, owner, now_ns)
             is_detailed = answer.failing or answer.waiting or answer.waits_for
             answer.problems.extend(p for p in found if kind_of(p.id) != TASKS or not is_detailed)
             notes = [
@@ -308,7 +311,10 @@ def _placed_task(
 ) -> api.PlacedTask:
     reason = _placement_reason(view, nodes, task, outlook, now_ns)
     of_slot = view.tasks_of_slot(*slot_key(task)) if task.slot else ()
-    if (twin := next((t for t in of_slot if _may_linger(view, t)), None)) is not None:
+    # A failover waits until the old node's tasks are silent.
+    silenced = {one.old_node_id for row in of_task(view, task) for one in row.failovers}
+    twins = (one for one in of_slot if _may_linger(view, one) and one.node_id not in silenced)
+    if (twin := next(twins, None)) is not None:
         name = view.node_name(twin.node_id)
         reason += (
             f" It may run twice, because {name} is down and its old task may still be running "

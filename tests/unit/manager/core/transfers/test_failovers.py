@@ -7,6 +7,7 @@ from swarm.manager.core.controlapi import node
 from swarm.manager.core.controlapi.volumes import check_free
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.planning.drill import Drill
+from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
 from swarm.manager.core.transfers.steps import assignments_of_node
@@ -54,6 +55,15 @@ def test_standby_takes_over_and_the_loss_needs_attention() -> None:
     del cluster.manifests["a", old.generation.id]
     cluster.pass_time(1)
     assert not cluster.list_problems()
+
+
+def test_explain_names_the_failover_and_no_second_task() -> None:
+    cluster = with_standby()
+    cluster.lose("a")
+    request = api.ExplainRequest(service=cluster.task().service_id)
+    answer = explain(cluster.store, request, cluster.now_ns)
+    assert any("has failed over from a to b" in problem.text for problem in answer.problems)
+    assert not any("twice" in placed.reason for placed in answer.placed)
 
 
 def test_removal_of_the_old_node_warns_of_lost_writes() -> None:
