@@ -34,8 +34,9 @@ services:
     volumes: ["{folder}:/load:ro"]
     deploy:
       placement: {{constraints: [node.role==worker]}}
-      update_config: {{parallelism: 0, monitor: 1s}}
-      rollback_config: {{parallelism: 0, monitor: 1s}}
+      # Docker's client would add a missing order to the spec.
+      update_config: {{parallelism: 0, monitor: 1s, order: stop-first}}
+      rollback_config: {{parallelism: 0, monitor: 1s, order: stop-first}}
       labels:
         swarm.autoscale.cpu: "0.2"
         swarm.autoscale.max: "8"

@@ -19,7 +19,8 @@ def create_services(cluster: Cluster) -> None:
     with cluster.connect() as client:
         memory = client.nodes.list()[0].node.description.resources.memory_bytes
     for name, flags in {
-        "db": ("--mount", "src=rows,dst=/data"),
+        "db": ("--mount", "src=rows,dst=/data", "--label", "swarm.failover=off"),
+        "protected": ("--mount", "src=orders,dst=/data"),
         "pinned": ("--constraint", "node.hostname==manager-2"),
         "search": ("--replicas", "3", "--constraint", "node.role==manager"),
         "agent": ("--mode", "global", "--constraint", "node.role==worker"),
@@ -66,6 +67,7 @@ def test_drill_predicts_real_losses(clusters: Clusters, open_dashboard) -> None:
         done = cluster.run("drill")
         assert (done.returncode, client.cluster.plan([]).index) == (2, version)
     print(done.stdout)
+    assert "protected: its data fails over to" in done.stdout
     assert "wiki: its only task starts again" in done.stdout
     east = cluster.run("drill", "--by", "node.labels.zone").stdout.splitlines()[1]
     assert east.split()[:7] == ["east", "STAYS", "DOWN", "The", "managers", "lose", "their"]

@@ -49,7 +49,7 @@ def test_returned_node_gets_its_share_without_failed_request(clusters: Clusters)
         began = time.monotonic()
         assert "neither a health check" in cluster.do("explain", "service", "unchecked")
         assert "a single replica" in cluster.do("explain", "service", "single")
-        assert "Its volume data is there" in cluster.do("explain", "service", "db")
+        assert "The volume data is there" in cluster.do("explain", "service", "db")
         kill_node(cluster)
         up_s += time.monotonic() - began
     assert not moved_ids(cluster)
