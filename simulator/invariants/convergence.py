@@ -333,7 +333,10 @@ def _transfers_problem(cluster: CheckedCluster, view: View) -> str | None:
         if machine.agent.steps.running or not all(one.is_complete for one in folders.values()):
             return f"{name} still has steps or unfinished generations"
         in_force = {row.generation.id: row for row in view.rows(api.Dataset) if row.node_id == name}
-        reported = (view.node(name) or api.Node()).description.data.generations
+        report = (view.node(name) or api.Node()).description.data
+        if report.incarnation != view.incarnation:
+            return f"the managers lack the report of {name} about its data"
+        reported = report.generations
         if known := {*in_force, *(row.generation.id for row in reported)} ^ folders.keys():
             return f"the managers and the disk of {name} disagree about generation {min(known)}"
         for key, row in in_force.items():

@@ -38,4 +38,5 @@ def database_starts_first(real: Real, work: PassContext, task: api.Task) -> bool
 
 # This planted bug occasionally reruns a job's task that has already completed.
 stub("completion-counted-twice", jobs.is_complete, returns=False, every=5)
-stub("completion-counted-twice", jobs._gave_up, returns=False)
+# If it never gave up, a job without retries would get new tasks forever, within one pass.
+stub("completion-counted-twice", jobs._gave_up, returns=False, every=2)
