@@ -70,7 +70,7 @@ def test_exported_stack_keeps_its_certificates_and_values(site: HttpsSite) -> No
     lab, before = site.lab, read_certificates(site)
     with send_traffic(site.list_targets(trust_pebble(site)), 10, WAIT_S) as outcomes:
         lines = lab.swarmctl("addon enable https --yes 2>&1").splitlines()
-        assert "Updating services traefik_traefik, traefik_certificates" in lines
+        assert "Updating services traefik_certificates, traefik_traefik" in lines
         assert len(lines) <= 15, lines
         wait_for_more(outcomes, 20)
     assert [outcome for outcome in outcomes if outcome.error] == []
