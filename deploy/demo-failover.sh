@@ -12,7 +12,7 @@ fi
 export PATH="$root/.venv/bin:$PATH"
 
 # The cluster's data doesn't belong in /tmp, which is often in memory.
-SWARM_LOCAL_DIR=$(mktemp -d /var/tmp/swarm-demo.XXXXXX)
+SWARM_LOCAL_DIR=$(mktemp -d "/var/tmp/swarm-demo.$$.XXXX")
 export SWARM_LOCAL_DIR
 trap 'rmdir "$SWARM_LOCAL_DIR" 2>/dev/null || [ ! -e "$SWARM_LOCAL_DIR" ] || swarmctl local down >/dev/null' EXIT
 trap 'exit 130' HUP INT TERM

@@ -1,4 +1,4 @@
-"""Run the quickstart on each runtime, as a newcomer would."""
+"""Run the quickstart and the demo on each runtime, as a newcomer would."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ import pytest
 
 from tests.support.loopback.cluster import Cluster, Clusters
 from tests.support.loopback.quickstart import deploy_visits, follow_hints, run_quickstart
-from tests.support.needs import BY_RUNTIME, require
+from tests.support.loopback.shop import read_demo_outcome
+from tests.support.needs import BY_RUNTIME, TRANSFERS, needs, require
 from tests.support.paths import ROOT
 from tests.support.waiting import until
 
@@ -87,6 +88,22 @@ def test_a_quickstart_that_is_interrupted_leaves_nothing(clusters: Clusters) -> 
     cluster = clusters.folder()
     assert ended(cluster, signal.SIGINT) == 130
     assert not cluster.folder.exists()
+
+
+@needs("dockerd", *TRANSFERS)
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("runtime", ["oci", "docker"], indirect=True)
+def test_demo_returns_with_the_orders_and_cleans_up(runtime: str) -> None:
+    def list_own_folders() -> set[Path]:
+        return set(Path("/var/tmp").glob(f"swarm-demo.{demo.pid}.*"))
+
+    with subprocess.Popen([ROOT / "deploy/demo-failover.sh"], stdout=subprocess.PIPE) as demo:
+        until(list_own_folders)
+        output = demo.communicate()[0].decode()
+    assert demo.returncode == 0, output
+    victim, home = read_demo_outcome(output)
+    assert home != victim
+    assert not list_own_folders()
 
 
 @pytest.mark.parametrize("runtime", ["oci", "docker"], indirect=True)
