@@ -45,7 +45,7 @@ def test_kill_stops_tasks_and_start_restores_node(clusters: Clusters) -> None:
         (("up", "--managers", "0"), "at least one manager"),
         (("up", "--managers", "150", "--workers", "150"), "at most 200"),
         (("up", "--runtime", "wasm"), 'Unknown runtime "wasm"'),
-        (("demo", "dance"), "dance"),
+        (("dance",), "dance"),
     ],
 )
 def test_errors_say_what_to_do(clusters: Clusters, words: tuple[str, ...], said: str) -> None:
