@@ -95,7 +95,7 @@ def test_a_quickstart_that_is_interrupted_leaves_nothing(clusters: Clusters) -> 
 @pytest.mark.parametrize("runtime", ["oci", "docker"], indirect=True)
 def test_demo_returns_with_the_orders_and_cleans_up(runtime: str) -> None:
     def list_own_folders() -> set[Path]:
-        return set(Path("/var/tmp").glob(f"swarm-demo.{demo.pid}.*"))
+        return set(ROOT.glob(f".state/demo.{demo.pid}.*"))
 
     with subprocess.Popen([ROOT / "deploy/demo-failover.sh"], stdout=subprocess.PIPE) as demo:
         until(list_own_folders)
