@@ -96,7 +96,8 @@ def test_every_row_has_its_file_in_each_backup(tmp_path: Path) -> None:
         tasks = [row.id for name in ("blog_db", "blog_web") for row in lab.list_rows(name)]
 
         outputs = [lab.swarmctl("backup create -q blog") for _ in range(BACKUPS)]
-        print("Pauses:", *(re.findall(r"pause took (\S+)\.", output)[0] for output in outputs))
+        # A backup from a pool needs no pause.
+        print("Pauses:", *re.findall(r"pause took (\S+)\.", "\n".join(outputs)))
         assert tasks == [row.id for name in ("blog_db", "blog_web") for row in lab.list_rows(name)]
         lab.swarmctl("service scale -d blog_web=0 blog_db=0")
 
