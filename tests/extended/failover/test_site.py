@@ -13,7 +13,7 @@ from deploy.demo.images import write_image
 from swarm.model.failover import COPY_PERIOD_S
 from tests.support.https.site import DOMAIN, HttpsSite, start_site
 from tests.support.https.visitor import Visitor
-from tests.support.images.debian import write_debian_image, write_postgres_image
+from tests.support.images.debian import write_shop_images
 from tests.support.loopback.shop import copy_shop
 from tests.support.needs import POOL, find_program, needs
 from tests.support.networks.lab import Lab, Node
@@ -64,13 +64,8 @@ def write_redis_image(archive: Path, reference: str) -> None:
 
 
 def deploy_shop(site: HttpsSite, folder: Path) -> None:
-    archive = folder / "image.tar"
-    for write, name in (
-        (write_postgres_image, "postgres:17"),
-        (write_debian_image, "debian:13-slim"),
-        (write_redis_image, "redis:7"),
-    ):
-        write(archive, name)
+    write_redis_image(redis := folder / "redis.image", "redis:7")
+    for archive in (*write_shop_images(folder), redis):
         site.lab.swarmctl(f"image load <{archive}")
     shop = copy_shop(folder / "shop")
     shutil.copy(APP, shop / "app")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.images.debian import write_debian_image, write_postgres_image
+from tests.support.images.debian import write_shop_images
 from tests.support.linux.machines import Machine, Machines
 from tests.support.loopback.shop import PORT, copy_shop
 from tests.support.needs import TRANSFERS, needs
@@ -56,8 +56,7 @@ def test_orders_come_from_the_folder_and_from_the_backup(tmp_path: Path) -> None
     unpack_old_release(tmp_path)
     with closing(Machines(["n1", "n2"], shared=[tmp_path])) as machines:
         n1, n2 = machines.all.values()
-        write_postgres_image(n1.path("/root/postgres.image"), "postgres:17")
-        write_debian_image(n1.path("/root/debian.image"), "debian:13-slim")
+        write_shop_images(n1.path("/root"))
         (copy_shop(n1.path("/root/shop")) / "on-manager.yaml").write_text(ON_MANAGER)
         for machine in (n1, n2):
             machine.path("/root/backup-password").write_text("correct horse battery\n")

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.support.images.debian import write_debian_image, write_postgres_image
+from tests.support.images.debian import write_shop_images
 from tests.support.linux.namespaces import enter_network
 from tests.support.loopback.shop import copy_shop, count_sold, read_title, send_customers
 from tests.support.ssh.faults import find_processes, pausing, start_swarmd, stop_swarmd
@@ -41,8 +41,7 @@ def open_shop(site: SshSite) -> None:
     """Create the cluster, deploy the shop, and take one order."""
     site.run("swarmctl init ssh://root@n1 ssh://root@n2 ssh://anna@n3 ssh://root@n4")
     n1 = site["n1"]
-    write_postgres_image(n1.path("/root/postgres.image"), "postgres:17")
-    write_debian_image(n1.path("/root/debian.image"), "debian:13-slim")
+    write_shop_images(n1.path("/root"))
     (copy_shop(n1.path("/root/shop")) / "test.yaml").write_text(OVERRIDES)
     n1.shell(OPEN_SHOP)
     site.run("scp -qr root@n1:shop shop")

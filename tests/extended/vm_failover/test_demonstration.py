@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.support.images.debian import write_debian_image, write_postgres_image
+from tests.support.images.debian import write_shop_images
 from tests.support.loopback.shop import PORT, read_demo_outcome
 from tests.support.vms.vagrant import eventually, run_machines
 
@@ -10,12 +10,7 @@ from tests.support.vms.vagrant import eventually, run_machines
 def test_shop_survives_power_cut_of_its_database(tmp_path: Path) -> None:
     with run_machines("vm_failover", managers=3, workers=0) as machines:
         # The machines can't reach Docker Hub.
-        archive = tmp_path / "image.tar"
-        for write, name in (
-            (write_postgres_image, "postgres:17"),
-            (write_debian_image, "debian:13-slim"),
-        ):
-            write(archive, name)
+        for archive in write_shop_images(tmp_path):
             machines[0].run("swarmctl image load", stdin=archive.read_bytes())
 
         host = machines[0].host

@@ -25,6 +25,13 @@ def write_postgres_image(archive: Path, reference: str, *programs: str) -> None:
     images.write_postgres_image(archive, reference, *programs)
 
 
+def write_shop_images(folder: Path) -> tuple[Path, Path]:
+    """Write postgres.image and debian.image, which replace the images that the shop would pull."""
+    write_postgres_image(postgres := folder / "postgres.image", "postgres:17")
+    write_debian_image(debian := folder / "debian.image", "debian:13-slim")
+    return postgres, debian
+
+
 def write_nginx_image(archive: Path, reference: str) -> None:
     """Write an image that reads /etc/nginx/conf.d, and has a file default.conf there."""
     require("nginx")

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.images.debian import write_debian_image, write_postgres_image
+from tests.support.images.debian import write_shop_images
 from tests.support.loopback.cluster import Cluster
 from tests.support.needs import needs
 from tests.support.paths import EXAMPLES
@@ -28,12 +28,7 @@ APP = {"shop_migrate", "shop_web"}
 
 def load_shop_images(cluster: Cluster, scratch: Path) -> None:
     """Load stand-ins for the images that the shop would pull."""
-    archive = scratch / "image.tar"
-    for write, name in (
-        (write_postgres_image, "postgres:17"),
-        (write_debian_image, "debian:13-slim"),
-    ):
-        write(archive, name)
+    for archive in write_shop_images(scratch):
         cluster.do("image", "load", "-i", str(archive))
     archive.unlink()
 

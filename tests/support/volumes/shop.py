@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from swarm import api
-from tests.support.images.debian import write_debian_image, write_postgres_image
+from tests.support.images.debian import write_shop_images
 from tests.support.loopback.shop import PORT, copy_shop
 from tests.support.needs import TRANSFERS, needs
 from tests.support.networks.lab import STATE, Lab, Node
@@ -36,12 +36,7 @@ class ShopInLab:
         self._url = f"http://{lab.nodes[0].address}:{PORT}"
         self._folder = copy_shop(lab.outside.path("/run/shop"))
         (self._folder / "placement.yaml").write_text(PLACEMENT)
-        archive = lab.outside.path(f"{STATE}/image.tar")
-        for write, name in (
-            (write_postgres_image, "postgres:17"),
-            (write_debian_image, "debian:13-slim"),
-        ):
-            write(archive, name)
+        for archive in write_shop_images(lab.outside.path(STATE)):
             lab.swarmctl(f"image load <{archive}")
 
     def deploy(self) -> str:
