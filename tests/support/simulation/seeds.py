@@ -13,8 +13,8 @@ from simulator.simulation import Result, simulate
 from tests.support.simulation.planted_bugs import BUGS
 
 # Each block of ten seeds switches on every fault and workload. The gate runs the first block.
-SMOKE_SEEDS = range(2)
-GATE_SEEDS = range(2, 10)
+SMOKE_SEEDS = range(1)
+GATE_SEEDS = range(1, 10)
 EXTENDED_SEEDS = range(10, 40)
 # These bugs come from different parts of the code. tests/extended/mutants has many more.
 SMOKE_BUGS = ("ack-before-fsync", "stale-reads", "request-twice", "acknowledged-when-relayed")
