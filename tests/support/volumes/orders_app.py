@@ -69,6 +69,11 @@ DATABASES = os.environ.get("DATABASES", "postgres").split()
 HAS_QUEUE = "QUEUE" in os.environ
 
 
+def ask_about_sales(database, sql):
+    ASK_BY_NAME[database](TABLE)
+    return ASK_BY_NAME[database](sql)
+
+
 class Orders(BaseHTTPRequestHandler):
     def do_POST(self):
         number = int(self.path[1:])
@@ -76,8 +81,7 @@ class Orders(BaseHTTPRequestHandler):
             # The file isn't synced.
             (UPLOADS / str(number)).write_text(str(number))
             for name in DATABASES:
-                ASK_BY_NAME[name](TABLE)
-                ASK_BY_NAME[name](f"INSERT INTO sales VALUES ({number})")
+                ask_about_sales(name, f"INSERT INTO sales VALUES ({number})")
             if HAS_QUEUE:
                 ask_redis(f"LPUSH queue {number}")
         self.answer(socket.gethostname())
@@ -88,7 +92,7 @@ class Orders(BaseHTTPRequestHandler):
         with lock:
             if self.path == "/shipped":
                 return self.answer(ask_postgres("SELECT max(n) FROM shipments")[0])
-            stored = {name: ASK_BY_NAME[name]("SELECT n FROM sales") for name in DATABASES}
+            stored = {name: ask_about_sales(name, "SELECT n FROM sales") for name in DATABASES}
             files = [int(one.name) for one in UPLOADS.iterdir() if one.read_text() == one.name]
         return self.answer(stored | {"files": files})
 
