@@ -170,7 +170,8 @@ class _Volume:
 
     def _save_aside(self, name: str, *, is_removed: bool = False) -> None:
         """Move a path to our own folder. A regular file that we will overwrite is copied."""
-        folder, target = self._folder, f"{self._aside}/{name}"
+        # A removed file's folder may be moved later, and needs a free name then.
+        folder, target = self._folder, f"{self._aside}{'-removed' if is_removed else ''}/{name}"
         self._make_folder(posixpath.dirname(target))
         with folder.locate(name) as path, folder.locate(target) as aside:
             if not stat.S_ISREG((found := path.lstat()).st_mode) or is_removed:

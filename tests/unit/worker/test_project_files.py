@@ -231,6 +231,17 @@ def test_file_that_both_have_changed_is_replaced_and_saved(node: Node):
     assert node.read_replaced() == {"both": "theirs", "added": "theirs", "kind/inner": "theirs"}
 
 
+def test_file_replaces_a_folder_whose_files_are_saved(node: Node):
+    node.write(page__index="1")
+    node.follow()
+    (node.volume / "page/upload").write_text("theirs")
+    (node.project / "app/page/index").unlink()
+    (node.project / "app/page").rmdir()
+    node.write(page="2")
+    assert node.follow() == {"page": "2"}
+    assert node.read_replaced() == {"page/index": "1", "page/upload": "theirs"}
+
+
 def test_untracked_file_is_never_deleted_and_replaces_no_data(node: Node, monkeypatch):
     monkeypatch.setattr(LocalDisk, "list_tracked", lambda *_: ["code"])
     node.write(code="1", log="1", photo="1", local="1")
