@@ -83,7 +83,8 @@ def _ingest_generation(draft: Draft, theirs: api.Dataset, node: api.Node) -> Non
             draft.create(_adopt(api.Dataset(id=theirs.id), theirs, node))
     elif generation.id == ours.generation.id:
         if ours.node_id == node.id or _was_gone_before(draft.node(ours.node_id), node):
-            adopted = _adopt(ours, max(theirs, ours, key=_age_order), node)
+            newest = theirs if _was_rewritten(draft, ours) else max(theirs, ours, key=_age_order)
+            adopted = _adopt(ours, newest, node)
             adopted.generation.is_retired = generation.is_retired
             draft.replace(adopted)
     elif generation.is_from_test:
@@ -112,12 +113,29 @@ def _ingest_copied(draft: Draft, theirs: api.Dataset, standby_id: str) -> None:
     node = draft.node(theirs.node_id) or unknown
     ours = find_counterpart(draft, theirs, node.id)
     has_reported = node.reported_incarnation == draft.incarnation
-    if ours is not None and (has_reported or ours.generation.id == theirs.generation.id):
+    if ours is not None and (has_reported or _is_superseded(draft, theirs, ours)):
         return
     _ingest_generation(draft, theirs, node)
     adopted = draft.get(api.Dataset, theirs.id)
     if adopted is not None and adopted.generation.id == theirs.generation.id:
         draft.replace(copy_with(adopted, standby_node_id=standby_id))
+
+
+def _is_superseded(view: View, copied: api.Dataset, ours: api.Dataset) -> bool:
+    """Return True if a standby's row says nothing newer than the managers' row."""
+    if copied.generation.id == ours.generation.id:
+        is_newer = _age_order(copied) > _age_order(ours) and not _was_rewritten(view, ours)
+        return not is_newer or copied.node_id != ours.node_id
+    # The volumes may have been deleted and created again while the standby was down.
+    recovered_at_ns = view.incarnation * NS_PER_SECOND
+    is_older = copied.generation.created_at_ns < ours.generation.created_at_ns < recovered_at_ns
+    return is_older and copied.id != ours.id
+
+
+def _was_rewritten(view: View, ours: api.Dataset) -> bool:
+    """Return True if an unconfirmed row has a version that can't be compared with a node's."""
+    updated_at_s = ours.meta.updated_at_ns // NS_PER_SECOND
+    return ours.generation.incarnation < view.incarnation <= updated_at_s
 
 
 def _is_from_copy(view: View, ours: api.Dataset, theirs: api.Dataset) -> bool:

@@ -11,7 +11,7 @@ from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
 from swarm.manager.core.transfers.steps import assignments_of_node
-from tests.support.cores.data_cluster import add_target, as_job, db
+from tests.support.cores.data_cluster import add_target, as_job, db, shop_specs
 from tests.support.cores.routed_cluster import Agent
 from tests.support.cores.small_cluster import CPU
 from tests.support.cores.standby_cluster import StandbyCluster, labelled, with_standby
@@ -414,6 +414,61 @@ def test_standby_saves_data_that_is_newer_than_the_state(is_known: bool) -> None
     cluster.transfer("move", replace_silent=True)
     cluster.deploy(db("g_data:/d"))
     assert (cluster.task().node_id, cluster.rows()[-1]) == (standby, "new")
+
+
+def test_standby_saves_a_volume_that_the_state_lacks() -> None:
+    cluster = with_standby()
+    image = cluster.save_state()
+    cluster.deploy(*shop_specs())
+    cluster.rows("g_web").append("photo")
+    cluster.pass_time(12)
+    cluster.silent.add("a")
+    cluster.recover(image, wait_s=70)
+    cluster.transfer("move", replace_silent=True)
+    assert cluster.list_places() == [("b", "g_data g_files")]
+    cluster.deploy(*shop_specs())
+    assert cluster.rows("g_web") == ["photo"]
+
+
+def test_recovery_finds_the_successor_of_a_lost_standby() -> None:
+    cluster = with_standby()
+    cluster.add_node("c")
+    image = cluster.save_state()
+    cluster.lose("b")
+    cluster.pass_time(1000)
+    cluster.silent.add("a")
+    cluster.recover(image, wait_s=70)
+    cluster.transfer("move", replace_silent=True)
+    assert (cluster.task().node_id, cluster.rows()) == ("c", ["row"])
+
+
+def test_old_row_of_a_standby_hides_no_volume_of_the_node() -> None:
+    cluster = StandbyCluster()
+    image = cluster.save_state()
+    cluster.deploy(db("g_data:/d"))
+    cluster.lose("b")
+    cluster.deploy(*shop_specs())
+    cluster.silent.add("a")
+    cluster.recover(image, wait_s=70)
+    # The recovered cluster's versions overtake those of the lost one.
+    for mode in ("manual", "auto") * 20:
+        cluster.set_default(mode)
+    cluster.bring_back("b")
+    cluster.bring_back("a")
+    assert cluster.list_places() == [("a", "g_data g_files")]
+
+
+def test_copy_of_a_deleted_volume_doesnt_fork_its_successor() -> None:
+    cluster = with_standby()
+    cluster.lose("b")
+    cluster.down()
+    cluster.remove_volume("g_data")
+    cluster.deploy(db("g_data:/d"))
+    cluster.silent.add("a")
+    cluster.recover(cluster.save_state(), wait_s=70)
+    cluster.bring_back("b")
+    cluster.bring_back("a")
+    assert (list(cluster.dataset().forks), cluster.is_running()) == ([], True)
 
 
 def test_unknown_copy_stays_until_all_nodes_have_reported() -> None:
