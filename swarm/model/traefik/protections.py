@@ -25,7 +25,7 @@ from swarm.model.traefik.short_form import read_domains
 _PROTECTING_TYPE = re.compile(r"\w+auth|ip(allow|white)list|chain|plugin")
 # These labels ask Traefik 1 or Caddy for a password, or for a check of the visitor's address.
 _FOREIGN_PROTECTION = re.compile(
-    r"traefik\.([^.]+\.)?frontend\.(auth|whitelist)|caddy.*\.(basic_?auth|forward_auth)",
+    r"traefik\.([^.]+\.)?frontend\.(auth|whitelist)|caddy.*[._](basic_?auth|forward_auth)",
     re.IGNORECASE,
 )
 # The work grows with the square of a service's matches, and its labels with that of its routers.
@@ -66,9 +66,8 @@ class Protections:
                     f"the label {key[:200]} has different values on the service and on its "
                     "container. Keep only the one under deploy.labels."
                 )
-        keys = sorted({*self._spec.annotations.labels, *self._spec.task.container.labels})
-        if self.routers and not any(map(self._list_guards, self.routers)):
-            for key in filter(_FOREIGN_PROTECTION.match, keys):
+        if not any(map(self._list_guards, self.routers)):
+            for key in self._list_ignored_protections():
                 yield (
                     f"Traefik 3 ignores the label {key[:200]}, so the site would be open to "
                     "everybody. Replace it with a middleware such as basicauth, or remove it."
@@ -87,6 +86,12 @@ class Protections:
 
     def find_gaps(self) -> Iterator[str]:
         """Describe the domains that lack a protection which the user may expect there."""
+        # We can't tell whether another service's middleware protects anything.
+        for key in self._list_ignored_protections():
+            yield (
+                f"Traefik 3 ignores the label {key[:200]}. Make sure that a middleware such as "
+                "basicauth protects the site, and remove the label."
+            )
         used = {one.name for other in self.definitions for one in other.references}
         used.update(n.lower() for d in self.definitions for n in d.list_option("chain.middlewares"))
         for name, middleware in self._middleware_by_name.items() if self._port_by_domain else ():
@@ -110,6 +115,10 @@ class Protections:
                         f"Host(`{domain}`), or redirect the domain."
                     )
                     break
+
+    def _list_ignored_protections(self) -> list[str]:
+        keys = {*self._spec.annotations.labels, *self._spec.task.container.labels}
+        return sorted(filter(_FOREIGN_PROTECTION.match, keys)) if self.routers else []
 
     def _find_foreign_gap(self, router: Definition) -> Iterator[str]:
         """Describe a protection of another service's pages, whose domains we don't know here."""

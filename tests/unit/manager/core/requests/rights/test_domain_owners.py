@@ -376,6 +376,7 @@ ADMIN = AUTH | {
         (ADMIN | {f"{ROUTERS}.admin.middlewares": "auth@docker"}, "Remove its @docker"),
         (ADMIN | {f"{ROUTERS}.admin.entrypoints": "websecure"}, "Rename that to https"),
         ({"traefik.frontend.auth.basic.users": "a:b"}, "Traefik 3 ignores the label"),
+        ({"caddy.0_basicauth": "/*"}, "Traefik 3 ignores the label"),
         ({"traefik.web.frontend.whiteList.sourceRange": "::1"}, "Traefik 3 ignores the label"),
     ],
 )
@@ -417,6 +418,7 @@ def test_label_with_two_values_is_refused(with_addon: Sites) -> None:
         ("", ADMIN | {f"{ROUTERS}.admin.rule": "PathPrefix(`/`)"}, "com is open to everybody"),
         ("", ADMIN | {f"{ROUTERS}.admin.rule": "Host('typo')"}, "com is open to everybody"),
         ("", ADMIN | {f"{ROUTERS}.admin.rule": "PathPrefix(`/admin`)"}, ""),
+        ("", ADMIN | {"traefik.frontend.auth.basic": "a:b"}, "Traefik 3 ignores the label"),
         (
             "",
             ADMIN | {f"{ROUTERS}.admin.rule": "Host(`b`)", f"{ROUTERS}.admin.service": "b"},
