@@ -255,16 +255,22 @@ class _Upgrade:
             if is_up(view):
                 advice = f"{_describe_stop(waiting)} Fix that, and run this command again."
                 stop_at(self._find_unmet_preconditions(nodes), advice)
-                if is_strict and (broken := self._find_broken_stack()):
-                    stop_at(
-                        [f"The new version may have broken {broken}."],
-                        f"{advice} If the stack has failed for another reason, add --force.",
-                    )
+                if is_strict:
+                    self._await_stacks(self._machine_by_node_id[view.node.id], advice)
             machine = self._machine_by_node_id.pop(view.node.id)
             problems = self._fleet.run([machine], partial(self._switch_node, view, unlock_key))
             self.print_node(view, "failed" if problems else "ready")
             again = f"run `swarmctl cluster upgrade {machine.address}`"
             stop_at(problems, f"{_describe_stop(waiting[1:])} Repair {machine.name}, and {again}.")
+
+    def _await_stacks(self, machine: Machine, advice: str) -> None:
+        """Raise CliError if a stack stays broken. A task that restarts needs only a moment."""
+        is_late = self._fleet.run([machine], lambda one: wait_for(one, self._find_broken_stack))
+        if is_late and (broken := self._find_broken_stack()):
+            stop_at(
+                [f"The new version may have broken {broken}."],
+                f"{advice} If the stack has failed for another reason, add --force.",
+            )
 
     def _switch_node(self, old: api.NodeView, unlock_key: str, machine: Machine) -> None:
         client, is_manager = self._client, old.HasField("manager")
