@@ -172,6 +172,8 @@ def remove(
         if saved := [row for row in data if has_backup(view, row) or standbys.find_copy(view, row)]:
             _, command = advise_on_loss(view, saved[0])
             advice = f"If the machine is lost, switch it off and first run {command}"
+        for only_copy in filter(None, (generations.describe_forked_copy(view, r) for r in data)):
+            advice = f"Also, {only_copy}"
         if targets := find_targets(view, node_id):
             advice += f" It also stores the backups of the target {targets[0]}."
         raise errors.FailedPrecondition(

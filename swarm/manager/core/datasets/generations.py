@@ -98,6 +98,8 @@ def describe_doubt(view: View, dataset: api.Dataset) -> str:
         return ""
     what, name = rows.describe_dataset(dataset), rows.node_name(view, dataset)
     listing = f"`swarmctl volume generation ls {dataset.owner.name}`"
+    if only_copy := describe_forked_copy(view, dataset):
+        return only_copy
     if dataset.forks:
         return (
             f"the {what} has different writes on {name} and on "
@@ -113,6 +115,23 @@ def describe_doubt(view: View, dataset: api.Dataset) -> str:
         f"run `swarmctl backup restore {rows.reference_to(view, dataset)}`, or see {listing}. "
         "To start empty, use `swarmctl volume abandon`."
     )
+
+
+def describe_forked_copy(view: View, dataset: api.Dataset) -> str:
+    """Describe a fork that only a standby has reported, or return "".
+
+    We can't take it over, because any worker could claim to have such a copy.
+    """
+    unseen = {one.id for one in dataset.forks if not find_reported(view, one.node_id, one.id)}
+    for node in view.nodes() if unseen else ():
+        if any(row.generation.id in unseen for row in node.description.data.copied_datasets):
+            name = rows.node_name(view, dataset)
+            return (
+                f"the {rows.describe_dataset(dataset)} has changed since the restored state, and "
+                f"{view.node_name(node.id)} has a copy of the new data. Start {name}, or restore a "
+                f"newer state. Removing {name} deletes that copy."
+            )
+    return ""
 
 
 def transfers_of(view: View, dataset_id: str) -> Collection[api.Transfer]:

@@ -471,6 +471,19 @@ def test_copy_of_a_deleted_volume_doesnt_fork_its_successor() -> None:
     assert (list(cluster.dataset().forks), cluster.is_running()) == ([], True)
 
 
+def test_only_copy_of_recreated_volumes_is_named_before_it_is_given_up() -> None:
+    cluster = with_standby()
+    image = cluster.save_state()
+    cluster.down()
+    cluster.remove_volume("g_data")
+    cluster.deploy(db("g_data:/d"))
+    cluster.pass_time(12)
+    cluster.silent.add("a")
+    cluster.recover(image, wait_s=70)
+    with pytest.raises(FailedPrecondition, match=r"b has a copy of the new data\. Start a"):
+        node.remove(cluster.store, "a", force=False, who="")
+
+
 def test_unknown_copy_stays_until_all_nodes_have_reported() -> None:
     cluster = StandbyCluster()
     cluster.pass_time(1)
