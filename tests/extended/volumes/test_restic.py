@@ -87,10 +87,10 @@ async def test_repository_is_created_once_and_needs_its_password(tmp_path: Path)
         assert await steps.open_restic(PASSWORD).read_backups() == []
         assert not [*(tmp_path / "repository").iterdir()]
         await steps.open_restic(PASSWORD).read_backups(create=True)
-        wrong = steps.open_restic("another-password")
-        for attempt in (wrong.read_backups(create=True), steps.prepare("another", key="other")):
-            with pytest.raises(StepFailed, match="password of backup target offsite doesn't open"):
-                await attempt
+        with pytest.raises(StepFailed, match="password of backup target offsite doesn't open"):
+            await steps.open_restic("another-password").read_backups(create=True)
+        refused = await steps.prepare("another-password", key="other")
+        assert "made with another target name or password" in refused.error
         await steps.prepare()
         await steps.prepare()
     assert len([*(tmp_path / "repository/keys").iterdir()]) == 2

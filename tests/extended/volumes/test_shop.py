@@ -1,4 +1,4 @@
-"""The README of examples/shop gets the shop back after its database's node is lost."""
+"""The README of examples/shop gets the shop back from a backup, if it has no standby."""
 
 import shlex
 import sys
@@ -27,6 +27,7 @@ def test_shop_returns_with_its_orders() -> None:
             script = shlex.quote(f"cd; PATH={sys.prefix}/bin:$PATH; {block}")
             print(lab.nodes[0].shell(f'echo y | {sys.executable} -c "{IN_TERMINAL}" {script}'))
 
+        lab.swarmctl("swarm update --failover off")
         shop = ShopInLab(lab)
         shop.deploy()
         with shop.ordering():
