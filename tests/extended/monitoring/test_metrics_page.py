@@ -290,7 +290,8 @@ def _check_traffic_in_stats(measured: MeasuredCluster, task_id: str, container_i
 
 
 def test_health_checks_are_counted_on_every_runtime(measured: MeasuredCluster) -> None:
-    fails_once = "test -e checked || { touch checked; false; }"
+    # Failures before the first success may be of extra checks, which don't count.
+    fails_once = "echo >>runs; test $(wc -l <runs) != 3"
     check = ("--health-cmd", fails_once, "--health-interval", "1s")
     measured.create("checked", "--mode", "global", *check, "swarm/demo", "sleep", "600")
     for node in NODE_BY_RUNTIME.values():
