@@ -405,7 +405,8 @@ class Agent:
             self.deliver(events.StartFailed(task_id, text, refused, exit_code, is_node))
         else:
             if effect.has_several_networks and started.pid:
-                await self._network.load_task_rules(task_id, started.address)
+                address = started.hostname_address or started.address
+                await self._network.load_task_rules(task_id, address)
             self.deliver(events.TaskStarted(task_id, started))
 
     async def _wait_task(self, task_id: str) -> None:

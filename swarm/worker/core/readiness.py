@@ -116,9 +116,10 @@ class PortWait:
         if self._is_checking or self.next_check_at is not None:
             return []
         self._is_checking, self._began = True, min(self._began, now)
-        # All networks reach the primary address, which is the first (`format_task_rules`).
-        reached = (networks[0], *(one for one in networks[1:] if one.name == PUBLIC_NETWORK))
-        addresses = tuple(strip_prefix(one.address) for one in reached)
+        # All networks reach the hostname's address (`format_task_rules`).
+        first = started.hostname_address or strip_prefix(networks[0].address)
+        public = (strip_prefix(one.address) for one in networks if one.name == PUBLIC_NETWORK)
+        addresses = tuple(dict.fromkeys((first, *public)))
         return [effects.CheckPorts(self._task_id, started.pid, addresses, self.ports)]
 
     def record_check(self, found: events.PortsChecked, now: float) -> bool:

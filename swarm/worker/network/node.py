@@ -116,11 +116,11 @@ class NodeNetwork:
         if self._names is not None:
             await self._names.flush()
 
-    async def load_task_rules(self, task_id: str, primary_address: str) -> None:
+    async def load_task_rules(self, task_id: str, address: str) -> None:
         """Let all of a started task's networks reach a program that listens on its hostname."""
         assert self._router is not None
         try:
-            await self._router.load_task_rules(task_id, primary_address)
+            await self._router.load_task_rules(task_id, address)
         except FileNotFoundError:
             pass  # The task has already ended.
         except OSError as error:

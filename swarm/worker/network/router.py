@@ -173,9 +173,9 @@ class Router:
         """Perform the effect RenewLinks."""
         await self._run(self._kernel.renew_links, end_by_link)
 
-    async def load_task_rules(self, task_id: str, primary_address: str) -> None:
-        """Let all of a task's networks reach its primary address. See `format_task_rules`."""
-        await self._run(self._kernel.load_task_rules, task_id, primary_address)
+    async def load_task_rules(self, task_id: str, address: str) -> None:
+        """Let all of a task's networks reach its hostname's address. See `format_task_rules`."""
+        await self._run(self._kernel.load_task_rules, task_id, address)
 
     async def create_link(self, device: str, network: TaskNetwork, peer: str, netns: str) -> None:
         """Connect a task to the router with a veth pair. See `TaskLinks.create_link`."""

@@ -258,6 +258,8 @@ class Started:
     netns: str = ""
     # The main process's full command line. It is empty if the runtime driver doesn't use images.
     command: Sequence[str] = ()
+    # The container's hostname leads here. If this is empty, it leads to `address`.
+    hostname_address: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -168,15 +168,16 @@ def test_program_on_its_hostname_is_reached_on_all_networks(lab: Lab) -> None:
     a, b = (web.address_by_network[network] for network in "ab")
     find = "import socket; print(socket.gethostbyname(socket.gethostname()))"
     own = web.node.swarmctl(f"exec {web.id} /usr/bin/python3 -c '{find}'").strip()
+    other = a if own == b else b  # Docker chooses the hostname's address at random.
     with web.entered():
-        servers = [socket.create_server(one) for one in ((own, 3000), (own, 3001), (b, 3001))]
-    with servers[0], servers[1], servers[2] as only_on_b:
+        servers = [socket.create_server(one) for one in ((own, 3000), (own, 3001), (other, 3001))]
+    with servers[0], servers[1], servers[2] as only_on_other:
         for host in (a, b, "web.a", "web.b"):
             with caller.connect(host, 3000):
                 pass
-        only_on_b.settimeout(5)
-        with caller.connect(b, 3001):
-            only_on_b.accept()[0].close()
+        only_on_other.settimeout(5)
+        with caller.connect(other, 3001):
+            only_on_other.accept()[0].close()
 
 
 def test_all_names_answer_by_tcp_udp_and_ping(lab: Lab) -> None:

@@ -208,19 +208,19 @@ table ip swarm {
 ROUTER_RULES = _ROUTING + _SENDER_LIMITS
 
 
-def format_task_rules(primary_address: str) -> str:
+def format_task_rules(address: str) -> str:
     """Return the rules for the namespace of a task that has several networks.
 
-    A program that listens on its hostname has only the primary address. So a connection goes there
+    A program that listens on its hostname has only this address. So a connection goes there
     if nothing listens where it arrives. A UDP server would answer from the wrong address.
     """
     return f"""
 table {TASK_TABLE} {{
   # The task's own NAT rules come first.
-  chain to_primary {{
+  chain to_hostname {{
     type nat hook prerouting priority dstnat + 10;
     {MACHINE_SOCKET_RULE}
-    meta l4proto tcp ip daddr != {primary_address} fib daddr type local dnat to {primary_address}
+    meta l4proto tcp ip daddr != {address} fib daddr type local dnat to {address}
   }}
 }}
 """

@@ -130,11 +130,11 @@ class KernelRouter:
         )
         self._restore_loopback()
 
-    def load_task_rules(self, task_id: str, primary_address: str) -> None:
+    def load_task_rules(self, task_id: str, address: str) -> None:
         if self._can_match_sockets:
             path = NAMESPACES / f"{self._names.task_namespace_prefix}{task_id}"
             with closing(Namespace(path)) as task, closing(Table(task, rules.TASK_TABLE)) as table:
-                table.ensure_rules(rules.format_task_rules(primary_address), [])
+                table.ensure_rules(rules.format_task_rules(address), [])
 
     def read_facts(self) -> set[Fact]:
         in_tables = self._restore_base()

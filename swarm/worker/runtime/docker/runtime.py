@@ -64,6 +64,7 @@ REMOVAL_POLL_S = 0.1
 REMOVAL_WAIT_S = 10.0
 # How long to buffer a task's initial output while we wait for a client to attach.
 HOLD_S = 10.0
+_HOSTS_LENGTH_MAX = 1 << 16  # The container can write to that file.
 
 
 class DockerRuntime(driver.Runtime):
@@ -347,7 +348,8 @@ class DockerRuntime(driver.Runtime):
             found = await self._inspect(container)
         if found["HostConfig"].get("CgroupParent"):
             await asyncio.to_thread(cgroup.limit_deployers)
-        started = self._started[task_id] = state.parse_started(found)
+        hosts = await asyncio.to_thread(_read_hosts, found.get("HostsPath") or "")
+        started = self._started[task_id] = state.parse_started(found, hosts)
         if task_id in self._held:
             # The time counts from now, because a busy Docker can take longer than that to start.
             loop = asyncio.get_running_loop()
@@ -759,3 +761,10 @@ def _creation_error(error: DockerError) -> driver.RuntimeRefused | driver.Runtim
         field = next((name for word, name in words.items() if word in lower), "")
         return driver.RuntimeRefused(text, field)
     return driver.RuntimeFailed(f"cannot create a container: {text}")
+
+
+def _read_hosts(path: str) -> str:
+    """Return the start of a container's /etc/hosts, or "" if we can't see Docker's folder."""
+    with suppress(OSError), Path(path).open(errors="replace") as file:
+        return file.read(_HOSTS_LENGTH_MAX)
+    return ""

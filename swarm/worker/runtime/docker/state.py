@@ -29,7 +29,8 @@ OUTPUT_CHARACTERS_MAX = 4096
 RUNNING = ("running", "paused", "restarting", "stopping")
 
 
-def parse_started(shown: dict[str, Any]) -> Started:
+def parse_started(shown: dict[str, Any], hosts: str) -> Started:
+    """Describe a started container. `hosts` is the text of its /etc/hosts."""
     state = shown["State"]
     pid = state.get("Pid") or 0
     labels: dict[str, str] = shown["Config"].get("Labels") or {}
@@ -47,7 +48,17 @@ def parse_started(shown: dict[str, Any]) -> Started:
         endpoints=endpoints,
         netns=f"/proc/{pid}/ns/net" if pid and not on_host else "",
         command=[*(shown["Config"].get("Entrypoint") or ()), *(shown["Config"].get("Cmd") or ())],
+        hostname_address=_find_hostname_address(shown, hosts),
     )
+
+
+def _find_hostname_address(shown: dict[str, Any], hosts: str) -> str:
+    """Docker writes a line for each network, in a random order. Programs use the first one."""
+    networks: dict[str, dict[str, Any]] = shown["NetworkSettings"].get("Networks") or {}
+    own = {net.get("IPAddress") for net in networks.values()}
+    entries = filter(None, map(str.split, hosts.splitlines()))
+    hostname = shown["Config"].get("Hostname")
+    return next((ip for ip, *names in entries if hostname in names and ip in own), "")
 
 
 def _ip_address(shown: dict[str, Any]) -> str:

@@ -11,7 +11,7 @@ from swarm.model.containers.devices import parse_device, parse_gpus
 from swarm.worker.runtime.docker.container_config import container_config, limit_log
 from swarm.worker.runtime.docker.errors import pull_error
 from swarm.worker.runtime.docker.logs import LogParser, unix_ns
-from swarm.worker.runtime.docker.state import parse_exit
+from swarm.worker.runtime.docker.state import parse_exit, parse_started
 from swarm.worker.runtime.driver import (
     Exit,
     Identity,
@@ -241,3 +241,16 @@ LOG_LIMITS = {"max-size": "10485760", "max-file": "3"}
 def test_log_is_limited_unless_the_user_chose_otherwise(wanted, driver, options, expected):
     host = limit_log(wanted, {"Type": driver, "Config": options})
     assert host.get("LogConfig", {}).get("Config") == expected
+
+
+def test_hostname_has_the_first_of_the_containers_own_addresses() -> None:
+    networks = {"a": {"IPAddress": "10.0.1.2"}, "b": {"IPAddress": "10.0.2.2"}}
+    shown = {
+        "Id": "c",
+        "State": {"StartedAt": "2027-01-01T00:00:00Z"},
+        "Config": {"Hostname": "web"},
+        "NetworkSettings": {"Networks": networks},
+    }
+    hosts = "10.0.1.2 other\n\n}forged web\n10.0.2.2\tweb.example web\n10.0.1.2\tweb\n"
+    assert parse_started(shown, hosts).hostname_address == "10.0.2.2"
+    assert parse_started(shown, "").hostname_address == ""
