@@ -81,7 +81,7 @@ class _Record(NamedTuple):
     values: Sequence[str]
     # Only the service's own tasks get these addresses too, so that starting replicas can meet.
     starting: Sequence[str] = ()
-    # A program that listens on its hostname has only its primary address, from /etc/hosts.
+    # A program that listens on its hostname gets this address from /etc/hosts, except on Docker.
     is_primary: bool = False
     # The values are virtual addresses that lead to no task at the moment.
     is_idle: bool = False

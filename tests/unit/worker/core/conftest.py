@@ -71,6 +71,7 @@ class FakeNode:
         self.engine: api.EngineDescription | None = None
         self.health: dict[str, HealthStatus] = {}
         self.listening: list[tuple[str, int]] = []
+        self.hostname_address = ""
         self.prepare_fails: dict[str, tuple[str, bool]] = {}
         self.start_fails: dict[str, tuple[object, ...]] = {}
         self.held: set[type] = set()
@@ -245,9 +246,8 @@ class FakeNode:
             container.starts += 1
             assert container.starts == 1, "started twice"
         endpoints = {Port(80): Endpoint("127.0.0.1", 40000)}
-        return events.TaskStarted(
-            task_id, Started(f"c-{task_id}", 4711, self.now_ns, "10.213.0.2", endpoints)
-        )
+        started = Started(f"c-{task_id}", 4711, self.now_ns, "10.213.0.2", endpoints)
+        return events.TaskStarted(task_id, replace(started, hostname_address=self.hostname_address))
 
     def _do_Wait(self, effect: effects.Wait) -> events.Event | None:
         container = self.containers.get(effect.task_id)

@@ -173,8 +173,10 @@ def test_task_that_listens_elsewhere_fails(node, listener, error):
     assert api.TASK_STATE_RUNNING not in node.states("t1")
 
 
-def test_task_that_listens_on_its_hostname_runs(node):
-    node.listening = [("10.0.1.5", 8080)]
+@pytest.mark.parametrize("chosen_by_docker", ["", "172.18.0.4"])
+def test_task_that_listens_on_its_hostname_runs(node, chosen_by_docker):
+    node.hostname_address = chosen_by_docker
+    node.listening = [(chosen_by_docker or "10.0.1.5", 8080)]
     start_site(node, 8080)
     node.pass_time(2)
     assert node.status("t1").state == api.TASK_STATE_RUNNING
