@@ -6,7 +6,7 @@ command, so it reads Git's files and doesn't start git.
 
 from pathlib import Path
 
-_RELEASE = "0.4.0.dev0"
+_RELEASE = "0.4.0"
 _ARCHIVED_COMMIT = "$Format:%H$"  # `git archive` fills this in
 
 

@@ -26,7 +26,6 @@ from tests.support.upgrades.kept import (
     start_swarmd,
     unpack,
 )
-from tests.support.upgrades.write import write_data
 from tests.support.waiting import until
 
 pytestmark = [
@@ -36,13 +35,9 @@ pytestmark = [
 ]
 
 
-@pytest.fixture(scope="module", params=VERSIONS or ["checkout"])
-def kept(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return a release's data. Until the first release has kept any, this checkout writes some."""
-    if VERSIONS:
-        return KEPT / request.param
-    write_data(folder := tmp_path_factory.mktemp("kept"))
-    return folder
+@pytest.fixture(params=VERSIONS)
+def kept(request: pytest.FixtureRequest) -> Path:
+    return KEPT / request.param
 
 
 def test_protos_keep_every_field_and_call(kept: Path) -> None:
