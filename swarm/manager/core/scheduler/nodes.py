@@ -368,12 +368,15 @@ class NodeSet:
             self.put_task(task, view)
         return [info.node.id for info in recounted]
 
-    def put_task(self, task: api.Task, view: View) -> bool:
-        """Update a task's reservation. Return True if this may have freed room on its node."""
+    def put_task(self, task: api.Task, view: View, *, is_replaced: bool = False) -> bool:
+        """Update a task's reservation. Return True if this may have freed room on its node.
+
+        A task that is being replaced keeps its resources, but doesn't count for the spread.
+        """
         info = self._infos.get(task.node_id)
         if info is None:
             return False
-        claim = self._claim_of(task, view)
+        claim = self._claim_of(task, view, is_replaced or task.outgoing)
         old = info.claims.get(task.id)
         if claim is old:
             return False
@@ -404,11 +407,11 @@ class NodeSet:
                     info.record_failure(key, at_ns)
                 self.mark_changed(info.number)
 
-    def _claim_of(self, task: api.Task, view: View) -> Claim | None:
+    def _claim_of(self, task: api.Task, view: View, is_replaced: bool) -> Claim | None:
         if not api.TASK_STATE_ASSIGNED <= task.status.state <= api.TASK_STATE_RUNNING:
             return None
         active = task.desired_state <= api.TASK_STATE_RUNNING
-        if task.outgoing:
+        if is_replaced:
             # The task may stay after all, so it still counts towards a limit of replicas per node.
             active = self.demand(view, task.service_id, task.revision).max_replicas_per_node > 0
         return self.claim_for(view, task.service_id, task.revision, active=active)

@@ -300,7 +300,7 @@ class Scheduler:
         # A task that takes the room of the outgoing one can't start first.
         prefers_own = tasks[0].starts_first and (key.slot or key.node_id)
         with_room = self._choose_nodes(draft, key, tasks, now_ns) if prefers_own else ()
-        with self._room_of_outgoing(draft, key, tasks[0]):
+        with self._spread_after_update(draft, tasks), self._room_of_outgoing(draft, key, tasks[0]):
             node_ids = with_room or self._choose_nodes(draft, key, tasks, now_ns)
             choices = zip(tasks, node_ids, strict=False)
             placed = self._assign_tasks(draft, key, list(choices), now_ns)
@@ -314,6 +314,27 @@ class Scheduler:
             elif waiting:
                 self._queue[key] = waiting
         return placed
+
+    @contextmanager
+    def _spread_after_update(self, view: View, tasks: Sequence[api.Task]) -> Generator[None]:
+        """Rank the nodes without the tasks that run until these have started.
+
+        Otherwise an update with `start-first` could gather all replicas on one node.
+        """
+        replaced = [
+            old
+            for new in tasks
+            if new.by_update and new.desired_state == api.TASK_STATE_RUNNING
+            for old in view.tasks_of_slot(*slot_key(new))
+            if old.revision != new.revision and is_desired_running(old)
+        ]
+        for old in replaced:
+            self.nodes.put_task(old, view, is_replaced=True)
+        try:
+            yield
+        finally:
+            for old in replaced:
+                self.nodes.put_task(view.task(old.id) or old, view)
 
     @contextmanager
     def _room_of_outgoing(self, view: View, key: GroupKey, task: api.Task) -> Generator[None]:

@@ -23,6 +23,18 @@ def start(cluster, replicas=1):
     cluster.obey()
 
 
+def begin_update_on_other_node(cluster):
+    """Return the running task of one replica, and its successor."""
+    start(cluster)
+    (old,) = cluster.running("web")
+    cluster.set_availability(old.node_id, api.NODE_AVAILABILITY_PAUSE)
+    update(cluster, "nginx:2")
+    cluster.set_availability(old.node_id, api.NODE_AVAILABILITY_ACTIVE)
+    (new,) = [task for task in cluster.live("web") if task.revision == 2]
+    assert new.node_id != old.node_id
+    return old, new
+
+
 def test_reverted_start_first_update_keeps_the_old_task(cluster):
     start(cluster)
     (old,) = cluster.running("web")
@@ -140,11 +152,7 @@ def test_slot_removal_survives_two_rejections(cluster):
 
 
 def test_node_loss_during_rollback_adds_no_second_task(cluster):
-    start(cluster)
-    (old,) = cluster.running("web")
-    update(cluster, "nginx:2")
-    (new,) = [task for task in cluster.live("web") if task.revision == 2]
-    assert new.node_id != old.node_id
+    old, new = begin_update_on_other_node(cluster)
     service = api.Service()
     service.CopyFrom(cluster.store.service("web"))
     service.revision = service.task_revision = 1
@@ -163,20 +171,14 @@ def test_node_loss_during_rollback_adds_no_second_task(cluster):
 
 
 def test_drain_evicts_old_task_of_start_first_update(cluster):
-    start(cluster)
-    (old,) = cluster.running("web")
-    update(cluster, "nginx:2")
-    (new,) = [task for task in cluster.live("web") if task.revision == 2]
+    old, new = begin_update_on_other_node(cluster)
     cluster.report(new, api.TASK_STATE_PREPARING)
     cluster.set_availability(old.node_id, api.NODE_AVAILABILITY_DRAIN)
     assert [task.id for task in cluster.live("web")] == [new.id]
 
 
 def test_start_first_keeps_old_task_if_new_node_drains(cluster):
-    start(cluster)
-    (old,) = cluster.running("web")
-    update(cluster, "nginx:2")
-    (new,) = [task for task in cluster.live("web") if task.revision == 2]
+    old, new = begin_update_on_other_node(cluster)
     cluster.slow = True
     cluster.create_service("other", cluster.spec())
     assert cluster.in_flight

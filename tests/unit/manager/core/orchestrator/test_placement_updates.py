@@ -1,4 +1,4 @@
-"""An update of only the placement rules replaces just the tasks that violate them."""
+"""Where an update puts its tasks. A change of only the placement keeps those that still fit."""
 
 import pytest
 
@@ -196,3 +196,17 @@ def test_new_rules_try_a_task_again_that_has_just_given_up(cluster):
     )
     cluster.deliver()
     assert [task.revision for task in cluster.tasks("web")] == [1, 2]
+
+
+@pytest.mark.parametrize("parallelism", [1, 2])
+@pytest.mark.parametrize("order", [api.UPDATE_ORDER_START_FIRST, api.UPDATE_ORDER_STOP_FIRST])
+def test_update_keeps_one_replica_on_each_node(cluster, order, parallelism):
+    start(cluster)
+    cluster.create_service("db", cluster.spec(2, "postgres"))
+    for image in ("nginx:2", "nginx:3", "nginx:4"):
+        changed = spec(cluster, image=image, parallelism=parallelism)
+        changed.update.order = order
+        cluster.update_service("web", changed)
+        cluster.obey()
+        assert sorted(task.node_id for task in cluster.running("web")) == ["a", "b", "c"]
+    assert revisions(cluster) == [4, 4, 4]
