@@ -63,9 +63,13 @@ def cut_power(disk: Path) -> None:
     os.close(descriptor)
 
 
-def remount_disk(disk: Path, pool: Path) -> None:
-    for mount in (pool, disk):
-        until(lambda mount=mount: subprocess.run(["umount", "--quiet", mount]).returncode == 0)
+def remount_disk(disk: Path) -> None:
+    """Mount the disk again, once the kernel has forgotten it and its pool."""
+    subprocess.run(["umount", "--lazy", disk], check=True)
+    # Other tests' mount namespaces may have copied these mounts. Removing the folder ends them too.
+    disk.rmdir()
+    disk.mkdir()
+    until(lambda: not subprocess.check_output(["losetup", "-j", disk.with_suffix(".img")]))
     subprocess.run(["mount", "-o", "loop", disk.with_suffix(".img"), disk], check=True)
 
 
@@ -83,15 +87,12 @@ async def test_power_cuts_lose_no_commit_and_no_copy(tmp_path: Path, victim_name
             await pair_up(node, standby)
             assert await send_copy(node) == ""
             for number in range(CUTS):
-                victim = node if victim_name == "node" else standby
-                await check_power_cut(node, standby, victim, disk, random.Random(number).random())
+                await check_power_cut(node, standby, disk, random.Random(number).random())
         finally:
             await nodes.close()
 
 
-async def check_power_cut(
-    node: StepNode, standby: StepNode, victim: StepNode, disk: Path, delay_s: float
-) -> None:
+async def check_power_cut(node: StepNode, standby: StepNode, disk: Path, delay_s: float) -> None:
     data, time_by_commit, over = node.folder_of("data"), dict[int, int](), threading.Event()
     writing = asyncio.create_task(asyncio.to_thread(write_orders, data, time_by_commit, over))
     copying = asyncio.create_task(keep_copying(node))
@@ -107,7 +108,7 @@ async def check_power_cut(
     for one in (node, standby):
         await one.stop_agent()
     node.events = asyncio.Queue()
-    await asyncio.to_thread(remount_disk, disk, victim.store.pool.root)
+    await asyncio.to_thread(remount_disk, disk)
     for one in (node, standby):
         await one.start_agent()
     await asyncio.to_thread(until, lambda: node.copies and standby.copies)

@@ -91,8 +91,8 @@ async def test_repository_is_created_once_and_needs_its_password(tmp_path: Path)
             await steps.open_restic("another-password").read_backups(create=True)
         refused = await steps.prepare("another-password", key="other")
         assert "made with another target name or password" in refused.error
-        await steps.prepare()
-        await steps.prepare()
+        for _ in range(2):
+            await steps.prepare(use=api.REPOSITORY_USE_RESTORE)
     assert len([*(tmp_path / "repository/keys").iterdir()]) == 2
 
 

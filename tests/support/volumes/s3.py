@@ -22,8 +22,6 @@ _KEYS = {"AWS_ACCESS_KEY_ID": "swarm", "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
 _PORT = 8333
 HTTPS_HOST = "s3.example.com"
 _ACTIONS_BY_IDENTITY = {"swarm": ["Admin"], "revoked": ["Admin"], "reader": ["Read", "List"]}
-# A new mount namespace would keep other tests' disks mounted after these have unmounted them.
-_RELEASE_DISKS = r"grep -oP '^/dev/loop\d+ \K/tmp/\S+' /proc/mounts | sort -r | xargs -r umount -l"
 _CERTIFY = f"""
 new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2'
 $new -subj /CN=private-ca -keyout ca.key -out ca.pem
@@ -78,7 +76,6 @@ class S3:
         )
         # SeaweedFS has sockets with fixed names in /tmp, so two servers would use each other's.
         script = f'exec 3<"$0"; mount --bind . /tmp; cd /tmp; exec /proc/self/fd/3 server {flags}'
-        script = f"{_RELEASE_DISKS}; {script}"
         isolated = ("setpriv", "--pdeathsig", "KILL", "unshare", "--mount")
         command = [*isolated, "sh", "-ec", script, find_program("weed")]
         with self._outside.entered(), (self.folder / "log").open("a") as log:
