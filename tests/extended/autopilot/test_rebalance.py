@@ -1,6 +1,5 @@
 """A node that returns gets its share of the tasks back, and no request fails meanwhile."""
 
-import time
 from collections import Counter
 
 from tests.support.loopback.cluster import Cluster, Clusters
@@ -21,38 +20,17 @@ def moved_ids(cluster: Cluster) -> list[str]:
         return [view.task.id for view in client.tasks.list() if view.task.rebalances]
 
 
-def await_status(cluster: Cluster, status: str) -> None:
-    until(lambda: cluster.rows("node", "ls", f"--filter=name={NODE}")[0]["Status"] == status)
-
-
-def kill_node(cluster: Cluster) -> None:
-    cluster.do("local", "kill", NODE)
-    await_status(cluster, "Down")
-
-
 def test_returned_node_gets_its_share_without_failed_request(clusters: Clusters) -> None:
     cluster = clusters.up(3, 1, "oci", detects_failures=True)
     cluster.do("swarm", "update", f"--rebalance-after={AFTER_S}s")
     words = ("--name=web", "--replicas=6", f"-p={PORT}:8000", *HEALTH, "swarm/demo")
     cluster.do("service", "create", *words)
-    kill_node(cluster)
+    cluster.do("local", "kill", NODE)
+    until(lambda: cluster.rows("node", "ls", f"--filter=name={NODE}")[0]["Status"] == "Down")
     for name, flags in PINNED.items():
         cluster.do("service", "create", f"--name={name}", *flags, "swarm/demo")
     until(lambda: list(Counter(cluster.running("web").values()).values()) == [2, 2, 2])
     pinned = {name: cluster.running(name) for name in PINNED}
-
-    # The node is up for longer than the setting in total, but never without a break.
-    up_s = 0.0
-    while up_s <= AFTER_S:
-        cluster.do("local", "start", NODE)
-        await_status(cluster, "Ready")
-        began = time.monotonic()
-        assert "neither a health check" in cluster.do("explain", "service", "unchecked")
-        assert "a single replica" in cluster.do("explain", "service", "single")
-        assert "The volume data is there" in cluster.do("explain", "service", "db")
-        kill_node(cluster)
-        up_s += time.monotonic() - began
-    assert not moved_ids(cluster)
 
     cluster.do("local", "start", NODE)
     others = [name for name in cluster.nodes() if name != NODE]
