@@ -39,7 +39,7 @@ def judge_standby(view: View, dataset: api.Dataset) -> api.StandbyView:
 
 
 def _judge_quorum(view: View, dataset: api.Dataset) -> str:
-    """This stops no failover that a leader could start, so only users hear of it."""
+    """Warn users only. A leader that is there to start a failover has its quorum."""
     if standbys.holds_quorum(view, dataset.node_id, if_all_are_up=True):
         return f"The quorum needs {rows.node_name(view, dataset)}. Use three managers."
     return ""
