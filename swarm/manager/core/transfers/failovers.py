@@ -33,16 +33,9 @@ def judge_standby(view: View, dataset: api.Dataset) -> api.StandbyView:
     is_wanted = mode != OFF and bool(standby or rows.list_replicas(view, dataset))
     if is_wanted and not shown.is_failing_over:
         nodes = count_nodes(view, [standby]) if standby else list_nodes(view)
-        if obstacle := _find_obstacle(view, nodes, dataset) or _judge_quorum(view, dataset):
+        if obstacle := _find_obstacle(view, nodes, dataset):
             shown.problem = f"The {rows.describe_dataset(dataset)} can't fail over. {obstacle}"
     return shown
-
-
-def _judge_quorum(view: View, dataset: api.Dataset) -> str:
-    """Warn users only. A leader that is there to start a failover has its quorum."""
-    if standbys.holds_quorum(view, dataset.node_id, if_all_are_up=True):
-        return f"The quorum needs {rows.node_name(view, dataset)}. Use three managers."
-    return ""
 
 
 def _find_obstacle(view: View, nodes: NodeSet, dataset: api.Dataset) -> str:

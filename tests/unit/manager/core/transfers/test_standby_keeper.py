@@ -183,7 +183,6 @@ def test_only_manager_keeps_a_copy_but_causes_no_lease() -> None:
     cluster = with_standby()
     cluster.set_availability("m", ACTIVE)
     cluster.transfer("move", to_node="m")
-    assert cluster.problem().endswith("can't fail over. The quorum needs m. Use three managers.")
     cluster.remove_node("a")
     cluster.transfer("move", to_node="b")
     assert (cluster.pair(), cluster.dataset().lease_id) == (("b", "m"), "")
