@@ -31,13 +31,13 @@ def shop():
 @pytest.fixture
 def show(shop, open_dashboard, tmp_path):
     @contextmanager
-    def open_present_state(managers="m", **more_answers):
+    def open_present_state(**more_answers):
         ages = {shop.dataset().id: AGE_S * NS_PER_SECOND}
         by_node = {key: api.NodeVolumesResponse(copy_ages_ns=ages) for key in {*"ab"} - shop.silent}
         volumes = with_datasets(shop.store, by_node, shop.now_ns)
         transfers = [api.TransferView(transfer=row) for row in shop.list_transfers()]
         made_up = freeze_cluster(shop, "g")
-        made_up.reachable_by_manager = dict.fromkeys(managers, True)
+        made_up.reachable_by_manager = {"m": True}
         made_up.answer_by_method |= more_answers | {
             "ListVolumes": api.ListVolumesResponse(volumes=volumes),
             "ListTransfers": api.ListTransfersResponse(transfers=transfers),
@@ -56,13 +56,6 @@ def test_stack_shows_its_standby_and_what_it_would_lose(show):
         box = page.locator(".summary.good", has_text="The data is on a. Its standby b has a copy")
         expect(box).to_contain_text("would lose the writes of those 4 s.")
         expect(page.locator("[data-title=Standby]")).to_have_text(["b, 4 s old"] * 2)
-
-
-def test_stack_promises_no_failover_from_one_of_two_managers(show):
-    with show(managers="ma") as page:
-        page.goto("/stacks/g")
-        box = page.locator(".summary.busy", has_text="Its standby b has a copy")
-        expect(box).to_contain_text("without a, the managers couldn't start a failover")
 
 
 def test_failover_is_shown_while_it_runs_and_afterwards(shop, show):

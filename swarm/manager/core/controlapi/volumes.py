@@ -15,7 +15,7 @@ from swarm.manager.core.datasets.standbys import find_copy
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Draft, Ids, View, is_down
 from swarm.manager.core.store.claims import Resource
-from swarm.manager.core.transfers.failovers import judge_standby
+from swarm.manager.core.transfers.failovers import judge_standby, warn_of_quorum
 from swarm.model.calls.rejections import volume_in_use_message
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
 from swarm.model.messages import copy_with
@@ -107,6 +107,8 @@ def with_datasets(
     for dataset in (row for row in view.rows(api.Dataset) if row.node_id):
         node, coverage_by_name = view.node(dataset.node_id), judge_volumes(view, dataset, now_ns)
         standby = judge_standby(view, dataset) if dataset.generation.is_in_pool else None
+        if standby and not standby.problem:
+            standby.problem = warn_of_quorum(view, dataset)
         if standby and (age_ns := find_copy_age_ns(view, dataset, answers)) is not None:
             standby.copy_age_ns = age_ns
         for volume in (one for one in dataset.volumes if not is_folder(one.name)):

@@ -38,6 +38,20 @@ def judge_standby(view: View, dataset: api.Dataset) -> api.StandbyView:
     return shown
 
 
+def warn_of_quorum(view: View, dataset: api.Dataset) -> str:
+    """Return sentences that say that no leader would be left to start a failover, or "".
+
+    This raises no alert, because a cluster with one manager would then have it for good.
+    """
+    is_needed = standbys.holds_quorum(view, dataset.node_id, if_all_are_up=True)
+    if not (is_needed and dataset.standby_node_id):
+        return ""
+    return (
+        f"The {rows.describe_dataset(dataset)} can't fail over. The quorum needs "
+        f"{rows.node_name(view, dataset)}. Use three managers."
+    )
+
+
 def _find_obstacle(view: View, nodes: NodeSet, dataset: api.Dataset) -> str:
     return next(filter(None, _list_obstacles(Destinations(view, nodes, dataset))), "")
 

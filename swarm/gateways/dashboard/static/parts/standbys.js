@@ -2,7 +2,7 @@
 
 import { duration, listWords } from "../format.js";
 import { html } from "../hooks.js";
-import { canChangeStack, cluster } from "../store.js";
+import { canChangeStack } from "../store.js";
 import { Badge, Summary } from "./basics.js";
 import { ChangeButton } from "./plan.js";
 
@@ -19,16 +19,10 @@ export function StandbyBadge({ volume }) {
   return html`<${Badge} level=${levelOfStandby(volume)}>${standby?.hostname ? `${standby.hostname}, ${age}` : "none"}<//>`;
 }
 
-/** Return true if the node is one of fewer than three managers. */
-function holdsQuorum(nodeId) {
-  const voters = cluster.report?.managers.filter((manager) => manager.isVoter) ?? [];
-  return voters.length < 3 && voters.some((one) => one.id === nodeId);
-}
-
-function levelOfStandby({ standby, isLost, nodeId }) {
+function levelOfStandby({ standby, isLost }) {
   if (standby?.problem || standby?.isFailingOver) return "busy";
   if (!hasCopy({ standby })) return "ended";
-  return isLost || holdsQuorum(nodeId) ? "busy" : "good";
+  return isLost ? "busy" : "good";
 }
 
 /** One box for each group of volumes that fails over together. */
@@ -50,7 +44,7 @@ export function Standbys({ stack, volumes }) {
   });
 }
 
-function describeStandby(what, { hostname: node, nodeId, isLost, standby }) {
+function describeStandby(what, { hostname: node, isLost, standby }) {
   const { hostname, ageMs, mode, problem, isFailingOver } = standby;
   const copy = ageMs === null ? "its copy" : `a copy that is ${duration(ageMs)} old`;
   if (isFailingOver)
@@ -60,8 +54,6 @@ function describeStandby(what, { hostname: node, nodeId, isLost, standby }) {
   if (ageMs === null) return `${place} Its standby ${hostname} doesn't answer.`;
   const pair = `${place} Its standby ${hostname} has ${copy}.`;
   if (isLost) return `${pair} A failover would lose the later writes.`;
-  if (holdsQuorum(nodeId))
-    return `${pair} But without ${node}, the managers couldn't start a failover. You need three of them.`;
   const when = mode === "manual" ? "Failover is manual, and" : `If ${node} died now, a failover`;
   return `${pair} ${when} would lose the writes of those ${duration(ageMs)}.`;
 }

@@ -3,6 +3,7 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi.volumes import with_datasets
 from swarm.manager.core.transfers.standby_keeper import ABSENCE_MAX_S
 from swarm.manager.core.transfers.steps import assignments_of_node
 from swarm.model.failover import LEASE_PERIOD_S, LEASE_S
@@ -177,6 +178,21 @@ def test_node_that_the_quorum_needs_is_no_standby() -> None:
     assert (cluster.pair(), cluster.dataset().lease_id) == ((second, first), "")
     cluster.bring_back(first)
     assert (cluster.pair(), cluster.problem()) == ((second, first), "")
+
+
+def test_volumes_of_the_only_manager_get_a_warning_but_no_alert() -> None:
+    def list_warnings() -> set[str]:
+        return {one.standby.problem for one in with_datasets(cluster.store, {}, cluster.now_ns)}
+
+    cluster = with_standby()
+    assert list_warnings() == {""}
+    cluster.set_availability("m", ACTIVE)
+    cluster.transfer("move", to_node="m")
+    (warning,) = list_warnings()
+    assert warning.endswith("can't fail over. The quorum needs m. Use three managers.")
+    assert cluster.problem() == ""
+    cluster.set_default("off")
+    assert list_warnings() == {""}
 
 
 def test_only_manager_keeps_a_copy_but_causes_no_lease() -> None:
