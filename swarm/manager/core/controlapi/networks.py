@@ -89,7 +89,7 @@ def remove(view: View, network_id: str, who: str, *, prune: bool = False) -> api
 def connect(view: View, request: api.ConnectNetworkRequest, who: str) -> api.Transaction:
     """Build a transaction that adds or removes one of a service's connections.
 
-    Raise InvalidRequest if the service may not join the network, or only through its spec.
+    Raise FailedPrecondition if the service may not join the network, or only through its spec.
     """
     service = copy_with(objects.require(view, api.Service, request.service_id))
     network = find_network(view, request.network.network_id)
@@ -103,11 +103,15 @@ def connect(view: View, request: api.ConnectNetworkRequest, who: str) -> api.Tra
     if not request.disconnect:
         if not networks.can_connect_live(spec.task, request.network, network):
             name = network.spec.annotations.name
-            raise InvalidRequest(f"Network {name} needs new tasks. Update the service instead.")
+            raise FailedPrecondition(f"Network {name} needs new tasks. Update the service instead.")
         if all(one.network_id != network.id for one in service.connections):
             pick_address(view, network, service.id)  # This raises an error if the network is full.
         spec.task.networks.extend([*connections, request.network])
-        resolve_references(view, spec)
+        try:
+            resolve_references(view, spec)
+        except InvalidRequest as error:
+            # The spec comes from the store. Unless the refusal is logged, a retry could succeed.
+            raise FailedPrecondition(error.message) from None
         connections.append(spec.task.networks[-1])
     service.ClearField("connections")
     service.connections.extend(connections)

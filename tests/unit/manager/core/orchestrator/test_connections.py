@@ -4,7 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi import networks, objects
-from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from tests.support.cores.small_cluster import SmallCluster
 
 
@@ -74,5 +74,6 @@ def test_connected_network_goes_only_with_its_stack(cluster):
     "fields", [{"fixed_address": "10.9.0.2"}, {"network_id": "host"}, {"aliases": ["a b"]}]
 )
 def test_connection_is_checked_like_a_specs_network(cluster, fields):
-    with pytest.raises(InvalidRequest):
+    """The answer depends on the stored spec, so it must be of the kind that gets logged."""
+    with pytest.raises(FailedPrecondition):
         connect(cluster, **fields)
