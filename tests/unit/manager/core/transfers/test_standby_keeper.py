@@ -191,6 +191,8 @@ def test_volumes_of_the_only_manager_get_a_warning_but_no_alert() -> None:
     (warning,) = list_warnings()
     assert warning.endswith("can't fail over. The quorum needs m. Use three managers.")
     assert cluster.problem() == ""
+    cluster.deploy(on_host(db("g_data:/d")))
+    assert list_warnings() == {cluster.problem()} != {""}
     cluster.set_default("off")
     assert list_warnings() == {""}
 
