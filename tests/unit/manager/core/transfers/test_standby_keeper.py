@@ -24,6 +24,10 @@ def on_host(spec: api.ServiceSpec) -> api.ServiceSpec:
     return spec
 
 
+def list_warnings(cluster: StandbyCluster) -> set[str]:
+    return {one.standby.problem for one in with_datasets(cluster.store, {}, cluster.now_ns)}
+
+
 def test_first_deployment_gets_a_standby_and_says_so_once() -> None:
     cluster = StandbyCluster()
     assert "g gets a standby, which takes over" in cluster.deploy(db("g_data:/d"))
@@ -181,20 +185,25 @@ def test_node_that_the_quorum_needs_is_no_standby() -> None:
 
 
 def test_volumes_of_the_only_manager_get_a_warning_but_no_alert() -> None:
-    def list_warnings() -> set[str]:
-        return {one.standby.problem for one in with_datasets(cluster.store, {}, cluster.now_ns)}
-
     cluster = with_standby()
-    assert list_warnings() == {""}
+    assert list_warnings(cluster) == {""}
     cluster.set_availability("m", ACTIVE)
     cluster.transfer("move", to_node="m")
-    (warning,) = list_warnings()
+    (warning,) = list_warnings(cluster)
     assert warning.endswith("can't fail over. The quorum needs m. Use three managers.")
     assert cluster.problem() == ""
     cluster.deploy(on_host(db("g_data:/d")))
-    assert list_warnings() == {cluster.problem()} != {""}
+    assert list_warnings(cluster) == {cluster.problem()} != {""}
     cluster.set_default("off")
-    assert list_warnings() == {""}
+    assert list_warnings(cluster) == {""}
+
+
+def test_absent_manager_of_three_causes_no_advice_to_use_three() -> None:
+    cluster = StandbyCluster()
+    cluster.set_managers("mab")
+    cluster.deploy(db("g_data:/d"))
+    cluster.lose("m")
+    assert list_warnings(cluster) == {""}
 
 
 def test_only_manager_keeps_a_copy_but_causes_no_lease() -> None:
