@@ -253,6 +253,6 @@ def _describe_failure(
         yield f"{subject} {'failed' if has_failed else 'is unfinished'}{because}."
         serving = [view.release for view in history if view.is_serving]
         has_good = any(view.release.result.state == api.RELEASE_STATE_SUCCEEDED for view in others)
-        said = describe_serving(release, serving, has_failed=has_failed, offers_rollback=has_good)
+        said = describe_serving(release, release.result.state, serving, offers_rollback=has_good)
         if text := " ".join(said):
             yield text

@@ -18,9 +18,9 @@ def name_release(release: api.Release) -> str:
 
 
 def describe_serving(
-    newest: api.Release, serving: Sequence[api.Release], *, has_failed: bool, offers_rollback: bool
+    newest: api.Release, state: int, serving: Sequence[api.Release], *, offers_rollback: bool
 ) -> Iterator[str]:
-    """Yield sentences that say which releases serve. `has_failed` is about the newest one.
+    """Yield sentences that say which releases serve. `state` is the newest one's ReleaseState.
 
     With `offers_rollback`, they name that command, unless earlier releases serve everything.
     """
@@ -30,8 +30,9 @@ def describe_serving(
     if earlier:
         verb = "serve" if len(earlier) > 1 else "serves"
         yield f"R{names[1:]} still {verb}{' in part' if is_newest_serving else ''}."
-    elif serving and has_failed:
-        yield "The failed release stays deployed."
+    elif serving and state != api.RELEASE_STATE_SUCCEEDED:
+        kind = "failed" if state == api.RELEASE_STATE_FAILED else "unfinished"
+        yield f"The {kind} release stays deployed."
     elif serving:
         yield f"R{names[1:]} is serving."
     elif offers_rollback:

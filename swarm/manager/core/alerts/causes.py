@@ -44,14 +44,13 @@ def link_causes(view: View, stack: str, problems: Sequence[api.Problem]) -> list
 def describe_releases(view: View, stack: str, now_ns: int) -> Iterator[str]:
     """Yield sentences that say whether the newest release has failed, and which one is serving."""
     for newest in view.releases_of(stack)[-1:]:
-        has_failed = result_of(view, newest, now_ns).state == api.RELEASE_STATE_FAILED
+        state = result_of(view, newest, now_ns).state
+        has_failed = state == api.RELEASE_STATE_FAILED
         if has_failed:
             yield f"R{name_release(newest)[1:]} has failed."
         can_undo = has_failed and rollback_target(view, stack) is not None
         serving = serving_releases(view, stack)
-        yield from describe_serving(
-            newest, serving, has_failed=has_failed, offers_rollback=can_undo
-        )
+        yield from describe_serving(newest, state, serving, offers_rollback=can_undo)
 
 
 def _find_roots(view: View, problems: Sequence[api.Problem]) -> list[api.Problem]:

@@ -151,6 +151,16 @@ def test_failure_ends_with_the_release_that_serves(
     assert "shop_migrate: " not in done.out
 
 
+def test_unfinished_release_is_not_said_to_serve(managers, cluster, swarmctl):
+    """Only its database runs, for example."""
+    cluster.releases = [api.ReleaseView(release={"stack": "shop", "number": 1}, is_serving=True)]
+    cluster.place = lambda *args: finish_migrations(*args, api.TASK_STATE_FAILED)
+    assert swarmctl("stack", "deploy", "shop").err.splitlines()[-2:] == [
+        "shop: release 1 is unfinished.",
+        "The unfinished release stays deployed.",
+    ]
+
+
 @pytest.mark.parametrize(
     ("check", "said"), [("/", "serves https://a.example.com"), ("off", "runs")]
 )
