@@ -35,12 +35,12 @@ class Machines:
         self.reach = reach
         self.host = "manager-1"
 
-    def show(self, arguments: str) -> None:
+    def show(self, arguments: str, *unshown_flags: str) -> None:
         """Print a command and run it. Exit if it fails."""
         say(f"\n$ swarmctl {arguments}", BLUE)
         # Through a pipe, the command prints each step once and doesn't redraw its lines.
         with subprocess.Popen(
-            self._command(*arguments.split()),
+            self._command(*arguments.split(), *unshown_flags),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -120,7 +120,8 @@ def wait_for(look: Callable[[], T], problem: str) -> T:
 def deploy_shop(machines: Machines) -> str:
     """Run the shop with its database on the leader, which is the worst case. Return the leader."""
     wait_for(lambda: len(machines.list_managers("Reachable")) >= 2, "A manager is missing")
-    machines.show("stack deploy -c examples/shop/compose.yaml shop")
+    # In a terminal, the command has no time limit. That for scripts is too short for emulation.
+    machines.show("stack deploy -c examples/shop/compose.yaml shop", "--wait-timeout=30m")
     (leader,) = wait_for(lambda: machines.list_managers("Leader"), "No manager leads")
     if machines.describe_volume("{{.Node}}") != leader:
         machines.show(f"volume move shop --to {leader}")
