@@ -120,7 +120,7 @@ def wait_for(look: Callable[[], T], problem: str) -> T:
 def deploy_shop(machines: Machines) -> str:
     """Run the shop with its database on the leader, which is the worst case. Return the leader."""
     wait_for(lambda: len(machines.list_managers("Reachable")) >= 2, "A manager is missing")
-    # In a terminal, the command has no time limit. That for scripts is too short for emulation.
+    # Without a terminal, the command gives up after five minutes. Emulated machines need longer.
     machines.show("stack deploy -c examples/shop/compose.yaml shop", "--wait-timeout=30m")
     (leader,) = wait_for(lambda: machines.list_managers("Leader"), "No manager leads")
     if machines.describe_volume("{{.Node}}") != leader:

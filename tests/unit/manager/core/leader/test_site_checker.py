@@ -3,6 +3,7 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.alerts.causes import describe_releases
 from swarm.manager.core.alerts.notifications import Notifications
 from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.controlapi import releases
@@ -63,6 +64,12 @@ def test_release_that_answers_500_fails_and_is_undone(shop):
     assert shop.check().problems[0].task_id == shop.running(shop.row("web").id)[0].id
     assert shop.rollback().rollback_to == 1
     assert (shop.results(), texts(shop)) == ({1: SUCCEEDED, 2: FAILED, 3: SUCCEEDED}, [])
+
+
+def test_problem_doesnt_say_that_an_unfinished_release_serves(shop):
+    shop.deploy(site("web", "answers-502"), seconds=30)
+    said = describe_releases(shop.store, "shop", shop.now_ns)
+    assert list(said) == ["The unfinished release stays deployed."]
 
 
 def test_program_gets_a_minute_to_start_listening(shop):

@@ -210,3 +210,14 @@ def test_update_keeps_one_replica_on_each_node(cluster, order, parallelism):
         cluster.obey()
         assert sorted(task.node_id for task in cluster.running("web")) == ["a", "b", "c"]
     assert revisions(cluster) == [4, 4, 4]
+
+
+def test_replaced_task_counts_for_the_spread_of_other_tasks(cluster):
+    """Both tasks of a slot run for a while, so their node is the busiest."""
+    start(cluster)
+    changed = spec(cluster, image="nginx:2")
+    changed.update.order = api.UPDATE_ORDER_START_FIRST
+    cluster.update_service("web", changed)
+    (new,) = [task for task in cluster.live("web") if task.revision == 2]
+    cluster.create_service("db", cluster.spec(2, "postgres"))
+    assert {task.node_id for task in cluster.live("db")} == set("abc") - {new.node_id}

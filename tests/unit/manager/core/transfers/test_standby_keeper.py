@@ -55,6 +55,7 @@ def test_later_service_keeps_the_data_in_a_plain_folder(other, warning: str) -> 
     said = cluster.deploy(db("g_data:/d"), other)
     assert f"g can't fail over. {warning}" in said if warning else "The data" not in said
     assert (cluster.dataset().generation.is_in_pool, cluster.pair()[1]) == (False, "")
+    assert list_warnings(cluster) == {""}
 
 
 @pytest.mark.parametrize("name", "ab")
