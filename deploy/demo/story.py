@@ -23,7 +23,9 @@ T = TypeVar("T")
 PORT = 8091
 ORDER_INTERVAL_S = 0.25
 SHOPPING_S = 15.0  # The standby gets a copy every 10 s, and must have some of the orders.
-REQUEST_TIMEOUT_S = 5.0
+# A request may take ten times as long as the last one that succeeded, within these limits.
+# Emulated machines need seconds for a page, but a long timeout makes the outage look longer.
+REQUEST_TIMEOUT_MIN_S, REQUEST_TIMEOUT_MAX_S = 5.0, 60.0
 STEP_TIMEOUT_S = 600.0  # Emulated machines need minutes.
 RED, GREEN, BLUE = 31, 32, 34
 
@@ -74,6 +76,7 @@ class Customer:
 
     def __init__(self, address: str) -> None:
         self._address = address
+        self._timeout_s = REQUEST_TIMEOUT_MAX_S
         self.confirmed_at: list[float] = []
 
     def order(self) -> bool:
@@ -94,14 +97,20 @@ class Customer:
 
     def _request(self, method: str, path: str) -> str:
         """Return the page, or "" if the request fails."""
-        shop = http.client.HTTPConnection(self._address, PORT, timeout=REQUEST_TIMEOUT_S)
+        shop = http.client.HTTPConnection(self._address, PORT, timeout=self._timeout_s)
+        started = time.monotonic()
         try:
             with closing(shop):
                 shop.request(method, path)
                 answer = shop.getresponse()
-                return answer.read().decode() if answer.status < 300 else ""
+                page = answer.read().decode()
         except (OSError, http.client.HTTPException):
             return ""
+        if answer.status >= 300:
+            return ""
+        took_s = time.monotonic() - started
+        self._timeout_s = min(max(10 * took_s, REQUEST_TIMEOUT_MIN_S), REQUEST_TIMEOUT_MAX_S)
+        return page
 
 
 def say(text: str, colour: int) -> None:
