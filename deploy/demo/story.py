@@ -67,6 +67,10 @@ class Machines:
     def describe_volume(self, field: str) -> str:
         return self.ask("volume", "ls", "--filter", "name=shop_data", "--format", field)
 
+    def find_database(self) -> str:
+        """Wait until the cluster answers, and return the name of the machine with the database."""
+        return wait_for(lambda: self.describe_volume("{{.Node}}"), "The database isn't listed")
+
     def _command(self, *words: str) -> list[str]:
         return [self.reach, "on", self.host, "swarmctl", *words]
 
@@ -132,7 +136,7 @@ def deploy_shop(machines: Machines) -> str:
     # Without a terminal, the command gives up after five minutes. Emulated machines need longer.
     machines.show("stack deploy -c examples/shop/compose.yaml shop", "--wait-timeout=30m")
     (leader,) = wait_for(lambda: machines.list_managers("Leader"), "No manager leads")
-    if machines.describe_volume("{{.Node}}") != leader:
+    if machines.find_database() != leader:
         machines.show(f"volume move shop --to {leader}")
     return leader
 
@@ -176,7 +180,7 @@ def main(reach: str) -> None:
     kept = min(customer.count_orders() - earlier_orders, len(confirmed_at))
     wait_for(customer.order, "The shop takes no order")
     gap_s = customer.confirmed_at[-1] - confirmed_at[-1]
-    home = machines.describe_volume("{{.Node}}")
+    home = machines.find_database()
     if kept <= 0:
         sys.exit("The shop has returned without the orders.")
     say(
