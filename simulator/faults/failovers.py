@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from itertools import product
 
 from simulator.invariants import CheckedCluster
+from simulator.scenario import SHORT_WAIT
 from simulator.violation import Violation
 from simulator.workloads.failovers import DATABASE, VOLUME, FailoverUser, find_dataset
 from simulator.workloads.goal_steps import running_tasks, wait_for
@@ -17,13 +18,17 @@ from simulator.world.loop import Wait, spawn
 from simulator.world.machine import Machine
 from swarm import api
 from swarm.manager.core.datasets.standbys import holds_quorum, is_failing_over
+from swarm.manager.core.events import Resign
 from swarm.manager.core.scheduler.nodes import count_nodes
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.transfers.failovers import why_no_failover
-from swarm.model.failover import AUTO, COPY_AGE_MAX_S, MANUAL, TAKEOVER_WAIT_S
+from swarm.model.failover import AUTO, LEASE_S, MANUAL, TAKEOVER_WAIT_S, WAIT_MIN_S, parse_failover
+from swarm.worker.core import events
 
 # This leaves time for an election, the node's timeout, and the standby's wait.
-_FAILOVER_S = 75.0
+_FAILOVER_S = 85.0
+# An outage lasts until the node has reached a manager. The fastest clock also shortens the wait.
+_RETURN_S, _SHORTEST_WAIT_SHARE = 3.0, 0.9
 
 
 class FailoverFaults:
@@ -35,6 +40,8 @@ class FailoverFaults:
         self._node = cluster.machine_of(dataset.node_id)
         self._standby = cluster.machine_of(dataset.standby_node_id)
         self._is_disturbed = False
+        # The names of the machines that a short outage has cut off.
+        self._isolated: set[str] = set()
         self.faults: dict[str, Callable[[], control.Steps]] = {
             "data_node_lost": self._lose_node,
             "data_node_leaves": self._let_node_leave,
@@ -46,6 +53,9 @@ class FailoverFaults:
             "standby_changed": self._change_standby,
             "old_copy": self._let_copy_age,
             "copy_accepted": self._accept_copy,
+            "short_outages": self._cause_short_outages,
+            "swarmd_stopped": self._stop_daemons,
+            "all_lose_power": self._cut_all_power,
         }
 
     def _cut_off(self, machine: Machine, others: Iterable[str] = ()) -> None:
@@ -98,9 +108,7 @@ class FailoverFaults:
         if is_drained:
             yield from self._user.set_availability(node.name, api.NODE_AVAILABILITY_DRAIN)
         else:
-            node.agent.shut_down()
-            yield from self._wait_for(lambda _: node.agent.has_shut_down, 2 * _FAILOVER_S)
-            node.power_off()
+            yield from self._shut_down(node)
         if not (yield from self._wait_for(self._has_moved, TAKEOVER_WAIT_S)):
             raise Violation("a drain or a clean shutdown moves data to its standby", node.name)
         volumes = (v for m in self._cluster.machines.values() for v in m.containers.written_now())
@@ -113,7 +121,7 @@ class FailoverFaults:
         """Bring the node back at about the time of the takeover, and then cut it off again."""
         self._fail_node()
         yield from self._wait_for(self._is_failing_over)
-        yield TAKEOVER_WAIT_S / self._standby.clock.rate - self._rng.choice([0.3, 1.0, 3.0, 9.0])
+        yield WAIT_MIN_S / self._standby.clock.rate - self._rng.choice([0.3, 1.0, 3.0, 9.0])
         repair_all(self._cluster)
         yield self._rng.uniform(3.0, 12.0)
         if not (yield from self._wait_for(self._has_moved, 0.1)):
@@ -135,7 +143,7 @@ class FailoverFaults:
             standby.start_agent()
             yield 5.0
             self._mute_side(side)
-        yield from self._wait_for(self._has_moved, 45.0)
+        yield from self._wait_for(self._has_moved, 52.0)
         yield 1.0
 
     def _delay_grants(self) -> control.Steps:
@@ -169,15 +177,15 @@ class FailoverFaults:
         yield from self._user.change_standby(self._dataset)
         yield self._rng.uniform(0.0, 8.0)
         self._node.agent.is_cut_from_managers = True
-        yield from self._wait_for(self._has_moved, 55.0)
+        yield from self._wait_for(self._has_moved, 62.0)
         yield 1.0
 
     def _let_copy_age(self) -> control.Steps:
-        """Cut the node off from only its standby, and fail it when the copy is about too old."""
+        """Cut the node off from only its standby, and fail it later."""
         self._cut_off(self._node, [self._standby.name])
-        yield COPY_AGE_MAX_S + self._rng.uniform(-45.0, 5.0)
+        yield self._rng.uniform(20.0, 130.0)
         self._fail_node()
-        yield from self._wait_for(self._has_moved, 50.0)
+        yield from self._wait_for(self._has_moved, 57.0)
 
     def _accept_copy(self) -> control.Steps:
         yield from self._user.set_default(MANUAL)
@@ -185,12 +193,98 @@ class FailoverFaults:
         yield from self._wait_for(lambda view: is_down(view.node(self._node.name)))
         self._is_disturbed = not isinstance((yield from self._user.move("")), control.Done)
         yield from self._expect_failover()
-        yield from self._user.set_default(AUTO)
+        yield from self._user.set_default(SHORT_WAIT)
+
+    def _cause_short_outages(self) -> control.Steps:
+        """Take machines away in any order, each for less than the wait. Some outages overlap."""
+        cluster, rng, setting = self._cluster, self._rng, self._rng.choice([SHORT_WAIT, "70s"])
+        setting = AUTO if rng.random() < 0.1 else setting
+        yield from self._user.set_default(setting)
+        longest_s = parse_failover(setting).wait_s * _SHORTEST_WAIT_SHARE - _RETURN_S
+        others = [one for one in cluster.machines.values() if one is not self._node]
+        machines = [self._node, *rng.sample(others, rng.randint(0, 3))]
+        rng.shuffle(machines)
+        cluster.invariants.failovers.may_lose_writes = False
+        outages: list[Wait] = []
+        for machine in machines:
+            outage = self._take_away(machine, rng.choice([longest_s, rng.uniform(0.0, longest_s)]))
+            outages.append(Wait(spawn(cluster.loop, outage).done))
+            yield rng.choice([0.0, rng.uniform(0.0, longest_s)])
+        yield from outages
+        yield from self._wait_for(lambda view: not self._is_failing_over(view))
+        yield from self._user.set_default(SHORT_WAIT)
+        cluster.invariants.failovers.may_lose_writes = True
+
+    def _take_away(self, machine: Machine, seconds: float) -> control.Steps:
+        """Crash a machine, cut it off, shut it down or stop its swarmd, and bring it back."""
+        match self._rng.randrange(4):
+            case 0:
+                machine.power_off()
+            case 1:
+                self._isolated.add(machine.name)
+                self._cut_off(machine)
+            case 2:
+                yield from self._shut_down(machine)
+            case _:
+                yield from self._stop_daemon(machine)
+        yield seconds
+        self._isolated.discard(machine.name)
+        self._cluster.network.heal_links()
+        for name in sorted(self._isolated):
+            self._cut_off(self._cluster.machine_of(name))
+        machine.power_on()
+
+    def _shut_down(self, machine: Machine) -> control.Steps:
+        machine.agent.shut_down()
+        yield from self._await_agent(lambda: machine.agent.has_shut_down, _FAILOVER_S)
+        machine.power_off()
+
+    def _stop_daemon(self, machine: Machine) -> control.Steps:
+        """Do what `systemctl stop swarmd` does."""
+        agent = machine.agent
+        agent.submit(events.AnnounceRestart())
+        assert agent.core is not None, "the machine was healthy"
+        yield from self._await_agent(lambda: agent.may_exit, agent.core.restart_timeout_s)
+        agent.crash()
+        if (manager := machine.manager) is not None and manager.responsive:
+            manager.submit(Resign())
+            yield 0.3
+            manager.crash()
+
+    def _await_agent(self, is_done: Callable[[], bool], timeout_s: float) -> control.Steps:
+        """Unlike `_wait_for`, this needs no leader."""
+        deadline = self._cluster.loop.now + timeout_s
+        while not is_done() and self._cluster.loop.now < deadline:
+            yield 0.1
+
+    def _stop_daemons(self) -> control.Steps:
+        """Stop swarmd on the node, or on its standby and then on all managers."""
+        cluster, node = self._cluster, self._node
+        first = self._rng.choice([node, self._standby])
+        yield from self._stop_daemon(first)
+        for host in cluster.managers() if first is not node else ():
+            host.crash()
+        yield LEASE_S + self._rng.uniform(5.0, 60.0)
+        for key in node.containers.running_ids():
+            if not all(node.router.list_sending(node.containers.by_task[key].run)):
+                raise Violation("a stopped swarmd silences no task", f"it stopped on {first.name}")
+
+    def _cut_all_power(self) -> control.Steps:
+        """Cut the power of all machines. The others return in any order, but the node doesn't."""
+        machines = list(self._cluster.machines.values())
+        for machine in machines:
+            machine.power_off()
+        yield self._rng.choice([1.0, 200.0])
+        for machine in self._rng.sample(machines, len(machines)):
+            if machine is not self._node:
+                machine.power_on()
+                yield self._rng.uniform(0.0, 8.0)
+        yield from self._expect_failover()
 
 
 def strike_once(cluster: CheckedCluster, user: FailoverUser, name: str) -> control.Steps:
     """Inject one fault and repair it. Return False if the data has no failover to test."""
-    yield from user.set_default(AUTO)
+    yield from user.set_default(SHORT_WAIT)
     dataset = yield from wait_for(cluster, find_dataset, 0.1)
     if dataset and not dataset.generation.is_in_pool:
         has_pool = cluster.machine_of(dataset.node_id).containers.store.has_pool

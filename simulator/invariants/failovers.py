@@ -13,19 +13,22 @@ from simulator.world.machine import Machine
 from simulator.world.volumes import Folder
 from swarm import api
 from swarm.manager.core.store import StoreChange, View
-from swarm.model.transfers import has_ended, is_move
+from swarm.model.failover import COPY_LAG_MAX_S, LEASE_S
+from swarm.model.transfers import describe_transfer, has_ended, is_move
 
+SHORT_OUTAGE = "if every outage is shorter than the wait, no acknowledged write is lost"
 _WRITE_PERIOD_S = 0.4
 # A node asks for a lease every 3 s, so this leaves time for two requests.
 _GRANTED_WITHIN_S = 7.0
-# This is two minutes on the slowest clock, and the time that a takeover needs.
-_COPY_AGE_MAX_S = 128.0
-_VOTERS_WITH_SPARE = 3
+# The copies may lag, and a node that is then cut off keeps writing for the rest of its lease.
+_LOST_S_MAX = (COPY_LAG_MAX_S + LEASE_S) * 1.1
 
 
 class FailoverInvariants:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
+        # A fault sets this to False while each of its outages is shorter than the wait.
+        self.may_lose_writes = True
         self._written_at_by_row: dict[str, float] = {}
         # A copy has replaced these generations, and no user has taken the risk that they answer.
         self._replaced_ids: set[str] = set()
@@ -98,30 +101,34 @@ class FailoverInvariants:
                     pass
 
     def _check_move(self, transfer: api.Transfer, change: StoreChange) -> None:
+        what, machine_of = f"the {describe_transfer(transfer)}", self._cluster.machine_of
+        new = machine_of(transfer.to_node_id).containers.store.folders.get(transfer.next_id)
+        old = machine_of(transfer.node_id).containers.store.volumes_of(transfer.generation_id)
+        kept = {row for volume in (new or Folder()).volumes.values() for row in volume.rows}
+        lost = {row for volume in old.values() for row in volume.rows} - kept
+        if lost and not self.may_lose_writes:
+            raise Violation(SHORT_OUTAGE, f"{what} loses {len(lost)}")
         if transfer.kind == api.TRANSFER_KIND_MOVE:
             self._replaced_ids.add(transfer.generation_id)
             return
         before, after = change.old, change.new
         assert isinstance(before, api.Dataset), "a failover changes its dataset"
         assert isinstance(after, api.Dataset), "a failover keeps its dataset"
-        what, machine_of = f"the failover of {transfer.owner.name}", self._cluster.machine_of
-        new = machine_of(transfer.to_node_id).containers.store.folders.get(transfer.next_id)
         created = {volume.name for volume in before.volumes if volume.created}
         if new is None or new.source is None or not created <= new.volumes.keys():
             raise Violation("a task starts only on a complete copy", f"{what} lacks a volume")
-        lease_id = new.source.record.label.lease_id
+        lost &= {row for name in created & old.keys() for row in old[name].rows}
+        times = [self._written_at_by_row[row] for row in lost & self._written_at_by_row.keys()]
+        lease_id, taken_at = new.source.record.label.lease_id, new.source.taken_at
         is_leased = lease_id == before.lease_id != ""
-        if transfer.lease_id and (not is_leased or new.source_age_s > _COPY_AGE_MAX_S):
-            detail = f"{what} takes one of lease {lease_id!r}, {new.source_age_s:.0f} s old"
+        lost_s = max(times, default=taken_at) - taken_at
+        if transfer.lease_id and (not is_leased or lost_s > _LOST_S_MAX):
+            detail = f"{what} takes one of lease {lease_id!r}, which lacks {lost_s:.0f} s"
             raise Violation("only a user accepts a copy that isn't current", detail)
         self._replaced_ids.update([transfer.generation_id] if is_leased else [])
         is_overstated = after.failovers[-1].copied_at_ns > new.source.record.taken_at_ns
-        old = machine_of(transfer.node_id).containers.store.volumes_of(transfer.generation_id)
-        for name in sorted(created & old.keys()):
-            lost = old[name].rows - new.volumes[name].rows
-            times = (self._written_at_by_row.get(row, self._cluster.loop.now) for row in lost)
-            if is_overstated or any(at < new.source.taken_at for at in times):
-                raise Violation("a failover loses only writes after its copy", f"{what} in {name}")
+        if is_overstated or any(at < taken_at for at in times):
+            raise Violation("a failover loses only writes after its copy", what)
 
 
 def find_standby_problem(cluster: Cluster, view: View) -> str | None:
@@ -143,8 +150,8 @@ def _find_lack(view: View, row: api.Dataset) -> str:
     copies = (view.node(row.standby_node_id) or api.Node()).description.data.copies
     copy = next((one for one in copies if one.label.generation_id == row.generation.id), None)
     created = {volume.name for volume in row.volumes if volume.created}
-    if copy is None or copy.taken_at_ns or not created <= set(copy.volumes):
+    is_behind = row.id in (view.node(row.node_id) or api.Node()).description.data.copy_errors
+    if copy is None or is_behind or not created <= set(copy.volumes):
         return "has no current copy"
-    voter_ids = [member.node_id for member in view.voters()]
-    holds_quorum = row.standby_node_id in voter_ids and len(voter_ids) < _VOTERS_WITH_SPARE
-    return "" if holds_quorum or copy.label.lease_id == row.lease_id != "" else "has no lease"
+    # Many things can prevent a lease. The faults check that the data fails over.
+    return "" if row.lease_id in ("", copy.label.lease_id) else "has an unconfirmed lease"

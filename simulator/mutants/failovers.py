@@ -10,8 +10,10 @@ from simulator.patching import Real, mutant, stub
 from simulator.world.pools import Pool
 from swarm import api
 from swarm.manager.core.consensus.consensus import Consensus
-from swarm.manager.core.transfers import failovers
-from swarm.model.failover import TAKEOVER_WAIT_S
+from swarm.manager.core.datasets import standbys
+from swarm.manager.core.dispatcher.liveness import Liveness
+from swarm.manager.core.transfers import work_queue
+from swarm.model.failover import WAIT_MIN_S
 from swarm.model.messages import copy_with
 from swarm.worker.core import effects, events
 from swarm.worker.core.copies import Copies
@@ -24,19 +26,19 @@ _Effects = list[effects.Effect]
 
 @mutant(Steps.assign)
 def takeover_without_wait(
-    real: Real, self: Steps, steps: Iterable[api.VolumeStep], now: float
+    real: Real, self: Steps, steps: Iterable[api.VolumeStep], now: float, now_ns: int
 ) -> _Effects:
-    return real(self, steps, now - TAKEOVER_WAIT_S)
+    return real(self, steps, now - WAIT_MIN_S, now_ns)
 
 
 @mutant(Steps.assign)
 def cancelled_failover_counts(
-    real: Real, self: Steps, steps: Iterable[api.VolumeStep], now: float
+    real: Real, self: Steps, steps: Iterable[api.VolumeStep], now: float, now_ns: int
 ) -> _Effects:
     """Plant a bug in which the standby's wait for a cancelled failover counts for the next one."""
     for step in (step for step in steps if step.take_over.awaits_lease):
         now = vars(self).setdefault(step.take_over.label.generation_id, now)
-    return real(self, steps, now)
+    return real(self, steps, now, now_ns)
 
 
 @mutant(Consensus.request_read)
@@ -76,9 +78,15 @@ def assignments_go_back(real: Real, self: AgentCore, loaded: events.Loaded, now:
     real(self, replace(loaded, rows=[row for row in loaded.rows if row.kind != POSITION]), now)
 
 
-# With this planted bug, neither the leader nor the standby checks the copy's age and lease.
-stub("any-copy-is-taken", failovers._judge_copy, returns="")
-stub("any-copy-is-taken", Copies.why_no_takeover, returns="")
+@mutant(AgentCore._permit_exit)
+def exit_keeps_lease(_real: Real, self: AgentCore) -> None:
+    self._out += [effects.RestartAnnounced()] * self._awaits_exit
+
+
+stub("slow-copies-keep-lease", Copies._judge_lags, returns=[])
+stub("wait-is-ignored", standbys.find_wait_ns, returns=0)
+stub("lease-ends-with-dead-node", Liveness.was_alive_since, returns=True)
+stub("new-leader-commits-failover", work_queue._gives_up_node, returns=False)
 
 # The real sync is I/O, so this bug is planted in the simulated pool.
 stub("copy-counts-before-sync", Pool.sync_copy, returns=None)

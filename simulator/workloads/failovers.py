@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from simulator.invariants import CheckedCluster
+from simulator.scenario import SHORT_WAIT
 from simulator.workloads.client import Client
 from simulator.workloads.goal_steps import wait_for
 from simulator.workloads.transfers import new_volume_spec
@@ -13,7 +14,7 @@ from swarm.manager.core.controlapi import cluster as cluster_api
 from swarm.manager.core.controlapi import transfers
 from swarm.manager.core.datasets.standbys import find_replacement
 from swarm.manager.core.store import Ids, View
-from swarm.model.failover import AUTO, MODES
+from swarm.model.failover import MODES
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import FAILOVER
 from swarm.model.stacks.stacks import STACK_LABEL
@@ -54,10 +55,10 @@ class FailoverUser:
         match rng.randrange(6):
             case 0:
                 set_mode = rng.choice([self.set_default, self._set_label])
-                yield from set_mode(rng.choice(MODES))
+                yield from set_mode(rng.choice([*MODES, "2m"]))
                 yield from self.move(dataset.node_id) if rng.random() < 0.5 else ()
                 yield rng.uniform(0.0, 4.0)
-                yield from set_mode(AUTO)
+                yield from set_mode(SHORT_WAIT)
             case 1 | 2:
                 closed = rng.choice([api.NODE_AVAILABILITY_PAUSE, api.NODE_AVAILABILITY_DRAIN])
                 yield from self.set_availability(node_id, closed)
@@ -82,7 +83,7 @@ class FailoverUser:
         def change(spec: api.ServiceSpec) -> api.ServiceSpec:
             spec = copy_with(spec)
             spec.annotations.labels[FAILOVER.label] = mode
-            if mode == AUTO:
+            if mode == SHORT_WAIT:
                 del spec.annotations.labels[FAILOVER.label]
             return spec
 

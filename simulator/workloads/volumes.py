@@ -9,8 +9,8 @@ from simulator.invariants import CheckedCluster
 from simulator.violation import Violation
 from simulator.world import control
 from swarm import api
-from swarm.manager.core.controlapi import objects, restores, volumes
-from swarm.manager.core.controlapi.transfers import plan_transfers
+from swarm.manager.core.controlapi import restores, volumes
+from swarm.manager.core.controlapi.transfers import plan_transfers, store_transfers
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Ids, View
 from swarm.model.services.tasks import is_terminal
@@ -31,7 +31,7 @@ def build_transfers(
             found = [one.backup for one in cluster.repositories.list_snapshots(target.name, name)]
         rows, _ = plan_transfers(view, request, ids, found)
         check(view, rows)
-        return objects.create_all(rows, "user")
+        return store_transfers(view, rows, "user")
 
     return build
 

@@ -144,6 +144,8 @@ class AgentHost(Restartable):
         self.routes = RouteRows()
         self.listening: dict[str, list[api.PortEndpoint]] = {}
         self.is_shutting_down = self.has_shut_down = False
+        # True once this process has announced a restart, and may exit.
+        self.may_exit = False
         self._boots = 0
         # The tasks that exited with code 0 only because a shutdown sent them their stop signal.
         self._interrupted_ids: set[str] = set()
@@ -172,6 +174,7 @@ class AgentHost(Restartable):
 
     def start(self, description: api.NodeDescription) -> None:
         self.epoch += 1
+        self.may_exit = False
         rng = self.cluster.streams.of(f"agent/{self.name}/{self.epoch}")
         self.core = AgentCore(self.name, rng, AgentConfig(scale=self.cluster.scenario.scale))
         saved = api.Assignments.FromString(self.rows.get((POSITION, ""), b""))
@@ -414,6 +417,8 @@ class AgentHost(Restartable):
             case effects.AllStopped():
                 check_all_stopped(self.name, containers.running_ids())
                 self.has_shut_down = True
+            case effects.RestartAnnounced():
+                self.may_exit = True
             case effects.RoleChanged(role):
                 self.machine.role_changed(role)
             case effects.RootsChanged():

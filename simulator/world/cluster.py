@@ -6,7 +6,7 @@ import random
 from collections.abc import Sequence
 from typing import Protocol
 
-from simulator.scenario import Scenario, Streams
+from simulator.scenario import SHORT_WAIT, Scenario, Streams
 from simulator.trace import Trace
 from simulator.world.ca import FIRST_ROOT
 from simulator.world.containers import Behaviour, Containers
@@ -147,6 +147,7 @@ class Cluster:
                     task_history_limit=self.scenario.task_history_limit,
                     snapshot_interval=self.scenario.snapshot_interval,
                     rebalance_after_ns=self.scenario.rebalance_after_ns,
+                    failover=SHORT_WAIT,
                 )
             ),
             root_certificate_pem=FIRST_ROOT,

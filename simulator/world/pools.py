@@ -135,5 +135,4 @@ class Pool:
             raise StepFailed("the standby has no complete copy")
         yield self._rng.uniform(0.01, 0.3)
         volumes = {name: volume.copy_as(name) for name, volume in copy.volumes.items()}
-        folder = Folder(volumes, source=copy, source_age_s=self._cluster.loop.now - copy.taken_at)
-        self._store.folders[step.next_id] = folder
+        self._store.folders[step.next_id] = Folder(volumes, source=copy)

@@ -55,9 +55,8 @@ class Folder:
     is_complete: bool = False
     # A transfer's folder records the steps that must not be repeated.
     done_step_ids: set[str] = field(default_factory=set[str])
-    # The copy that a takeover has made the generation from, and its age at that time.
+    # The copy that a takeover has made the generation from.
     source: Copy | None = None
-    source_age_s: float = 0.0
 
     @property
     def is_retired(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -12,6 +13,7 @@ from swarm.client.endpoints import parse_endpoints
 from swarm.local import processes
 from swarm.local.errors import LocalError
 from swarm.local.record import MANAGER, LocalCluster, LocalNode
+from swarm.model.failover import OFF
 from swarm.model.networks.networks import FAULTY_FALLBACKS
 
 _POLL_S = 0.05
@@ -73,6 +75,11 @@ def _init_and_join(cluster: LocalCluster) -> None:
     first, *others = cluster.nodes
     with Client(parse_endpoints([f"unix://{first.socket}"])) as client:
         made = client.daemon.init(api.InitRequest())
+        if os.geteuid():
+            # A standby needs root, so each volume would be a problem that nobody can solve.
+            row = client.cluster.get().cluster
+            row.spec.failover = OFF
+            client.cluster.update(row.meta.version, row.spec)
     tokens = {MANAGER: made.manager_token}
 
     def join(node: LocalNode) -> None:

@@ -30,7 +30,9 @@ from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.host.background import Background
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
+from swarm.manager.core.controlapi.volumes import find_copy_age_ns
 from swarm.manager.core.errors import FailedPrecondition
+from swarm.manager.core.store import View
 from swarm.manager.manager import Manager
 from swarm.model.calls.message_limits import clamp_message
 from swarm.model.limits import (
@@ -266,8 +268,10 @@ class NodeVolumes:
     def __init__(self, agents: Agents) -> None:
         self._agents = agents
 
-    async def list(self) -> dict[str, api.NodeVolumesResponse]:
-        """Return each node's volumes, keyed by node id. Nodes that don't respond are omitted."""
+    async def list(
+        self, node_ids: Iterable[str] | None = None
+    ) -> dict[str, api.NodeVolumesResponse]:
+        """Return the volumes of these nodes or of all, by node id. Silent nodes are omitted."""
 
         async def ask(channel: grpc.aio.Channel, node_id: str) -> api.NodeVolumesResponse:
             request = api.NodeVolumesRequest()
@@ -276,7 +280,13 @@ class NodeVolumes:
                 one.node_id = node_id
             return answer
 
-        return await self._agents.ask(self._agents.addresses(), ask, _VOLUME_TIMEOUT_S)
+        return await self._agents.ask(self._agents.addresses(node_ids), ask, _VOLUME_TIMEOUT_S)
+
+    async def find_copy_ages(self, view: View, datasets: Sequence[api.Dataset]) -> dict[str, int]:
+        """Map each dataset's id to the age of its copy in nanoseconds, if its standby tells it."""
+        answers = await self.list({row.standby_node_id for row in datasets if row.standby_node_id})
+        ages_ns = ((row.id, find_copy_age_ns(view, row, answers)) for row in datasets)
+        return {key: age_ns for key, age_ns in ages_ns if age_ns is not None}
 
     async def remove(
         self, requests: Mapping[str, api.RemoveNodeVolumesRequest]

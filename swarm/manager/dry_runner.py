@@ -3,7 +3,7 @@
 import asyncio
 import random
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
 from typing import TypeVar
 
@@ -38,14 +38,18 @@ class DryRunner:
 
         return await self._run_alone(prepare)
 
-    async def run_drill(self, request: api.DrillRequest) -> AsyncIterator[api.DrillResponse]:
+    async def run_drill(
+        self, request: api.DrillRequest, copy_ages_ns: Mapping[str, int]
+    ) -> AsyncIterator[api.DrillResponse]:
         """Yield the drill's overview, and then each loss. Other jobs can run between two losses."""
         drill = await self.run_on_copy(
             lambda store, is_awaited: Drill(store, request, self.ids, time.time_ns(), is_awaited)
         )
         yield drill.overview
         for loss in drill.losses:
-            tried = await self._run_alone(lambda loss=loss: partial(drill.try_loss, loss))
+            tried = await self._run_alone(
+                lambda loss=loss: partial(drill.try_loss, loss, copy_ages_ns=copy_ages_ns)
+            )
             yield api.DrillResponse(losses=[tried])
 
     async def _run_alone(self, prepare: Callable[[], Callable[[IsAwaited], _Answer]]) -> _Answer:

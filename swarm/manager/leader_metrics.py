@@ -199,9 +199,10 @@ class LeaderMetrics:
             yield _BACKUP_FAILED, labels, any(one.problem and not one.is_warning for one in wanted)
 
     def _measure_dataset(self, dataset: api.Dataset) -> Iterator[_Series]:
-        if dataset.generation.is_in_pool:
-            problem = judge_standby(self._manager.store, dataset).problem
-            yield _FAILOVER_BLOCKED, (dataset.owner.name, dataset.id), bool(problem)
+        shown = judge_standby(self._manager.store, dataset)
+        if dataset.generation.is_in_pool or shown.problem:
+            is_blocked = bool(shown.problem) and not shown.is_failing_over
+            yield _FAILOVER_BLOCKED, (dataset.owner.name, dataset.id), is_blocked
 
     def _measure_node(self, node: api.Node) -> Iterator[_Series]:
         labels, capacity = (node.description.hostname, node.id), node.description.resources

@@ -167,7 +167,7 @@ class Agent:
     def announce_restart(self, on_timeout: Callable[[], None]) -> None:
         """Ask the managers for a grace period. The notice RestartAnnounced confirms it."""
         self.deliver(events.AnnounceRestart())
-        self._loop.call_later(self._core.reaction_s, on_timeout)
+        self._loop.call_later(self._core.restart_timeout_s, on_timeout)
 
     def watch_conditions(self) -> None:
         """Start to measure the node's condition. Call this after delivering `Loaded`."""

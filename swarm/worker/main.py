@@ -470,7 +470,10 @@ class Process:
 
     def _end_unconfirmed(self) -> None:
         if not self._end.is_set():
-            warning = "The managers haven't confirmed the restart. They may replace the tasks."
+            warning = (
+                "The managers haven't confirmed the restart. They may replace the tasks, and tasks "
+                "with a standby may stop answering until swarmd is back."
+            )
             self._on_notice(effects.Warn(warning))
             self._end.set()
 

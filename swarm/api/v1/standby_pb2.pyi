@@ -131,8 +131,8 @@ class StandbyCopy(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     TAKEN_AT_NS_FIELD_NUMBER: _builtins.int
     taken_at_ns: _builtins.int
-    """The copy has every write from before this time on the standby's clock. A DataReport has the
-    time only while the copy is too old for a failover, so that copies cause no Raft writes.
+    """The copy has every write from before this time on the standby's clock. A DataReport leaves
+    the time out, so that copies cause no Raft writes.
     """
     @_builtins.property
     def label(self) -> Global___CopyLabel: ...
@@ -218,7 +218,7 @@ Global___Failover: _TypeAlias = Failover  # noqa: Y015
 
 @_typing.final
 class StandbyView(_message.Message):
-    """What a user sees of a dataset in a pool."""
+    """What a user sees of a dataset's standby."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -227,6 +227,7 @@ class StandbyView(_message.Message):
     MODE_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     IS_FAILING_OVER_FIELD_NUMBER: _builtins.int
+    IS_MISSING_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     """The standby's name. It is empty if there is none."""
     copy_age_ns: _builtins.int
@@ -234,8 +235,12 @@ class StandbyView(_message.Message):
     mode: _builtins.str
     """"auto", "manual" or "off"."""
     problem: _builtins.str
-    """Sentences that say why a failover would be impossible now. They are empty if nobody must act."""
+    """Sentences that say why a failover would be impossible now, or when the standby takes over.
+    They are empty if nobody must act.
+    """
     is_failing_over: _builtins.bool
+    is_missing: _builtins.bool
+    """True if failover is on, but no standby keeps up with the data."""
     def __init__(
         self,
         *,
@@ -244,10 +249,11 @@ class StandbyView(_message.Message):
         mode: _builtins.str = ...,
         problem: _builtins.str = ...,
         is_failing_over: _builtins.bool = ...,
+        is_missing: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns", "copy_age_ns", b"copy_age_ns"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns", "copy_age_ns", b"copy_age_ns", "hostname", b"hostname", "is_failing_over", b"is_failing_over", "mode", b"mode", "problem", b"problem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns", "copy_age_ns", b"copy_age_ns", "hostname", b"hostname", "is_failing_over", b"is_failing_over", "is_missing", b"is_missing", "mode", b"mode", "problem", b"problem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__copy_age_ns: _TypeAlias = _typing.Literal["copy_age_ns"]  # noqa: Y015
     _WhichOneofArgType__copy_age_ns: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns"]  # noqa: Y015

@@ -644,23 +644,25 @@ class TakeOverStep(_message.Message):
 
     LABEL_FIELD_NUMBER: _builtins.int
     AWAITS_LEASE_FIELD_NUMBER: _builtins.int
+    WAIT_NS_FIELD_NUMBER: _builtins.int
     awaits_lease: _builtins.bool
     """If true, the step begins only when all leases of the old node have ended."""
+    wait_ns: _builtins.int
+    """The step also gives the old node this long to return."""
     @_builtins.property
     def label(self) -> _standby_pb2.CopyLabel:
-        """The copy must be of this generation. If this has a lease's id, the copy must have the same one,
-        and must be recent.
-        """
+        """The copy must be of this generation. If this has a lease's id, the copy must have the same one."""
 
     def __init__(
         self,
         *,
         label: _standby_pb2.CopyLabel | None = ...,
         awaits_lease: _builtins.bool = ...,
+        wait_ns: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["label", b"label"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaits_lease", b"awaits_lease", "label", b"label"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaits_lease", b"awaits_lease", "label", b"label", "wait_ns", b"wait_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -135,7 +135,7 @@ class Volume(_message.Message):
     def coverage(self) -> _backup_pb2.Coverage: ...
     @_builtins.property
     def standby(self) -> _standby_pb2.StandbyView:
-        """Unset if the volume is a plain folder."""
+        """Unset if the volume is a plain folder that needs no standby."""
 
     def __init__(
         self,

@@ -271,7 +271,7 @@ def resume(session: Session, advertise_addr: str | None) -> None:
 @click.option(
     "--failover",
     type=STRING,
-    help='Let data fail over to a standby ("auto", "manual", "off") (default "auto")',
+    help='Let data fail over after a wait such as 40s, or "manual", or "off" (default 5m)',
 )
 @click.option(
     "--rebalance-after",

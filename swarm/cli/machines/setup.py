@@ -102,6 +102,8 @@ def add(
     setup.install(nodes)
     setup.join_and_check()
     print_warnings(admission.warn_of_two_managers(session.client.nodes.list()))
+    standbys = (volume.standby for volume in session.client.volumes.list().volumes)
+    print_warnings(dict.fromkeys(one.problem for one in standbys if one.is_missing))
     return 0
 
 

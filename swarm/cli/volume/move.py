@@ -19,8 +19,8 @@ from swarm.model.transfers import describe_transfer
     "move",
     help="Move a stack's volumes and their tasks to another node",
     epilog="The data is copied while the tasks run. They stop only for the last changes. If their "
-    "node is down, they continue with the standby's copy. You can also name a service that has no "
-    "stack, or one of the volumes.",
+    "node is down, they continue with the standby's copy, and no longer wait for the node. You can "
+    "also name a service that has no stack, or one of the volumes.",
 )
 @transfers.force_flag
 @click.option(

@@ -23,9 +23,10 @@ from swarm.client.operations.volumes import remove_once_free
 from swarm.compose.file_mounts import mount_volume
 from swarm.compose.persistent_paths import Import
 from swarm.compose.stack import Stack
+from swarm.model.failover import choose_cautious
 from swarm.model.images.reference import DEMO_NAME
 from swarm.model.networks.networks import NONE
-from swarm.model.services.settings import BACKUP, NO_BACKUP
+from swarm.model.services.settings import BACKUP, FAILOVER, NO_BACKUP
 from swarm.model.services.tasks import is_terminal
 from swarm.model.stacks.project_files import IMPORTING_LABEL
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, RUN_LABEL, STACK_LABEL
@@ -63,7 +64,7 @@ def import_files(
             for name in (one.volume.name for one in imports if one.has_files)
         ]
         for constraints, together in group_by_place(stack, imports, planned, others).items():
-            _fill(client, _write_spec(stack.name, together, constraints), together, on_start)
+            _fill(client, _write_spec(stack, together, constraints), together, on_start)
     except (SwarmError, KeyboardInterrupt):
         with suppress(SwarmError):  # If this fails too, the marks still stop deployments.
             _discard(client, stack.name, token_by_name)
@@ -131,16 +132,20 @@ def _require_node(node_id: str) -> str:
 
 
 def _write_spec(
-    stack: str, imports: Sequence[Import], constraints: Sequence[str]
+    stack: Stack, imports: Sequence[Import], constraints: Sequence[str]
 ) -> api.ServiceSpec:
     labels = {
-        STACK_LABEL: stack,
+        STACK_LABEL: stack.name,
         RUN_LABEL: "true",
-        ONE_OFF_OF_LABEL: f"{stack}_import",
+        ONE_OFF_OF_LABEL: f"{stack.name}_import",
         IMPORTING_LABEL: "true",
         BACKUP.label: NO_BACKUP,
     }
-    name = f"{stack[:_STACK_LENGTH_MAX]}_import-{secrets.token_hex(4)}"
+    # The data begins with this container, so the stack's label must already count.
+    failovers = (spec.annotations.labels.get(FAILOVER.label, "") for spec in stack.services)
+    if failover := choose_cautious(failovers):
+        labels[FAILOVER.label] = failover
+    name = f"{stack.name[:_STACK_LENGTH_MAX]}_import-{secrets.token_hex(4)}"
     mounts = (
         mount_volume(one.volume._replace(subpath=""), f"{_FOLDER}/{one.volume.name}")
         for one in imports

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.client import Client, NotFoundError
-from swarm.model.failover import describe_copy_age
+from swarm.model.failover import describe_seconds
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP_FOLDERS
 from swarm.model.transfers import describe_backup, is_backup, name_volumes
@@ -61,7 +61,7 @@ def _describe_plan(view: api.TransferView) -> Iterator[str]:
         yield f"Move {data} from {view.hostname} to {to}."
     elif transfer.kind == api.TRANSFER_KIND_FAILOVER:
         age = (
-            describe_copy_age(view.copy_age_ns)
+            f"{describe_seconds(view.copy_age_ns)} old"
             if view.HasField("copy_age_ns")
             else "of unknown age"
         )

@@ -228,6 +228,7 @@ def _standby_row(standby: api.StandbyView) -> Json:
         "mode": standby.mode,
         "problem": standby.problem,
         "isFailingOver": standby.is_failing_over,
+        "isMissing": standby.is_missing,
     }
 
 

@@ -55,7 +55,7 @@ class ProblemMonitor:
         began, drill = time.monotonic(), api.DrillResponse()
         try:
             if len(self._manager.store.nodes()) > 1:
-                async for response in self._dry_runner.run_drill(api.DrillRequest()):
+                async for response in self._dry_runner.run_drill(api.DrillRequest(), {}):
                     if not response.losses or response.losses[0].findings:
                         drill.MergeFrom(response)
             self._drill = drill

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from swarm import api
+from swarm.manager.agents import NodeVolumes
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.planning.explanation import explain
@@ -16,6 +17,7 @@ from swarm.manager.dry_runner import DryRunner
 @dataclass
 class PlanMethods(ControlRequests):
     dry_runner: DryRunner
+    node_volumes: NodeVolumes
 
     async def Plan(self, request: api.PlanRequest, context: CallContext) -> api.PlanResponse:
         await self.read(context)
@@ -38,5 +40,7 @@ class PlanMethods(ControlRequests):
         self, request: api.DrillRequest, context: CallContext
     ) -> AsyncIterator[api.DrillResponse]:
         await self.read(context)
-        async for response in self.dry_runner.run_drill(request):
+        datasets = list(self.store.rows(api.Dataset))
+        ages_ns = await self.node_volumes.find_copy_ages(self.store, datasets)
+        async for response in self.dry_runner.run_drill(request, ages_ns):
             yield response

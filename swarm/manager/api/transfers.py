@@ -9,7 +9,6 @@ from swarm.manager.api.backup_targets import BackupTargetMethods
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, on_leader, slow_on_leader
 from swarm.manager.core.controlapi import objects, restores, transfers
-from swarm.manager.core.controlapi.volumes import find_copy_age_ns
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.policy import left_out_folders, specs_of_owner
 from swarm.manager.core.requests.requests import RequestIds
@@ -45,11 +44,13 @@ class TransferMethods(BackupTargetMethods):
                 planned, answer.warnings[:] = transfers.plan_transfers(
                     self.store, request, ids, found
                 )
-                return objects.create_all(planned, caller.who)
+                return transfers.store_transfers(self.store, planned, caller.who)
 
             if request.dry_run:
                 self.check_dry_run(caller, transaction := build())
-                planned = (change.create.transfer for change in transaction.changes)
+                planned = (
+                    one.create.transfer for one in transaction.changes if one.HasField("create")
+                )
                 answer.transfers.extend(_view_of(self.store, row) for row in planned)
                 await self._add_copy_ages(answer.transfers)
                 return answer
@@ -100,11 +101,10 @@ class TransferMethods(BackupTargetMethods):
 
     async def _add_copy_ages(self, views: Sequence[api.TransferView]) -> None:
         failovers = [view for view in views if view.transfer.kind == api.TRANSFER_KIND_FAILOVER]
-        answers = await self.node_volumes.list() if failovers else {}
-        for view in failovers:
-            dataset = dataset_of(self.store, view.transfer)
-            if (age_ns := find_copy_age_ns(self.store, dataset, answers)) is not None:
-                view.copy_age_ns = age_ns
+        datasets = [dataset_of(self.store, view.transfer) for view in failovers]
+        ages_ns = await self.node_volumes.find_copy_ages(self.store, datasets)
+        for view in (view for view in failovers if view.transfer.dataset_id in ages_ns):
+            view.copy_age_ns = ages_ns[view.transfer.dataset_id]
 
     async def _add_progress(self, views: list[api.TransferView], *, is_awaited: bool) -> None:
         node_ids = {node_id for view in views for node_id in used_node_ids(view.transfer)}

@@ -6,17 +6,15 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.model.failover import COPY_AGE_MAX_S, COPY_PERIOD_S, describe_copy_age
+from swarm.model.failover import COPY_LAG_MAX_S, COPY_PERIOD_S
 from swarm.model.limits import DATA_REPORT_BYTES_MAX, TRANSFER_ERROR_MAX
 from swarm.model.messages import copy_with
-from swarm.model.units import NS_PER_SECOND
 from swarm.model.volumes import describe_volume, list_created
 from swarm.worker.core import effects, events
 from swarm.worker.core.leases import Leases
 from swarm.worker.core.retries import Retries
 
-# The managers store an error, so the node reports none that a standby's restart explains.
-_ERROR_AFTER_S = 30.0
+_TOO_SLOW = "The changes are too large for the link or the disks."
 
 
 @dataclass(slots=True)
@@ -25,11 +23,15 @@ class _Sender:
 
     generation_id: str
     standby_id: str
+    # The standby has every write from before this time. A new sender assumes that it has all.
+    copied_at: float
     due_at: float = 0.0
+    started_at: float = 0.0
     # The latest copy had this lease and these volumes. A failover needs the present ones.
     lease_id: str = ""
     created_count: int = 0
-    failing_since: float | None = None
+    last_error: str = ""
+    # It is set while the copies don't keep up. The managers store it, and end the lease.
     error: str = ""
 
 
@@ -50,8 +52,6 @@ class Copies:
         self._running: dict[str, _Sender] = {}
         self._obsolete_ids: list[str] = []
         self._deleting_ids: set[str] = set()
-        self._old_ids: set[str] = set()
-        self._next_old_at: float | None = None
         self._images: dict[str, str] = {}
 
     @property
@@ -62,7 +62,9 @@ class Copies:
     def next_wakeup(self) -> float | None:
         busy_ids = {*self._running, *self._deleting_ids}
         idle = (one for key, one in self._sender_by_dataset.items() if key not in busy_ids)
-        times = (*(one.due_at for one in idle), self._next_old_at, self._retries.next_wakeup())
+        current = (one for one in self._sender_by_dataset.values() if not one.error)
+        behind_at = (one.copied_at + COPY_LAG_MAX_S for one in current)
+        times = (*(one.due_at for one in idle), *behind_at, self._retries.next_wakeup())
         return min((at for at in times if at is not None), default=None)
 
     def load_rows(self, rows: Iterable[api.Dataset]) -> None:
@@ -84,7 +86,9 @@ class Copies:
         self._retries.end_pauses(now)
         match event:
             case events.CopySent(dataset_id, error):
-                return self._end_copy(dataset_id, error, now)
+                sender = self._running.pop(dataset_id)
+                sender.last_error = error[:TRANSFER_ERROR_MAX]
+                sender.copied_at = sender.copied_at if error else sender.started_at
             case events.CopyStored(copy):
                 self.stored[copy.label.dataset_id], self.changed = copy, True
                 if not copy.label.generation_id:
@@ -104,26 +108,11 @@ class Copies:
                 pass
         return []
 
-    def _end_copy(self, dataset_id: str, error: str, now: float) -> list[effects.Effect]:
-        sender = self._running.pop(dataset_id)
-        if not error:
-            self.changed |= bool(sender.error)
-            sender.failing_since, sender.error = None, ""
-        elif sender.failing_since is None:
-            sender.failing_since = now
-        elif now >= sender.failing_since + _ERROR_AFTER_S and not sender.error:
-            sender.error, self.changed = error[:TRANSFER_ERROR_MAX], True
-            return [effects.Warn(f"Copies don't reach the standby: {error}")]
-        return []
-
-    def reconcile(
-        self, active: Mapping[str, api.Dataset], now: float, now_ns: int
-    ) -> list[effects.Effect]:
+    def reconcile(self, active: Mapping[str, api.Dataset], now: float) -> list[effects.Effect]:
         """Start the copies and deletions that are due. `active` has the complete generations."""
-        self._find_old_copies(now, now_ns)
         pairs = self._leases.pairs
         own = {key: pair for key, pair in pairs.items() if pair.generation_id in active}
-        out = self._end_senders(own)
+        out = self._end_senders(own) + self._judge_lags(now)
         for key, pair in own.items():
             if key not in self._running and key not in self._deleting_ids:
                 out += self._send_if_due(pair, active[pair.generation_id], now)
@@ -147,17 +136,30 @@ class Copies:
                 out += [effects.CancelCopy(key)] if key in self._running else []
         return out
 
+    def _judge_lags(self, now: float) -> list[effects.Effect]:
+        out: list[effects.Effect] = []
+        for sender in self._sender_by_dataset.values():
+            known = sender.error
+            if now < sender.copied_at + COPY_LAG_MAX_S:
+                sender.error = ""
+            elif known in ("", _TOO_SLOW):  # Each further text would be a Raft write.
+                sender.error = sender.last_error or _TOO_SLOW
+            self.changed |= sender.error != known
+            if sender.error and sender.error != known:
+                out.append(effects.Warn(f"The standby's copy is behind: {sender.error}"))
+        return out
+
     def _send_if_due(
         self, pair: api.StandbyPair, dataset: api.Dataset, now: float
     ) -> list[effects.Effect]:
-        key, fresh = pair.dataset_id, _Sender(pair.generation_id, pair.standby.node_id)
+        key, fresh = pair.dataset_id, _Sender(pair.generation_id, pair.standby.node_id, now)
         sender = self._sender_by_dataset.setdefault(key, fresh)
         label = self._leases.label_copy(key, pair.generation_id)
         created = list_created(dataset)
         is_new = label.lease_id not in ("", sender.lease_id) or len(created) > sender.created_count
         if now < sender.due_at and not is_new:
             return []
-        sender.due_at = now + COPY_PERIOD_S
+        sender.started_at, sender.due_at = now, now + COPY_PERIOD_S
         sender.lease_id, sender.created_count = label.lease_id, len(created)
         self._running[key] = sender
         if key not in self.stored:
@@ -180,18 +182,9 @@ class Copies:
             pairs[key].is_moving or key in self._running or not one.due_at for key, one in senders
         )
 
-    def _find_old_copies(self, now: float, now_ns: int) -> None:
-        received = ((key, one) for key, one in self.stored.items() if one.taken_at_ns)
-        left_s = {key: COPY_AGE_MAX_S - _age_s(copy, now_ns) for key, copy in received}
-        old_ids = {key for key, seconds in left_s.items() if seconds <= 0}
-        self.changed |= old_ids != self._old_ids
-        self._old_ids = old_ids
-        # The extra second ensures that the copy is old by then, although the clocks differ.
-        self._next_old_at = min((now + one + 1 for one in left_s.values() if one > 0), default=None)
-
     def add_to_report(self, report: api.DataReport) -> None:
-        for key, copy in sorted(self.stored.items()):
-            report.copies.append(copy if key in self._old_ids else copy_with(copy, taken_at_ns=0))
+        for _, copy in sorted(self.stored.items()):
+            report.copies.append(copy_with(copy, taken_at_ns=0))
         senders = self._sender_by_dataset.items()
         report.copy_errors.update({key: one.error for key, one in senders if one.error})
         room_bytes = DATA_REPORT_BYTES_MAX - report.ByteSize()
@@ -199,7 +192,7 @@ class Copies:
             if key not in self._assigned_rows and (room_bytes := room_bytes - row.ByteSize()) > 0:
                 report.copied_datasets.append(row)
 
-    def why_no_takeover(self, step: api.VolumeStep, now_ns: int) -> str:
+    def why_no_takeover(self, step: api.VolumeStep) -> str:
         """Return why the node's copy must not become the step's generation, or "" (rule 5)."""
         wanted = step.take_over.label
         copy = self.stored.get(wanted.dataset_id, api.StandbyCopy())
@@ -209,11 +202,5 @@ class Copies:
             return ""
         if copy.label.lease_id != wanted.lease_id:
             return "The old node hasn't confirmed its lease, so its tasks may still answer."
-        if _age_s(copy, now_ns) >= COPY_AGE_MAX_S:
-            return f"The standby's copy is {describe_copy_age(now_ns - copy.taken_at_ns)}."
         missing = (one.name for one in step.volumes if one.created and one.name not in copy.volumes)
         return next((f"The standby's copy lacks {describe_volume(name)}." for name in missing), "")
-
-
-def _age_s(copy: api.StandbyCopy, now_ns: int) -> float:
-    return (now_ns - copy.taken_at_ns) / NS_PER_SECOND

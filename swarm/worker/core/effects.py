@@ -408,7 +408,7 @@ class TrustManagers:
 
 @dataclass(frozen=True, slots=True)
 class RestartAnnounced:
-    """The managers have stored that this node is restarting."""
+    """The managers have stored that this node is restarting, and have ended its leases."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,6 +50,17 @@ class Leases:
     def next_wakeup(self) -> float | None:
         return self._ask_at if self._standby_by_generation else None
 
+    @property
+    def is_needed(self) -> bool:
+        """True if the agent's exit could silence tasks, on this node or on another one."""
+        return bool(self._standby_by_generation) or self.is_granting
+
+    @property
+    def is_granting(self) -> bool:
+        """True if another node may need this standby's grants."""
+        theirs = (pair for pair in self.pairs.values() if pair.node_id != self._node_id)
+        return any(pair.lease_id and not pair.is_failing_over for pair in theirs)
+
     def load_rows(self, rows: Iterable[Row]) -> None:
         for row in rows:
             if row.kind == PAIR:

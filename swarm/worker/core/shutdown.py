@@ -3,7 +3,8 @@
 The agent reports the shutdown as a condition. The managers then evict its tasks as in a drain, so
 other nodes stop sending requests first. The agent stops the remaining tasks itself, because a
 shutdown must also work without managers. See also the kubelet's graceful node shutdown.
-Datasets with a standby then move there, or at least send it a last copy. See docs/design/nodes.md.
+Datasets with a standby then move there, or at least send it a last copy. A standby waits until no
+node needs its grants. See docs/design/nodes.md.
 """
 
 from __future__ import annotations
@@ -11,10 +12,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.worker.core.copies import Copies
+from swarm.worker.core.leases import Leases
 from swarm.worker.core.task import TaskStateMachine
 
 RESTARTED = "its machine restarted"
-# After its tasks have stopped, the machine waits at most this long for copies and moves.
+# After its tasks have stopped, the machine waits at most this long for copies, moves and leases.
 HANDOVER_S = 20.0
 
 
@@ -37,12 +39,15 @@ class Shutdown:
         self._evict_by = None
         return [task.id for task in tasks if task.needs_machine and not task.is_stopping]
 
-    def is_done(self, tasks: Iterable[TaskStateMachine], copies: Copies, now: float) -> bool:
+    def is_done(
+        self, tasks: Iterable[TaskStateMachine], copies: Copies, leases: Leases, now: float
+    ) -> bool:
         """Return True if the machine may go off. Once the tasks have stopped, ask for copies."""
         if any(task.needs_machine for task in tasks):
             return False
         if self._hand_over_by is None:
             self._hand_over_by = now + HANDOVER_S
             copies.send_all_again()
-        self._has_waited |= now >= self._hand_over_by or not copies.is_handing_over
+        is_needed = copies.is_handing_over or leases.is_granting
+        self._has_waited |= now >= self._hand_over_by or not is_needed
         return self._has_waited

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.model.cluster.scale import Scale
+from swarm.model.failover import LEASE_RELEASE_S
 from swarm.model.nodes.conditions import SHUT_DOWN
 from swarm.model.time.timers import Wakeups
 from swarm.model.traefik.short_form import list_awaited_ports
@@ -114,6 +115,8 @@ class AgentCore:
         self._stopping_all = False
         self._shutdown: Shutdown | None = None
         self._all_stopped = False
+        # True from the managers' confirmation of a restart until the agent may exit.
+        self._awaits_exit = False
         self._boot = b""
         # Says why containers may have ended while no agent ran, if the machine was the cause.
         self._interruption = ""
@@ -161,9 +164,9 @@ class AgentCore:
         return self._session.is_up
 
     @property
-    def reaction_s(self) -> float:
-        """How many seconds to wait for the managers after an announcement."""
-        return self._session.reaction_s
+    def restart_timeout_s(self) -> float:
+        """How many seconds to wait for RestartAnnounced."""
+        return max(self._session.reaction_s, LEASE_RELEASE_S if self._leases.is_needed else 0.0)
 
     @property
     def position(self) -> tuple[int, int]:
@@ -221,6 +224,7 @@ class AgentCore:
         self._wake_tasks(now, now_ns)
         self._interrupt_tasks(now, now_ns)
         self._serve_leases(now, now_ns)
+        self._permit_exit()
         self._serve_network(now, now_ns)
         self._serve_data(now, now_ns)
         self._admit_tasks(now, now_ns)
@@ -257,7 +261,7 @@ class AgentCore:
             case events.StopAll():
                 self._stop_all(now, now_ns)
             case events.ShutDown():
-                self._shutdown = Shutdown(now + self.reaction_s)
+                self._shutdown = Shutdown(now + self._session.reaction_s)
                 self._interruption = self._interruption or SHUT_DOWN
             case events.Deregister():
                 self._out += self._session.deregister()
@@ -338,6 +342,7 @@ class AgentCore:
         self._description.outside_volumes[:] = self._volumes.names
         if self._generations.report is not None:
             self._description.data.CopyFrom(self._generations.report)
+            self._description.data.waiting_since_ns.update(self._steps.waiting_since_ns)
             self._copies.add_to_report(self._description.data)
         del self._description.port_faults[:]
         self._description.port_faults.extend(self._port_faults)
@@ -433,6 +438,8 @@ class AgentCore:
                 case api.ImageDuties() as duties:
                     keep, forget = list(duties.keep), list(duties.forget)
                     self._out.append(effects.KeepImages(keep, forget, list(duties.named)))
+                case effects.RestartAnnounced():
+                    self._awaits_exit = True
                 case api.Leases() as leases:
                     self._leases.ingest_grant("", leases)
                 case api.SessionInfo() as info:
@@ -475,7 +482,7 @@ class AgentCore:
         )
         self._journal.put(POSITION, "", position.SerializeToString())
         if assignments.HasField("data"):
-            self._assign_data(deepcopy(assignments.data), assignments.incarnation, now)
+            self._assign_data(deepcopy(assignments.data), assignments.incarnation, now, now_ns)
         late_ids = set(assignments.late_task_ids)
         for task in assignments.tasks:
             is_late = task.id in late_ids
@@ -492,12 +499,14 @@ class AgentCore:
             self._remove_orphans(now, now_ns)
             self._drop_revisions(assignments)
 
-    def _assign_data(self, data: api.DataAssignments | None, incarnation: int, now: float) -> None:
+    def _assign_data(
+        self, data: api.DataAssignments | None, incarnation: int, now: float, now_ns: int
+    ) -> None:
         """Replace the node's data assignments. With None, it changes nothing on its disk."""
         self._generations.assign(data, incarnation)
         data = data or api.DataAssignments()
         self._leases.assign(data)
-        self._out += self._copies.assign(data) + self._steps.assign(data.steps, now)
+        self._out += self._copies.assign(data) + self._steps.assign(data.steps, now, now_ns)
 
     def _take_task(
         self, task: api.Task, now: float, now_ns: int, *, complete: bool, is_late: bool
@@ -660,6 +669,13 @@ class AgentCore:
         if self._network.leased.set_leases(self._leases.end_by_generation):
             self._wake_data_users(now, now_ns)
 
+    def _permit_exit(self) -> None:
+        """Let a restarting agent exit once no task needs it for a lease."""
+        if self._awaits_exit and not self._leases.is_needed:
+            self._awaits_exit = False
+            emit = self._network.defer_effect if self._network.has_router else self._out.append
+            emit(effects.RestartAnnounced())
+
     def _is_enforced(self, generation_id: str) -> bool:
         users = (one for one in self._tasks.values() if one.may_use({generation_id}))
         return all(self._network.leased.is_enforced(one) for one in users if one.needs_links)
@@ -671,8 +687,8 @@ class AgentCore:
         if self._found is not None:
             self._leases.note_enforced(self._is_enforced)
             self._out += generations.reconcile(machines, steps.busy_ids | self._copies.busy_ids)
-            self._out += steps.start_steps(machines, generations, now, now_ns)
-            self._out += self._copies.reconcile(generations.active, now, now_ns)
+            self._out += steps.start_steps(machines, generations, now)
+            self._out += self._copies.reconcile(generations.active, now)
         has_news = self._volumes.changed or steps.changed or self._copies.changed
         if has_news or generations.report != report:
             self._set_description(self._description, now, now_ns)
@@ -742,21 +758,21 @@ class AgentCore:
         for task_id in list(self._tasks):
             self._step_task(task_id, task_messages.Withdrawn(), now, now_ns)
         self._remove_orphans(now, now_ns)
-        self._assign_data(None, 0, now)
+        self._assign_data(None, 0, now, now_ns)
         self._network.withdraw_services()
 
     def _stop_serving(self, now: float, now_ns: int) -> None:
         """Stop the tasks and close the ports, because other nodes run the services by now."""
         for machine in [machine for machine in self._tasks.values() if machine.may_run]:
             self._step_task(machine.id, task_messages.Interrupted(_NODE_REMOVED), now, now_ns)
-        self._assign_data(None, 0, now)
+        self._assign_data(None, 0, now, now_ns)
         self._network.apply_assignments(api.Assignments(routes=api.Routes(complete=True)))
 
     def _finish_stop_all(self, now: float) -> None:
         if self._shutdown:
             # A full disk is no reason to wait. The next boot's id shows what has ended the tasks.
             is_saving = not (self._journal.is_clean or self._retries.is_failing("save"))
-            is_done = self._shutdown.is_done(self._tasks.values(), self._copies, now)
+            is_done = self._shutdown.is_done(self._tasks.values(), self._copies, self._leases, now)
             is_done &= not is_saving
         else:
             is_done = self._stopping_all and not self._tasks and self._journal.is_clean

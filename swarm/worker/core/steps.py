@@ -6,11 +6,13 @@ Nothing here is saved. After a restart the agent gets its steps again, and repea
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from typing import NamedTuple
 
 from swarm import api
 from swarm.model.failover import TAKEOVER_WAIT_S
 from swarm.model.limits import STEP_STALL_S
 from swarm.model.messages import copy_with
+from swarm.model.units import NS_PER_SECOND
 from swarm.worker.core import effects
 from swarm.worker.core.copies import Copies
 from swarm.worker.core.generations import Generations
@@ -18,8 +20,15 @@ from swarm.worker.core.leases import Leases
 from swarm.worker.core.task import TaskStateMachine
 
 
+class _Wait(NamedTuple):
+    """A standby's wait for the old node. It began at these monotonic and Unix times."""
+
+    since: float
+    since_ns: int
+
+
 class Steps:
-    """`changed` becomes True when `results` changes, and the caller resets it."""
+    """`changed` becomes True when a result or a wait changes, and the caller resets it."""
 
     def __init__(self, leases: Leases, copies: Copies) -> None:
         self.changed = False
@@ -31,13 +40,17 @@ class Steps:
         self._result_by_id: dict[str, api.StepResult] = {}
         # Maps the id of a step that can't start yet to the time at which it fails.
         self._deadline_by_id: dict[str, float] = {}
-        # Maps the id of a failover's step to the time at which all leases have ended. A new agent
-        # waits again, because it doesn't know when its predecessor last granted one.
-        self._takeover_at_by_id: dict[str, float] = {}
+        # Maps a failover's id to its wait, until that is over. A new agent waits again, because it
+        # doesn't know when its predecessor last granted a lease.
+        self._wait_by_id: dict[str, _Wait] = {}
 
     @property
     def results(self) -> list[api.StepResult]:
         return list(self._result_by_id.values())
+
+    @property
+    def waiting_since_ns(self) -> dict[str, int]:
+        return {key: wait.since_ns for key, wait in self._wait_by_id.items()}
 
     @property
     def locked_ids(self) -> set[str]:
@@ -51,18 +64,22 @@ class Steps:
         return {key for one in steps for key in (one.transfer_id, one.generation_id, one.next_id)}
 
     def next_wakeup(self) -> float | None:
-        times = (*self._deadline_by_id.values(), *self._takeover_at_by_id.values())
+        times = (*self._deadline_by_id.values(), *self._find_takeover_times().values())
         return min(times, default=None)
 
-    def assign(self, steps: Iterable[api.VolumeStep], now: float) -> list[effects.Effect]:
+    def assign(
+        self, steps: Iterable[api.VolumeStep], now: float, now_ns: int
+    ) -> list[effects.Effect]:
         """Replace the node's steps, and cancel those that are withdrawn."""
         known_ids, self._assigned = {step.id for step in self._assigned}, list(steps)
-        self._takeover_at_by_id = {
-            step.id: self._takeover_at_by_id.get(step.id, now + TAKEOVER_WAIT_S)
+        waits = {
+            step.transfer_id: self._wait_by_id.get(step.transfer_id, _Wait(now, now_ns))
             for step in self._assigned
             if step.take_over.awaits_lease
-            if step.id in self._takeover_at_by_id or step.id not in known_ids
+            if step.transfer_id in self._wait_by_id or step.id not in known_ids
         }
+        self.changed |= waits != self._wait_by_id
+        self._wait_by_id = waits
         wanted = {step.id for step in self._assigned}
         results = {key: result for key, result in self._result_by_id.items() if key in wanted}
         self.changed |= results != self._result_by_id
@@ -70,6 +87,15 @@ class Steps:
         withdrawn = [key for key in self._running if key not in wanted | self._cancelled_ids]
         self._cancelled_ids.update(withdrawn)
         return [effects.CancelStep(key) for key in withdrawn]
+
+    def _find_takeover_times(self) -> dict[str, float]:
+        """Map each waiting failover's id to its wait's end. A user may change the length."""
+        return {
+            step.transfer_id: wait.since
+            + max(TAKEOVER_WAIT_S, step.take_over.wait_ns / NS_PER_SECOND)
+            for step in self._assigned
+            if (wait := self._wait_by_id.get(step.transfer_id))
+        }
 
     def end_step(self, result: api.StepResult) -> None:
         del self._running[result.step_id]
@@ -84,25 +110,28 @@ class Steps:
         machines: Collection[TaskStateMachine],
         generations: Generations,
         now: float,
-        now_ns: int,
     ) -> list[effects.Effect]:
         """Start the steps that may run now, and fail those that have waited for too long."""
         out: list[effects.Effect] = []
         deadlines, self._deadline_by_id = self._deadline_by_id, {}
-        self._takeover_at_by_id = {k: at for k, at in self._takeover_at_by_id.items() if now < at}
+        ends = self._find_takeover_times()
+        self._wait_by_id = {key: self._wait_by_id[key] for key, at in ends.items() if now < at}
         for step in self._assigned:
-            if step.id in (*self._running, *self._result_by_id, *self._takeover_at_by_id):
+            if (
+                step.id in (*self._running, *self._result_by_id)
+                or step.transfer_id in self._wait_by_id
+            ):
                 continue
             if not (obstacle := self._find_obstacle(step, machines, generations)):
-                out += self._start_step(step, now_ns)
+                out += self._start_step(step)
             elif now < (deadline := deadlines.get(step.id, now + STEP_STALL_S)):
                 self._deadline_by_id[step.id] = deadline
             else:
                 self._fail_step(step, f"The node can't begin, because {obstacle.rstrip('.')}.")
         return out
 
-    def _start_step(self, step: api.VolumeStep, now_ns: int) -> list[effects.Effect]:
-        if step.take_over.awaits_lease and (error := self._copies.why_no_takeover(step, now_ns)):
+    def _start_step(self, step: api.VolumeStep) -> list[effects.Effect]:
+        if step.take_over.awaits_lease and (error := self._copies.why_no_takeover(step)):
             self._fail_step(step, error)
             return []
         if step.HasField("copy"):

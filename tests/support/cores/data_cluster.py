@@ -8,7 +8,6 @@ from swarm.manager.core.cluster import recovery
 from swarm.manager.core.controlapi import (
     backup_targets,
     data_references,
-    objects,
     stack,
     stack_rollback,
     transfers,
@@ -77,6 +76,8 @@ class DataCluster(SmallCluster):
     """The workers a and b, the paused manager m, and the stack "g". Commands return warnings."""
 
     reports_data = True
+    # These nodes have no pools, so their data would always lack a standby.
+    failover = "off"
 
     def __init__(self) -> None:
         super().__init__()
@@ -95,6 +96,7 @@ class DataCluster(SmallCluster):
             self.add_node(name)
         self.set_availability("m", api.NODE_AVAILABILITY_PAUSE)
         self.propose(lambda draft: draft.create(api.Member(id="1", raft_id=1, node_id="m")))
+        self.store_failover(self.failover)
         self.obey()
 
     # Commands
@@ -134,7 +136,7 @@ class DataCluster(SmallCluster):
     def transfer(self, kind: str, name: str = "g", **fields) -> api.Transfer:
         """Run a request's transfers as far as they go, and return the first one's row."""
         planned = self.plan(kind, name, **fields)
-        self.submit(objects.create_all(planned, "ann"))
+        self.submit(transfers.store_transfers(self.store, planned, "ann"))
         return self.row_of(planned[0])
 
     def row_of(self, transfer: api.Transfer) -> api.Transfer:

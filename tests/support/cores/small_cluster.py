@@ -14,6 +14,7 @@ from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
 from swarm.manager.core.quarantine import Failure
 from swarm.manager.core.store import Draft, RandomIds, Store, StoreChange
 from swarm.model.cluster.scale import Scale
+from swarm.model.messages import copy_with
 from swarm.model.services.tasks import is_desired_running, is_terminal
 
 GIB = 1 << 30
@@ -233,6 +234,11 @@ class SmallCluster:
         cluster = api.Cluster()
         cluster.CopyFrom(self.store.cluster())
         cluster.spec.task_history_limit = limit
+        self.propose(lambda draft: draft.replace(cluster))
+
+    def store_failover(self, value: str) -> None:
+        cluster = copy_with(self.store.cluster())
+        cluster.spec.failover = value
         self.propose(lambda draft: draft.replace(cluster))
 
     def request(self, transaction: api.Transaction) -> None:

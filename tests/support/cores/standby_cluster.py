@@ -13,12 +13,17 @@ from tests.support.cores.routed_cluster import report_path
 class StandbyCluster(DataCluster):
     """The workers a and b, and the paused manager m."""
 
+    failover = ""
+
     def __init__(self) -> None:
         # These map a node's id and a dataset's id to the node's copy.
         self.copies: dict[tuple[str, str], api.StandbyCopy] = {}
         self.copied_files: dict[tuple[str, str], Files] = {}
         self.copied_rows: dict[tuple[str, str], api.Dataset] = {}
         self.is_copying = True
+        # Maps a node's id to what it reports in `copy_errors`.
+        self.copy_errors: dict[str, dict[str, str]] = {}
+        self.waiting_since_ns: dict[str, int] = {}
         super().__init__()
 
     def add_node(self, name: str, *arguments, **labels) -> None:
@@ -40,9 +45,7 @@ class StandbyCluster(DataCluster):
         self.propose(write)
 
     def set_default(self, mode: str) -> None:
-        cluster = deepcopy(self.store.cluster())
-        cluster.spec.failover = mode
-        self.propose(lambda draft: draft.replace(cluster))
+        self.store_failover(mode)
         self.pass_time(1)
 
     def pair(self) -> tuple[str, str]:
@@ -71,6 +74,8 @@ class StandbyCluster(DataCluster):
             if pair.standby.node_id == node_id and pair.node_id not in self.silent:
                 self._copy(pair.node_id, node_id, pair)
         report.copies.extend(copy for (at, _), copy in self.copies.items() if at == node_id)
+        report.copy_errors.update(self.copy_errors.get(node_id, {}))
+        report.waiting_since_ns.update(self.waiting_since_ns)
         report.pooled_ids.extend(row.generation.id for row in assigned.datasets)
 
     def _copy(self, node_id: str, to_id: str, named: api.StandbyPair | api.CopyLabel) -> None:

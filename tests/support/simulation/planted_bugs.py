@@ -23,6 +23,7 @@ MOVED = "a move loses no write"
 IMPORTED = "an import loses no write"
 SAME_ANSWER = "a repeated request gets the same answer"
 TWO_ANSWER = "two copies of a dataset never answer at once"
+SHORT_OUTAGE = "if every outage is shorter than the wait, no acknowledged write is lost"
 STARTED_ONCE = "a task's container is started once"
 # Committing an entry without a quorum can violate any of these invariants.
 LOST = (
@@ -176,7 +177,15 @@ BUGS = {
     "standby-keeps-granting": Bug(TWO_ANSWER, recipe="late_grants"),
     "former-standby-asked": Bug(TWO_ANSWER, recipe="standby_changed"),
     "assignments-go-back": Bug("an agent never takes older assignments", recipe="stale_manager"),
-    "any-copy-is-taken": Bug("only a user accepts a copy that isn't current", recipe="old_copy"),
+    "slow-copies-keep-lease": Bug(
+        "only a user accepts a copy that isn't current", recipe="old_copy"
+    ),
+    "wait-is-ignored": Bug(SHORT_OUTAGE, recipe="short_outages"),
+    "new-leader-commits-failover": Bug(SHORT_OUTAGE, recipe="short_outages"),
+    "exit-keeps-lease": Bug("a stopped swarmd silences no task", recipe="swarmd_stopped"),
+    "lease-ends-with-dead-node": Bug(
+        "data fails over if its node stays down", recipe="all_lose_power"
+    ),
     "copy-counts-before-sync": Bug(
         "a task starts only on a complete copy", recipe="standby_restart"
     ),

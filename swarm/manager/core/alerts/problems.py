@@ -88,7 +88,7 @@ _TRANSFER_ALERT_DELAY_NS = 6 * NS_PER_HOUR
 _UPGRADE_ALERT_DELAY_NS = NS_PER_HOUR
 _ERROR_WIDTH_MAX = 300
 # The ids of these kinds of problems start with these words.
-DOWN, TASKS, UPDATE, SITE, DRILL = "down", "tasks", "update", "site", "drill"
+DOWN, TASKS, UPDATE, SITE, DRILL, STANDBY = "down", "tasks", "update", "site", "drill", "standby"
 _RUN = "run"
 
 
@@ -365,12 +365,9 @@ def _examine_standby(view: View, dataset: api.Dataset) -> Iterator[api.Problem]:
         # The removal of the latest old generation must not repeat the message of an earlier one.
         problem.episode = dataset.failovers[-1].copied_at_ns
         yield problem
-    shown = judge_standby(view, dataset) if dataset.generation.is_in_pool else api.StandbyView()
-    if shown.is_failing_over:
-        text = f"The {rows.describe_dataset(dataset)} is failing over to {shown.hostname}"
-        yield _warning("standby", text, SERVICE_ALERT_DELAY_NS)
-    elif shown.problem:
-        yield _warning("standby", shown.problem, SERVICE_ALERT_DELAY_NS)
+    if (shown := judge_standby(view, dataset)).problem:
+        make = _problem if shown.is_missing else _warning
+        yield make(STANDBY, shown.problem, SERVICE_ALERT_DELAY_NS)
 
 
 def _examine_transfer(view: View, transfer: api.Transfer, now_ns: int) -> Iterator[api.Problem]:

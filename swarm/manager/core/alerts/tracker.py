@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import islice
 
 from swarm import api
 from swarm.manager.core.alerts import problems
@@ -128,7 +129,10 @@ def _affected_by(change: StoreChange, view: View) -> Iterator[_Subject]:
             yield from (
                 (api.TABLE_DATASET, d.owner.name) for d in paired if d.generation.is_in_pool
             )
-            if change.new is None and any(t.node_id == row.id for t in view.rows(api.BackupTarget)):
+            # From the second node on, data should have a standby.
+            is_second = change.old is None and any(n.id == row.id for n in islice(view.nodes(), 2))
+            targets = view.rows(api.BackupTarget) if change.new is None else ()
+            if is_second or any(target.node_id == row.id for target in targets):
                 yield from _list_owners(view)
         case api.Dataset() | api.Transfer():
             yield api.TABLE_DATASET, row.owner.name
@@ -137,7 +141,11 @@ def _affected_by(change: StoreChange, view: View) -> Iterator[_Subject]:
             yield from (
                 (*_list_services(view), *_list_owners(view)) if is_reconfigured(change) else ()
             )
-        case api.Cluster() | api.Member():
+        case api.Cluster():
+            yield _CLUSTER
+            if isinstance(change.old, api.Cluster) and change.old.spec != row.spec:
+                yield from _list_owners(view)
+        case api.Member():
             yield _CLUSTER
         case _:
             pass

@@ -12,7 +12,7 @@ from swarm.manager.core.errors import (
 )
 from swarm.manager.core.store import View
 from swarm.model.cluster.features import FEATURE_LEVEL
-from swarm.model.failover import MODES
+from swarm.model.failover import parse_failover
 from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import fill_settings
@@ -145,7 +145,9 @@ def _check_spec(spec: api.ClusterSpec) -> None:
         raise InvalidRequest("dispatcher-heartbeat must be at most 1h")
     if spec.rebalance_after_ns and spec.rebalance_after_ns < _REBALANCE_AFTER_MIN_NS:
         raise InvalidRequest("rebalance-after must be at least 1s. Use 0 to turn rebalancing off.")
-    if spec.failover not in ("", *MODES):
-        raise InvalidRequest("failover must be auto, manual or off")
+    try:
+        parse_failover(spec.failover)
+    except ValueError as error:
+        raise InvalidRequest(f"failover is invalid: {error}") from None
     if spec.max_snapshots > SNAPSHOTS_KEPT_MAX:
         raise InvalidRequest(f"max-snapshots must be at most {SNAPSHOTS_KEPT_MAX}")

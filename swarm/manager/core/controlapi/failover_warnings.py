@@ -15,11 +15,14 @@ from swarm.manager.core.scheduler.destinations import (
     joins_dataset,
 )
 from swarm.manager.core.store import View
-from swarm.model.failover import AUTO, COPY_PERIOD_S, OFF
+from swarm.model.failover import AUTO, COPY_PERIOD_S, OFF, describe_seconds
 from swarm.model.services.containers import is_container
 from swarm.model.services.settings import FAILOVER
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.volumes import is_local_volume
+
+# Of two nodes, the quorum always needs one.
+_NODES_FOR_FAILOVER = 3
 
 
 def warn_of_failovers(view: View, revisions: Iterable[api.ServiceRevision]) -> Iterator[str]:
@@ -47,10 +50,10 @@ def _why_tied(view: View, dataset: api.Dataset, *specs: api.ServiceSpec) -> str:
 
 def _describe_first(view: View, name: str, specs: Sequence[api.ServiceSpec]) -> Iterator[str]:
     """Predict whether new data gets a standby. The scheduler hasn't chosen its node yet."""
-    mode = standbys.choose_mode(view, specs)
+    policy = standbys.choose_policy(view, specs)
     own = [spec for spec in specs if has_common_data(spec) and _has_new_volume(view, spec)]
     demands = [demand_of(spec) for spec in specs if joins_dataset(spec)]
-    nodes = view.nodes() if own and mode != OFF else ()
+    nodes = view.nodes() if own and policy.mode != OFF else ()
     verdicts = {
         not (standbys.why_no_pool(node) or describe_no_standby(view, demands, node.id))
         for node in nodes
@@ -63,10 +66,11 @@ def _describe_first(view: View, name: str, specs: Sequence[api.ServiceSpec]) -> 
         return
     start = f"The data of {name} {'gets' if all(verdicts) else 'may get'} a standby"
     loss = f"loses about the last {COPY_PERIOD_S:g} s of writes"
-    if mode == AUTO:
+    if policy.mode == AUTO and len(nodes) >= _NODES_FOR_FAILOVER:
         yield (
-            f"{start}, which takes over if its node dies. That {loss}. To decide yourself, add the "
-            f"label {FAILOVER.label}=manual."
+            f"{start}, which takes over if its node stays down for "
+            f"{describe_seconds(policy.wait_ns)}. That {loss}. To decide yourself, add the label "
+            f"{FAILOVER.label}=manual."
         )
     else:
         yield f"{start}. If its node dies, `swarmctl volume move {name}` {loss}."
@@ -85,6 +89,6 @@ def _find_tie(view: View, name: str, *specs: api.ServiceSpec) -> str:
         is_own = name in owners or _has_new_volume(view, spec)
         if is_own and (other := min(owners - {name}, default="")):
             return f"Service {spec.annotations.name} also mounts the data of {other}."
-        if tie := describe_tie(spec):
+        if tie := describe_tie(spec) or standbys.why_unrouted(spec):
             return tie
     return ""

@@ -66,6 +66,15 @@ def plan_transfers(
     return plan.rows, plan.warnings
 
 
+def store_transfers(view: View, planned: Sequence[api.Transfer], who: str) -> api.Transaction:
+    """Build a transaction that creates the rows, and deletes the failovers that they supersede."""
+    transaction = objects.create_all(planned, who)
+    for row in planned:
+        for other in (one for one in transfers_of(view, row.dataset_id) if _supersedes(row, one)):
+            transaction.changes.extend(objects.delete_row(other, who).changes)
+    return transaction
+
+
 def cancel(view: View, key: str, who: str) -> api.Transaction:
     """Build a transaction that asks the leader to end a transfer."""
     transfer = objects.require(view, api.Transfer, key)
@@ -259,7 +268,7 @@ class _Plan:
                 f"There were {TRANSFERS_MAX} {kind_name(row)} requests lately. Try again later."
             )
         for other in transfers_of(view, row.dataset_id):
-            if _excludes(other, row):
+            if _excludes(other, row) and not _supersedes(row, other):
                 raise FailedPrecondition(describe_conflict(other))
         if row.to_node_id:
             nodes = count_nodes(view, filter(None, [view.node(row.to_node_id)]))
@@ -291,6 +300,11 @@ def _find_destination(view: View, dataset: api.Dataset, hostname: str) -> tuple[
         if node_id := Destinations(view, nodes, dataset).choose_node(hostname):
             break
     return node_id, nodes
+
+
+def _supersedes(new: api.Transfer, other: api.Transfer) -> bool:
+    """Return True if a user takes the copy, while the leader's failover still waits."""
+    return new.kind == api.TRANSFER_KIND_FAILOVER and bool(other.lease_id) and not has_ended(other)
 
 
 def _excludes(other: api.Transfer, new: api.Transfer) -> bool:

@@ -106,10 +106,9 @@ def with_datasets(
             yield _as_reported(volume)
     for dataset in (row for row in view.rows(api.Dataset) if row.node_id):
         node, coverage_by_name = view.node(dataset.node_id), judge_volumes(view, dataset, now_ns)
-        standby = judge_standby(view, dataset) if dataset.generation.is_in_pool else None
-        if standby and not standby.problem:
-            standby.problem = warn_of_quorum(view, dataset)
-        if standby and (age_ns := find_copy_age_ns(view, dataset, answers)) is not None:
+        standby = judge_standby(view, dataset)
+        standby.problem = standby.problem or warn_of_quorum(view, dataset)
+        if (age_ns := find_copy_age_ns(view, dataset, answers)) is not None:
             standby.copy_age_ns = age_ns
         for volume in (one for one in dataset.volumes if not is_folder(one.name)):
             place = (dataset.node_id, "" if volume.device else dataset.generation.id, volume.name)
@@ -127,7 +126,7 @@ def with_datasets(
             shown.dataset_id = dataset.id
             shown.owner.CopyFrom(dataset.owner)
             shown.coverage.CopyFrom(coverage_by_name[volume.name])
-            if standby is not None:
+            if dataset.generation.is_in_pool or standby.problem:
                 shown.standby.CopyFrom(standby)
             shown.is_lost, shown.node_removed = is_down(node), node is None
             shown.status = _describe_state(view, dataset, listed) or (

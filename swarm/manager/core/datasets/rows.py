@@ -15,7 +15,7 @@ from swarm.manager.core.store.kinds import (
     by_volume_name,
 )
 from swarm.manager.core.store.objects import hostname_of
-from swarm.model.services.containers import is_stopped
+from swarm.model.services.containers import is_one_off, is_stopped
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.services.tasks import is_terminal
@@ -146,9 +146,14 @@ def list_replicas(view: View, dataset: api.Dataset) -> list[Replica]:
     return [replica_by_key[key] for key in sorted(replica_by_key)]
 
 
+def list_lasting(view: View, dataset: api.Dataset) -> list[Replica]:
+    """Return the replicas that have a say in where the data may go. One-off containers don't."""
+    return [one for one in list_replicas(view, dataset) if not is_one_off(one.spec)]
+
+
 def find_linked(view: View, dataset: api.Dataset) -> Iterator[api.Dataset]:
     """Yield the other datasets that one of this dataset's replicas needs on the same node."""
-    for service, _, slot in list_replicas(view, dataset):
+    for service, _, slot in list_lasting(view, dataset):
         for other in of_service(view, service) if slot else ():
             theirs = ((one.service.id, one.slot) for one in list_replicas(view, other))
             if other.id != dataset.id and (service.id, slot) in theirs:
@@ -166,7 +171,8 @@ def list_fixed(view: View, dataset: api.Dataset) -> Iterator[str]:
     for volume in dataset.volumes:
         if volume.device and not is_folder(volume.name):
             yield f"Volume {volume.name} has driver options, which don't move with it."
-        for _, replica in list_users(view, volume) if volume.device else ():
+        users = list_users(view, volume) if volume.device else ()
+        for replica in (one for _, one in users if not is_one_off(one.spec)):
             yield (
                 f"Service {replica.service.name} also writes to the folder {volume.name}, and bind "
                 "mounts aren't copied. Copy it into a volume with `swarmctl volume create --from`. "

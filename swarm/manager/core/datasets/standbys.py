@@ -15,14 +15,15 @@ from swarm.manager.core.datasets.generations import (
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_standby
 from swarm.manager.core.store.objects import hostname_of
-from swarm.model.failover import AUTO, MODES, OFF
+from swarm.model.failover import AUTO, OFF, TAKEOVER_WAIT_S, Policy, choose_cautious, parse_failover
 from swarm.model.networks.networks import HOST, has_networks, predefined_network_of
 from swarm.model.nodes.conditions import is_shutting_down
-from swarm.model.services.containers import is_container
+from swarm.model.services.containers import is_one_off
 from swarm.model.services.settings import FAILOVER
 from swarm.model.time.cron import format_time
 from swarm.model.transfers import has_ended, is_backup
-from swarm.model.units import truncate_id
+from swarm.model.units import NS_PER_SECOND, truncate_id
+from swarm.model.volumes import is_anonymous_name, is_folder, list_created
 
 
 def on_standby(view: View, node_id: str) -> list[api.Dataset]:
@@ -33,20 +34,21 @@ def on_standby(view: View, node_id: str) -> list[api.Dataset]:
 def list_unplaced(view: View, dataset: api.Dataset) -> list[api.Service]:
     """Return the stack's services that use no dataset yet, and so may still join this one."""
     services = view.services_of_stack(dataset.owner.name) if dataset.owner.is_stack else ()
-    return [service for service in services if not rows.of_service(view, service)]
+    lasting = (one for one in services if not is_one_off(view.current_spec(one.id)))
+    return [service for service in lasting if not rows.of_service(view, service)]
 
 
-def mode_of(view: View, dataset: api.Dataset) -> str:
+def policy_of(view: View, dataset: api.Dataset) -> Policy:
+    """Return the dataset's failover setting. One-off containers count only if they are alone."""
     specs = [replica.spec for replica in rows.list_replicas(view, dataset)]
     specs += (view.current_spec(service.id) for service in list_unplaced(view, dataset))
-    return choose_mode(view, specs)
+    return choose_policy(view, [spec for spec in specs if not is_one_off(spec)] or specs)
 
 
-def choose_mode(view: View, specs: Iterable[api.ServiceSpec]) -> str:
+def choose_policy(view: View, specs: Iterable[api.ServiceSpec]) -> Policy:
     """Return the most cautious of the services' labels. Without one, the cluster decides."""
-    modes = (spec.annotations.labels.get(FAILOVER.label, "") for spec in specs)
-    default = (view.cluster() or api.Cluster()).spec.failover or AUTO
-    return max(filter(MODES.__contains__, modes), key=MODES.index, default=default)
+    label = choose_cautious(spec.annotations.labels.get(FAILOVER.label, "") for spec in specs)
+    return parse_failover(label or (view.cluster() or api.Cluster()).spec.failover)
 
 
 def why_no_pool(node: api.Node) -> str:
@@ -62,24 +64,28 @@ def has_working_pool(node: api.Node) -> bool:
     return node.description.pool.is_supported and api.CONDITION_KIND_POOL not in kinds
 
 
-def why_no_standby(view: View, dataset: api.Dataset) -> str:
-    """Return a sentence that says why no node should be the dataset's standby, or ""."""
-    return next(_list_exclusions(view, dataset), "")
-
-
-def _list_exclusions(view: View, dataset: api.Dataset) -> Iterator[str]:
-    replicas = rows.list_replicas(view, dataset)
+def why_unwanted(view: View, dataset: api.Dataset) -> str:
+    """Return a sentence that says why nobody expects the dataset to have a standby, or ""."""
     if dataset.owner.service:
         # Programs such as Patroni and etcd must never go back in time.
-        yield f"Each replica of {dataset.owner.service} has its own data."
-    if not dataset.owner.is_stack and replicas and all(is_container(one.spec) for one in replicas):
-        yield "Only containers use the data."
-    if mode_of(view, dataset) == OFF:
-        yield "Failover is switched off."
-    yield from rows.list_fixed(view, dataset)
-    yield from filter(None, (why_unrouted(replica.spec) for replica in replicas))
-    if (node := view.node(dataset.node_id)) is not None:
-        yield from filter(None, [why_no_pool(node)])
+        return f"Each replica of {dataset.owner.service} has its own data."
+    if all(is_folder(one.name) or is_anonymous_name(one.name) for one in dataset.volumes):
+        return "A node's folders and a container's anonymous volumes stay on their node."
+    return "Failover is switched off." if policy_of(view, dataset).mode == OFF else ""
+
+
+def why_no_standby(view: View, dataset: api.Dataset) -> str:
+    """Return a sentence that says why no node should be the dataset's standby, or ""."""
+    node = view.node(dataset.node_id)
+    reason = why_unwanted(view, dataset) or next(rows.list_fixed(view, dataset), "")
+    return reason or (why_no_pool(node) if node else "")
+
+
+def has_unknown_constraints(view: View, dataset: api.Dataset) -> bool:
+    """Return True if the data's services are gone, or have yet to come."""
+    users = (user for volume in dataset.volumes for user in volume.users)
+    is_for_services = dataset.owner.is_stack or not all(user.is_container for user in users)
+    return is_for_services and not rows.list_lasting(view, dataset)
 
 
 def why_unrouted(spec: api.ServiceSpec) -> str:
@@ -92,10 +98,7 @@ def is_absent(node: api.Node | None) -> bool:
 
 
 def holds_quorum(view: View, node_id: str, *, if_all_are_up: bool = False) -> bool:
-    """Return True if the node's loss would end the quorum.
-
-    Such a standby would be a single point of failure, because nobody else could grant a lease.
-    """
+    """Return True if the node's loss would end the quorum."""
     voter_ids = [member.node_id for member in view.voters()]
     others = (key for key in voter_ids if key != node_id)
     left = sum(if_all_are_up or not is_absent(view.node(key)) for key in others)
@@ -130,6 +133,30 @@ def is_failing_over(view: View, dataset: api.Dataset) -> bool:
     return transfer is not None and transfer.kind == api.TRANSFER_KIND_FAILOVER
 
 
+def find_wait_ns(view: View, dataset: api.Dataset, failover: api.Transfer) -> int:
+    """Return how long the standby waits for the old node. A user's move only outlasts a lease."""
+    if failover.lease_id:
+        return policy_of(view, dataset).wait_ns
+    return int(TAKEOVER_WAIT_S * NS_PER_SECOND)
+
+
+def describe_takeover(view: View, dataset: api.Dataset) -> str:
+    """Say when the standby takes over, as the end of a sentence about the data. Else return ""."""
+    failover = find_replacement(view, dataset)
+    if failover is None or failover.kind != api.TRANSFER_KIND_FAILOVER:
+        return ""
+    reported = (view.node(failover.to_node_id) or api.Node()).description.data.waiting_since_ns
+    # The standby begins its wait again after a restart.
+    since_ns = max(reported.get(failover.id, 0), failover.meta.created_at_ns)
+    at = format_time(since_ns + find_wait_ns(view, dataset, failover), "UTC")
+    text = (
+        f"is failing over to {view.node_name(failover.to_node_id)}, which takes over at {at} "
+        f"unless {rows.node_name(view, dataset)} returns."
+    )
+    move = f" To take over sooner, run `swarmctl volume move {rows.reference_to(view, dataset)}`."
+    return text + move * bool(failover.lease_id)
+
+
 def grant_leases(view: View, node_id: str, request: api.Leases) -> api.Leases:
     """Answer a node as a manager. The view must be from a read that began after the request."""
     allowed = {
@@ -151,7 +178,7 @@ def goes_to_standby(view: View, dataset: api.Dataset, node: api.Node) -> bool:
     is_active = standby.spec.availability == api.NODE_AVAILABILITY_ACTIVE
     # A service that also mounts another dataset could run on neither node afterwards.
     is_linked = any(rows.find_linked(view, dataset))
-    return is_leaving and is_active and not is_linked and mode_of(view, dataset) == AUTO
+    return is_leaving and is_active and not is_linked and policy_of(view, dataset).mode == AUTO
 
 
 def list_obsolete_copies(view: View, node_id: str) -> Iterator[str]:
@@ -180,10 +207,13 @@ def describe_failover(view: View, dataset: api.Dataset, failover: api.Failover) 
     text += f"{format_time(failover.copied_at_ns, 'UTC')}."
     if view.node(failover.old_node_id) is None:
         return f"{text} Later writes are only on the removed node."
+    key, volumes = truncate_id(failover.old_generation_id), list_created(dataset)
+    volume = volumes[0] if len(volumes) == 1 else "VOLUME"
     return (
         f"{text} {old} was found down at {format_time(failover.down_at_ns, 'UTC')}. Later writes "
-        f"are only on {old}. Once you have saved what you need, run `swarmctl volume generation rm "
-        f"{truncate_id(failover.old_generation_id)}`."
+        f"are only on {old}. To read them while {old} is up, make a copy with `swarmctl volume "
+        f"create --from {key}/{volume} lost-writes`, and mount that with `swarmctl run -v`. Once "
+        f"you have saved what you need, run `swarmctl volume generation rm {key}`."
     )
 
 

@@ -204,6 +204,13 @@ class Liveness:
             node.gone_at = at
             self._set_state(node_id, node, api.NODE_STATE_DOWN, DEREGISTERED)
 
+    def was_alive_since(self, node_id: str, at: float) -> bool:
+        """Return True if the node has sent a heartbeat since `at`, or has announced a restart."""
+        node = self._nodes.get(node_id)
+        if node is None:
+            return False
+        return node.restarting or (node.observed == api.NODE_STATE_READY and node.last_seen >= at)
+
     def forget_node(self, node_id: str) -> None:
         """Stop monitoring a node's heartbeats until the node is next updated in the store."""
         self._nodes.pop(node_id, None)

@@ -28,6 +28,7 @@ from swarm.manager.core.store.kinds import (
     by_dataset,
     by_held_image,
     by_involved_node,
+    by_phase,
     by_reported_dataset,
 )
 from swarm.manager.core.transfers.steps import assignments_of_node
@@ -198,8 +199,13 @@ class Sessions:
         elif isinstance(row, api.Member):
             self._managers = None
             self._resend_info(now)
-        elif isinstance(row, api.Cluster) and _roots_of(change.old) != _roots_of(change.new):
-            self._resend_info(now)
+        elif isinstance(row, api.Cluster):
+            if _roots_of(change.old) != _roots_of(change.new):
+                self._resend_info(now)
+            # The wait of a failover follows the setting.
+            self._resend_data(
+                view.find(api.Transfer, by_phase, api.TRANSFER_PHASE_TAKEOVER), view, now
+            )
 
     def _adopt_store(self, view: View, now: float) -> None:
         """Begin to follow a store. If a snapshot has replaced the old one, agents start over."""

@@ -154,7 +154,7 @@ class Reconciler:
                 Rebalancer(): Stage.AFTER_ORCHESTRATORS,
                 # The scheduler must see a transfer's hold end only once that is committed.
                 TransferQueue(): Stage.AFTER_SCHEDULER,
-                StandbyKeeper(): Stage.AFTER_SCHEDULER,
+                StandbyKeeper(self.liveness.was_alive_since): Stage.AFTER_SCHEDULER,
                 CaRotation(): Stage.AFTER_SCHEDULER,
                 FeatureLevel(): Stage.AFTER_SCHEDULER,
                 self._releases: Stage.AFTER_SCHEDULER,

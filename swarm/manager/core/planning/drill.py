@@ -6,7 +6,7 @@ Ganeti's N+1 check (hcheck) answers the same question for virtual machines.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from difflib import get_close_matches
 
 from swarm import api
@@ -64,8 +64,13 @@ class Drill:
             has_down_nodes=any(map(is_down, store.nodes())),
         )
 
-    def try_loss(self, loss: api.Loss, is_awaited: Callable[[], bool] = lambda: True) -> api.Loss:
-        """Return a copy of the loss with its result and findings."""
+    def try_loss(
+        self,
+        loss: api.Loss,
+        is_awaited: Callable[[], bool] = lambda: True,
+        copy_ages_ns: Mapping[str, int] | None = None,
+    ) -> api.Loss:
+        """Return a copy of the loss with its result and findings. The ages are by dataset id."""
         tasks, after = self._tasks_on(loss.node_ids), self._store
         if tasks:
             after = Store.from_image(self._image)
@@ -74,7 +79,8 @@ class Drill:
             # The other services have been placed by the time that a standby takes over.
             if _fail_over(after, loss.node_ids, now_ns):
                 _run_to_rest(after, self._ids, now_ns, is_awaited)
-        aftermath = Aftermath(self._store, after, frozenset(loss.node_ids), self._started_at_ns)
+        lost_ids = frozenset(loss.node_ids)
+        aftermath = Aftermath(self._store, after, lost_ids, self._started_at_ns, copy_ages_ns or {})
         findings = aftermath.list_findings({task.service_id for task in tasks})
         findings.sort(key=lambda finding: (-_rank_finding(finding), finding.service_name))
         tried = copy_with(loss, result=_counted_result(findings[0]) if findings else 0)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -10,7 +10,7 @@ from swarm import api
 from swarm.manager.core.cluster.quorum import advise_on_managers, count_voters
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.coverage import judge_volumes
-from swarm.manager.core.datasets.standbys import find_copy
+from swarm.manager.core.datasets.standbys import find_copy, policy_of
 from swarm.manager.core.orchestrator.image_placement import find_holders, serves_images
 from swarm.manager.core.scheduler import explain
 from swarm.manager.core.scheduler.demand import Demand
@@ -21,8 +21,8 @@ from swarm.manager.core.scheduler.volume_affinity import VolumeAffinity, affinit
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.transfers.failovers import why_no_failover
-from swarm.model.failover import COPY_PERIOD_S
+from swarm.manager.core.transfers.failovers import judge_standby, why_no_failover
+from swarm.model.failover import describe_seconds
 from swarm.model.images.reference import display_image
 from swarm.model.networks.networks import fixed_addresses_of
 from swarm.model.services.containers import is_container
@@ -60,6 +60,8 @@ class Aftermath:
     after: View
     lost_ids: frozenset[str]
     now_ns: int
+    # Maps a dataset's id to the age of its standby's copy, if the standby has told it.
+    copy_ages_ns: Mapping[str, int]
 
     def list_findings(self, service_ids: Collection[str]) -> list[api.DrillFinding]:
         """Return the findings about the quorum, and about the services that have lost tasks."""
@@ -123,10 +125,14 @@ class Aftermath:
 
     def _describe_failover(self, moved: Iterable[api.Task]) -> api.DrillFinding | None:
         for task in moved:
-            if any(row.node_id in self.lost_ids for row in rows.of_task(self.before, task)):
+            for row in (r for r in rows.of_task(self.before, task) if r.node_id in self.lost_ids):
+                wait = describe_seconds(policy_of(self.before, row).wait_ns)
+                lost = "the writes since its last copy"
+                if row.id in self.copy_ages_ns:
+                    lost = f"the last {describe_seconds(self.copy_ages_ns[row.id])} of writes"
                 return api.DrillFinding(
-                    problem=f"its data fails over to {self.after.node_name(task.node_id)}. That "
-                    f"takes under a minute, and loses about the last {COPY_PERIOD_S:g} s of writes."
+                    problem=f"its data fails over to {self.after.node_name(task.node_id)} after "
+                    f"{wait}. Now that would lose {lost}."
                 )
         return None
 
@@ -171,19 +177,26 @@ class Aftermath:
 
     def _explain_lost_data(self, name: str, dataset: api.Dataset) -> api.DrillFinding:
         view, what = self.after, describe_volume(name)
-        obstacle = why_no_failover(view, self._nodes, dataset)
+        nodes = count_nodes(self.before, filter(None, [self.before.node(dataset.standby_node_id)]))
+        obstacle = why_no_failover(self.before, nodes, dataset)
+        obstacle = obstacle or why_no_failover(view, self._nodes, dataset)
         standby = view.node(dataset.standby_node_id)
         if standby is not None and not is_down(standby) and find_copy(view, dataset):
-            return api.DrillFinding(
+            finding = api.DrillFinding(
                 result=api.DRILL_RESULT_NEEDS_RESTORE,
                 problem=f"its {what} doesn't fail over by itself. {obstacle}",
                 remedy=f"`swarmctl volume move {rows.reference_to(view, dataset)}` would continue "
                 f"with the copy on {hostname_of(standby)}.",
             )
-        finding = self._explain_backup(name, dataset, f"its {what} is only on {dataset.hostname}.")
-        # A replica's own data and a folder are expected to stay on their node.
-        if not (dataset.owner.service or is_folder(name)):
-            finding.remedy += f" It can't fail over. {obstacle}"
+        else:
+            problem = f"its {what} is only on {dataset.hostname}."
+            finding = self._explain_backup(name, dataset, problem)
+            # A replica's own data and a folder are expected to stay on their node.
+            if not (dataset.owner.service or is_folder(name)):
+                finding.remedy += f" It can't fail over. {obstacle}"
+        # A backup doesn't make up for a failover that the user counts on.
+        if judge_standby(self.before, dataset).problem:
+            finding.result = api.DRILL_RESULT_STAYS_DOWN
         return finding
 
     def _explain_backup(self, name: str, dataset: api.Dataset, problem: str) -> api.DrillFinding:

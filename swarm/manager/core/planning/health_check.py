@@ -6,7 +6,12 @@ from collections.abc import Iterator, Sequence
 
 from swarm import api
 from swarm.manager.core.alerts.causes import link_causes
-from swarm.manager.core.alerts.problems import problems_of_data, problems_of_service
+from swarm.manager.core.alerts.problems import (
+    STANDBY,
+    kind_of,
+    problems_of_data,
+    problems_of_service,
+)
 from swarm.manager.core.controlapi import releases, resolve, stack
 from swarm.manager.core.controlapi.release_result import Judgement
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
@@ -41,12 +46,15 @@ class HealthCheck:
 
     def conclude(self, answers: Sequence[api.SiteAnswer]) -> api.CheckHealthResponse:
         view, name, now_ns = self._view, self._stack, self._now_ns
-        problems = self._problems
+        problems, result = self._problems, self._find_result(list_failed(answers))
         if name:
             link_causes(view, name, problems)
             problems += problems_of_data(view, name, now_ns)
+        if result.state != api.RELEASE_STATE_SUCCEEDED:
+            # The first problem is taken for the cause, and a missing standby breaks nothing.
+            problems = [one for one in problems if one.is_warning or kind_of(one.id) != STANDBY]
         return api.CheckHealthResponse(
-            result=self._find_result(list_failed(answers)),
+            result=result,
             sites=answers,
             problems=sorted(drop_effects(problems), key=lambda problem: problem.is_warning),
             releases=releases.summarize(view, name, now_ns) if name else (),

@@ -50,7 +50,7 @@ def describe_tie(spec: api.ServiceSpec) -> str:
             f"Service {spec.annotations.name} writes to the folder {path} of its node. Use a "
             f"volume, or add the label {SHARED_VOLUMES.label}={path} if its files don't matter."
         )
-    return standbys.why_unrouted(spec)
+    return ""
 
 
 def describe_no_standby(view: View, demands: Sequence[Demand], node_id: str) -> str:
@@ -59,8 +59,6 @@ def describe_no_standby(view: View, demands: Sequence[Demand], node_id: str) -> 
     for node in (one for one in view.nodes() if one.id != node_id):
         if not all(one.allows_node(node) and one.runs_on_platform(node) for one in demands):
             lack = f"{hostname_of(node)} can't run all services."
-        elif standbys.holds_quorum(view, node.id, if_all_are_up=True):
-            lack = f"The quorum needs {hostname_of(node)}. Use three managers."
         elif not (lack := standbys.why_no_pool(node)):
             return ""
     return f"No other node can be a standby. {lack}"
@@ -81,7 +79,7 @@ class Destinations:
 
     @cached_property
     def _replicas(self) -> Sequence[Replica]:
-        return rows.list_replicas(self.view, self.dataset)
+        return rows.list_lasting(self.view, self.dataset)
 
     def choose_node(self, hostname: str = "") -> str:
         """Return the id of the best other node that fits, or "". `hostname` is a preference."""
@@ -90,12 +88,13 @@ class Destinations:
 
     def choose_standby(self) -> str:
         """Return the id of the best node that can be the standby now, or ""."""
-        if not self._replicas:
-            return ""  # The constraints of a stack that is down are unknown.
+        if standbys.has_unknown_constraints(self.view, self.dataset):
+            return ""
         pooled = (info for info in self._list_others() if info.node.description.pool.is_supported)
-        ids = (info.node.id for info in self._sort_nodes(pooled, ""))
-        spare = (key for key in ids if not standbys.holds_quorum(self.view, key))
-        return next((key for key in spare if not self.why_not_standby(key)), "")
+        ids = [info.node.id for info in self._sort_nodes(pooled, "")]
+        # A standby that the quorum needs would allow no lease.
+        ids.sort(key=lambda key: standbys.holds_quorum(self.view, key, if_all_are_up=True))
+        return next((key for key in ids if not self.why_not_standby(key)), "")
 
     def is_allowed(self, node: api.Node) -> bool:
         """Return False if a constraint keeps a service, and so its data, away from the node."""

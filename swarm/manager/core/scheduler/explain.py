@@ -14,7 +14,7 @@ from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.coverage import advise_on_loss
-from swarm.manager.core.datasets.standbys import is_failing_over
+from swarm.manager.core.datasets.standbys import describe_takeover
 from swarm.manager.core.scheduler import volume_affinity
 from swarm.manager.core.scheduler.colocation import find_sharing, suits_all
 from swarm.manager.core.scheduler.constraint import Constraint, value_of
@@ -178,8 +178,8 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
     stuck = next((row for row in datasets if not _takes_tasks(view.node(row.node_id))), None)
     if stuck is None:
         return f"{where}. One node must have them all, so move a volume or split the service."
-    if is_failing_over(view, stuck):
-        return f"{where}. The data is failing over to {view.node_name(stuck.standby_node_id)}."
+    if takeover := describe_takeover(view, stuck):
+        return f"{where}. The data {takeover}"
     node = view.node(stuck.node_id)
     if node is not None and node.status.state == api.NODE_STATE_RESTARTING:
         return where

@@ -1,70 +1,100 @@
 """Say whether a dataset can fail over (docs/design/failover.md).
 
-The leader's trigger, the drill and the problems all use the same list of obstacles.
+The lease, the leader's trigger, the drill and the problems all use the same lists of obstacles.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import chain
 
 from swarm import api
 from swarm.manager.core.datasets import generations, rows, standbys
 from swarm.manager.core.scheduler.destinations import Destinations
-from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes, list_nodes
+from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.transfers.outcomes import as_text
 from swarm.model.failover import AUTO, OFF
+from swarm.model.services.settings import FAILOVER
 from swarm.model.volumes import describe_volume, list_created
+
+
+def why_no_lease(places: Destinations) -> str:
+    """Return sentences that say why a lease could only silence the dataset's tasks, or ""."""
+    view, dataset = places.view, places.dataset
+    obstacles = chain(_list_copy_obstacles(places), _list_lease_obstacles(view, dataset))
+    return _first(obstacles) or _why_no_quorum(view, dataset)
 
 
 def why_no_failover(view: View, nodes: NodeSet, dataset: api.Dataset) -> str:
     """Return sentences that say why the dataset wouldn't fail over by itself now, or ""."""
-    obstacle = _find_obstacle(view, nodes, dataset)
-    if obstacle or standbys.mode_of(view, dataset) == AUTO:
+    obstacles = _list_copy_obstacles(Destinations(view, nodes, dataset))
+    if obstacle := _first(chain(obstacles, _list_lease_obstacles(view, dataset))):
         return obstacle
-    return "Failover is manual."
+    copy = standbys.find_copy(view, dataset) or api.StandbyCopy()
+    for name in (name for name in list_created(dataset) if name not in copy.volumes):
+        standby = view.node_name(dataset.standby_node_id)
+        return f"The copy on {standby} lacks {describe_volume(name)}."
+    if copy.label.lease_id == dataset.lease_id != "":
+        return ""
+    name = rows.node_name(view, dataset)
+    if is_down(view.node(dataset.node_id)):
+        return f"{name} had no lease, so its tasks may still answer."
+    return _why_no_quorum(view, dataset) or f"{name} hasn't confirmed its lease yet."
 
 
 def judge_standby(view: View, dataset: api.Dataset) -> api.StandbyView:
-    """Return what a user sees of a dataset in a pool, without its copy's age."""
-    standby, mode = view.node(dataset.standby_node_id), standbys.mode_of(view, dataset)
-    shown = api.StandbyView(mode=mode, is_failing_over=standbys.is_failing_over(view, dataset))
-    shown.hostname = rows.unique_name(view, standby) if standby else ""
-    is_wanted = mode != OFF and bool(standby or rows.list_replicas(view, dataset))
-    if is_wanted and not shown.is_failing_over:
-        nodes = count_nodes(view, [standby]) if standby else list_nodes(view)
-        if obstacle := _find_obstacle(view, nodes, dataset):
-            shown.problem = f"The {rows.describe_dataset(dataset)} can't fail over. {obstacle}"
+    """Return what a user sees of a dataset's standby, without its copy's age."""
+    standby, mode = view.node(dataset.standby_node_id), standbys.policy_of(view, dataset).mode
+    shown = api.StandbyView(mode=mode, hostname=rows.unique_name(view, standby) if standby else "")
+    what = f"The {rows.describe_dataset(dataset)}"
+    if takeover := standbys.describe_takeover(view, dataset):
+        shown.is_failing_over, shown.problem = True, f"{what} {takeover}"
+    elif _should_have_standby(view, dataset):
+        nodes = count_nodes(view, [standby] if standby else [])
+        obstacle = _first(_list_copy_obstacles(Destinations(view, nodes, dataset)))
+        # The quorum has its own problem. A cluster with one manager would have this one for good.
+        if not obstacle and mode == AUTO and not _why_no_quorum(view, dataset):
+            obstacle = why_no_failover(view, nodes, dataset)
+        shown.is_missing = is_down(standby) or bool(_find_copy_error(view, dataset))
+        if obstacle:
+            start = "has no current standby" if shown.is_missing else "can't fail over"
+            shown.problem = f"{what} {start}. {obstacle}"
     return shown
 
 
 def warn_of_quorum(view: View, dataset: api.Dataset) -> str:
-    """Return sentences that say that no leader would be left to start a failover, or "".
-
-    This raises no alert, because a cluster with one manager would then have it for good.
-    """
-    is_needed = standbys.holds_quorum(view, dataset.node_id, if_all_are_up=True)
-    if not (is_needed and dataset.standby_node_id):
-        return ""
-    return (
-        f"The {rows.describe_dataset(dataset)} can't fail over. The quorum needs "
-        f"{rows.node_name(view, dataset)}. Use three managers."
+    """Return sentences that say that the cluster has too few managers for a failover, or ""."""
+    is_automatic = dataset.standby_node_id and standbys.policy_of(view, dataset).mode == AUTO
+    reason = _why_no_quorum(view, dataset, if_all_are_up=True) if is_automatic else ""
+    return reason and (
+        f"The {rows.describe_dataset(dataset)} can't fail over. {reason} Use three managers."
     )
 
 
-def _find_obstacle(view: View, nodes: NodeSet, dataset: api.Dataset) -> str:
-    return next(filter(None, _list_obstacles(Destinations(view, nodes, dataset))), "")
+def _should_have_standby(view: View, dataset: api.Dataset) -> bool:
+    """Return False for data that no service uses, and in a cluster that is only one machine."""
+    is_used = dataset.standby_node_id or rows.list_lasting(view, dataset)
+    is_placed = dataset.node_id and len(view.nodes()) > 1
+    return bool(is_used and is_placed) and not standbys.why_unwanted(view, dataset)
 
 
-def _list_obstacles(places: Destinations) -> Iterator[str]:
+def _first(obstacles: Iterable[str]) -> str:
+    return next(filter(None, obstacles), "")
+
+
+def _list_copy_obstacles(places: Destinations) -> Iterator[str]:
+    """Yield why no standby has a current copy on which the services could start."""
     view, dataset = places.view, places.dataset
-    yield standbys.why_no_standby(view, dataset)
+    yield standbys.why_unwanted(view, dataset)
+    reason = standbys.why_no_standby(view, dataset)
+    if reason := reason or ("" if dataset.standby_node_id else places.why_no_candidate()):
+        yield f"{reason} To do without a standby, add the label {FAILOVER.label}={OFF}."
     if not dataset.standby_node_id:
-        yield places.why_no_candidate()
         if not dataset.generation.is_in_pool:
             move = f"`swarmctl volume move {rows.reference_to(view, dataset)}`"
-            yield f"The data is in a plain folder. Give it a standby with {move}."
-        if not rows.list_replicas(view, dataset):
+            yield f"It began without one. Give it a standby with {move}."
+        if standbys.has_unknown_constraints(view, dataset):
             yield "The data gets a standby once a service uses it."
         yield "No node can be the standby now."
     standby = view.node_name(dataset.standby_node_id)
@@ -72,28 +102,36 @@ def _list_obstacles(places: Destinations) -> Iterator[str]:
         yield "The cluster was recovered, so the standby's copy may not be the newest."
     if (node := view.node(dataset.standby_node_id)) and is_down(node):
         yield f"Its standby {standby} is down."
+    error = _find_copy_error(view, dataset)
+    if standbys.find_copy(view, dataset) is None:
+        yield f"{standby} has no complete copy yet. {error}".rstrip()
+    yield error and f"The copy on {standby} is behind. {error}"
     yield places.why_not_standby(dataset.standby_node_id)
     for other in rows.find_linked(view, dataset):
         yield f"A service also mounts the {rows.describe_dataset(other)}, so it can't follow."
-    yield _judge_copy(view, dataset, standby)
 
 
-def _judge_copy(view: View, dataset: api.Dataset, standby: str) -> str:
-    copy, node = standbys.find_copy(view, dataset), view.node(dataset.node_id) or api.Node()
-    error = as_text(node.description.data.copy_errors.get(dataset.id, ""))
-    if copy is None:
-        return f"{standby} has no complete copy yet. {error}".rstrip()
-    if copy.taken_at_ns:
-        return f"The copy on {standby} is over two minutes old. {error}".rstrip()
-    for name in list_created(dataset):
-        if name not in copy.volumes:
-            return f"The copy on {standby} lacks {describe_volume(name)}."
-    if node.spec.availability == api.NODE_AVAILABILITY_PAUSE and not dataset.lease_id:
-        return f"{rows.node_name(view, dataset)} is paused, so its tasks need no lease."
-    if not dataset.lease_id and is_down(node):
-        return f"{rows.node_name(view, dataset)} had no lease, so its tasks may still answer."
-    if not dataset.lease_id:
-        return f"The quorum needs the standby {standby}, so the tasks need no lease."
-    if copy.label.lease_id != dataset.lease_id:
-        return f"{rows.node_name(view, dataset)} hasn't confirmed its lease yet."
+def _find_copy_error(view: View, dataset: api.Dataset) -> str:
+    errors = (view.node(dataset.node_id) or api.Node()).description.data.copy_errors
+    return as_text(errors.get(dataset.id, ""))
+
+
+def _list_lease_obstacles(view: View, dataset: api.Dataset) -> Iterator[str]:
+    if standbys.policy_of(view, dataset).mode != AUTO:
+        yield "Failover is manual."
+    yield from (standbys.why_unrouted(one.spec) for one in rows.list_replicas(view, dataset))
+    if (view.node(dataset.node_id) or api.Node()).status.state == api.NODE_STATE_RESTARTING:
+        yield f"swarmd is restarting on {rows.node_name(view, dataset)}."
+
+
+def _why_no_quorum(view: View, dataset: api.Dataset, *, if_all_are_up: bool = False) -> str:
+    """Say if the quorum needs one of the two nodes, or return "".
+
+    Without the dataset's node, no leader would start a failover. Without the standby, nobody would
+    grant the lease. A node that is down has shown that the quorum can do without it.
+    """
+    pair = (dataset.node_id, dataset.standby_node_id)
+    for key in () if is_down(view.node(dataset.node_id)) else pair:
+        if standbys.holds_quorum(view, key, if_all_are_up=if_all_are_up):
+            return f"The quorum needs {view.node_name(key)}."
     return ""

@@ -173,8 +173,8 @@ def _check_failover(view: View, failover: api.Transfer, dataset: api.Dataset) ->
         yield f"Node {rows.node_name(view, dataset)} has returned, so nothing is lost."
     if failover.to_node_id != dataset.standby_node_id:
         yield f"Only the standby {view.node_name(dataset.standby_node_id)} has a copy."
-    is_automatic = failover.lease_id == dataset.lease_id and standbys.mode_of(view, dataset) == AUTO
-    if failover.lease_id and not is_automatic:
+    is_automatic = standbys.policy_of(view, dataset).mode == AUTO
+    if failover.lease_id and not (is_automatic and failover.lease_id == dataset.lease_id):
         yield "The data no longer fails over by itself."
     if dataset.forks:
         yield from _as_sentence(generations.describe_doubt(view, dataset))

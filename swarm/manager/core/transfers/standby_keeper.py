@@ -5,7 +5,7 @@ See docs/design/failover.md.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import islice
 
 from swarm import api
@@ -16,18 +16,20 @@ from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.scheduler.destinations import Destinations
 from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, is_down
 from swarm.manager.core.store.kinds import by_reported_dataset
-from swarm.manager.core.transfers.failovers import why_no_failover
+from swarm.manager.core.transfers.failovers import why_no_failover, why_no_lease
 from swarm.manager.core.transfers.new_rows import new_failover
 from swarm.manager.core.transfers.preconditions import find_unmet_precondition
+from swarm.model.failover import WAIT_DEFAULT_S
 from swarm.model.messages import copy_with
+from swarm.model.nodes.conditions import is_shutting_down, was_shut_down
 from swarm.model.stacks.stacks import project_of
 from swarm.model.time.timers import Wakeups
 from swarm.model.units import NS_PER_SECOND
 
-# A new standby needs a whole copy, so a reboot or a short drain doesn't replace the old one.
-ABSENCE_MAX_S = 600.0
 # Whether a node fits depends on all of its tasks. Looking again is cheaper than tracking those.
 _SOON_S, _LATER_S = 5.0, 60.0
+# A standby that stops waits for the end of its leases, and so for the other node's heartbeat.
+_HEARTBEAT_POLL_S = 0.25
 # A standby that has just restarted may not have reported its copy yet.
 _RECALL_S = 30.0
 _RETRY_NS = 10 * NS_PER_SECOND
@@ -35,11 +37,16 @@ _DECISIONS_PER_PASS = 20
 
 
 class StandbyKeeper(Controller):
-    def __init__(self) -> None:
+    """`was_alive_since` takes a node's id and a monotonic time."""
+
+    def __init__(self, was_alive_since: Callable[[str, float], bool]) -> None:
+        self._was_alive_since = was_alive_since
         self._due = Wakeups[str, float]()
         # Maps a dataset's id to its standby, and to the time since which that doesn't fit.
         self._absence_by_id: dict[str, tuple[str, float]] = {}
         self._recall_at_by_id: dict[str, float] = {}
+        # Maps a dataset's id to the time since which its lease should end.
+        self._ending_since_by_id: dict[str, float] = {}
 
     def start(self, view: View) -> None:
         self._mark_datasets(view.rows(api.Dataset))
@@ -47,14 +54,17 @@ class StandbyKeeper(Controller):
     def ingest_change(self, change: StoreChange, view: View, _now: float) -> None:
         match row := change.row:
             case api.Node():
-                self._mark_datasets(
-                    [*rows.on_node(view, row.id), *standbys.on_standby(view, row.id)]
-                )
+                # A manager's absence can make the quorum need the others.
+                voter_ids = [member.node_id for member in view.voters()]
+                old = change.old if isinstance(change.old, api.Node) else None
+                is_news = row.id in voter_ids and standbys.is_absent(old) != standbys.is_absent(row)
+                for key in voter_ids if is_news else [row.id]:
+                    self._mark_datasets([*rows.on_node(view, key), *standbys.on_standby(view, key)])
             case api.ServiceRevision():
                 self._mark_datasets(rows.of_owner(view, project_of(row.spec)))
             case api.Service():
                 self._mark_datasets(rows.of_service(view, row))
-            case api.Cluster():
+            case api.Cluster() | api.Member():
                 self.start(view)
             case _:
                 self.retry_row(row, view)
@@ -80,16 +90,16 @@ class StandbyKeeper(Controller):
             if dataset is None or not dataset.generation.is_in_pool:
                 self._absence_by_id.pop(key, None)
                 self._recall_at_by_id.pop(key, None)
+                self._ending_since_by_id.pop(key, None)
+            elif ctx.draft.has_changed(dataset):
+                self._due.set(key, ctx.now + _SOON_S)
             elif not ctx.quarantine.contains(api.TABLE_DATASET, key):
                 with ctx.quarantine.guard(api.TABLE_DATASET, key):
-                    is_settled = not ctx.draft.has_changed(dataset) and self._reconcile(
-                        ctx, dataset
-                    )
-                    self._due.set(key, ctx.now + (_LATER_S if is_settled else _SOON_S))
+                    self._due.set(key, ctx.now + self._reconcile(ctx, dataset))
 
-    def _reconcile(self, ctx: PassContext, dataset: api.Dataset) -> bool:
-        """Write the dataset's next change. Return True if it has a standby that fits."""
-        draft = ctx.draft
+    def _reconcile(self, ctx: PassContext, dataset: api.Dataset) -> float:
+        """Write the dataset's next change. Return the seconds until the next look."""
+        draft, ending_since = ctx.draft, self._ending_since_by_id.pop(dataset.id, ctx.now)
         if is_down(draft.node(dataset.node_id)):
             # The standby may have the only copy, so only a node with a copy can replace it.
             if standbys.find_copy(draft, dataset):
@@ -97,21 +107,26 @@ class StandbyKeeper(Controller):
                 _start_failover(ctx, dataset)
             elif ctx.now >= self._recall_at_by_id.setdefault(dataset.id, ctx.now + _RECALL_S):
                 _recall_former_standby(draft, dataset)
-            return False
+            return _SOON_S
         self._recall_at_by_id.pop(dataset.id, None)
         transfer = standbys.find_replacement(draft, dataset)
         if standbys.is_failing_over(draft, dataset) or not is_confirmed(draft, dataset):
-            return False
+            return _SOON_S
         places = Destinations(draft, ctx.scheduler.nodes, dataset)
         absent_s = self._measure_absence(places, ctx.now)
         changed = copy_with(dataset)
         # A move has made its destination the standby.
         if transfer is None or transfer.to_node_id != dataset.standby_node_id:
             standbys.set_standby(changed, _choose_standby(places, absent_s))
-        changed.lease_id = _choose_lease(ctx, changed, absent_s or 0.0)
+        changed.lease_id = _choose_lease(ctx, changed)
+        # The node may have died together with others. It then keeps its lease, and fails over.
+        is_ending = dataset.lease_id not in ("", changed.lease_id)
+        if is_ending and not self._was_alive_since(dataset.node_id, ending_since):
+            self._ending_since_by_id[dataset.id] = ending_since
+            return _HEARTBEAT_POLL_S
         if changed != dataset:
             draft.replace(changed)
-        return absent_s is None and changed == dataset
+        return _LATER_S if absent_s is None and changed == dataset else _SOON_S
 
     def _measure_absence(self, places: Destinations, now: float) -> float | None:
         """Return for how many seconds the standby hasn't fitted, or None if it fits."""
@@ -132,22 +147,25 @@ def _choose_standby(places: Destinations, absent_s: float | None) -> str:
         return ""
     if present is None or standbys.why_no_pool(present) or not places.is_allowed(present):
         return places.choose_standby()
-    # A standby without a copy has nothing that would be worth waiting for.
     has_copy = standbys.find_copy(view, dataset) is not None
-    is_gone = absent_s is not None and (absent_s >= ABSENCE_MAX_S or not has_copy)
-    is_replaced = is_gone or standbys.holds_quorum(view, present.id, if_all_are_up=has_copy)
-    return (places.choose_standby() if is_replaced else "") or present.id
+    # A new standby needs a whole copy. A node that reboots after a move needs only the changes.
+    is_awaited = has_copy or is_shutting_down(present) or was_shut_down(present)
+    wait_s = min(standbys.policy_of(view, dataset).wait_s, WAIT_DEFAULT_S) if is_awaited else 0.0
+    if absent_s is not None and absent_s >= wait_s:
+        return places.choose_standby() or present.id
+    if standbys.holds_quorum(view, present.id, if_all_are_up=True):
+        other_id = places.choose_standby()
+        if other_id and not standbys.holds_quorum(view, other_id, if_all_are_up=True):
+            return other_id
+    return present.id
 
 
-def _choose_lease(ctx: PassContext, dataset: api.Dataset, absent_s: float) -> str:
+def _choose_lease(ctx: PassContext, dataset: api.Dataset) -> str:
     """Return the id of the dataset's lease, or "" if that would silence tasks for nothing."""
-    view = ctx.draft
-    node, standby = view.node(dataset.node_id) or api.Node(), view.node(dataset.standby_node_id)
-    if standby is None or node.spec.availability == api.NODE_AVAILABILITY_PAUSE:
-        return ""
-    if standbys.is_absent(standby):
-        return dataset.lease_id if absent_s < ABSENCE_MAX_S else ""
-    if standbys.holds_quorum(view, standby.id, if_all_are_up=bool(dataset.lease_id)):
+    # A shutdown stops the tasks anyway. If the machine stays away, the lease permits a failover.
+    if is_shutting_down(ctx.draft.node(dataset.node_id) or api.Node()):
+        return dataset.lease_id
+    if why_no_lease(Destinations(ctx.draft, ctx.scheduler.nodes, dataset)):
         return ""
     return dataset.lease_id or ctx.ids.new()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import chain, islice
+from math import inf
 
 from swarm import api
 from swarm.manager.core.datasets import rows, standbys
@@ -11,15 +12,18 @@ from swarm.manager.core.datasets.generations import transfers_of
 from swarm.manager.core.datasets.policy import is_reconfigured
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
-from swarm.manager.core.store import RowKey, StoreChange, StoreObject, View
+from swarm.manager.core.store import RowKey, StoreChange, StoreObject, View, is_down
 from swarm.manager.core.store.kinds import by_involved_node, by_phase, by_repository
 from swarm.manager.core.transfers import backups, drains, phases
 from swarm.model.stacks.stacks import project_of
 from swarm.model.time.timers import Wakeups
 from swarm.model.transfers import is_backup, is_running
+from swarm.model.units import NS_PER_SECOND
 
 # Cron expressions are slow to work out, and many backups are due at the same time.
 _DECISIONS_PER_PASS = 20
+# A node may have returned while there was no leader. It needs this long to reach a new one.
+RECONNECT_S = 15.0
 _DECISION_BY_TABLE = {
     api.TABLE_TRANSFER: phases.advance_transfer,
     api.TABLE_NODE: drains.move_next_dataset,
@@ -38,6 +42,7 @@ class TransferQueue(Controller):
     def __init__(self) -> None:
         self._dirty_by_table = {table: dict[RowKey, None]() for table in _DECISION_BY_TABLE}
         self._timers = Wakeups[RowKey, int]()
+        self._leads_since = inf
 
     def start(self, view: View) -> None:
         self._mark_transfers(view.rows(api.Transfer))
@@ -105,10 +110,14 @@ class TransferQueue(Controller):
 
     def run_pass(self, ctx: PassContext) -> None:
         self._mark_items(self._timers.pop_due(ctx.now_ns))
+        self._leads_since = min(self._leads_since, ctx.now)
+        early_ns = int((self._leads_since + RECONNECT_S - ctx.now) * NS_PER_SECOND)
         for item in list(islice(chain(*self._dirty_by_table.values()), _DECISIONS_PER_PASS)):
             table, key = item
             del self._dirty_by_table[table][item]
-            if not ctx.quarantine.contains(table, key):
+            if early_ns > 0 and _gives_up_node(ctx.draft, item):
+                self._timers.set(item, ctx.now_ns + early_ns)
+            elif not ctx.quarantine.contains(table, key):
                 with ctx.quarantine.guard(table, key):
                     self._timers.set(item, _DECISION_BY_TABLE[table](ctx, key))
 
@@ -131,3 +140,9 @@ class TransferQueue(Controller):
     def _mark_items(self, items: Iterable[RowKey]) -> None:
         for item in items:
             self._dirty_by_table[item[0]][item] = None
+
+
+def _gives_up_node(view: View, item: RowKey) -> bool:
+    """Return True for the leader's own failover, while its old node is down."""
+    row = view.get(api.Transfer, item[1]) if item[0] == api.TABLE_TRANSFER else None
+    return row is not None and bool(row.lease_id) and is_down(view.node(row.node_id))

@@ -146,7 +146,7 @@ class NetworkCore:
             return
         self._ready_since_ns = status.changed_at_ns
         if addresses := self._list_local_addresses():
-            self._defer_effect(effects.ProbeConnections(sorted(addresses)))
+            self.defer_effect(effects.ProbeConnections(sorted(addresses)))
 
     def withdraw_services(self) -> None:
         """Close the published ports and stop resolving names, because the node is leaving."""
@@ -203,7 +203,7 @@ class NetworkCore:
         self._leaving_addresses.update(addresses)
         self._trust_stored_rows()
         pid = task.status.container.pid
-        self._defer_effect(effects.WaitUntilQuiet(task.id, pid, addresses, timeout_s))
+        self.defer_effect(effects.WaitUntilQuiet(task.id, pid, addresses, timeout_s))
 
     def take_outputs(self, now: float) -> list[effects.Effect | Connected]:
         """Return pending effects, plus a `Connected` for each task whose network is ready."""
@@ -234,7 +234,8 @@ class NetworkCore:
         if self._stored.nodes.rows:
             self._sync.trust_plan()
 
-    def _defer_effect(self, effect: effects.Effect) -> None:
+    def defer_effect(self, effect: effects.Effect) -> None:
+        """Emit the effect once the router has all changes so far."""
         self._deferred.append((self._sync.next_round, effect))
 
     def _spread_changes(self, changes: RouteChanges) -> None:
@@ -249,7 +250,7 @@ class NetworkCore:
         watched = {node.number: node.node_id for node in self.plan.list_pinged_nodes()}
         if watched != self._watched_id_by_number:
             self._watched_id_by_number = watched
-            self._defer_effect(effects.WatchPeers(sorted(watched)))
+            self.defer_effect(effects.WatchPeers(sorted(watched)))
 
     def _add_build(self, build_id: str) -> None:
         """Link an image build to the router so that it reaches only what is outside the cluster."""

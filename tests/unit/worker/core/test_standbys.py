@@ -4,9 +4,10 @@ import pytest
 
 from swarm import api
 from swarm.model.failover import (
-    COPY_AGE_MAX_S,
+    COPY_LAG_MAX_S,
     COPY_PERIOD_S,
     LEASE_PERIOD_S,
+    LEASE_RELEASE_S,
     LEASE_S,
     TAKEOVER_WAIT_S,
 )
@@ -23,6 +24,7 @@ LABEL, ASKED = api.CopyLabel(**NAMES), api.Leases(request_number=7, generation_i
 LINK = (link_device("db", "n1"), "10.0.1.11")
 TAKE_OVER = api.VolumeStep(
     id="f1",
+    transfer_id="t1",
     next_id="g2",
     volumes=[{"name": "data", "created": True}],
     take_over={"label": LABEL, "awaits_lease": True},
@@ -262,10 +264,50 @@ def test_only_lasting_error_is_reported(holder) -> None:
         assert bool(holder.description().data.copy_errors) == (number == 4)
         holder.pass_time(COPY_PERIOD_S)
         end_copy(holder, f"error {number}")
-    assert holder.description().data.copy_errors == {"d": "error 3"}
+    assert holder.description().data.copy_errors == {"d": "error 2"}
     holder.pass_time(COPY_PERIOD_S)
     end_copy(holder)
     assert not holder.description().data.copy_errors
+
+
+def test_slow_copy_is_reported_until_a_quick_one_ends(holder) -> None:
+    holder.pass_time(COPY_LAG_MAX_S - 1)
+    assert not holder.description().data.copy_errors
+    holder.pass_time(2)
+    assert "too large" in holder.description().data.copy_errors["d"]
+    holder.pass_time(COPY_LAG_MAX_S)
+    end_copy(holder)
+    assert holder.description().data.copy_errors
+    end_copy(holder)
+    assert not holder.description().data.copy_errors
+
+
+def announce_restart(world) -> None:
+    world.give(events.AnnounceRestart())
+    world.receive(info={"node": {"status": {"state": api.NODE_STATE_RESTARTING}}})
+    world.settle()
+
+
+def test_agent_exits_only_once_its_task_needs_no_lease(holder) -> None:
+    announce_restart(holder)
+    assert holder.core.restart_timeout_s == LEASE_RELEASE_S
+    holder.held.add(effects.ChangeRouter)
+    holder.send_data(datasets=[DATASET], pairs=[copy_with(OWN, lease_id="")])
+    assert not holder.of(effects.RestartAnnounced)
+    holder.release(effects.ChangeRouter)
+    assert (is_free(holder), len(holder.of(effects.RestartAnnounced))) == (True, 1)
+
+
+@pytest.mark.parametrize("end", [{"lease_id": ""}, {"is_failing_over": True}])
+@pytest.mark.parametrize("is_shutdown", [False, True])
+def test_standby_exits_only_once_nobody_needs_its_grants(world, is_shutdown, end: dict) -> None:
+    world.send_data(pairs=[THEIRS])
+    world.give(events.ShutDown()) if is_shutdown else announce_restart(world)
+    world.pass_time(5)
+    done = effects.AllStopped if is_shutdown else effects.RestartAnnounced
+    assert not world.of(done)
+    world.send_data(pairs=[copy_with(THEIRS, **end)])
+    assert world.of(done)
 
 
 @pytest.mark.parametrize("is_moving", [False, True])
@@ -312,7 +354,7 @@ def test_takeover_waits_again_after_a_restart_or_a_cancel(world, is_restarted: b
         restart(world, manager_up=True)
     assert not world.core.grant_leases("node2", ASKED).generation_ids
     store_copy(world)
-    step = TAKE_OVER if is_restarted else copy_with(TAKE_OVER, id="f2")
+    step = TAKE_OVER if is_restarted else copy_with(TAKE_OVER, id="f2", transfer_id="t2")
     fail_over(world, step)
     world.pass_time(TAKEOVER_WAIT_S - 1)
     fail_over(world, step)
@@ -326,7 +368,6 @@ def test_takeover_waits_again_after_a_restart_or_a_cancel(world, is_restarted: b
     [
         ({"generation_id": "g0"}, "The standby has no complete copy.", True),
         ({"lease_id": "L0"}, "The old node hasn't confirmed its lease", False),
-        ({"age_s": COPY_AGE_MAX_S - TAKEOVER_WAIT_S}, "The standby's copy is 2 minutes old", False),
         ({"volume": "other"}, "The standby's copy lacks volume data.", False),
     ],
 )
@@ -335,25 +376,42 @@ def test_standby_refuses_an_unfit_copy(world, copy, error: str, is_refused_to_us
     fail_over(world)
     world.pass_time(TAKEOVER_WAIT_S)
     assert world.description().step_results[0].error.startswith(error)
-    accepted = copy_with(TAKE_OVER, id="f2")
+    accepted = copy_with(TAKE_OVER, id="f2", transfer_id="t2")
     accepted.take_over.label.lease_id = ""
     fail_over(world, accepted)
     world.pass_time(TAKEOVER_WAIT_S)
     assert bool(world.of(effects.RunStep)) != is_refused_to_users
 
 
-def test_report_has_a_copys_time_only_once_it_is_old(world) -> None:
+def waiting(wait_s: int) -> api.VolumeStep:
+    step = copy_with(TAKE_OVER)
+    step.take_over.wait_ns = wait_s * 10**9
+    return step
+
+
+@pytest.mark.parametrize(("changed_s", "total_s"), [(300, 300), (60, 60), (1, TAKEOVER_WAIT_S)])
+def test_standby_waits_as_told_also_with_an_old_copy(world, changed_s: int, total_s: int) -> None:
+    store_copy(world, age_s=3600)
+    began_ns = world.now_ns
+    fail_over(world, waiting(300))
+    world.pass_time(20)
+    fail_over(world, waiting(changed_s))
+    world.pass_time(total_s - 21)
+    assert world.description().data.waiting_since_ns == {"t1": began_ns}
+    assert not world.of(effects.RunStep)
+    world.pass_time(1)
+    assert world.of(effects.RunStep)
+
+
+def test_copies_cause_no_reports(world) -> None:
     world.send_data(pairs=[THEIRS])
     store_copy(world)
     world.pass_time(COPY_PERIOD_S)
     sent = sum(one.HasField("description") for one in world.manager.heard)
     store_copy(world)
-    taken_at_ns = world.now_ns
-    world.pass_time(COPY_AGE_MAX_S - 1)
+    world.pass_time(COPY_PERIOD_S)
     assert sum(one.HasField("description") for one in world.manager.heard) == sent
     assert world.description().data.copies == [api.StandbyCopy(label=LABEL, volumes=["data"])]
-    world.pass_time(2)
-    assert world.description().data.copies[0].taken_at_ns == taken_at_ns
 
 
 def test_copy_is_deleted_only_when_the_managers_name_it(world) -> None:

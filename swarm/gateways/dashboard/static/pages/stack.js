@@ -42,6 +42,8 @@ export function StackPage({ name }) {
   const problems = (cluster.problems ?? []).filter(
     (problem) => ids.includes(problem.subjectId) && !/^(canary|standby):/.test(problem.id),
   );
+  const standbys = html`<${Standbys} stack=${name} volumes=${volumes.own} />`;
+  const lacksStandby = volumes.own.some((volume) => volume.standby?.isMissing);
   const rows = listServices(services).map((row) =>
     row.health.level === "bad"
       ? { ...row, health: { ...row.health, text: "It needs attention. See above." } }
@@ -55,9 +57,10 @@ export function StackPage({ name }) {
       ${isOwnStack(name) && cluster.user.hasAudit && html`<a href="/audit?stack=${encodeURIComponent(name)}">Audit log</a>`}
       ${canChangeStack(name) && html`<button onClick=${() => navigate(`${pathOfStack(name)}/edit`)}>Edit</button>`}
     </div>
+    ${lacksStandby && standbys}
     <${Summary} health=${{ level: status.level, text: `${status.word}. ${status.text}` }} />
     <${Canaries} services=${services} stack=${name} />
-    <${Standbys} stack=${name} volumes=${volumes.own} />
+    ${!lacksStandby && standbys}
     ${problems.length > 0 && html`<section><h2>Needs attention</h2><${Problems} problems=${problems} showsLogs=${isOwnStack(name)} /></section>`}
     <${RestoreOffer} stack=${name} volumes=${volumes.own} />
     <section>

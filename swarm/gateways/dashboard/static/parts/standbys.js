@@ -20,7 +20,7 @@ export function StandbyBadge({ volume }) {
 }
 
 function levelOfStandby({ standby, isLost }) {
-  if (standby?.problem || standby?.isFailingOver) return "busy";
+  if (standby?.problem) return standby.isMissing ? "bad" : "busy";
   if (!hasCopy({ standby })) return "ended";
   return isLost ? "busy" : "good";
 }
@@ -34,7 +34,8 @@ export function Standbys({ stack, volumes }) {
     const names = group.map((one) => one.shortName);
     const what =
       group.length === volumes.length ? "The data" : `The data of ${listWords(names, NAMES_SHOWN)}`;
-    const canMove = volume.isLost && hasCopy(volume) && !volume.transfer && canChangeStack(stack);
+    const isFree = !volume.transfer || volume.standby.isFailingOver;
+    const canMove = volume.isLost && hasCopy(volume) && isFree && canChangeStack(stack);
     const change = { kind: "move", name: volume.name, node: volume.nodeId };
     return html`
       <${Summary} key=${key} health=${{ level: levelOfStandby(volume), text: describeStandby(what, volume) }}>
@@ -45,10 +46,8 @@ export function Standbys({ stack, volumes }) {
 }
 
 function describeStandby(what, { hostname: node, isLost, standby }) {
-  const { hostname, ageMs, mode, problem, isFailingOver } = standby;
+  const { hostname, ageMs, mode, problem } = standby;
   const copy = ageMs === null ? "its copy" : `a copy that is ${duration(ageMs)} old`;
-  if (isFailingOver)
-    return `${what} is failing over from ${node} to ${hostname}, which has ${copy}. That takes under a minute. Later writes stay on ${node}.`;
   if (problem) return ageMs === null ? problem : `${problem} The standby ${hostname} has ${copy}.`;
   const place = `${what} is on ${node}${isLost ? ", which is down" : ""}.`;
   if (ageMs === null) return `${place} Its standby ${hostname} doesn't answer.`;

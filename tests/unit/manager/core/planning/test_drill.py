@@ -104,6 +104,7 @@ def test_loss_has_the_predicted_outcome(cluster, service, result, problem):
 
 
 def back_up_on_a(cluster, location: str = "s3:host/bucket", **placement) -> None:
+    cluster.store_failover("off")
     add_target(cluster, location, is_default=True, schedule="manual")
     service = mounting(api.MOUNT_TYPE_VOLUME, "data")
     service.task.placement.MergeFrom(api.Placement(**placement))

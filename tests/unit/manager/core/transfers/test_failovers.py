@@ -11,6 +11,9 @@ from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
 from swarm.manager.core.transfers.steps import assignments_of_node
+from swarm.manager.core.transfers.work_queue import RECONNECT_S
+from swarm.model.time.cron import format_time
+from swarm.model.units import NS_PER_SECOND
 from tests.support.cores.data_cluster import add_target, as_job, db, shop_specs
 from tests.support.cores.routed_cluster import Agent
 from tests.support.cores.small_cluster import CPU
@@ -22,7 +25,8 @@ FAILOVER = api.TRANSFER_KIND_FAILOVER
 def drill(cluster: StandbyCluster) -> api.DrillFinding:
     copy = Store.from_image(cluster.save_state())
     started = Drill(copy, api.DrillRequest(lose=["a"]), cluster.ids, cluster.now_ns)
-    (finding,) = started.try_loss(started.losses[0]).findings
+    ages_ns = {cluster.dataset().id: 7 * NS_PER_SECOND}
+    (finding,) = started.try_loss(started.losses[0], copy_ages_ns=ages_ns).findings
     return finding
 
 
@@ -38,7 +42,9 @@ def test_standby_takes_over_and_the_loss_needs_attention() -> None:
     old = cluster.dataset()
     finding = drill(cluster)
     assert finding.result == api.DRILL_RESULT_SURVIVES
-    assert "fails over to b" in finding.problem
+    assert finding.problem.endswith(
+        "to b after 5 minutes. Now that would lose the last 7 s of writes."
+    )
     cluster.is_copying = False
     cluster.rows().append("late")
     cluster.lose("a")
@@ -50,6 +56,7 @@ def test_standby_takes_over_and_the_loss_needs_attention() -> None:
     (message,) = cluster.list_problems()
     assert message.startswith("g has failed over from a to b, with its data of ")
     assert message.endswith(f"`swarmctl volume generation rm {old.generation.id[:12]}`.")
+    assert f"`swarmctl volume create --from {old.generation.id[:12]}/g_data " in message
     assert cluster.list_transfers()[0].warning == message
     assert cluster.disks["a", old.generation.id] == {"g_data": ["row", "late"]}
     del cluster.manifests["a", old.generation.id]
@@ -106,8 +113,73 @@ def test_nobody_grants_a_lease_during_a_failover() -> None:
     cluster = begin_failover()
     assert not cluster.list_grants()
     assert assignments_of_node(cluster.store, "b").pairs[0].is_failing_over
-    assert cluster.why_pending().endswith("The data is failing over to b.")
-    assert "The volume g_data is failing over to b." in cluster.list_problems()
+
+
+def find_wait_s(cluster: StandbyCluster) -> float:
+    (step,) = assignments_of_node(cluster.store, "b").steps
+    return step.take_over.wait_ns / NS_PER_SECOND
+
+
+def test_longest_label_or_else_the_setting_is_the_wait() -> None:
+    cluster = begin_failover()
+    agent = Agent(cluster, "b")
+    assert find_wait_s(cluster) == 300
+    cluster.set_default("40s")
+    agent.receive()
+    (step,) = agent.sends[-1].full_message().assignments.data.steps
+    assert step.take_over.wait_ns == 40 * NS_PER_SECOND
+    cluster.deploy(labelled("10m"), labelled("2m", db("g_files:/d", name="g_web")))
+    assert find_wait_s(cluster) == 600
+
+
+@pytest.mark.parametrize("late_s", [0, 100])
+def test_all_views_say_when_the_standby_takes_over(late_s: int) -> None:
+    cluster = begin_failover()
+    (row,) = cluster.list_transfers()
+    since_ns = row.meta.created_at_ns + late_s * NS_PER_SECOND
+    cluster.waiting_since_ns = {row.id: since_ns}
+    cluster.pass_time(2)
+    at = format_time(since_ns + 300 * NS_PER_SECOND, "UTC")
+    sentence = f"is failing over to b, which takes over at {at} unless a returns."
+    assert f"The volume g_data {sentence}" in cluster.problem()
+    assert cluster.problem() in cluster.list_problems()
+    assert sentence in cluster.why_pending()
+
+
+def test_move_shortens_the_wait() -> None:
+    cluster = begin_failover()
+    with pytest.raises(InvalidRequest, match="add --force"):
+        cluster.plan("move")
+    row = cluster.transfer("move", replace_silent=True)
+    assert (cluster.list_transfers(), find_wait_s(cluster)) == ([row], 33)
+    assert "sooner" not in cluster.problem()
+    with pytest.raises(InvalidRequest, match="hasn't ended"):
+        cluster.plan("move", replace_silent=True)
+    cluster.release_steps()
+    assert cluster.task().node_id == "b"
+
+
+def test_new_leader_lets_the_old_node_report_first() -> None:
+    cluster = begin_failover()
+    cluster.fail_over()
+    cluster.held.clear()
+    cluster.pass_time(RECONNECT_S - 2)
+    assert cluster.pair() == ("a", "b")
+    cluster.pass_time(3)
+    assert cluster.pair()[0] == "b"
+
+
+@pytest.mark.parametrize(
+    ("mode", "result"),
+    [("auto", api.DRILL_RESULT_STAYS_DOWN), ("off", api.DRILL_RESULT_NEEDS_RESTORE)],
+)
+def test_backup_doesnt_make_up_for_a_missing_standby(mode: str, result: int) -> None:
+    cluster = StandbyCluster()
+    cluster.deploy(labelled("off"))
+    cluster.deploy(labelled(mode))
+    add_target(cluster, schedule="manual")
+    cluster.transfer("backup")
+    assert drill(cluster).result == result
 
 
 def test_returning_node_cancels_the_failover() -> None:
@@ -155,7 +227,6 @@ def test_failed_failover_is_retried_after_a_pause() -> None:
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        (lambda copy: setattr(copy, "taken_at_ns", 1), "The copy on b is over two minutes old."),
         (lambda copy: copy.ClearField("volumes"), "The copy on b lacks volume g_data."),
         (lambda copy: setattr(copy.label, "lease_id", "old"), "a hasn't confirmed its lease yet."),
         (lambda copy: setattr(copy.label, "generation_id", "old"), "b has no complete copy yet."),
@@ -275,7 +346,7 @@ def test_move_takes_data_out_of_the_pool_and_back() -> None:
         cluster.plan("move", to_node="a")
     for mode, standby in (("off", ""), ("auto", "b")):
         cluster.set_default(mode)
-        assert "plain folder" in cluster.problem() or mode == "off"
+        assert "Give it a standby with" in cluster.problem() or mode == "off"
         cluster.transfer("move", to_node="a")
         assert cluster.dataset().generation.is_in_pool == bool(standby)
         assert (cluster.pair(), cluster.rows()) == (("a", standby), ["row"])
