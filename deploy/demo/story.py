@@ -133,6 +133,8 @@ def wait_for(look: Callable[[], T], problem: str) -> T:
 def deploy_shop(machines: Machines) -> str:
     """Run the shop with its database on the leader, which is the worst case. Return the leader."""
     wait_for(lambda: len(machines.list_managers("Reachable")) >= 2, "A manager is missing")
+    print("\nData usually waits five minutes for its machine. This demonstration waits only 40 s.")
+    machines.show("swarm update --failover 40s")
     # Without a terminal, the command gives up after five minutes. Emulated machines need longer.
     machines.show("stack deploy -c examples/shop/compose.yaml shop", "--wait-timeout=30m")
     (leader,) = wait_for(lambda: machines.list_managers("Leader"), "No manager leads")
@@ -175,7 +177,7 @@ def main(reach: str) -> None:
     (successor,) = wait_for(
         lambda: set(machines.list_managers("Leader")) - {victim}, "No manager leads"
     )
-    print(f"{successor} is the new leader. It waits until {victim} can't be writing any more.")
+    print(f"{successor} is the new leader. The standby gives {victim} 40 s to return.")
     # An order can reach the database although its confirmation is lost.
     kept = min(customer.count_orders() - earlier_orders, len(confirmed_at))
     wait_for(customer.order, "The shop takes no order")

@@ -369,33 +369,13 @@ class DataReport(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    @_typing.final
-    class WaitingSinceNsEntry(_message.Message):
-        DESCRIPTOR: _descriptor.Descriptor
-
-        KEY_FIELD_NUMBER: _builtins.int
-        VALUE_FIELD_NUMBER: _builtins.int
-        key: _builtins.str
-        value: _builtins.int
-        def __init__(
-            self,
-            *,
-            key: _builtins.str = ...,
-            value: _builtins.int = ...,
-        ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
-        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
-
     INCARNATION_FIELD_NUMBER: _builtins.int
     GENERATIONS_FIELD_NUMBER: _builtins.int
     POOLED_IDS_FIELD_NUMBER: _builtins.int
     COPIES_FIELD_NUMBER: _builtins.int
     COPY_ERRORS_FIELD_NUMBER: _builtins.int
     COPIED_DATASETS_FIELD_NUMBER: _builtins.int
-    WAITING_SINCE_NS_FIELD_NUMBER: _builtins.int
+    WAITS_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     """The incarnation of the assignments that the node has compared its disk with."""
     @_builtins.property
@@ -419,9 +399,7 @@ class DataReport(_message.Message):
         """The rows that are stored with the node's copies, unless it is their standby now."""
 
     @_builtins.property
-    def waiting_since_ns(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """Maps a failover's id to the time at which the standby began to wait for the old node."""
-
+    def waits(self) -> _containers.RepeatedCompositeFieldContainer[_standby_pb2.FailoverWait]: ...
     def __init__(
         self,
         *,
@@ -431,11 +409,11 @@ class DataReport(_message.Message):
         copies: _abc.Iterable[_standby_pb2.StandbyCopy] | None = ...,
         copy_errors: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         copied_datasets: _abc.Iterable[Global___Dataset] | None = ...,
-        waiting_since_ns: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        waits: _abc.Iterable[_standby_pb2.FailoverWait] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_datasets", b"copied_datasets", "copies", b"copies", "copy_errors", b"copy_errors", "generations", b"generations", "incarnation", b"incarnation", "pooled_ids", b"pooled_ids", "waiting_since_ns", b"waiting_since_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_datasets", b"copied_datasets", "copies", b"copies", "copy_errors", b"copy_errors", "generations", b"generations", "incarnation", b"incarnation", "pooled_ids", b"pooled_ids", "waits", b"waits"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

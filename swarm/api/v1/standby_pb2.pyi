@@ -182,6 +182,31 @@ class Leases(_message.Message):
 Global___Leases: _TypeAlias = Leases  # noqa: Y015
 
 @_typing.final
+class FailoverWait(_message.Message):
+    """A standby waits for the old node of a failover."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TRANSFER_ID_FIELD_NUMBER: _builtins.int
+    SINCE_NS_FIELD_NUMBER: _builtins.int
+    transfer_id: _builtins.str
+    since_ns: _builtins.int
+    """When the wait began, on the standby's clock."""
+    def __init__(
+        self,
+        *,
+        transfer_id: _builtins.str = ...,
+        since_ns: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["since_ns", b"since_ns", "transfer_id", b"transfer_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FailoverWait: _TypeAlias = FailoverWait  # noqa: Y015
+
+@_typing.final
 class Failover(_message.Message):
     """A failover that has left later writes in an old generation."""
 

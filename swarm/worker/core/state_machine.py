@@ -342,7 +342,7 @@ class AgentCore:
         self._description.outside_volumes[:] = self._volumes.names
         if self._generations.report is not None:
             self._description.data.CopyFrom(self._generations.report)
-            self._description.data.waiting_since_ns.update(self._steps.waiting_since_ns)
+            self._description.data.waits.extend(self._steps.waits)
             self._copies.add_to_report(self._description.data)
         del self._description.port_faults[:]
         self._description.port_faults.extend(self._port_faults)

@@ -49,8 +49,9 @@ class Steps:
         return list(self._result_by_id.values())
 
     @property
-    def waiting_since_ns(self) -> dict[str, int]:
-        return {key: wait.since_ns for key, wait in self._wait_by_id.items()}
+    def waits(self) -> list[api.FailoverWait]:
+        waits = self._wait_by_id.items()
+        return [api.FailoverWait(transfer_id=key, since_ns=wait.since_ns) for key, wait in waits]
 
     @property
     def locked_ids(self) -> set[str]:

@@ -62,16 +62,19 @@ def test_failover_is_shown_while_it_runs_and_afterwards(shop, show):
     shop.held.add("take_over")
     shop.lose("a")
     with show() as page:
-        expect(page.get_by_text("is failing over to b.").first).to_be_visible()
+        expect(page.get_by_text("is failing over to b, which takes over at").first).to_be_visible()
         page.goto("/stacks/g")
-        expect(page.get_by_text("The data is failing over from a to b")).to_be_visible()
+        expect(page.get_by_text("is failing over to b, which takes over at").first).to_be_visible()
+        expect(page.get_by_role("button", name="Continue with the copy")).to_be_visible()
         expect(page.get_by_role("button", name="Restore the stack")).to_have_count(0)
     shop.release_steps()
     with show() as page:
         expect(page.get_by_text("g has failed over from a to b")).to_be_visible()
         page.goto("/stacks/g")
         expect(page.get_by_text("g has failed over from a to b")).to_be_visible()
-        expect(page.locator(".summary.busy", has_text="can't fail over")).to_have_count(1)
+        first = page.locator(".summary").first
+        expect(first).to_contain_text("has no current standby. Its standby a is down.")
+        expect(first).to_contain_class("bad")
 
 
 def test_manual_failover_offers_the_copy_and_not_a_backup(shop, show):

@@ -20,7 +20,7 @@ from typing import NamedTuple
 import pytest
 
 from swarm import api
-from swarm.model.failover import TAKEOVER_WAIT_S
+from swarm.model.failover import WAIT_MIN_S
 from tests.support.networks.lab import AGENT, IMAGE, Lab, Node, start_lab
 from tests.support.networks.power import boot_on_disk, cut_power, expose_identity
 from tests.support.volumes.s3 import S3, serve_s3, target_command
@@ -152,7 +152,7 @@ class Day:
         lab, outage_s = self._lab, self._random.uniform(2, 14)
         if self._random.random() < _LONG_SHARE:
             # Some of these outages end just before the takeover, and the others after it.
-            outage_s = TAKEOVER_WAIT_S + self._random.uniform(2, 16)
+            outage_s = WAIT_MIN_S + self._random.uniform(2, 16)
             holders = self._order(victim, "volume ls --format '{{.Node}}'").split()
             victim = next((node for node in lab.nodes if node.name in holders), victim)
         weight_by_fault = {"power": 4, "cable": 3, "swarmd": 1, "agent": 1, "all power": 1}
@@ -245,6 +245,7 @@ def test_bad_day_loses_only_the_writes_that_it_reports(tmp_path: Path, seed: int
     with starting as lab, serve_s3(lab, bucket) as s3:
         for node in lab.nodes:
             expose_identity(node)
+        lab.swarmctl("swarm update --failover 40s")
         day, uploads = Day(lab, project, seed), Uploads(lab)
         lab.swarmctl(day.write_release())
         with uploads.running():

@@ -1,6 +1,6 @@
 """A stack with PostgreSQL, MariaDB, SQLite and uploads loses its machine, in several ways.
 
-The stack has no labels. The tests of a runtime share one cluster of three managers.
+The stack has no labels. The tests of a runtime share three managers, which wait 40 s for a node.
 """
 
 from __future__ import annotations
@@ -15,16 +15,15 @@ from contextlib import ExitStack, contextmanager, suppress
 import pytest
 
 from swarm.model.failover import COPY_PERIOD_S, LEASE_S
-from tests.support.images.debian import write_postgres_image
 from tests.support.needs import POOL, TRANSFERS, needs
-from tests.support.networks.lab import IMAGE, STATE, SWARMD, Lab, Node, deploy, start_lab
+from tests.support.networks.lab import IMAGE, SWARMD, Lab, Node, deploy, start_lab
 from tests.support.networks.power import boot_on_disk, expose_identity
 from tests.support.volumes.failovers import (
-    APP,
-    CONNECT_TIMEOUT_S,
-    Customers,
+    PORT,
     await_standby,
     note,
+    place_customers,
+    prepare_shop,
     show,
     without_power,
 )
@@ -33,7 +32,6 @@ from tests.support.waiting import WAIT_S, until
 
 pytestmark = [needs(*POOL, *TRANSFERS, "mariadb", "python3-psycopg2"), pytest.mark.timeout(1200)]
 
-PORT = 8000
 BALLAST_BYTES = 300 << 20
 OUTAGE_S = 1.5 * LEASE_S
 # The checkpoints keep PostgreSQL's log small.
@@ -50,37 +48,21 @@ exec mariadbd "$$@" --innodb-use-native-aio=0 --socket=/tmp/socket --skip-grant-
 
 
 def deploy_shop(lab: Lab) -> None:
-    folder = lab.outside.path(STATE)
-    write_postgres_image(folder / "image.tar", "postgres:17", "psql")
-    lab.swarmctl(f"image load <{folder}/image.tar")
-    (folder / "password").write_text("secret")
-    db = {
-        "image": "postgres:17",
-        "environment": ["POSTGRES_USER=shop", "POSTGRES_PASSWORD_FILE=/run/secrets/db_password"],
-        "secrets": ["db_password"],
-        "configs": [{"source": "fill", "target": "/docker-entrypoint-initdb.d/fill.sql"}],
-        "volumes": ["data:/var/lib/postgresql/data"],
-    }
-    mariadb = {
+    project = prepare_shop(lab)
+    services = project["services"]
+    services["db"]["configs"] = [
+        {"source": "fill", "target": "/docker-entrypoint-initdb.d/fill.sql"}
+    ]
+    services["mariadb"] = {
         "image": IMAGE,
         "command": ["sh", "-ec", _MARIADB],
         "volumes": ["/usr:/usr:ro", "mariadb:/data"],
     }
-    web = {
-        "image": IMAGE,
-        "command": "/usr/bin/python3 /app web",
-        "environment": ["PGHOST=db", "PGUSER=shop", "DATABASES=postgres mariadb sqlite"],
-        "secrets": ["db_password"],
-        "configs": ["app"],
-        "ports": [f"{PORT}:8000"],
-        "volumes": ["/usr:/usr:ro", "sqlite:/sqlite", "uploads:/uploads"],
-    }
-    project = {
-        "services": {"db": db, "mariadb": mariadb, "web": web},
-        "secrets": {"db_password": {"file": "password"}},
-        "configs": {"app": {"file": str(APP)}, "fill": {"content": _FILL}},
-        "volumes": {name: {} for name in ("data", "mariadb", "sqlite", "uploads")},
-    }
+    services["web"]["environment"].append("DATABASES=postgres mariadb sqlite")
+    services["web"]["volumes"].append("sqlite:/sqlite")
+    project["configs"]["fill"] = {"content": _FILL}
+    project["volumes"] |= {"mariadb": {}, "sqlite": {}}
+    lab.swarmctl("swarm update --failover 40s")
     note(deploy(lab, "shop", json.dumps(project)))
 
 
@@ -95,13 +77,6 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Lab]:
             deploy_shop(lab)
             yield lab
             check_logs(lab)
-
-
-def place_customers(lab: Lab) -> Customers:
-    """Return clients that run on the nodes, so that a node that is cut off keeps one."""
-    return Customers(
-        lab, lambda node: node.connect(node.address, PORT, timeout_s=CONNECT_TIMEOUT_S)
-    )
 
 
 def stop_swarmd(node: Node, signal: str) -> None:
@@ -237,8 +212,9 @@ def check_no_order_fails(lab: Lab, title: str) -> Generator[tuple[Node, Node]]:
 
 
 def test_no_write_fails_without_swarmd_or_standby(cluster: Lab) -> None:
-    with check_no_order_fails(cluster, "swarmd restarts") as (node, _):
+    with check_no_order_fails(cluster, "swarmd is stopped") as (node, _):
         stop_swarmd(node, "TERM")
+        time.sleep(OUTAGE_S)
         node.start_swarmd(cluster.runtime)
     with check_no_order_fails(cluster, "The standby is cut off") as (_, standby), standby.cut_off():
         time.sleep(OUTAGE_S)

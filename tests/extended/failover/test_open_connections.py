@@ -134,6 +134,7 @@ def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
     with start_site(workers=0, runtime=request.param, start_node=boot_on_disk) as site:
         for node in site.lab.nodes:
             expose_identity(node)
+        site.lab.swarmctl("swarm update --failover 40s")
         site.authority.start()
         site.deploy_traefik()
         deploy_shop(site.lab)

@@ -106,6 +106,7 @@ def test_site_returns_after_each_machine_loses_its_power(tmp_path: Path) -> None
         lab = site.lab
         for node in lab.nodes:
             expose_identity(node)
+        lab.swarmctl("swarm update --failover 40s")
         site.authority.start()
         site.deploy_traefik()
         deploy_shop(site, tmp_path)
@@ -135,6 +136,6 @@ def test_site_runs_on_nodes_that_cant_have_a_pool(tmp_path: Path) -> None:
         site.authority.start()
         site.deploy_traefik()
         deploy_shop(site, tmp_path)
-        assert not any(one.HasField("standby") for one in lab.client.volumes.list().volumes)
+        assert lack in lab.swarmctl("explain cluster || true")
         assert lack in lab.swarmctl("drill || true")
         assert [node.read_log().count(lack) for node in lab.nodes] == [1, 1, 1]

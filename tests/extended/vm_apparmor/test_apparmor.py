@@ -118,7 +118,7 @@ def test_database_is_restored_and_copied_to_its_standby(manager: Machine, worker
         swarmctl backup target add --password-file password {name} node:{worker.name}""")
     labels = f"--label swarm.backup={name} --label swarm.snapshot.max-pause=1m"
     mount = f"--mount src={name},dst=/data"
-    # The manager has the quorum, so only the worker can be a standby.
+    # The data begins on the manager, so the worker becomes its standby.
     manager.run(f"""swarmctl node update --availability pause {worker.name}
         swarmctl service create -q --name {name} {labels} {mount} swarm/demo {DATABASE}
         swarmctl node update --availability active {worker.name}""")

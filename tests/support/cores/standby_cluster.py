@@ -23,7 +23,7 @@ class StandbyCluster(DataCluster):
         self.is_copying = True
         # Maps a node's id to what it reports in `copy_errors`.
         self.copy_errors: dict[str, dict[str, str]] = {}
-        self.waiting_since_ns: dict[str, int] = {}
+        self.waits: list[api.FailoverWait] = []
         super().__init__()
 
     def add_node(self, name: str, *arguments, **labels) -> None:
@@ -75,7 +75,7 @@ class StandbyCluster(DataCluster):
                 self._copy(pair.node_id, node_id, pair)
         report.copies.extend(copy for (at, _), copy in self.copies.items() if at == node_id)
         report.copy_errors.update(self.copy_errors.get(node_id, {}))
-        report.waiting_since_ns.update(self.waiting_since_ns)
+        report.waits.extend(self.waits)
         report.pooled_ids.extend(row.generation.id for row in assigned.datasets)
 
     def _copy(self, node_id: str, to_id: str, named: api.StandbyPair | api.CopyLabel) -> None:

@@ -16,15 +16,17 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from swarm.model.failover import COPY_PERIOD_S, TAKEOVER_WAIT_S
+from swarm.model.failover import COPY_PERIOD_S, WAIT_MIN_S
 from tests.support.https.site import DOMAIN
-from tests.support.networks.lab import Lab, Node
+from tests.support.images.debian import write_postgres_image
+from tests.support.networks.lab import IMAGE, STATE, Lab, Node
 from tests.support.networks.power import boot_on_disk, cut_power
 from tests.support.waiting import WAIT_S, until
 
 APP = Path(__file__).with_name("orders_app.py")
-# A gap of a minute is the goal. This limit leaves room for a busy machine.
-GAP_MAX_S = TAKEOVER_WAIT_S + WAIT_S
+PORT = 8000
+# With the least wait, a gap of a minute is the goal. This limit leaves room for a busy machine.
+GAP_MAX_S = WAIT_MIN_S + WAIT_S
 CONNECT_TIMEOUT_S = 1.5
 _ANSWER_TIMEOUT_S = 20.0
 
@@ -124,6 +126,42 @@ class Customers:
         note(f"{title}: gap {gap_s:.1f} s, lost {len(lost)} orders of {lost_s:.1f} s")
         assert [ack for ack in lost if ack.at < copied_at] == []
         return lost
+
+
+def prepare_shop(lab: Lab) -> dict[str, Any]:
+    """Load the images, and return a Compose project with PostgreSQL and uploads."""
+    folder = lab.outside.path(STATE)
+    write_postgres_image(folder / "image.tar", "postgres:17", "psql")
+    lab.swarmctl(f"image load <{folder}/image.tar")
+    (folder / "password").write_text("secret")
+    db = {
+        "image": "postgres:17",
+        "environment": ["POSTGRES_USER=shop", "POSTGRES_PASSWORD_FILE=/run/secrets/db_password"],
+        "secrets": ["db_password"],
+        "volumes": ["data:/var/lib/postgresql/data"],
+    }
+    web = {
+        "image": IMAGE,
+        "command": "/usr/bin/python3 /app web",
+        "environment": ["PGHOST=db", "PGUSER=shop"],
+        "secrets": ["db_password"],
+        "configs": ["app"],
+        "ports": [f"{PORT}:8000"],
+        "volumes": ["/usr:/usr:ro", "uploads:/uploads"],
+    }
+    return {
+        "services": {"db": db, "web": web},
+        "secrets": {"db_password": {"file": "password"}},
+        "configs": {"app": {"file": str(APP)}},
+        "volumes": {"data": {}, "uploads": {}},
+    }
+
+
+def place_customers(lab: Lab) -> Customers:
+    """Return clients that run on the nodes, so that a node that is cut off keeps one."""
+    return Customers(
+        lab, lambda node: node.connect(node.address, PORT, timeout_s=CONNECT_TIMEOUT_S)
+    )
 
 
 def note(text: str) -> None:

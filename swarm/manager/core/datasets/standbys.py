@@ -145,9 +145,10 @@ def describe_takeover(view: View, dataset: api.Dataset) -> str:
     failover = find_replacement(view, dataset)
     if failover is None or failover.kind != api.TRANSFER_KIND_FAILOVER:
         return ""
-    reported = (view.node(failover.to_node_id) or api.Node()).description.data.waiting_since_ns
     # The standby begins its wait again after a restart.
-    since_ns = max(reported.get(failover.id, 0), failover.meta.created_at_ns)
+    waits = (view.node(failover.to_node_id) or api.Node()).description.data.waits
+    reported_ns = (one.since_ns for one in waits if one.transfer_id == failover.id)
+    since_ns = max([failover.meta.created_at_ns, *reported_ns])
     at = format_time(since_ns + find_wait_ns(view, dataset, failover), "UTC")
     text = (
         f"is failing over to {view.node_name(failover.to_node_id)}, which takes over at {at} "

@@ -397,7 +397,7 @@ def test_standby_waits_as_told_also_with_an_old_copy(world, changed_s: int, tota
     world.pass_time(20)
     fail_over(world, waiting(changed_s))
     world.pass_time(total_s - 21)
-    assert world.description().data.waiting_since_ns == {"t1": began_ns}
+    assert world.description().data.waits == [api.FailoverWait(transfer_id="t1", since_ns=began_ns)]
     assert not world.of(effects.RunStep)
     world.pass_time(1)
     assert world.of(effects.RunStep)

@@ -137,7 +137,7 @@ def test_all_views_say_when_the_standby_takes_over(late_s: int) -> None:
     cluster = begin_failover()
     (row,) = cluster.list_transfers()
     since_ns = row.meta.created_at_ns + late_s * NS_PER_SECOND
-    cluster.waiting_since_ns = {row.id: since_ns}
+    cluster.waits = [api.FailoverWait(transfer_id=row.id, since_ns=since_ns)]
     cluster.pass_time(2)
     at = format_time(since_ns + 300 * NS_PER_SECOND, "UTC")
     sentence = f"is failing over to b, which takes over at {at} unless a returns."
