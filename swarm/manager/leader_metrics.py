@@ -85,7 +85,7 @@ _FAILOVER_BLOCKED = LEADER_ONLY.define(
     "swarm_failover_blocked",
     "gauge",
     "1 if the data can't fail over now, for example because its standby is missing or down, "
-    "otherwise 0. Only data in a pool has a series.",
+    "otherwise 0. Data that needs no standby may have no series.",
     ("owner", "dataset_id"),
 )
 _NODE_UP = LEADER_ONLY.define(
