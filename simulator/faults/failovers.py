@@ -197,8 +197,8 @@ class FailoverFaults:
 
     def _cause_short_outages(self) -> control.Steps:
         """Take machines away in any order, each for less than the wait. Some outages overlap."""
-        cluster, rng, setting = self._cluster, self._rng, self._rng.choice([SHORT_WAIT, "70s"])
-        setting = AUTO if rng.random() < 0.1 else setting
+        cluster, rng = self._cluster, self._rng
+        (setting,) = rng.choices([SHORT_WAIT, "70s", AUTO], (3, 6, 1))
         yield from self._user.set_default(setting)
         longest_s = parse_failover(setting).wait_s * _SHORTEST_WAIT_SHARE - _RETURN_S
         others = [one for one in cluster.machines.values() if one is not self._node]

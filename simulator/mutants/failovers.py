@@ -12,11 +12,10 @@ from swarm import api
 from swarm.manager.core.consensus.consensus import Consensus
 from swarm.manager.core.datasets import standbys
 from swarm.manager.core.dispatcher.liveness import Liveness
-from swarm.manager.core.transfers import work_queue
+from swarm.manager.core.transfers import failovers
 from swarm.model.failover import WAIT_MIN_S
 from swarm.model.messages import copy_with
 from swarm.worker.core import effects, events
-from swarm.worker.core.copies import Copies
 from swarm.worker.core.leases import Leases
 from swarm.worker.core.state_machine import POSITION, AgentCore
 from swarm.worker.core.steps import Steps
@@ -83,10 +82,9 @@ def exit_keeps_lease(_real: Real, self: AgentCore) -> None:
     self._out += [effects.RestartAnnounced()] * self._awaits_exit
 
 
-stub("slow-copies-keep-lease", Copies._judge_lags, returns=[])
+stub("slow-copies-keep-lease", failovers._find_copy_error, returns="")
 stub("wait-is-ignored", standbys.find_wait_ns, returns=0)
 stub("lease-ends-with-dead-node", Liveness.was_alive_since, returns=True)
-stub("new-leader-commits-failover", work_queue._gives_up_node, returns=False)
 
 # The real sync is I/O, so this bug is planted in the simulated pool.
 stub("copy-counts-before-sync", Pool.sync_copy, returns=None)

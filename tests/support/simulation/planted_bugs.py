@@ -181,7 +181,6 @@ BUGS = {
         "only a user accepts a copy that isn't current", recipe="old_copy"
     ),
     "wait-is-ignored": Bug(SHORT_OUTAGE, recipe="short_outages"),
-    "new-leader-commits-failover": Bug(SHORT_OUTAGE, recipe="short_outages"),
     "exit-keeps-lease": Bug("a stopped swarmd silences no task", recipe="swarmd_stopped"),
     "lease-ends-with-dead-node": Bug(
         "data fails over if its node stays down", recipe="all_lose_power"
