@@ -198,6 +198,11 @@ class Scenario:
         return "networks" in self.workloads
 
     @property
+    def has_images(self) -> bool:
+        """True if nodes need images. With users, one node runs plain processes, which need none."""
+        return "drills" in self.workloads and "users" not in self.workloads
+
+    @property
     def rebalance_after_ns(self) -> int:
         return 1_000_000_000 if "rebalancing" in self.workloads else 0
 

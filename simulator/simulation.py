@@ -167,6 +167,8 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         check_indexes(host.store)
         check_audit_log(host.store, cluster.invariants.log.accepted_requests)
     if "drills" in scenario.workloads:
+        if scenario.has_images:  # An agent that has restarted must report its images again.
+            _await_convergence(cluster, lambda: True)
         check_drill(cluster)
 
 

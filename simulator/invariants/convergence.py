@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from simulator.invariants import CheckedCluster, files, ingress
 from simulator.invariants.conditions import without_clock
 from simulator.invariants.failovers import find_standby_problem
+from simulator.invariants.images import find_image_problem
 from simulator.invariants.quarantine import quarantine_problem
 from simulator.invariants.releases import MIGRATION
 from simulator.invariants.rollbacks import release_problem
@@ -46,6 +47,7 @@ def why_not_converged(cluster: CheckedCluster) -> str | None:
         or _managers_problem(cluster, leader)
         or _tasks_problem(cluster, leader.store)
         or find_standby_problem(cluster, leader.store)
+        or find_image_problem(cluster, leader.store)
         or release_problem(leader.store, leader.now_ns())
         or _leftovers_problem(cluster, leader.store)
     )

@@ -1,4 +1,7 @@
-"""Drills the loss of a machine, then really cuts its power and compares the outcome."""
+"""Drills the loss of a machine, then really cuts its power and compares the outcome.
+
+The registry fails at the same time, so the tasks that move depend on the replicas of their images.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +34,10 @@ def check_drill(cluster: Cluster) -> None:
     waiting = (api.DRILL_RESULT_STAYS_DOWN, api.DRILL_RESULT_NEEDS_RESTORE)
     predicted = {f.service_name for f in findings if f.result in waiting}
     cluster.note("fault", f"{lost_id} is lost, as drilled")
+    if cluster.scenario.has_images:
+        cluster.is_registry_down = True
+        for machine in cluster.machines.values():
+            machine.images.prune()
     cluster.machine_of(lost_id).power_off()
     loop = cluster.loop
     deadline, agreed_since = loop.now + _RECOVER_WITHIN_S, loop.now

@@ -22,11 +22,12 @@ from simulator.world.pools import Pool
 from simulator.world.volume_steps import StepRunner
 from swarm import api
 from swarm.model.networks.networks import ip_of
-from swarm.model.services.containers import is_container
+from swarm.model.services.containers import is_container, is_one_off
 from swarm.model.services.tasks import is_terminal
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.routes import RouteRows
 from swarm.worker.core.state_machine import POSITION, AgentConfig, AgentCore
+from swarm.worker.runtime.driver import TaskRun
 
 if TYPE_CHECKING:
     from simulator.world.cluster import Cluster
@@ -364,6 +365,11 @@ class AgentHost(Restartable):
             case effects.Prepare(run) if self.free_bytes is not None:
                 failed = events.PrepareFailed(run.task_id, "no space left", node_at_fault=True)
                 self._submit_after(self._rng.uniform(0.01, 0.3), failed)
+            case effects.Prepare(run) if not self._fetch_image(run):
+                failed = events.PrepareFailed(run.task_id, "the login has expired", True)
+                self._submit_soon(failed)
+            case effects.KeepImages(duties):
+                self.machine.images.keep(duties)
             case effects.Prepare(run):
                 check_allowed(self.name, run, self._allowed)
                 self._submit_after(*containers.prepare(run))
@@ -433,6 +439,12 @@ class AgentHost(Restartable):
                 self.machine.router.perform_effect(effect)
             case _:
                 pass
+
+    def _fetch_image(self, run: TaskRun) -> bool:
+        """Return False if the task can't get its image. We promise none to one-off containers."""
+        assert self.core is not None, "it asks for this"
+        spec = self.core.tasks[run.task_id].spec or api.ServiceSpec()
+        return self.machine.images.fetch(spec.task.container.image) or is_one_off(spec)
 
     def _fail_call(self, effect: effects.Effect) -> events.Event | None:
         """Fail a runtime call and return the event that says so. Return None for other effects."""

@@ -67,6 +67,7 @@ class Cluster:
         self.starts: dict[str, str] = {}
         self.sent_at_by_request_id: dict[str, float] = {}
         self.repositories = Repositories()
+        self.is_registry_down = False
         self.goals = CoverageGoals(scenario.workloads)
         self.check_mutation = scenario.check_mutation
         self.timing = Timing(

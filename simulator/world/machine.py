@@ -16,6 +16,7 @@ from simulator.world import control
 from simulator.world.agent_host import AgentHost
 from simulator.world.containers import Containers
 from simulator.world.disk import Disk
+from simulator.world.images import Images
 from simulator.world.loop import Clock, Wait, spawn
 from simulator.world.manager_host import ManagerHost
 from simulator.world.routers import Router
@@ -87,6 +88,9 @@ class Machine:
         )
         if "users" in cluster.scenario.workloads and len(cluster.machines) == 1:
             self.description.engine.runtime = PROCESS_RUNTIME
+        if cluster.scenario.has_images:
+            self.description.images.address = name
+        self.images = Images(self)
         self.router = Router(self)
         self.containers = Containers(
             cluster.loop,
@@ -137,6 +141,9 @@ class Machine:
             if self.cluster.scenario.has_networks:
                 description.data_path.CopyFrom(self.router.data_path)
                 description.pool.is_supported = self.containers.store.has_pool
+            if self.cluster.scenario.has_images:
+                description.images.ClearField("kept")
+            self.images.duties = set()
             self.description = description
             self.agent.start(self.full_description())
 

@@ -43,8 +43,6 @@ class Pool:
                 peer = self._cluster.machine_of(standby.node_id).agent
                 send = self._cluster.network.send_datagram
                 send(agent.name, peer.name, lambda: self._ask_standby(peer, request, epoch))
-            case effects.KeepStandbyImages():
-                pass  # Images aren't simulated.
 
     def _ask_standby(self, peer: AgentHost, request: api.Leases, epoch: int) -> None:
         agent, network = self._agent, self._cluster.network

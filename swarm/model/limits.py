@@ -255,8 +255,8 @@ DATA_REPORT_BYTES_MAX = 1 << 20
 REPORTED_IMAGES_MAX = 2_000
 # A full disk keeps a repository's newest tags, because a deployment may be about to use one.
 TAGS_KEPT = 3
-# The limit on a node's description leaves room for 2,000 images and 2,000 volumes (370 KiB), and
-# for a DataReport, which is large only after a recovery.
+# The limit on a node's description leaves room for 2,000 images and 2,000 volumes (370 KiB), for
+# 1,000 kept images (80 KiB), and for a DataReport, which is large only after a recovery.
 NODE_DESCRIPTION_BYTES_MAX = (512 << 10) + DATA_REPORT_BYTES_MAX
 # The limit on a task's status leaves room for 1,000 published ports (40 KiB).
 TASK_STATUS_BYTES_MAX = 64 << 10
@@ -478,6 +478,8 @@ FROM_NODE = FieldLimits(
         "PortEndpoint.host": 255,
         # A SHA-256 digest with its prefix has 71 characters.
         "NodeImages.digests": 128,
+        # An image's name has at most 255 characters, and its tag 128.
+        "KeptImage.key": 384,
         "NodeCondition.message": CONDITION_MESSAGE_MAX,
         "NodeDescription.routes": len("255.255.255.255/32"),
         "TaskStatus.data": 255,
@@ -486,6 +488,7 @@ FROM_NODE = FieldLimits(
     },
     list_items={
         "NodeImages.digests": REPORTED_IMAGES_MAX,
+        "NodeImages.kept": 1_000,
         "Dataset.volumes": DATASET_VOLUMES_MAX,
         "DatasetVolume.users": VOLUME_USERS_MAX,
         "Generation.ancestors": ANCESTORS_MAX,

@@ -216,10 +216,11 @@ class Agent:
                 self._streams.send(session, message)
             case effects.Disconnect(session):
                 self._streams.disconnect(session)
-            case effects.KeepImages(keep, forget, named):
+            case effects.KeepImages(duties):
                 if self._images is not None:
-                    self._images.keep(keep, forget)
-                    self._images.record_names(named)
+                    self._images.keep(duties.keep, duties.forget)
+                    self._images.keep_for_services(duties.for_services)
+                    self._images.record_names(duties.named)
             case effects.ResumeBuild():
                 assert self._build_networks is not None
                 self._build_networks.resume_build(effect)

@@ -112,13 +112,11 @@ class DiskSpace:
         freed = await self._images.finish_removal(request.image_ids)
         if request.caches:
             freed += await self._images.store.prune()
-            freed += await self._runtime.images.prune(every=request.all)
             freed += await self._images.builder.prune()
-        if self._engine:
-            images = await self._list_images()
-            leftovers = cleanup.choose_engine_leftovers(images, pulled=request.all)
-            freed += (await self._remove_images(leftovers, images))[1]
-        return freed
+        images = await self._list_images()
+        leftovers = cleanup.choose_leftovers(images, pulled=request.all)
+        freed += (await self._remove_images(leftovers, images))[1]
+        return freed + await self._runtime.images.prune()
 
     async def free_for_image(self) -> bool:
         """Clean up now, unless cleanup is off. Return True if that has removed an image."""
@@ -166,7 +164,7 @@ class DiskSpace:
             chosen = cleanup.choose_images(images, set(answer.unneeded), name_by_id)
             removed, freed = await self._remove_images(chosen, images)
             freed += await self._images.finish_removal(name_by_id.keys() & {i.id for i in removed})
-            freed += await self._runtime.images.prune(every=False)
+            freed += await self._runtime.images.prune()
             report([_describe_image(image, name_by_id) for image in removed], freed)
         return bool(removed)
 
@@ -188,15 +186,16 @@ class DiskSpace:
     async def _remove_images(
         self, chosen: Sequence[LocalImage], images: Sequence[LocalImage]
     ) -> tuple[list[LocalImage], int]:
-        """Remove the chosen images that no task or failover needs. Return them, and the bytes."""
+        """Remove the chosen images that no task or service needs. Return them, and the bytes."""
         keys = {key for image in chosen for key in cleanup.keys_of(image, images)}
         async with self._images.pause_tasks(keys), self._images.builder.pause_builds() as is_idle:
-            held = cleanup.held_keys(self._machine_by_id.values()) | self._images.standby_keys
+            held = cleanup.held_keys(self._machine_by_id.values()) | self._images.kept_keys
+            # The store lists an image once for each of its names, and removes them together.
+            held_ids = {one.id for one in images if held & cleanup.keys_of(one, images)}
             free = [
                 image
                 for image in chosen
-                if held.isdisjoint(cleanup.keys_of(image, images))
-                and not any(map(_is_builtin, image.references))
+                if image.id not in held_ids and not any(map(_is_builtin, image.references))
             ]
             removed = [image for image in free if not image.in_engine]
             freed = await self._images.store.remove_local(removed)

@@ -455,6 +455,7 @@ class Process:
         if self._images is not None:
             description.images.address = self._server_address
             description.images.digests.extend(self._images.store.newest_digests())
+            description.images.kept.extend(self._images.kept)
         description.data_path.CopyFrom(
             self._router.data_path if self._router else self._path_without_router
         )

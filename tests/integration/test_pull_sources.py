@@ -196,6 +196,22 @@ async def test_image_comes_from_peers_while_registry_is_down(
     await source.unpack(reference)
 
 
+async def test_keeper_serves_an_image_that_docker_had_before(
+    start_node, hub: DockerRegistry, tmp_path: Path
+) -> None:
+    asker, user, keeper = await start_node(), await start_node("docker"), await start_node("docker")
+    reference = await publish(asker, write_image(tmp_path), f"{hub.address}/app:1")
+    await user.unpack(reference)
+    is_reported = asyncio.Event()
+    keeper.store.changed = is_reported.set
+    keeper.keep_for_services({reference: ""})
+    await is_reported.wait()
+    assert keeper.kept == [api.KeptImage(key=image_key(reference), is_served=True, has_proof=True)]
+    hub.stop()
+    asker.peers = (keeper.as_peer(),)
+    await asker.unpack(reference)
+
+
 async def test_tag_comes_from_a_manager_while_registry_is_silent(
     start_node, tmp_path: Path
 ) -> None:

@@ -215,25 +215,59 @@ class NodeImages(_message.Message):
 
     ADDRESS_FIELD_NUMBER: _builtins.int
     DIGESTS_FIELD_NUMBER: _builtins.int
+    KEPT_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """HOST:PORT at which the node serves images over mutual TLS."""
     @_builtins.property
     def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Ids of the images that are complete on the node. A full list has only the newest ones."""
 
+    @_builtins.property
+    def kept(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeptImage]:
+        """The images of `ImageDuties.for_services` that the node has."""
+
     def __init__(
         self,
         *,
         address: _builtins.str = ...,
         digests: _abc.Iterable[_builtins.str] | None = ...,
+        kept: _abc.Iterable[Global___KeptImage] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "digests", b"digests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "digests", b"digests", "kept", b"kept"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeImages: _TypeAlias = NodeImages  # noqa: Y015
+
+@_typing.final
+class KeptImage(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    IS_SERVED_FIELD_NUMBER: _builtins.int
+    HAS_PROOF_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
+    """The image's digest in the service's spec, or its name if the spec has no digest."""
+    is_served: _builtins.bool
+    """True if the node can send the image to a peer in place of its registry."""
+    has_proof: _builtins.bool
+    """True if the node has the registry's manifests, which prove that its copy matches the digest."""
+    def __init__(
+        self,
+        *,
+        key: _builtins.str = ...,
+        is_served: _builtins.bool = ...,
+        has_proof: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_proof", b"has_proof", "is_served", b"is_served", "key", b"key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___KeptImage: _TypeAlias = KeptImage  # noqa: Y015
 
 @_typing.final
 class ImageDuties(_message.Message):
@@ -243,9 +277,30 @@ class ImageDuties(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ForServicesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     KEEP_FIELD_NUMBER: _builtins.int
     FORGET_FIELD_NUMBER: _builtins.int
     NAMED_FIELD_NUMBER: _builtins.int
+    FOR_SERVICES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def keep(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -254,16 +309,23 @@ class ImageDuties(_message.Message):
     def named(self) -> _containers.RepeatedCompositeFieldContainer[Global___Image]:
         """The ids, names and registry digests of the images on the node. It needs them after it leaves."""
 
+    @_builtins.property
+    def for_services(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The node keeps these images ready for tasks, as a service's keeper or as its data's standby.
+        Each reference maps to its secret registry credentials, which may be empty.
+        """
+
     def __init__(
         self,
         *,
         keep: _abc.Iterable[_builtins.str] | None = ...,
         forget: _abc.Iterable[_builtins.str] | None = ...,
         named: _abc.Iterable[Global___Image] | None = ...,
+        for_services: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["forget", b"forget", "keep", b"keep", "named", b"named"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["for_services", b"for_services", "forget", b"forget", "keep", b"keep", "named", b"named"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1404,16 +1466,20 @@ class PulledManifests(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     MANIFESTS_FIELD_NUMBER: _builtins.int
+    REFERENCE_FIELD_NUMBER: _builtins.int
+    reference: _builtins.str
+    """The reference that the node has asked the registry for."""
     @_builtins.property
     def manifests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     def __init__(
         self,
         *,
         manifests: _abc.Iterable[_builtins.bytes] | None = ...,
+        reference: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["manifests", b"manifests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["manifests", b"manifests", "reference", b"reference"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -880,7 +880,7 @@ class DataAssignments(_message.Message):
 
     @_builtins.property
     def standby_images(self) -> Global___FetchImagesStep:
-        """The images of the services that the node is the standby for."""
+        """Only 0.4.0 uses this field. `ImageDuties.for_services` has replaced it."""
 
     @_builtins.property
     def standby_datasets(self) -> _containers.RepeatedCompositeFieldContainer[_dataset_pb2.Dataset]:

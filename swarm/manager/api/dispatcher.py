@@ -12,7 +12,7 @@ from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S
 from swarm.manager.attach import AttachBroker
 from swarm.manager.core.controlapi.unused_images import release
-from swarm.manager.core.dispatcher.image_peers import find_pull_peers, has_task_with
+from swarm.manager.core.dispatcher.image_peers import find_pull_peers, may_copy_pulled
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.events import LargeMessageSent
@@ -91,7 +91,7 @@ class DispatcherApi(DispatcherServicer):
 
     def _find_pulled(self, node_id: str, reference: str) -> api.FindImageResponse:
         store = self._manager.store
-        if not has_task_with(store, node_id, reference):
+        if not may_copy_pulled(store, node_id, reference):
             raise InvalidRequest("no task of this node has that image", ErrorCode.NOT_FOUND)
         return api.FindImageResponse(
             peers=find_pull_peers(store, node_id, reference),

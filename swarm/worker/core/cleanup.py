@@ -46,7 +46,7 @@ def choose_images(
     ]
 
 
-def choose_engine_leftovers(images: Sequence[LocalImage], *, pulled: bool) -> list[LocalImage]:
+def choose_leftovers(images: Sequence[LocalImage], *, pulled: bool) -> list[LocalImage]:
     """Return the images that are no copy of a cluster image, as `image prune` removes them.
 
     Images from a registry, and their copies in the engine, are left out unless `pulled` is set.

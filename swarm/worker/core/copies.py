@@ -52,7 +52,6 @@ class Copies:
         self._running: dict[str, _Sender] = {}
         self._obsolete_ids: list[str] = []
         self._deleting_ids: set[str] = set()
-        self._images: dict[str, str] = {}
 
     @property
     def busy_ids(self) -> set[str]:
@@ -74,13 +73,11 @@ class Copies:
         """Return the row that a new copy of the dataset must be stored with."""
         return self._assigned_rows.get(dataset_id) or self._stored_rows.get(dataset_id)
 
-    def assign(self, assigned: api.DataAssignments) -> list[effects.Effect]:
+    def assign(self, assigned: api.DataAssignments) -> None:
         rows = {row.id: row for row in assigned.standby_datasets}
         self.changed |= rows.keys() != self._assigned_rows.keys()
         self._assigned_rows = rows
         self._obsolete_ids = list(assigned.obsolete_copy_ids)
-        known, self._images = self._images, dict(assigned.standby_images.images)
-        return [effects.KeepStandbyImages(self._images)] if known != self._images else []
 
     def handle(self, event: events.Event, now: float) -> list[effects.Effect]:
         self._retries.end_pauses(now)

@@ -87,15 +87,9 @@ class Disconnect:
 
 @dataclass(frozen=True, slots=True)
 class KeepImages:
-    """Download the images in `keep` and delete those in `forget`.
+    """Carry out these duties in place of the previous ones. They hold secret credentials."""
 
-    Both list image digests. `named` has the names of the node's images. Each KeepImages effect
-    replaces the previous one.
-    """
-
-    keep: Sequence[str]
-    forget: Sequence[str]
-    named: Sequence[api.Image]
+    duties: api.ImageDuties = field(repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -459,14 +453,6 @@ class DeleteCopies:
 
 
 @dataclass(frozen=True, slots=True)
-class KeepStandbyImages:
-    """Get and keep these images, in place of the previous ones. No event reports the result."""
-
-    # Maps each image to its secret registry credentials, which may be empty.
-    images: Mapping[str, str] = field(repr=False)
-
-
-@dataclass(frozen=True, slots=True)
 class AskStandby:
     """Ask a standby for leases. LeasesGranted follows if it answers."""
 
@@ -474,7 +460,7 @@ class AskStandby:
     request: api.Leases
 
 
-StandbyEffect = SendCopy | CancelCopy | DeleteCopies | KeepStandbyImages | AskStandby
+StandbyEffect = SendCopy | CancelCopy | DeleteCopies | AskStandby
 
 DataEffect = (
     ListGenerations | StoreManifest | DeleteGeneration | RunStep | CancelStep | StandbyEffect

@@ -436,8 +436,7 @@ class AgentCore:
                 case api.Dependencies() as dependencies:
                     self._dependencies.stage_message(dependencies)
                 case api.ImageDuties() as duties:
-                    keep, forget = list(duties.keep), list(duties.forget)
-                    self._out.append(effects.KeepImages(keep, forget, list(duties.named)))
+                    self._out.append(effects.KeepImages(duties))
                 case effects.RestartAnnounced():
                     self._awaits_exit = True
                 case api.Leases() as leases:
@@ -506,7 +505,8 @@ class AgentCore:
         self._generations.assign(data, incarnation)
         data = data or api.DataAssignments()
         self._leases.assign(data)
-        self._out += self._copies.assign(data) + self._steps.assign(data.steps, now, now_ns)
+        self._copies.assign(data)
+        self._out += self._steps.assign(data.steps, now, now_ns)
 
     def _take_task(
         self, task: api.Task, now: float, now_ns: int, *, complete: bool, is_late: bool

@@ -49,6 +49,8 @@ _RETRY_MAX_S = 300.0
 # An interrupted image download can be resumed for this long before its data is deleted.
 _PARTIAL_KEPT_S = 24 * 3600.0
 _GC_INTERVAL_S = 3600.0
+# A kept image has no container, so `docker image prune --all` on the machine deletes it.
+_KEPT_CHECK_INTERVAL_S = 60.0
 # Background replication is limited, to leave bandwidth for images that tasks are waiting for.
 _REPLICA_FETCHES_MAX = 4
 
@@ -81,6 +83,7 @@ class NodeImages:
             lambda digest: self._find_image(api.FindImageRequest(digest=digest)),
             lambda address, node: node_channel(address, node, bundle()),
         )
+        self._pulled = PulledImages(self.store, runtime)
         self._puller = Puller(
             self.store,
             runtime,
@@ -90,8 +93,13 @@ class NodeImages:
         )
         self.builder = NodeBuilder(runtime, self.store, self.fetcher, self.insecure, connect_build)
         self._keeping: dict[str, asyncio.Task[None]] = {}
-        # Maps an image and its credentials to the task that fetches it for a failover.
-        self._standby_fetches: dict[tuple[str, str], asyncio.Task[None]] = {}
+        # Maps an image and its credentials to the task that fetches it for a service.
+        self._service_fetches: dict[tuple[str, str], asyncio.Task[None]] = {}
+        # Maps the reference of each fetched image to its name in the runtime, if it has one.
+        self._local_names: dict[str, str] = {}
+        self._check_due = asyncio.Event()
+        # The node reports these images, so that a drill knows which copies exist.
+        self.kept: list[api.KeptImage] = []
         self._fetch_limit = asyncio.Semaphore(_REPLICA_FETCHES_MAX)
         self._removing = asyncio.Lock()
         self._removing_keys: Collection[str] = ()
@@ -105,6 +113,7 @@ class NodeImages:
         await asyncio.to_thread(self.store.clear_scratch)
         await self.builder.remove_leftovers()
         self._background.spawn(self._collect_garbage())
+        self._background.spawn(self._watch_kept())
 
     async def close(self) -> None:
         await self._background.cancel()
@@ -130,18 +139,54 @@ class NodeImages:
         if self._keeping.get(digest) is task:
             del self._keeping[digest]
 
-    def keep_for_standby(self, auth_by_image: Mapping[str, str]) -> None:
+    def keep_for_services(self, auth_by_image: Mapping[str, str]) -> None:
         """Fetch these images, and keep them in place of the previous ones."""
-        for key in self._standby_fetches.keys() - auth_by_image.items():
-            self._standby_fetches.pop(key).cancel()
-        for key in auth_by_image.items() - self._standby_fetches.keys():
-            fetching = self._retry_fetch(partial(self.fetch_image, *key))
-            self._standby_fetches[key] = self._background.spawn(fetching)
+        for key in self._service_fetches.keys() - auth_by_image.items():
+            self._service_fetches.pop(key).cancel()
+        for reference in self._local_names.keys() - auth_by_image.keys():
+            del self._local_names[reference]
+            self._check_due.set()
+        for key in auth_by_image.items() - self._service_fetches.keys():
+            self._start_fetch(*key)
 
     @property
-    def standby_keys(self) -> set[str]:
-        """The keys of the images that no cleanup may remove, because a failover needs them."""
-        return {image_key(image) for image, _ in self._standby_fetches}
+    def kept_keys(self) -> set[str]:
+        """The keys of the images that no cleanup may remove, because a service needs them."""
+        return {image_key(image) for image, _ in self._service_fetches}
+
+    def _start_fetch(self, reference: str, registry_auth: str) -> None:
+        async def fetch() -> None:
+            if name := await self.fetch_image(reference, registry_auth):
+                await self._puller.ensure_proof(reference, registry_auth)
+                self._local_names[reference] = name
+                self._check_due.set()
+
+        fetching = self._background.spawn(self._retry_fetch(fetch))
+        self._service_fetches[reference, registry_auth] = fetching
+
+    async def _watch_kept(self) -> None:
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_KEPT_CHECK_INTERVAL_S):
+                    await self._check_due.wait()
+            self._check_due.clear()
+            try:
+                await self._check_kept()
+            except (OSError, RuntimeFailed, RuntimeRefused) as error:
+                log.warning("The images that this node keeps can't be checked: %s", error)
+
+    async def _check_kept(self) -> None:
+        """Report the kept images that the node has, and fetch again those that are gone."""
+        for reference, name in list(self._local_names.items()):
+            if not await self._runtime.images.has(name):
+                self._local_names.pop(reference, None)
+                for key, fetching in list(self._service_fetches.items()):
+                    if key[0] == reference and fetching.done():
+                        self._start_fetch(*key)
+        kept = await self._pulled.describe(sorted({*map(image_key, self._local_names)}))
+        if kept != self.kept:
+            self.kept = kept
+            self.store.changed()
 
     async def _fetch_replica(self, digest: str) -> None:
         # The image may have been removed from the cluster in the meantime.
@@ -178,7 +223,7 @@ class NodeImages:
             stored = [digest for digest in self.store.pinned_digests() if digest in digests]
             try:
                 freed = await self.store.remove_local(list(map(LocalImage, stored)))
-                freed += await self._runtime.images.prune(every=False)
+                freed += await self._runtime.images.prune()
             except OSError as error:
                 log.warning(
                     "Images that were removed from the cluster can't be deleted here: %s",
@@ -213,8 +258,8 @@ class NodeImages:
             self._freed_by_removal.clear()
             try:
                 await self.store.prune(_PARTIAL_KEPT_S)
-                await self._runtime.images.prune(every=False)
-                await PulledImages(self.store, self._runtime).prune_manifests()
+                await self._runtime.images.prune()
+                await self._pulled.prune_manifests()
             except (OSError, RuntimeFailed) as error:
                 log.warning("Unfinished images can't be deleted here: %s", error)
             await asyncio.sleep(_GC_INTERVAL_S)
@@ -267,16 +312,21 @@ class NodeImages:
             return False  # The runtime reports the damage.
         return bool(read_name(image.config))
 
-    async def fetch_image(self, reference: str, registry_auth: str) -> None:
-        """Get the image of a task that will come to this node, so that it starts quickly."""
+    async def fetch_image(self, reference: str, registry_auth: str) -> str:
+        """Get the image of a task that may come to this node, so that it starts quickly.
+
+        Return its name in the runtime, or "" if the runtime doesn't need to have it.
+        """
         if is_files_image(reference):
             await self.fetcher.ensure_image(image_key(reference))
-            return
+            return ""
+        if is_demo(reference) or not self._runtime.capabilities.runs_containers:
+            return ""
         container = api.ContainerSpec(image=reference)
         run = TaskRun("", "", container, registry_auth=registry_auth, is_confined=True)
         image = (await self.provide_image(run)).container.image
-        if not is_demo(image):
-            await self._runtime.images.unpack(image)
+        await self._runtime.images.unpack(image)
+        return image
 
     async def evict_if_damaged(self, reference: str) -> bool:
         """Remove the local copy of an image if it is corrupt, and return True if it was removed.

@@ -63,12 +63,29 @@ class PulledImages:
 
     async def _list_by_key(self) -> dict[str, LocalImage]:
         added = await self._engine.list_added() if self._engine else []
-        return {
+        found = {
             image_key(reference): image
             for image in [*reversed(added), *await self._store.list_images()]
             if image.is_pulled
             for reference in image.references
         }
+        # Docker may have had a kept image before, or from another node on the same machine.
+        for name in await asyncio.to_thread(self._list_proven) if self._engine else ():
+            if image_key(name) not in found and self._engine and await self._engine.has(name):
+                found[image_key(name)] = LocalImage(name, in_engine=True)
+        return found
+
+    def _list_proven(self) -> list[str]:
+        return [one.reference for one in map(_read_file, self._folder.glob("*")) if one.reference]
+
+    async def describe(self, keys: Sequence[str]) -> list[api.KeptImage]:
+        """Say of each of the node's images whether peers can get it from here."""
+        served = await self._list_by_key() if keys else {}
+        proven = await asyncio.to_thread(lambda: {k for k in keys if self.has_proof(k)})
+        return [api.KeptImage(key=k, is_served=k in served, has_proof=k in proven) for k in keys]
+
+    def has_proof(self, key: str) -> bool:
+        return bool(self.read_manifests(key).manifests)
 
     async def save(self, image: LocalImage, archive: Path) -> None:
         if image.in_engine and self._engine:
@@ -77,15 +94,12 @@ class PulledImages:
             await self._store.save([(image.id, [])], archive)
 
     def read_manifests(self, key: str) -> api.PulledManifests:
-        try:
-            return api.PulledManifests.FromString(self._path_of(key).read_bytes())
-        except (FileNotFoundError, DecodeError):
-            return api.PulledManifests()
+        return _read_file(self._path_of(key))
 
-    def write_manifests(self, key: str, manifests: Sequence[bytes]) -> None:
+    def write_manifests(self, reference: str, manifests: Sequence[bytes]) -> None:
         self._folder.mkdir(parents=True, exist_ok=True)
-        content = api.PulledManifests(manifests=manifests).SerializeToString()
-        replace_file(self._path_of(key), content)
+        content = api.PulledManifests(manifests=manifests, reference=reference)
+        replace_file(self._path_of(image_key(reference)), content.SerializeToString())
 
     async def prune_manifests(self) -> None:
         """Delete the manifests of images that this node no longer has."""
@@ -96,6 +110,13 @@ class PulledImages:
     def _path_of(self, key: str) -> Path:
         # These files aren't blobs, because any node may read a blob whose digest it knows.
         return self._folder / hashlib.sha256(key.encode()).hexdigest()
+
+
+def _read_file(path: Path) -> api.PulledManifests:
+    try:
+        return api.PulledManifests.FromString(path.read_bytes())
+    except (FileNotFoundError, DecodeError):
+        return api.PulledManifests()
 
 
 class Puller:
@@ -133,6 +154,16 @@ class Puller:
                     return await self._copy_from_peers(reference)
                 return await self._pull_or_copy(reference, registry_auth)
 
+    async def ensure_proof(self, reference: str, registry_auth: str) -> None:
+        """Ask the registry for the manifests of an image that the node has got without them."""
+        digest = parse(reference).digest
+        if not digest or digest in self._store.layout.pinned_digests():
+            return  # A tag has no proof, and the cluster's own images need none.
+        if not await asyncio.to_thread(self._pulled.has_proof, digest):
+            with suppress(RegistryError):
+                manifests = await self._resolver.read_manifests(reference, registry_auth)
+                await self._keep_manifests(reference, manifests)
+
     async def _pull_or_copy(self, reference: str, registry_auth: str) -> str:
         manifests: Sequence[bytes] = ()
         peers_first = False
@@ -168,8 +199,7 @@ class Puller:
     async def _keep_manifests(self, reference: str, manifests: Sequence[bytes]) -> None:
         if manifests:
             with suppress(OSError):  # The task doesn't need them.
-                key = image_key(reference)
-                await asyncio.to_thread(self._pulled.write_manifests, key, manifests)
+                await asyncio.to_thread(self._pulled.write_manifests, reference, manifests)
 
     async def _copy_from_peers(self, reference: str) -> str:
         """Copy an image from the first peer that has it. Return its local digest, or ""."""

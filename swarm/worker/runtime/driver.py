@@ -509,7 +509,7 @@ class Images(Protocol):
     async def unpack(self, reference: str) -> None:
         """Do the slow part of preparing a task with this image ahead of time."""
 
-    async def prune(self, *, every: bool) -> int:  # noqa: ARG002 - overrides use it
+    async def prune(self) -> int:
         """Delete unused image data such as unpacked layers, and return the bytes freed."""
         return 0
 

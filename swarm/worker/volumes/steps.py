@@ -116,8 +116,6 @@ class Steps:
                         task.cancel()
             case effects.DeleteCopies(dataset_id):
                 self._background.spawn(self._delete_copies(dataset_id))
-            case effects.KeepStandbyImages(images):
-                self._node.images.keep_for_standby(images)
             case effects.AskStandby(standby, request):
                 self._background.spawn(self._leases.ask_standby(standby, request))
 

@@ -170,6 +170,7 @@ BUGS = {
         "a backup expires only older backups of the same data", recipe="transfers"
     ),
     "migration-not-repeated": Bug(CONVERGES, recipe="transfers"),
+    "image-on-one-node": Bug(CONVERGES, recipe="drills"),
     "takeover-without-wait": Bug(TWO_ANSWER, recipe="late_grants"),
     "cancelled-failover-counts": Bug(TWO_ANSWER, recipe="data_node_returns"),
     "lease-after-stale-read": Bug(TWO_ANSWER, recipe="stale_manager"),

@@ -7,21 +7,23 @@ the same time thus share data, which takes load off the original source.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from itertools import chain, islice
 from typing import TypeVar
 
 from swarm import api
-from swarm.manager.core.datasets.rows import list_replicas
 from swarm.manager.core.datasets.standbys import on_standby
 from swarm.manager.core.orchestrator.image_placement import serves_images
+from swarm.manager.core.orchestrator.pulled_images import find_kept, list_live_specs
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import (
     by_held_image,
     by_image,
+    by_image_keeper,
     by_involved_node,
     by_unreported_images,
 )
+from swarm.manager.core.transfers.steps import images_of_dataset
 from swarm.model.images.reference import image_key
 from swarm.model.services.tasks import is_terminal
 from swarm.model.transfers import is_move, is_running
@@ -75,18 +77,32 @@ class ImagePeers:
                 del self._downloaders[digest]
 
 
-def has_task_with(view: View, node_id: str, reference: str) -> bool:
-    """Return True if the node should run a task with this image. Only then may it copy a pull.
+def images_for_services(view: View, node_id: str) -> dict[str, str]:
+    """Map the images that a node keeps as a keeper or a standby to their secret credentials."""
+    found = [
+        (spec.task.container.image, view.registry_auth(service.id, spec))
+        for service in view.find(api.Service, by_image_keeper, node_id)
+        for spec in list_live_specs(view, service)
+    ]
+    for dataset in on_standby(view, node_id):
+        found += images_of_dataset(view, dataset).items()
+    # If several services have an image, one with a login comes last and wins.
+    return dict(sorted(found))
 
-    A task that will come with a move or a failover of its volumes counts too.
+
+def may_copy_pulled(view: View, node_id: str, reference: str) -> bool:
+    """Return True if the node keeps this image, or should run a task with it.
+
+    A task that will come with a move of its volumes counts too.
     """
+    images = images_for_services(view, node_id)
     transfers = view.find(api.Transfer, by_involved_node, node_id)
     moves = (row for row in transfers if is_move(row) and row.to_node_id == node_id)
     moved = (view.get(api.Dataset, row.dataset_id) for row in moves if is_running(row))
-    for dataset in filter(None, (*moved, *on_standby(view, node_id))):
-        images = (one.spec.task.container.image for one in list_replicas(view, dataset))
-        if image_key(reference) in map(image_key, images):
-            return True
+    for dataset in filter(None, moved):
+        images |= images_of_dataset(view, dataset)
+    if image_key(reference) in map(image_key, images):
+        return True
     rows = view.find(api.ServiceRevision, by_image, image_key(reference))
     revisions = {(row.service_id, row.revision) for row in rows}
     return any(
@@ -100,8 +116,8 @@ def has_task_with(view: View, node_id: str, reference: str) -> bool:
 def find_pull_peers(view: View, node_id: str, reference: str) -> list[api.ImagePeerAddress]:
     """Return the nodes to ask for an image that they may have pulled from its registry.
 
-    Nodes don't report such images, so the nodes of the image's services come first. Without a
-    digest, nobody can check a copy, so only managers are asked.
+    Nodes report only the images that they keep, so other nodes are asked too. Without a digest,
+    nobody can check a copy, so only managers are asked.
     """
     asker = view.node(node_id) or api.Node()
     manager_ids = [member.node_id for member in view.current_members()]
@@ -111,7 +127,10 @@ def find_pull_peers(view: View, node_id: str, reference: str) -> list[api.ImageP
         services = dict.fromkeys(row.service_id for row in rows)
         tasks = chain.from_iterable(map(view.tasks_of_service, services))
         started = (task.node_id for task in islice(tasks, _TASKS_MAX) if task.running_at_ns)
-        candidates += [*started, *(node.id for node in islice(view.nodes(), _CANDIDATES_MAX))]
+        existing = filter(None, map(view.service, services))
+        keepers = (node_id for service in existing for node_id in service.image_keeper_ids)
+        any_ids = (node.id for node in islice(view.nodes(), _CANDIDATES_MAX))
+        candidates += [*islice(keepers, _CANDIDATES_MAX), *started, *any_ids]
     peers = (
         api.ImagePeerAddress(
             node_id=node.id,
@@ -124,6 +143,17 @@ def find_pull_peers(view: View, node_id: str, reference: str) -> list[api.ImageP
         and node.description.platform == asker.description.platform
     )
     return list(islice(peers, PEERS_MAX))
+
+
+def can_get_pulled(view: View, node_id: str, reference: str, lost_ids: Collection[str]) -> bool:
+    """Return True if the node surely gets the image without its registry and the lost nodes."""
+    if find_kept(view.node(node_id) or api.Node(), reference) is not None:
+        return True
+    for peer in find_pull_peers(view, node_id, reference):
+        kept = find_kept(view.node(peer.node_id) or api.Node(), reference) or api.KeptImage()
+        if peer.node_id not in lost_ids and kept.is_served and (kept.has_proof or peer.is_manager):
+            return True
+    return False
 
 
 def _sample(nodes: Sequence[_Node], asker: str) -> Sequence[_Node]:

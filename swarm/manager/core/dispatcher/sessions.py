@@ -8,7 +8,7 @@ nodes need wait for each node's next heartbeat.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
@@ -17,11 +17,13 @@ from swarm.manager.core.cluster.ca_rotation import manager_ids
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.generations import may_lack_datasets, owes_report
 from swarm.manager.core.datasets.standbys import has_working_pool, on_standby
+from swarm.manager.core.dispatcher.image_peers import images_for_services
 from swarm.manager.core.dispatcher.liveness import heartbeat_period_ns, period_for_size_ns
 from swarm.manager.core.dispatcher.reports import Reports
 from swarm.manager.core.dispatcher.route_feeds import RouteFeeds, RouteUpdate
 from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
 from swarm.manager.core.effects import SessionSend
+from swarm.manager.core.orchestrator.pulled_images import affects_keepers
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.store import RowKey, StoreChange, View, is_down
 from swarm.manager.core.store.kinds import (
@@ -82,7 +84,8 @@ class _Session:
     owes_complete: bool = True
     owes_duties: bool = True
     owes_data: bool = False
-    duties: api.ImageDuties = field(default_factory=api.ImageDuties)
+    # The duties that the agent has, or None if they are unknown.
+    duties: api.ImageDuties | None = field(default_factory=api.ImageDuties)
     # When to delete each image that is on the node but missing from the store, keyed by digest.
     unknown: dict[str, float] = field(default_factory=dict[str, float])
     # The ids of tasks that were added, changed or removed since the last message to the agent.
@@ -128,6 +131,8 @@ class Sessions:
         seen_version = max(hello.store_version, hello.routes_version)
         session = _Session(session_id, node_id, hello.incarnation, seen_version, Reports(node_id))
         session.resumed_at_ns = hello.description.resumed_at_ns
+        if hello.description.images.address:
+            session.duties = None  # The agent still has those of its last session.
         self._feeds.open_feed(session_id, node_id, hello)
         self._sessions[session_id] = self._session_by_node[node_id] = session
         self._schedule_flush(session, now)
@@ -187,15 +192,20 @@ class Sessions:
                 for session in self._sessions.values():
                     session.owes_data = True
                     self._schedule_flush(session, now)
-        elif isinstance(row, api.Service) and change.old is not None:
-            # A standby keeps the service's image.
-            self._resend_data(
-                (d for d in rows.of_service(view, row) if d.standby_node_id), view, now
-            )
+        elif isinstance(row, api.Service):
+            if affects_keepers(change):
+                self._resend_duties(_keepers_of((change.old, change.new), view), now)
+            # The steps of a failover follow the service's labels.
+            guarded = (one for one in rows.of_service(view, row) if one.standby_node_id)
+            self._resend_data(guarded if change.old is not None else (), view, now)
+        elif isinstance(row, api.RegistryLogin):
+            services = [*view.services_of_stack(row.stack), view.service(row.service_id)]
+            self._resend_duties(_keepers_of(services, view), now)
         elif isinstance(row, api.Image):
             self._image_changed(change.old, change.new, view, now)
         elif isinstance(row, api.Transfer | api.Dataset):
             self._resend_data((change.old, change.new), view, now)
+            self._resend_duties(_keepers_of((change.old, change.new), view), now)
         elif isinstance(row, api.Member):
             self._managers = None
             self._resend_info(now)
@@ -372,6 +382,9 @@ class Sessions:
                 session.unknown[before.id] = float("-inf")
         elif (before.names, before.registry_digests) != (after.names, after.registry_digests):
             node_ids += [node.id for node in view.find(api.Node, by_held_image, after.id)]
+        self._resend_duties(node_ids, now)
+
+    def _resend_duties(self, node_ids: Iterable[str], now: float) -> None:
         for session in filter(None, map(self._session_by_node.get, node_ids)):
             session.owes_duties = True
             self._schedule_flush(session, now)
@@ -420,6 +433,7 @@ class Sessions:
         duties = api.ImageDuties(
             keep=sorted(view.images_kept_by(node.id)),
             forget=[digest for digest, at in forget_at.items() if at <= now],
+            for_services=images_for_services(view, node.id),
         )
         for image in filter(None, map(view.image, node.description.images.digests)):
             duties.named.add(
@@ -490,6 +504,16 @@ def _nodes_concerned(row: object, view: View) -> list[str]:
     involved = (one for each in transfers for one in by_involved_node(each))
     dataset = row if isinstance(row, api.Dataset) else view.get(api.Dataset, key) or api.Dataset()
     return [row.node_id, dataset.standby_node_id, *holders, *involved]
+
+
+def _keepers_of(changed: Iterable[object], view: View) -> Iterator[str]:
+    """Yield the nodes that keep images for these services or datasets."""
+    for row in changed:
+        if isinstance(row, api.Service):
+            yield from row.image_keeper_ids
+            yield from _keepers_of(rows.of_service(view, row), view)
+        elif isinstance(row, api.Dataset):
+            yield row.standby_node_id
 
 
 def _data_facts(node: object) -> object:

@@ -31,6 +31,7 @@ from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.eviction import Eviction, find_reasons
 from swarm.manager.core.orchestrator.global_ import slot_on
 from swarm.manager.core.orchestrator.image_placement import ImagePlacement
+from swarm.manager.core.orchestrator.pulled_images import PulledImagePlacement
 from swarm.manager.core.orchestrator.reaper import prune_logins, prune_releases, prune_revisions
 from swarm.manager.core.orchestrator.rebalance import Rebalancer
 from swarm.manager.core.orchestrator.schedule import Schedules
@@ -155,6 +156,7 @@ class Reconciler:
                 # The scheduler must see a transfer's hold end only once that is committed.
                 TransferQueue(): Stage.AFTER_SCHEDULER,
                 StandbyKeeper(self.liveness.was_alive_since): Stage.AFTER_SCHEDULER,
+                PulledImagePlacement(): Stage.AFTER_SCHEDULER,
                 CaRotation(): Stage.AFTER_SCHEDULER,
                 FeatureLevel(): Stage.AFTER_SCHEDULER,
                 self._releases: Stage.AFTER_SCHEDULER,

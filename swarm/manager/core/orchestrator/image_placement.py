@@ -3,12 +3,14 @@
 A node keeps its replicas as long as it is ready. New replicas go to nodes that already have the
 image, and are otherwise spread by rendezvous hashing. A new image also makes old dangling ones
 expire, or daily builds would pile up in the store and in its backups (docs/design/images.md).
+
+The images of other registries have no row, so `pulled_images` records their keepers with a service.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from itertools import chain, islice
 
 from swarm import api
@@ -108,12 +110,16 @@ def _find_candidates(view: View, image: api.Image) -> dict[str, api.Node]:
     """Return the nodes that keep the image, and samples of the others if it needs more."""
     nodes = [n for n in map(view.node, image.keeper_node_ids) if n and serves_images(n)]
     if len(nodes) < COPIES:
-        everywhere = list(view.nodes())
-        start = int.from_bytes(hashlib.sha256(image.id.encode()).digest()) % (len(everywhere) or 1)
         holders = view.find(api.Node, by_held_image, image.id)
-        for others in (holders, everywhere[start:] + everywhere[:start]):
+        for others in (holders, rotate_nodes(view.nodes(), image.id)):
             nodes += islice(filter(serves_images, others), _CANDIDATES_MAX)
     return {node.id: node for node in nodes}
+
+
+def rotate_nodes(nodes: Collection[api.Node], seed: str) -> Iterator[api.Node]:
+    """Yield all nodes, starting at a position that the seed decides."""
+    start = int.from_bytes(hashlib.sha256(seed.encode()).digest()) % (len(nodes) or 1)
+    return chain(islice(nodes, start, None), islice(nodes, start))
 
 
 def choose_nodes(image: api.Image, nodes: Mapping[str, api.Node]) -> list[str]:

@@ -11,7 +11,9 @@ from swarm.manager.core.cluster.quorum import advise_on_managers, count_voters
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.coverage import judge_volumes
 from swarm.manager.core.datasets.standbys import find_copy, policy_of
+from swarm.manager.core.dispatcher.image_peers import can_get_pulled
 from swarm.manager.core.orchestrator.image_placement import find_holders, serves_images
+from swarm.manager.core.orchestrator.pulled_images import find_kept
 from swarm.manager.core.scheduler import explain
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection, why_unfit
@@ -19,11 +21,11 @@ from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, count_nodes
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.scheduler.volume_affinity import VolumeAffinity, affinity_of
 from swarm.manager.core.store import View, is_down
-from swarm.manager.core.store.kinds import image_id_of
+from swarm.manager.core.store.image_names import find_image_of
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.transfers.failovers import judge_standby, why_no_failover
 from swarm.model.failover import describe_seconds
-from swarm.model.images.reference import display_image
+from swarm.model.images.reference import display_image, is_demo
 from swarm.model.networks.networks import fixed_addresses_of
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job, is_per_node
@@ -114,7 +116,9 @@ class Aftermath:
         if not moved:
             return None
         kept = [task for task in old if task.node_id not in self.lost_ids]
-        finding = self._check_image(moved[0], kept)
+        task_by_node = {task.node_id: task for task in moved}
+        findings = (self._check_image(task, kept) for task in task_by_node.values())
+        finding = next(filter(None, findings), None)
         if finding is None and (failover := self._describe_failover(moved)):
             if finding := self._check_folders(moved, old):
                 finding.problem = f"{failover.problem} Also, {finding.problem}"
@@ -221,10 +225,12 @@ class Aftermath:
         )
 
     def _check_image(self, task: api.Task, kept: Collection[api.Task]) -> api.DrillFinding | None:
-        """Return a finding if no node is left with the task's image, and no registry has it."""
+        """Return a finding if no node is left with the task's image."""
         container = self._container_of(task)
-        image = self.before.image(image_id_of(container))
-        if image is None or any(other.revision == task.revision for other in kept):
+        image = find_image_of(self.before, container)
+        if image is None:
+            return self._check_pulled_image(task, kept)
+        if any(other.revision == task.revision for other in kept):
             return None
         left = [n for n in self.before.nodes() if serves_images(n) and n.id not in self.lost_ids]
         if any(node.id not in self.lost_ids for node in find_holders(self.before, image)):
@@ -234,7 +240,34 @@ class Aftermath:
             f"no other node has its image {display_image(container.image)}.",
             "The cluster is copying it. Try again in a minute."
             if is_copied
-            else "Run a replica on another node, or use an image from a registry.",
+            else "Run a replica on another node.",
+        )
+
+    def _check_pulled_image(
+        self, task: api.Task, kept: Collection[api.Task]
+    ) -> api.DrillFinding | None:
+        """Return a finding if the task needs a registry, which may refuse the image by then."""
+        view, image = self.before, self._container_of(task).image
+        keeper_ids = (view.service(task.service_id) or api.Service()).image_keeper_ids
+        runs_there = any((t.node_id, t.revision) == (task.node_id, task.revision) for t in kept)
+        if not keeper_ids or runs_there or is_demo(image):
+            return None
+        left = [key for key in keeper_ids if key not in self.lost_ids]
+        # A task that waits for a restore has no node yet.
+        takers = [task.node_id] if task.node_id else left
+        if any(can_get_pulled(view, key, image, self.lost_ids) for key in takers):
+            return None
+        lacking = [n for n in filter(None, map(view.node, left)) if find_kept(n, image) is None]
+        remedy = "Run a replica on another node, or add the image with `swarmctl pull`."
+        if lacking:
+            remedy = (
+                f"{hostname_of(lacking[0])} is fetching it. If this lasts, see that node's log, or "
+                "deploy again with --with-registry-auth."
+            )
+        return _stays_down(
+            f"its image {display_image(image)} would have to come from the registry, because no "
+            "other node can supply it.",
+            remedy,
         )
 
     def _describe_gap(self, spec: api.ServiceSpec, moved: Sequence[api.Task]) -> api.DrillFinding:

@@ -129,6 +129,10 @@ def by_held_image(node: api.Node) -> Sequence[str]:
     return node.description.images.digests
 
 
+def by_platform(node: api.Node) -> tuple[tuple[str, str]]:
+    return ((node.description.platform.os, node.description.platform.architecture),)
+
+
 def by_wireguard_key(node: api.Node) -> tuple[bytes]:
     return (node.description.data_path.wireguard_key,)
 
@@ -174,6 +178,10 @@ def by_ingress(network: api.Network) -> tuple[bool]:
 def by_port(service: api.Service) -> list[tuple[int, int, int]]:
     ports = (port for port in reserved_ports(service) if port.published_port)
     return list(dict.fromkeys((p.publish_mode, p.protocol, p.published_port) for p in ports))
+
+
+def by_image_keeper(service: api.Service) -> Sequence[str]:
+    return service.image_keeper_ids
 
 
 def by_dangling(image: api.Image) -> tuple[bool]:
@@ -309,6 +317,7 @@ KINDS: Sequence[Kind[Any]] = (
             by_reported_incarnation,
             by_held_image,
             by_unreported_images,
+            by_platform,
             by_wireguard_key,
             by_port_fault,
             by_route,
@@ -318,7 +327,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.Service,
         api.TABLE_SERVICE,
-        indexes=[by_port],
+        indexes=[by_port, by_image_keeper],
         names=lambda service: [service.name],
         name_taken="service {name} already exists. Choose another name, or update that service.",
     ),

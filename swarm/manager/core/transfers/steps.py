@@ -50,7 +50,6 @@ def assignments_of_node(view: View, node_id: str) -> api.DataAssignments:
         if dataset.standby_node_id and is_confirmed(view, dataset):
             assigned.pairs.append(_build_pair(view, dataset))
     for dataset in guarded:
-        assigned.standby_images.MergeFrom(_fetch_images(view, dataset))
         if is_confirmed(view, dataset):
             assigned.standby_datasets.append(_trim_for_node(dataset))
     assigned.obsolete_copy_ids.extend(standbys.list_obsolete_copies(view, node_id))
@@ -83,14 +82,15 @@ def _build_pair(view: View, dataset: api.Dataset) -> api.StandbyPair:
     )
 
 
-def _fetch_images(view: View, dataset: api.Dataset) -> api.FetchImagesStep:
+def images_of_dataset(view: View, dataset: api.Dataset) -> dict[str, str]:
+    """Map the images that the dataset's services need to their secret registry credentials."""
     replicas = rows.list_replicas(view, dataset)
     images = {
         one.spec.task.container.image: view.registry_auth(one.service.id, one.spec)
         for one in replicas
     }
     files = (name for one in replicas for name in list_files_images(one.spec.task.container))
-    return api.FetchImagesStep(images=images | dict.fromkeys(files, ""))
+    return images | dict.fromkeys(files, "")
 
 
 def is_standing(step: api.VolumeStep) -> bool:
@@ -138,9 +138,8 @@ class _Steps:
             target = self.view.get(api.BackupTarget, transfer.target_id)
             yield from self._use_repository(target) if target is not None else ()
         elif is_preparing:
-            yield self._step(
-                transfer.to_node_id, fetch_images=_fetch_images(self.view, self._dataset)
-            )
+            fetch = api.FetchImagesStep(images=images_of_dataset(self.view, self._dataset))
+            yield self._step(transfer.to_node_id, fetch_images=fetch)
         elif transfer.phase == api.TRANSFER_PHASE_TAKEOVER:
             take_over = api.TakeOverStep(label=self._label, awaits_lease=transfer.replaces_silent)
             if transfer.replaces_silent:

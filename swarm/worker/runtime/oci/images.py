@@ -12,7 +12,7 @@ from pathlib import Path
 
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.host.uninterrupted import finish_in_thread
-from swarm.images.layout import Descriptor, ImageDamaged, Layout, StoredImage, is_pinned
+from swarm.images.layout import ImageDamaged, Layout, StoredImage
 from swarm.images.room import reserve_bytes
 from swarm.worker.images.archive import load_archive, name_loaded
 from swarm.worker.runtime import jail
@@ -68,30 +68,9 @@ class OciImages:
             self._layout.remove_unreachable()
             raise
 
-    async def prune(self, *, every: bool) -> int:
-        """Remove unpacked layers that no image or task needs, and return the bytes freed.
-
-        With `every`, first remove unused images that don't belong to the cluster.
-        """
-        return await self._layout.run_locked(lambda: self._prune_unused(every))
-
-    def _prune_unused(self, every: bool) -> int:
-        freed = 0
-        if every:
-            used = self._layers_in_use()
-            kept = [
-                one
-                for one in self._layout.read_index()
-                if is_pinned(one) or self._in_use(one, used)
-            ]
-            freed += self._layout.keep_only(kept)
-        return freed + self._remove_layers()
-
-    def _in_use(self, descriptor: Descriptor, layers: set[str]) -> bool:
-        """Return True if every layer of the image is used by some task."""
-        with contextlib.suppress(ImageDamaged):
-            return layers.issuperset(map(layer_name, self._layout.read_image(descriptor).diff_ids))
-        return False
+    async def prune(self) -> int:
+        """Remove unpacked layers that no image or task needs, and return the bytes freed."""
+        return await self._layout.run_locked(self._remove_layers)
 
     def _remove_layers(self) -> int:
         freed = 0

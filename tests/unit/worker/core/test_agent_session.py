@@ -285,8 +285,10 @@ def test_changes_of_the_machine_reach_the_manager(world):
 
 
 def test_image_duties_are_passed_on(world):
-    world.receive(image_duties=api.ImageDuties(keep=["a"], forget=["b"]))
-    assert world.of(effects.KeepImages) == [effects.KeepImages(["a"], ["b"], [])]
+    duties = api.ImageDuties(keep=["a"], forget=["b"], for_services={"db": "secret"})
+    world.receive(image_duties=duties)
+    assert world.of(effects.KeepImages) == [effects.KeepImages(duties)]
+    assert "secret" not in repr(world.of(effects.KeepImages))
 
 
 def test_new_session_repeats_only_unconfirmed_statuses(world):

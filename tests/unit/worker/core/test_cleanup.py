@@ -88,8 +88,8 @@ def test_image_stays_while_any_of_its_keys_is_needed() -> None:
 
 
 def test_prune_takes_engine_images_without_an_original() -> None:
-    assert cleanup.choose_engine_leftovers([STORED, IN_ENGINE, PULLED], pulled=True) == [PULLED]
-    assert cleanup.choose_engine_leftovers([IN_ENGINE, PULLED], pulled=False) == [IN_ENGINE]
+    assert cleanup.choose_leftovers([STORED, IN_ENGINE, PULLED], pulled=True) == [PULLED]
+    assert cleanup.choose_leftovers([IN_ENGINE, PULLED], pulled=False) == [IN_ENGINE]
 
 
 def test_sizes_of_images_add_up_although_they_share_layers(world) -> None:
@@ -108,8 +108,8 @@ def test_image_of_a_former_cluster_goes_only_with_prune_all() -> None:
     former = LocalImage(OLD, ("web:1",), "sha256:config", is_pulled=True, is_former=True)
     images = [former, IN_ENGINE]
     assert former not in cleanup.choose_images(images, {OLD, "web:1", "sha256:config"}, ())
-    assert cleanup.choose_engine_leftovers(images, pulled=False) == []
-    assert cleanup.choose_engine_leftovers(images, pulled=True) == images
+    assert cleanup.choose_leftovers(images, pulled=False) == []
+    assert cleanup.choose_leftovers(images, pulled=True) == images
 
 
 def test_containers_and_volumes_count_for_their_stacks(world) -> None:

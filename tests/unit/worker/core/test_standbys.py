@@ -416,8 +416,7 @@ def test_copies_cause_no_reports(world) -> None:
 
 def test_copy_is_deleted_only_when_the_managers_name_it(world) -> None:
     store_copy(world)
-    world.send_data(standby_images={"images": {"db": "secret"}})
-    assert world.of(effects.KeepStandbyImages) == [effects.KeepStandbyImages({"db": "secret"})]
+    world.send_data()
     assert not world.of(effects.DeleteCopies)
     world.send_data(obsolete_copy_ids=["d", "unknown"])
     world.give(events.CopiesDeleted("d", "busy"))

@@ -49,6 +49,7 @@ PUBLIC_TYPES: frozenset[type[Message]] = frozenset({
     api.NodeImages, api.NodeCondition, api.DataPath, api.PortFault, api.ResourceUse,
     api.ManagerView, api.ManagerHealth, api.NetworkFault, api.Disk, api.DiskItem, api.ImageBlob,
     api.DatasetOwner, api.TransferProgress, api.FormerRoot, api.Usage, api.PoolSupport,
+    api.KeptImage,
     # The handlers of these answers return only what concerns the caller.
     api.GetCallerResponse, api.AuditResponse, api.ListCoverageResponse, api.GenerationView,
     # `check_call` has made sure that these parts are about the caller's own objects.

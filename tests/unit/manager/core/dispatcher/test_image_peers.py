@@ -8,7 +8,7 @@ from swarm.manager.core.dispatcher.image_peers import (
     PEERS_MAX,
     ImagePeers,
     find_pull_peers,
-    has_task_with,
+    may_copy_pulled,
 )
 from swarm.manager.core.orchestrator.image_placement import find_holders
 from swarm.manager.core.store import Draft, Store
@@ -113,8 +113,10 @@ def test_pulled_image_is_only_for_nodes_with_its_task() -> None:
         draft.create(task)
     store.commit(draft)
 
-    assert [node.id for node in store.nodes() if has_task_with(store, node.id, pinned)] == ["asker"]
-    assert not has_task_with(store, "asker", "hub.example/other:1")
+    assert [node.id for node in store.nodes() if may_copy_pulled(store, node.id, pinned)] == [
+        "asker"
+    ]
+    assert not may_copy_pulled(store, "asker", "hub.example/other:1")
     peers = [(peer.node_id, peer.is_manager) for peer in find_pull_peers(store, "asker", pinned)]
     assert peers[:2] == [("manager", True), ("holder", False)]
     assert len(peers) == PEERS_MAX
@@ -130,7 +132,7 @@ def test_pulled_image_is_only_for_nodes_with_its_task() -> None:
     draft.replace(asker)
     draft.replace(task)
     store.commit(draft)
-    assert not has_task_with(store, "asker", pinned)
+    assert not may_copy_pulled(store, "asker", pinned)
     assert not find_pull_peers(store, "asker", pinned)
     store.put("manager", state=api.NODE_STATE_DOWN)
     assert not find_pull_peers(store, "stopped", "app:1")
@@ -157,5 +159,5 @@ def test_new_node_of_a_move_may_copy_the_pulled_image() -> None:
         draft.create(move)
     store.commit(draft)
 
-    assert [node.id for node in store.nodes() if has_task_with(store, node.id, "db:1")] == ["new"]
-    assert not has_task_with(store, "new", "other:1")
+    assert [node.id for node in store.nodes() if may_copy_pulled(store, node.id, "db:1")] == ["new"]
+    assert not may_copy_pulled(store, "new", "other:1")

@@ -7,6 +7,7 @@ from swarm.manager.core.dispatcher import sessions
 from swarm.manager.core.dispatcher.sessions import UNKNOWN_IMAGE_GRACE_S
 from swarm.manager.core.store import Store
 from swarm.model.cluster.ca import root_id_of
+from swarm.model.images.login import login_for
 from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.messages import copy_with
 from tests.support.cores.store import SessionStore
@@ -334,6 +335,23 @@ def test_image_registered_within_grace_period_is_kept(opened):
     assert [image.id for image in duties.named] == ["sha256:1"]
     opened.now += UNKNOWN_IMAGE_GRACE_S
     assert "image_duties" not in opened.flush()
+
+
+def test_keeper_gets_the_image_with_each_new_login(opened):
+    spec = api.ServiceSpec(task={"container": {"image": "anna/web:1"}})
+    opened.change(opened.store.revision_row("web", 1), spec=spec)
+    opened.change(opened.store.service("web"), image_keeper_ids=["a"])
+    assert opened.later()["image_duties"].for_services == {"anna/web:1": ""}
+    opened.create(copy_with(login_for("web", spec), registry_auth="secret"))
+    assert opened.later()["image_duties"].for_services == {"anna/web:1": "secret"}
+    opened.change(opened.store.service("web"), image_keeper_ids=["b"])
+    assert not opened.later()["image_duties"].for_services
+
+
+def test_returning_agent_learns_that_it_has_no_duties(opened):
+    hello = api.SessionHello(description={"images": {"address": "a:2382"}})
+    opened.sessions.open_session("s2", "a", hello, opened.now)
+    assert opened.flush("s2")["image_duties"] == api.ImageDuties()
 
 
 def test_unregistered_image_is_eventually_dropped(opened):

@@ -201,6 +201,39 @@ def test_cluster_image_needs_another_copy(cluster, holders, result):
     assert drill(cluster)["a"].result == result
 
 
+SERVED = {"is_served": True, "has_proof": True}
+
+
+@pytest.mark.parametrize(
+    ("report", "architecture", "result"),
+    [
+        (None, "x86_64", STAYS_DOWN),
+        (SERVED, "x86_64", GAP),
+        ({"is_served": True}, "x86_64", GAP),  # A manager needs no proof.
+        ({"has_proof": True}, "x86_64", STAYS_DOWN),
+        (SERVED, "aarch64", STAYS_DOWN),
+    ],
+)
+def test_pulled_image_needs_a_node_that_can_supply_it(cluster, report, architecture, result):
+    def describe(node: api.Node) -> None:
+        node.description.images.address = node.id
+        node.description.platform.architecture = architecture if node.id == "c" else "x86_64"
+        if node.id == "b" and report is not None:
+            node.description.images.kept.add(key=IMAGE_ID, **report)
+
+    for name in "abc":
+        cluster.change_node(name, describe)
+    cluster.set_availability("c", api.NODE_AVAILABILITY_PAUSE)
+    cluster.create_service("web", spec(1, f"shop@{IMAGE_ID}"))
+    cluster.obey()
+    cluster.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
+    cluster.set_availability("c", api.NODE_AVAILABILITY_ACTIVE)
+    assert cluster.spread("web") == {"a": 1}
+    (finding,) = drill(cluster)["a"].findings
+    assert finding.result == result
+    assert ("b is fetching it" in finding.remedy) == (report is None)
+
+
 def test_accepted_finding_is_listed_but_does_not_count(cluster):
     service = pinned(1)
     service.annotations.labels["swarm.drill"] = "accept"

@@ -4,6 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi.volumes import with_datasets
+from swarm.manager.core.dispatcher.image_peers import images_for_services
 from swarm.manager.core.transfers.failovers import judge_standby
 from swarm.manager.core.transfers.steps import assignments_of_node
 from swarm.model.failover import LEASE_PERIOD_S, LEASE_S, WAIT_DEFAULT_S
@@ -56,7 +57,7 @@ def test_first_deployment_gets_a_standby_and_says_so_once() -> None:
     assert own.pairs == standby.pairs
     assert own.pairs[0].lease_id == dataset.lease_id != ""
     assert (own.datasets[0].lease_id, standby.datasets) == ("", [])
-    assert (list(own.standby_images.images), list(standby.standby_images.images)) == ([], ["db"])
+    assert [images_for_services(cluster.store, name) for name in "ab"] == [{}, {"db": ""}]
 
 
 @pytest.mark.parametrize(

@@ -105,8 +105,8 @@ async def test_layer_half_unpacked_at_power_loss_is_redone(
     assert await after_a_power_cut("1") == b"a layer"
     assert await after_a_power_cut("2") == b"a layer"
     assert await after_a_power_cut("2") == b"", "the machine has run on"
-    await images.prune(every=False)
+    await images.prune()
     assert await after_a_power_cut("3") == b"a layer"
     monkeypatch.setattr(driver, "SYNC_AFTER_S", -1)
-    await images.prune(every=False)
+    await images.prune()
     assert await after_a_power_cut("4") == b"", "it was on the disk"

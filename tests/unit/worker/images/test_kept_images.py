@@ -1,4 +1,4 @@
-"""A standby gets the images of its datasets' services, and keeps them."""
+"""A node gets the images that it must keep for services, keeps them and reports them."""
 
 import asyncio
 from pathlib import Path
@@ -25,30 +25,68 @@ async def test_image_is_fetched_until_it_arrives(tmp_path: Path, monkeypatch: py
 
     monkeypatch.setattr(node, "_RETRY_S", 0.001)
     monkeypatch.setattr(images, "fetch_image", fetch_image)
-    images.keep_for_standby({"db": "wrong"})
+    images.keep_for_services({"db": "wrong"})
     assert [await attempts.get() for _ in range(2)] == [("db", "wrong")] * 2
-    images.keep_for_standby({"db": "right"})
+    images.keep_for_services({"db": "right"})
     while await attempts.get() != ("db", "right"):
         pass
-    assert images.standby_keys == {"db:latest"}
-    images.keep_for_standby({})
-    assert not images.standby_keys
+    assert images.kept_keys == {"db:latest"}
+    images.keep_for_services({})
+    assert not images.kept_keys
     await images.close()
 
 
-async def test_full_disk_spares_the_images_of_a_standby(tmp_path: Path) -> None:
+async def test_image_is_reported_and_fetched_again_if_deleted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
+    runtime, reports = FakeRuntime(), asyncio.Queue[list[str]]()
+    images = node.NodeImages(
+        Layout(tmp_path),
+        "node",
+        runtime,
+        pytest.fail,
+        lambda: reports.put_nowait([one.key for one in images.kept]),
+    )
+
+    async def fetch_image(image: str, _auth: str) -> str:
+        await may_fetch.acquire()
+        runtime.images.present.add(image)
+        return image
+
+    may_fetch = asyncio.Semaphore(1)
+    monkeypatch.setattr(node, "_KEPT_CHECK_INTERVAL_S", 0.001)
+    monkeypatch.setattr(images, "fetch_image", fetch_image)
+    await images.start()
+    images.keep_for_services({"db": ""})
+    assert await reports.get() == ["db:latest"]
+    runtime.images.present.clear()
+    assert await reports.get() == []
+    may_fetch.release()
+    assert await reports.get() == ["db:latest"]
+    images.keep_for_services({})
+    assert await reports.get() == []
+    await images.close()
+
+
+@pytest.mark.parametrize("is_full", [True, False])
+async def test_cleanup_and_prune_spare_kept_images(tmp_path: Path, is_full: bool) -> None:
     runtime = FakeRuntime()
     images = node.NodeImages(Layout(tmp_path), "node", runtime, pytest.fail, lambda: None)
-    stored = [LocalImage(name, (f"{name}:latest",), is_pulled=True) for name in ("db", "web")]
-    images.fetch_image, images.store.remove_local = AsyncMock(), AsyncMock(return_value=0)
+    names = (("1", "db:latest"), ("1", "db:17"), ("2", "web:latest"))
+    stored = [LocalImage(key, (name,), is_pulled=True) for key, name in names]
+    images.fetch_image = AsyncMock(return_value="")
+    images.store.remove_local = AsyncMock(return_value=0)
     images.store.list_images = AsyncMock(return_value=stored)
     images.release = AsyncMock(
         side_effect=lambda keys, **_: api.ReleaseImagesResponse(unneeded=keys)
     )
     disk = DiskSpace(tmp_path, runtime, images, Mock(), {}, lambda _: None, lambda: 80)
-    for kept, removed in (({"db": ""}, stored[1:]), ({}, stored)):
-        images.keep_for_standby(kept)
-        await disk._clean_up("The disk is full")
+    for kept, removed in (({"db": ""}, stored[2:]), ({}, stored)):
+        images.keep_for_services(kept)
+        if is_full:
+            await disk._clean_up("The disk is full")
+        else:
+            await disk.prune(api.PruneNodeRequest(caches=True, all=True))
         images.store.remove_local.assert_awaited_with(removed)
     await images.close()
 
