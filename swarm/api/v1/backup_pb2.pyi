@@ -396,6 +396,7 @@ class Coverage(_message.Message):
     IS_RECENT_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     IS_WARNING_FIELD_NUMBER: _builtins.int
+    AWAITED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """A volume's name or a folder's path. It is empty for the cluster's state."""
     node_id: _builtins.str
@@ -417,6 +418,10 @@ class Coverage(_message.Message):
     def last(self) -> Global___VolumeBackup:
         """The latest backup and its target. They are unset if there is none, or if it is gone."""
 
+    @_builtins.property
+    def awaited(self) -> Global___AwaitedData:
+        """Only ListCoverage sets this, and only while a node may still return with the data."""
+
     def __init__(
         self,
         *,
@@ -431,14 +436,46 @@ class Coverage(_message.Message):
         is_recent: _builtins.bool = ...,
         problem: _builtins.str = ...,
         is_warning: _builtins.bool = ...,
+        awaited: Global___AwaitedData | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["last", b"last", "owner", b"owner"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["awaited", b"awaited", "last", b"last", "owner", b"owner"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "is_excluded", b"is_excluded", "is_recent", b"is_recent", "is_warning", b"is_warning", "last", b"last", "last_target", b"last_target", "name", b"name", "node_id", b"node_id", "owner", b"owner", "planned_target", b"planned_target", "problem", b"problem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaited", b"awaited", "hostname", b"hostname", "is_excluded", b"is_excluded", "is_recent", b"is_recent", "is_warning", b"is_warning", "last", b"last", "last_target", b"last_target", "name", b"name", "node_id", b"node_id", "owner", b"owner", "planned_target", b"planned_target", "problem", b"problem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Coverage: _TypeAlias = Coverage  # noqa: Y015
+
+@_typing.final
+class AwaitedData(_message.Message):
+    """Says how long `cluster restore --volumes` waits before it replaces data whose node is down."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HOSTNAMES_FIELD_NUMBER: _builtins.int
+    WAIT_NS_FIELD_NUMBER: _builtins.int
+    REFERENCE_FIELD_NUMBER: _builtins.int
+    wait_ns: _builtins.int
+    reference: _builtins.str
+    """The arguments that select only this data in a command."""
+    @_builtins.property
+    def hostnames(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The data's node and its standby, if they are down and can return by themselves."""
+
+    def __init__(
+        self,
+        *,
+        hostnames: _abc.Iterable[_builtins.str] | None = ...,
+        wait_ns: _builtins.int = ...,
+        reference: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostnames", b"hostnames", "reference", b"reference", "wait_ns", b"wait_ns"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AwaitedData: _TypeAlias = AwaitedData  # noqa: Y015
 
 @_typing.final
 class ListCoverageRequest(_message.Message):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 
 import click
@@ -10,10 +11,12 @@ from swarm import api
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.volume import transfers
 from swarm.client import Client, SwarmError
-from swarm.client.operations.backups import list_lost
+from swarm.client.operations.backups import await_lost, list_lost
 from swarm.client.operations.transfer_previews import preview_transfers
 from swarm.client.operations.transfers import check_succeeded
+from swarm.model.time.cron import format_time
 from swarm.model.transfers import has_ended
+from swarm.model.units import NS_PER_SECOND, join_names
 from swarm.model.volumes import describe_volume
 
 
@@ -23,11 +26,8 @@ def restore_lost(client: Client) -> None:
     restores = (v for v in client.transfers.list() if v.transfer.kind == api.TRANSFER_KIND_RESTORE)
     running = [view for view in restores if not has_ended(view.transfer)]
     views = [*transfers.follow_transfers(client, running, quiet=False)]
-    owners = sorted({one.owner.name for one in list_lost(client)})
-    if not (owners or views):
-        click.echo("No volume is on a node that is down or was removed.")
     errors: list[str] = []
-    for owner in owners:
+    for owner in await_lost(client, _announce_wait):
         try:
             views += _restore_owner(client, owner)
         except SwarmError as error:
@@ -39,9 +39,21 @@ def restore_lost(client: Client) -> None:
             "`swarmctl volume abandon VOLUME` lets its service start without it."
         )
         raise CliError("\n".join([f"This data wasn't restored: {names}.", *errors, advice]))
+    if not (views or errors):
+        click.echo("No volume is on a node that is down or was removed.")
     print_warnings(errors)  # Their nodes have returned meanwhile.
     # A service may depend on another one, so none is awaited before all have their data.
     transfers.show_restart(client, views, quiet=False)
+
+
+def _announce_wait(data: api.Coverage, wait_s: float) -> None:
+    names = join_names(list(data.awaited.hostnames))
+    until = format_time(time.time_ns() + int(wait_s * NS_PER_SECOND), "UTC")
+    click.echo(
+        f"Waiting until {until} for {names} to return with the data of {data.owner.name}. To take "
+        f"the backup now, switch {names} off for good and run `swarmctl backup restore "
+        f"{data.awaited.reference}`."
+    )
 
 
 def _restore_owner(client: Client, owner: str) -> Sequence[api.TransferView]:

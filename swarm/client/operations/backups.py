@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.transfers import check_succeeded, wait_for_transfers
+from swarm.model.units import NS_PER_SECOND
 
 # A new leader needs some seconds to mark the nodes that don't answer as down.
 _REPORTS_TIMEOUT_S = 120.0
@@ -35,6 +36,35 @@ def list_lost(client: Client) -> list[api.Coverage]:
         # The task of a global service can't follow its data to another node.
         if one.owner.slot or not one.owner.service
     ]
+
+
+def await_lost(
+    client: Client, on_wait: Callable[[api.Coverage, float], None] = lambda _data, _wait_s: None
+) -> Iterator[str]:
+    """Yield each stack or service with lost data, once its nodes have had their time to return.
+
+    They get as long as before a failover. `on_wait` gets the data, and the seconds that are left.
+    """
+    done: set[str] = set()
+    # Maps an owner's name and a node's id to the time at which the wait for that data ends.
+    deadlines: dict[tuple[str, str], float] = {}
+    while lost := [one for one in list_lost(client) if one.owner.name not in done]:
+        now = time.monotonic()
+        coverage_by_key = {(one.owner.name, one.node_id): one for one in lost}
+        deadlines = {key: at for key, at in deadlines.items() if key in coverage_by_key}
+        waiting: set[str] = set()
+        for key, one in coverage_by_key.items():
+            if one.HasField("awaited") and key not in deadlines:
+                deadlines[key] = now + one.awaited.wait_ns / NS_PER_SECOND
+                on_wait(one, deadlines[key] - now)
+            if one.HasField("awaited") and now < deadlines[key]:
+                waiting.add(one.owner.name)
+        # A restore takes time, so the others are judged again after it.
+        if due := min({one.owner.name for one in lost} - waiting, default=""):
+            done.add(due)
+            yield due
+        else:
+            time.sleep(_POLL_S)
 
 
 def _await_reports(client: Client) -> set[str]:

@@ -14,7 +14,7 @@ from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader, slow_on_leader
 from swarm.manager.core.controlapi import backup_targets, objects, resolve, restores, series
 from swarm.manager.core.controlapi.ownership import stack_of_owner
-from swarm.manager.core.datasets.coverage import judge_state_coverage, judge_volumes
+from swarm.manager.core.datasets.coverage import find_awaited, judge_state_coverage, judge_volumes
 from swarm.manager.core.datasets.rows import list_users
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.requests import rights
@@ -108,7 +108,11 @@ class BackupTargetMethods(ControlRequests):
         async for dataset in cooperative_iter(store.rows(api.Dataset), _DATASETS_PER_TURN):
             judged = judge_volumes(store, dataset, now_ns) if dataset.node_id else {}
             used = (one.name for one in dataset.volumes if judged and any(list_users(store, one)))
-            found += (judged[name] for name in used)
+            awaited = find_awaited(store, dataset)
+            for name in used:
+                found.append(judged[name])
+                if awaited is not None:
+                    found[-1].awaited.CopyFrom(awaited)
         shown = (one for one in found if self._may_see(context, one.owner))
         return api.ListCoverageResponse(coverage=sorted(shown, key=lambda one: one.name))
 

@@ -18,6 +18,7 @@ def test_one_command_restores_state_images_and_volumes(tmp_path: Path) -> None:
     files = f"--password-file {tmp_path}/passphrase {tmp_path}/swarm.backup"
     with start_lab(managers=1, workers=1) as lab, serve_s3(lab, tmp_path / "s3") as s3:
         lab.swarmctl(target_command(lab, "offsite", s3.location))
+        lab.swarmctl("swarm update --failover 40s")  # The restore waits this long for the worker.
         database = Database(lab)
         database.create_service("--label swarm.backup=offsite")
         lab.swarmctl("service update -d --constraint-rm node.role==worker db")

@@ -131,6 +131,7 @@ def test_applications_return_in_a_test_restore_and_after_a_loss(tmp_path: Path) 
         for node in (n1, n2):
             start_node(node, s3, "revoked")
         run(n1, "swarmctl init")
+        run(n1, "swarmctl swarm update --failover 40s")  # The restore waits this long for n2.
         run(n2, f"swarmctl join --token {run(n1, 'swarmctl join-token -q worker').strip()} n1")
         for stack in STACKS:
             deploy_stack(n1, stack, outside)

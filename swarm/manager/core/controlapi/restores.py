@@ -13,7 +13,12 @@ from swarm.manager.core.controlapi import data_references
 from swarm.manager.core.controlapi.annotations import check_name
 from swarm.manager.core.controlapi.backup_targets import find_target
 from swarm.manager.core.datasets import rows
-from swarm.manager.core.datasets.coverage import has_living_sibling, is_current, target_of_last
+from swarm.manager.core.datasets.coverage import (
+    has_living_copy,
+    has_living_sibling,
+    is_current,
+    target_of_last,
+)
 from swarm.manager.core.datasets.generations import describe_doubt
 from swarm.manager.core.datasets.members import device_of
 from swarm.manager.core.datasets.policy import policy_of, saved_folders, specs_of_owner
@@ -200,6 +205,12 @@ def _choose_backups(
             warnings.append(
                 f"No backup is restored, because {describe_doubt(view, dataset)} To take the "
                 f"backup instead, run `swarmctl backup restore {reference}`."
+            )
+        elif request.only_lost and has_living_copy(view, dataset):
+            warnings.append(
+                f"The {what} isn't restored, because {view.node_name(dataset.standby_node_id)} has "
+                f"a copy. Take it with `swarmctl volume move {reference}`, or take the backup with "
+                f"`swarmctl backup restore {reference}`."
             )
         elif request.only_lost and has_living_sibling(view, dataset):
             warnings.append(

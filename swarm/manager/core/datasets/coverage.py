@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm import api
-from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets import rows, standbys
 from swarm.manager.core.datasets.policy import (
     Policy,
     default_target,
@@ -18,7 +18,6 @@ from swarm.manager.core.datasets.policy import (
     specs_of_owner,
     specs_of_volume,
 )
-from swarm.manager.core.datasets.standbys import find_copy
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.model.messages import copy_with
@@ -118,15 +117,40 @@ def has_living_sibling(view: View, dataset: api.Dataset) -> bool:
     )
 
 
+def has_living_copy(view: View, dataset: api.Dataset) -> bool:
+    """Return True if the standby is up and has a copy."""
+    is_up = not is_down(view.node(dataset.standby_node_id))
+    return is_up and standbys.find_copy(view, dataset) is not None
+
+
+def find_awaited(view: View, dataset: api.Dataset) -> api.AwaitedData | None:
+    """Return the nodes that may still bring back lost data, or None if waiting is of no use.
+
+    A former manager doesn't rejoin by itself, and no node can reach a test restore.
+    """
+    if view.is_test_restore or not is_down(view.node(dataset.node_id)):
+        return None
+    member_ids = {member.node_id for member in view.current_members()}
+    hostnames = [
+        hostname_of(node)
+        for node in filter(None, map(view.node, (dataset.node_id, dataset.standby_node_id)))
+        if is_down(node) and (node.role != api.NODE_ROLE_MANAGER or node.id in member_ids)
+    ]
+    wait_ns = standbys.policy_of(view, dataset).wait_ns
+    reference = rows.reference_to(view, dataset)
+    awaited = api.AwaitedData(hostnames=hostnames, wait_ns=wait_ns, reference=reference)
+    return awaited if hostnames else None
+
+
 def advise_on_loss(view: View, dataset: api.Dataset) -> tuple[str, str]:
     """Return a text such as "from the last backup", and the sentence's end with the command."""
     reference = rows.reference_to(view, dataset)
     abandon = (
         f"volume abandon {reference.removesuffix(dataset.owner.name)}{dataset.volumes[0].name}"
     )
-    standby = view.node(dataset.standby_node_id)
-    if standby is not None and not is_down(standby) and find_copy(view, dataset):
-        return f"from the copy on {hostname_of(standby)}", f"`swarmctl volume move {reference}`."
+    if has_living_copy(view, dataset):
+        standby = view.node_name(dataset.standby_node_id)
+        return f"from the copy on {standby}", f"`swarmctl volume move {reference}`."
     if not has_backup(view, dataset):
         return "without this data", f"`swarmctl {abandon}`."
     command = f"`swarmctl backup restore {reference}`."

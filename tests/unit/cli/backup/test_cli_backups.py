@@ -1,9 +1,11 @@
 """Tests for `swarmctl backup`, and for the restore of lost data."""
 
 import io
+import re
 import tarfile
 import time
 from collections import defaultdict
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -11,6 +13,7 @@ import pytest
 from swarm import api
 from swarm.cli.backup.lost import restore_lost
 from swarm.client import Client, SwarmError
+from swarm.client.operations import backups
 
 TAKEN_AT_NS = time.time_ns() - 3 * 3600 * 10**9
 BACKUP, RESTORE = api.TRANSFER_KIND_BACKUP, api.TRANSFER_KIND_RESTORE
@@ -299,6 +302,33 @@ def test_nothing_is_restored_before_all_nodes_report(answers, manager, cluster, 
     assert answers.started == []
     cluster.nodes["w1"].node.reported_incarnation = 2
     run_restore_lost()
+
+
+def awaited_for(seconds: float) -> api.Coverage:
+    data = data_of("db")
+    data.awaited.MergeFrom(
+        api.AwaitedData(hostnames=["gone"], wait_ns=int(seconds * 1e9), reference="blog")
+    )
+    return data
+
+
+def test_late_node_keeps_its_data_and_delays_no_other(answers, manager, capsys, monkeypatch):
+    late = awaited_for(300)
+    lose(answers, late, data_of("mail", owner={"name": "mail"}))
+    monkeypatch.setattr(backups, "time", clock := Mock(monotonic=time.monotonic))
+    clock.sleep.side_effect = lambda _: setattr(late, "node_id", "w1")
+    run_restore_lost()
+    assert ([one.name for one in answers.started], clock.sleep.call_count) == (["mail"], 1)
+    said = r"Waiting until .* UTC for gone .* run `swarmctl backup restore blog`"
+    assert len(re.findall(said, capsys.readouterr().out)) == 1
+
+
+def test_data_is_restored_when_its_wait_ends(answers, manager, monkeypatch):
+    lose(answers, awaited_for(300))
+    monkeypatch.setattr(backups, "time", clock := Mock())
+    clock.monotonic.side_effect = lambda: 100.0 * clock.sleep.call_count
+    run_restore_lost()
+    assert ([one.name for one in answers.started], clock.sleep.call_count) == (["blog"], 3)
 
 
 def test_second_run_waits_for_the_restore_of_the_first(answers, manager, capfd):

@@ -6,10 +6,12 @@ from swarm import api
 from swarm.manager.core.controlapi import node as nodes
 from swarm.manager.core.controlapi import restores, volumes
 from swarm.manager.core.controlapi.restores import find_backup
+from swarm.manager.core.datasets.coverage import find_awaited
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.depends_on import unmet_dependencies
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
+from tests.support.cores import standby_cluster
 from tests.support.cores.data_cluster import (
     DataCluster,
     add_target,
@@ -21,6 +23,7 @@ from tests.support.cores.data_cluster import (
     shop_specs,
 )
 from tests.support.cores.placement import have, labelled, on
+from tests.support.cores.standby_cluster import with_standby
 
 
 @pytest.fixture
@@ -357,6 +360,37 @@ def test_lost_replica_isnt_restored_beside_living_ones() -> None:
     assert f"If they don't, run `swarmctl backup restore --node {node} g`" in cluster.warnings[0]
     assert "the others have newer data" in cluster.why_pending()
     assert len(cluster.plan("restore", node=node, replace_silent=True)) == 2
+
+
+def test_lost_data_isnt_restored_beside_a_living_copy() -> None:
+    cluster = with_standby(standby_cluster.labelled("manual"))
+    add_target(cluster, schedule="manual")
+    cluster.transfer("backup")
+    cluster.lose("a")
+    assert cluster.plan("restore", only_lost=True, replace_silent=True) == []
+    assert "b has a copy. Take it with `swarmctl volume move g`" in cluster.warnings[0]
+
+
+def test_restore_awaits_only_nodes_that_can_return() -> None:
+    cluster = with_standby(standby_cluster.labelled("manual"))
+    cluster.set_managers("c")
+
+    def awaited() -> api.AwaitedData | None:
+        return find_awaited(cluster.store, cluster.dataset())
+
+    cluster.lose("b")
+    assert awaited() is None
+    cluster.lose("a")
+    assert awaited() == api.AwaitedData(hostnames=["a", "b"], wait_ns=300 * 10**9, reference="g")
+    cluster.deploy(standby_cluster.labelled("2m"))
+    assert awaited().wait_ns == 120 * 10**9
+    for name, left in (("a", ["b"]), ("b", [])):
+        cluster.change_node(name, make_former_manager)
+        assert (awaited() or api.AwaitedData()).hostnames == left
+
+
+def make_former_manager(node: api.Node) -> None:
+    node.role = node.spec.role = api.NODE_ROLE_MANAGER
 
 
 def test_global_services_data_needs_its_own_node() -> None:
