@@ -154,4 +154,4 @@ def _find_lack(view: View, row: api.Dataset) -> str:
     if copy is None or is_behind or not created <= set(copy.volumes):
         return "has no current copy"
     # Many things can prevent a lease. The faults check that the data fails over.
-    return "" if row.lease_id in ("", copy.label.lease_id) else "has an unconfirmed lease"
+    return "" if row.lease_id == copy.label.lease_id else "has a copy of another lease"

@@ -153,7 +153,7 @@ class Copies:
         sender = self._sender_by_dataset.setdefault(key, fresh)
         label = self._leases.label_copy(key, pair.generation_id)
         created = list_created(dataset)
-        is_new = label.lease_id not in ("", sender.lease_id) or len(created) > sender.created_count
+        is_new = label.lease_id != sender.lease_id or len(created) > sender.created_count
         if now < sender.due_at and not is_new:
             return []
         sender.started_at, sender.due_at = now, now + COPY_PERIOD_S

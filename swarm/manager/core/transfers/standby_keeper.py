@@ -150,8 +150,7 @@ def _choose_standby(places: Destinations, absent_s: float | None) -> str:
     has_copy = standbys.find_copy(view, dataset) is not None
     # A new standby needs a whole copy. A node that reboots after a move needs only the changes.
     is_awaited = has_copy or is_shutting_down(present) or was_shut_down(present)
-    wait_s = min(standbys.policy_of(view, dataset).wait_s, WAIT_DEFAULT_S) if is_awaited else 0.0
-    if absent_s is not None and absent_s >= wait_s:
+    if absent_s is not None and (absent_s >= WAIT_DEFAULT_S or not is_awaited):
         return places.choose_standby() or present.id
     if standbys.holds_quorum(view, present.id, if_all_are_up=True):
         other_id = places.choose_standby()

@@ -210,16 +210,14 @@ def test_copies_that_fall_behind_end_the_lease() -> None:
 
 
 @pytest.mark.parametrize("is_drained", [False, True])
-@pytest.mark.parametrize(("setting", "wait_s"), [("", 300), ("1h", WAIT_DEFAULT_S), ("40s", 40)])
-def test_absent_standby_is_replaced_after_the_wait(is_drained, setting: str, wait_s: float) -> None:
+def test_absent_standby_is_replaced_after_five_minutes(is_drained: bool) -> None:
     cluster = with_standby()
-    cluster.set_default(setting)
     first = cluster.dataset().lease_id
     cluster.add_node("c")
     cluster.set_availability("b", DRAIN) if is_drained else cluster.say_goodbye("b")
     cluster.pass_time(1)
-    cluster.now += wait_s - 20
-    cluster.reconciler.extend_deadlines(wait_s - 20)
+    cluster.now += WAIT_DEFAULT_S - 20
+    cluster.reconciler.extend_deadlines(WAIT_DEFAULT_S - 20)
     cluster.pass_time(10)
     assert (cluster.pair(), cluster.dataset().lease_id) == (("a", "b"), "")
     cluster.is_copying = False
