@@ -157,7 +157,5 @@ def describe_activity(view: api.TransferView) -> str:
     if view.waits_for:
         return f"waits for {view.waits_for}"
     if view.transfer.kind == api.TRANSFER_KIND_FAILOVER and not has_ended(view.transfer):
-        if view.transfer.lease_id:
-            return f"waits for {view.hostname} to return"
-        return f"waits until the lease of {view.hostname} has ended"
+        return f"waits for {view.hostname} to return"
     return _ACTIVITY_BY_PHASE.get(view.transfer.phase, view.progress.activity)

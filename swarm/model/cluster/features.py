@@ -13,8 +13,10 @@ from swarm.model.units import blank_unprintable, name_all
 
 # This swarmd reads the levels from FEATURE_LEVEL_MIN to FEATURE_LEVEL, and creates clusters at
 # FEATURE_LEVEL. CONTRIBUTING.md says when to raise it.
-FEATURE_LEVEL = 4
+FEATURE_LEVEL = 5
 FEATURE_LEVEL_MIN = 4  # The promise of upgrades begins with this level, so it never rises.
+# From this level on, standbys wait for a node as long as they are told, and senders report lag.
+PATIENT_FAILOVER_LEVEL = 5
 
 # This ends each refusal of a state folder, a backup or a cluster from before that promise.
 OLDER_RELEASE_ADVICE = "To bring its volumes over, see docs/how-to/from-an-older-release.md."

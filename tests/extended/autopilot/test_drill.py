@@ -76,7 +76,9 @@ def test_drill_predicts_real_losses(clusters: Clusters, open_dashboard) -> None:
         expect(page.locator(".loss.busy")).to_have_count(4)
         for line in cluster.run("drill", "--format", "json").stdout.splitlines():
             for finding in json.loads(line)["Findings"]:
-                expect(page.locator(".losses")).to_contain_text(finding["Problem"])
+                # Only the command asks the standbys for the ages of their copies.
+                text = finding["Problem"].partition(" would lose ")[0]
+                expect(page.locator(".losses")).to_contain_text(text)
         page.goto("/nodes/manager-2")
         press(page, "Run the drill")
         expect(page.locator(".loss")).to_contain_text("no other node meets node.hostname")

@@ -81,8 +81,8 @@ def why_no_standby(view: View, dataset: api.Dataset) -> str:
     return reason or (why_no_pool(node) if node else "")
 
 
-def has_unknown_constraints(view: View, dataset: api.Dataset) -> bool:
-    """Return True if the data's services are gone, or have yet to come."""
+def has_unknown_settings(view: View, dataset: api.Dataset) -> bool:
+    """Return True if the services that have the data's constraints and labels don't exist now."""
     users = (user for volume in dataset.volumes for user in volume.users)
     is_for_services = dataset.owner.is_stack or not all(user.is_container for user in users)
     return is_for_services and not rows.list_lasting(view, dataset)
@@ -97,11 +97,10 @@ def is_absent(node: api.Node | None) -> bool:
     return node is None or is_down(node) or is_shutting_down(node)
 
 
-def holds_quorum(view: View, node_id: str, *, if_all_are_up: bool = False) -> bool:
+def holds_quorum(view: View, node_id: str) -> bool:
     """Return True if the node's loss would end the quorum."""
     voter_ids = [member.node_id for member in view.voters()]
-    others = (key for key in voter_ids if key != node_id)
-    left = sum(if_all_are_up or not is_absent(view.node(key)) for key in others)
+    left = sum(not is_absent(view.node(key)) for key in voter_ids if key != node_id)
     return node_id in voter_ids and 2 * left <= len(voter_ids)
 
 
@@ -131,6 +130,15 @@ def find_replacement(view: View, dataset: api.Dataset) -> api.Transfer | None:
 def is_failing_over(view: View, dataset: api.Dataset) -> bool:
     transfer = find_replacement(view, dataset)
     return transfer is not None and transfer.kind == api.TRANSFER_KIND_FAILOVER
+
+
+def is_declined(view: View, transfer: api.Transfer) -> bool:
+    """Return True for a failover that a user has cancelled during its node's present outage."""
+    node = view.node(transfer.node_id)
+    is_cancelled = transfer.kind == api.TRANSFER_KIND_FAILOVER and transfer.cancelled
+    if not is_cancelled or node is None or not is_down(node):
+        return False
+    return transfer.meta.created_at_ns >= node.status.changed_at_ns
 
 
 def find_wait_ns(view: View, dataset: api.Dataset, failover: api.Transfer) -> int:

@@ -1,7 +1,7 @@
 """Choose the nodes that keep a replica of a service's image, if that comes from a registry.
 
-The registry may refuse the image just when a task must move. So two nodes of each platform keep it,
-and the task's new node copies it from them (docs/design/images.md).
+The registry may refuse the image just when a task must move. So two nodes keep it, and the task's
+new node copies it from them (docs/design/images.md).
 """
 
 from __future__ import annotations
@@ -43,14 +43,11 @@ class PulledImagePlacement(Controller):
         self._under_replicated: dict[str, None] = {}
         # These services wait for a task to get a node, because that node pulls the image anyway.
         self._unplaced: set[str] = set()
-        self._platforms: set[tuple[str, str]] = set()
 
     def next_wakeup(self, ctx: PassContext) -> float | None:
         return ctx.now if self._dirty else None
 
     def load_row(self, row: StoreObject, view: View, _now: float) -> None:
-        if isinstance(row, api.Node):
-            self._platforms.update(by_platform(row))
         self.retry_row(row, view)
 
     def retry_row(self, row: StoreObject, _view: View) -> None:
@@ -61,13 +58,12 @@ class PulledImagePlacement(Controller):
         match row := change.row:
             case api.Task() if row.node_id and row.service_id in self._unplaced:
                 self._dirty[row.service_id] = None
+            case api.Task() if _begins_on_new_platform(view, change.old, row):
+                self._dirty[row.service_id] = None
             case api.Service() if affects_keepers(change):
                 self._dirty[row.id] = None
             case api.Node() if _keeper_facts(change.old) != _keeper_facts(change.new):
                 kept = view.find(api.Service, by_image_keeper, row.id)
-                if not self._platforms.issuperset(by_platform(row)):
-                    self._platforms.update(by_platform(row))
-                    kept = view.services()
                 self._dirty |= dict.fromkeys(service.id for service in kept)
                 self._dirty |= self._under_replicated
             case api.Image():
@@ -102,14 +98,16 @@ class PulledImagePlacement(Controller):
             self._unplaced.add(service_id)
             return []
         # These nodes have the image, or get it anyway.
-        preferred_ids = [
-            *service.image_keeper_ids,
+        user_ids = [
             *(task.node_id for task in tasks if is_desired_running(task)),
             *(dataset.standby_node_id for dataset in rows.of_service(view, service)),
         ]
-        preferred = list(filter(None, map(view.node, dict.fromkeys(preferred_ids))))
+        preferred_ids = dict.fromkeys([*service.image_keeper_ids, *user_ids])
+        preferred = list(filter(None, map(view.node, preferred_ids)))
+        # A worker must not get every image and login just by reporting a platform of its own.
+        trusted = filter(None, (*map(view.node, user_ids), *view.manager_nodes()))
         demand, node_ids = demand_of(specs[0]), list[str]()
-        for platform in sorted(view.index_keys(api.Node, by_platform)):
+        for platform in sorted({one for node in trusted for one in by_platform(node)}):
             chosen = _choose_on_platform(view, specs, demand, platform, preferred)
             if len(chosen) < COPIES or _lacks_managers(specs, chosen):
                 self._under_replicated[service_id] = None
@@ -152,6 +150,15 @@ def _choose_on_platform(
     if _has_tag(specs):
         chosen.sort(key=lambda node: not _is_manager(node))
     return chosen[:COPIES]
+
+
+def _begins_on_new_platform(view: View, old: object, task: api.Task) -> bool:
+    """Return True if the task has just got a node, and no keeper has that node's platform."""
+    if (isinstance(old, api.Task) and old.node_id) or (node := view.node(task.node_id)) is None:
+        return False
+    keeper_ids = (view.service(task.service_id) or api.Service()).image_keeper_ids
+    platforms = {by_platform(one) for one in filter(None, map(view.node, keeper_ids))}
+    return bool(platforms) and by_platform(node) not in platforms
 
 
 def _has_tag(specs: Sequence[api.ServiceSpec]) -> bool:

@@ -136,7 +136,7 @@ class Aftermath:
                     lost = f"the last {describe_seconds(self.copy_ages_ns[row.id])} of writes"
                 return api.DrillFinding(
                     problem=f"its data fails over to {self.after.node_name(task.node_id)} after "
-                    f"{wait}. Now that would lose {lost}."
+                    f"{wait}. That would lose {lost}."
                 )
         return None
 

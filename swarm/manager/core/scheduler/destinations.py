@@ -88,12 +88,12 @@ class Destinations:
 
     def choose_standby(self) -> str:
         """Return the id of the best node that can be the standby now, or ""."""
-        if standbys.has_unknown_constraints(self.view, self.dataset):
+        if standbys.has_unknown_settings(self.view, self.dataset):
             return ""
         pooled = (info for info in self._list_others() if info.node.description.pool.is_supported)
         ids = [info.node.id for info in self._sort_nodes(pooled, "")]
         # A standby that the quorum needs would allow no lease.
-        ids.sort(key=lambda key: standbys.holds_quorum(self.view, key, if_all_are_up=True))
+        ids.sort(key=lambda key: standbys.holds_quorum(self.view, key))
         return next((key for key in ids if not self.why_not_standby(key)), "")
 
     def is_allowed(self, node: api.Node) -> bool:

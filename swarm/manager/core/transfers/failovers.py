@@ -14,8 +14,11 @@ from swarm.manager.core.scheduler.destinations import Destinations
 from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.transfers.outcomes import as_text
+from swarm.model.cluster.features import PATIENT_FAILOVER_LEVEL, level_of_cluster
 from swarm.model.failover import AUTO, OFF
+from swarm.model.services.containers import is_one_off
 from swarm.model.services.settings import FAILOVER
+from swarm.model.services.tasks import is_terminal
 from swarm.model.volumes import describe_volume, list_created
 
 
@@ -64,19 +67,19 @@ def judge_standby(view: View, dataset: api.Dataset) -> api.StandbyView:
 
 
 def warn_of_quorum(view: View, dataset: api.Dataset) -> str:
-    """Return sentences that say that the cluster has too few managers for a failover, or ""."""
+    """Return sentences that say that too few managers are up for a failover, or ""."""
     is_automatic = dataset.standby_node_id and standbys.policy_of(view, dataset).mode == AUTO
-    reason = _why_no_quorum(view, dataset, if_all_are_up=True) if is_automatic else ""
-    return reason and (
-        f"The {rows.describe_dataset(dataset)} can't fail over. {reason} Use three managers."
-    )
+    if not (is_automatic and (reason := _why_no_quorum(view, dataset))):
+        return ""
+    return f"The {rows.describe_dataset(dataset)} can't fail over. {reason} Keep three managers up."
 
 
 def _should_have_standby(view: View, dataset: api.Dataset) -> bool:
     """Return False for data that no service uses, and in a cluster that is only one machine."""
+    if not dataset.node_id or len(view.nodes()) <= 1 or standbys.why_unwanted(view, dataset):
+        return False
     is_used = dataset.standby_node_id or rows.list_lasting(view, dataset)
-    is_placed = dataset.node_id and len(view.nodes()) > 1
-    return bool(is_used and is_placed) and not standbys.why_unwanted(view, dataset)
+    return bool(is_used) and not standbys.has_unknown_settings(view, dataset)
 
 
 def _first(obstacles: Iterable[str]) -> str:
@@ -94,7 +97,7 @@ def _list_copy_obstacles(places: Destinations) -> Iterator[str]:
         if not dataset.generation.is_in_pool:
             move = f"`swarmctl volume move {rows.reference_to(view, dataset)}`"
             yield f"It began without one. Give it a standby with {move}."
-        if standbys.has_unknown_constraints(view, dataset):
+        if standbys.has_unknown_settings(view, dataset):
             yield "The data gets a standby once a service uses it."
         yield "No node can be the standby now."
     standby = view.node_name(dataset.standby_node_id)
@@ -119,12 +122,18 @@ def _find_copy_error(view: View, dataset: api.Dataset) -> str:
 def _list_lease_obstacles(view: View, dataset: api.Dataset) -> Iterator[str]:
     if standbys.policy_of(view, dataset).mode != AUTO:
         yield "Failover is manual."
-    yield from (standbys.why_unrouted(one.spec) for one in rows.list_replicas(view, dataset))
+    if level_of_cluster(view.cluster()) < PATIENT_FAILOVER_LEVEL:
+        yield "Some nodes have an older version. Run `swarmctl cluster upgrade`."
+    if standbys.has_unknown_settings(view, dataset):
+        yield "No service uses the data."
+    for service, spec, _ in rows.list_replicas(view, dataset):
+        if not (is_one_off(spec) and all(map(is_terminal, view.tasks_of_service(service.id)))):
+            yield standbys.why_unrouted(spec)
     if (view.node(dataset.node_id) or api.Node()).status.state == api.NODE_STATE_RESTARTING:
         yield f"swarmd is restarting on {rows.node_name(view, dataset)}."
 
 
-def _why_no_quorum(view: View, dataset: api.Dataset, *, if_all_are_up: bool = False) -> str:
+def _why_no_quorum(view: View, dataset: api.Dataset) -> str:
     """Say if the quorum needs one of the two nodes, or return "".
 
     Without the dataset's node, no leader would start a failover. Without the standby, nobody would
@@ -132,6 +141,6 @@ def _why_no_quorum(view: View, dataset: api.Dataset, *, if_all_are_up: bool = Fa
     """
     pair = (dataset.node_id, dataset.standby_node_id)
     for key in () if is_down(view.node(dataset.node_id)) else pair:
-        if standbys.holds_quorum(view, key, if_all_are_up=if_all_are_up):
+        if standbys.holds_quorum(view, key):
             return f"The quorum needs {view.node_name(key)}."
     return ""

@@ -51,6 +51,8 @@ def advance_transfer(ctx: PassContext, key: str) -> int | None:
     if has_ended(transfer):
         if ctx.now_ns < transfer.ended_at_ns + _HISTORY_NS:
             return transfer.ended_at_ns + _HISTORY_NS
+        if standbys.is_declined(draft, transfer):
+            return ctx.now_ns + _HISTORY_NS  # Without the row, another failover would start.
         draft.delete(api.TABLE_TRANSFER, key)
         return None
     transfer = _note_damage(draft, transfer)

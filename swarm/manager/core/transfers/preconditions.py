@@ -174,6 +174,7 @@ def _check_failover(view: View, failover: api.Transfer, dataset: api.Dataset) ->
     if failover.to_node_id != dataset.standby_node_id:
         yield f"Only the standby {view.node_name(dataset.standby_node_id)} has a copy."
     is_automatic = standbys.policy_of(view, dataset).mode == AUTO
+    is_automatic &= not standbys.has_unknown_settings(view, dataset)
     if failover.lease_id and not (is_automatic and failover.lease_id == dataset.lease_id):
         yield "The data no longer fails over by itself."
     if dataset.forks:

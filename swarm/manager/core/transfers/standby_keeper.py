@@ -129,9 +129,13 @@ class StandbyKeeper(Controller):
         return _LATER_S if absent_s is None and changed == dataset else _SOON_S
 
     def _measure_absence(self, places: Destinations, now: float) -> float | None:
-        """Return for how many seconds the standby hasn't fitted, or None if it fits."""
+        """Return for how many seconds the standby hasn't fitted, or None if it fits.
+
+        A standby that the quorum needs doesn't fit either, because it allows no lease.
+        """
         key, standby_id = places.dataset.id, places.dataset.standby_node_id
-        if standby_id and not places.why_not_standby(standby_id):
+        is_spare = standby_id and not standbys.holds_quorum(places.view, standby_id)
+        if is_spare and not places.why_not_standby(standby_id):
             self._absence_by_id.pop(key, None)
             return None
         if self._absence_by_id.get(key, (None, now))[0] != standby_id:
@@ -152,10 +156,6 @@ def _choose_standby(places: Destinations, absent_s: float | None) -> str:
     is_awaited = has_copy or is_shutting_down(present) or was_shut_down(present)
     if absent_s is not None and (absent_s >= WAIT_DEFAULT_S or not is_awaited):
         return places.choose_standby() or present.id
-    if standbys.holds_quorum(view, present.id, if_all_are_up=True):
-        other_id = places.choose_standby()
-        if other_id and not standbys.holds_quorum(view, other_id, if_all_are_up=True):
-            return other_id
     return present.id
 
 
@@ -182,11 +182,11 @@ def _recall_former_standby(draft: Draft, dataset: api.Dataset) -> None:
 
 def _start_failover(ctx: PassContext, dataset: api.Dataset) -> None:
     draft, nodes = ctx.draft, ctx.scheduler.nodes
-    down_at_ns = (draft.node(dataset.node_id) or api.Node()).status.changed_at_ns
     for row in transfers_of(draft, dataset.id):
-        is_declined = row.cancelled and row.meta.created_at_ns >= down_at_ns
         is_recent = row.error and 0 <= ctx.now_ns - row.ended_at_ns < _RETRY_NS
-        if row.kind == api.TRANSFER_KIND_FAILOVER and (is_declined or is_recent):
+        if (row.kind == api.TRANSFER_KIND_FAILOVER and is_recent) or standbys.is_declined(
+            draft, row
+        ):
             return
     if standbys.find_replacement(draft, dataset) or why_no_failover(draft, nodes, dataset):
         return

@@ -84,7 +84,7 @@ def _build_pair(view: View, dataset: api.Dataset) -> api.StandbyPair:
 
 def images_of_dataset(view: View, dataset: api.Dataset) -> dict[str, str]:
     """Map the images that the dataset's services need to their secret registry credentials."""
-    replicas = rows.list_replicas(view, dataset)
+    replicas = rows.list_lasting(view, dataset)
     images = {
         one.spec.task.container.image: view.registry_auth(one.service.id, one.spec)
         for one in replicas

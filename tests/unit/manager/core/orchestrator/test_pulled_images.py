@@ -102,12 +102,16 @@ def test_managers_keep_an_image_without_a_digest(cluster):
 
 
 @pytest.mark.parametrize(("architectures", "added"), [(["amd64"], []), ([], ["x", "y"])])
-def test_each_platform_of_the_image_has_keepers(cluster, architectures, added):
+def test_other_platform_gets_keepers_only_with_a_task(cluster, architectures, added):
     platforms = [{"os": "linux", "architecture": one} for one in architectures]
     before = run(cluster, cluster.spec(1, PINNED, placement={"platforms": platforms}))
     for name in "xy":
         add_node(cluster, name, "aarch64")
-    assert keepers(cluster) == [*added, *before]
+    assert keepers(cluster) == before
+    for name in "abcd":
+        cluster.set_availability(name, api.NODE_AVAILABILITY_DRAIN)
+    cluster.obey()
+    assert sorted({*keepers(cluster)} & {"x", "y"}) == added
 
 
 def test_both_images_of_an_update_are_kept_until_it_ends(cluster):

@@ -14,7 +14,7 @@ from swarm.manager.core.transfers.steps import assignments_of_node
 from swarm.manager.core.transfers.work_queue import RECONNECT_S
 from swarm.model.time.cron import format_time
 from swarm.model.units import NS_PER_SECOND
-from tests.support.cores.data_cluster import add_target, as_job, db, shop_specs
+from tests.support.cores.data_cluster import HOUR_S, add_target, as_job, db, shop_specs
 from tests.support.cores.routed_cluster import Agent
 from tests.support.cores.small_cluster import CPU
 from tests.support.cores.standby_cluster import StandbyCluster, labelled, with_standby
@@ -42,9 +42,7 @@ def test_standby_takes_over_and_the_loss_needs_attention() -> None:
     old = cluster.dataset()
     finding = drill(cluster)
     assert finding.result == api.DRILL_RESULT_SURVIVES
-    assert finding.problem.endswith(
-        "to b after 5 minutes. Now that would lose the last 7 s of writes."
-    )
+    assert finding.problem.endswith("to b after 5 minutes. That would lose the last 7 s of writes.")
     cluster.is_copying = False
     cluster.rows().append("late")
     cluster.lose("a")
@@ -199,6 +197,8 @@ def test_cancel_holds_only_for_the_present_outage() -> None:
     cluster = begin_failover()
     cluster.cancel(cluster.list_transfers()[0])
     cluster.release_steps()
+    cluster.clock_set_s += 2 * HOUR_S
+    cluster.pass_time(12)
     assert (len(cluster.list_transfers()), cluster.pair()) == (1, ("a", "b"))
     cluster.bring_back("a")
     cluster.lose("a")
@@ -210,6 +210,16 @@ def test_switch_to_manual_ends_a_failover() -> None:
     cluster.set_default("manual")
     cluster.release_steps()
     assert cluster.pair() == ("a", "b")
+
+
+def test_down_doesnt_shorten_the_wait_of_a_label() -> None:
+    cluster = with_standby(labelled("12h"))
+    cluster.held.add("take_over")
+    cluster.lose("a")
+    cluster.down()
+    assert not assignments_of_node(cluster.store, "b").steps
+    cluster.deploy(labelled("12h"))
+    assert find_wait_s(cluster) == 12 * HOUR_S
 
 
 def test_failed_failover_is_retried_after_a_pause() -> None:

@@ -7,7 +7,9 @@ from swarm.manager.core.controlapi.volumes import with_datasets
 from swarm.manager.core.dispatcher.image_peers import images_for_services
 from swarm.manager.core.transfers.failovers import judge_standby
 from swarm.manager.core.transfers.steps import assignments_of_node
+from swarm.model.cluster.features import PATIENT_FAILOVER_LEVEL
 from swarm.model.failover import LEASE_PERIOD_S, LEASE_S, WAIT_DEFAULT_S
+from swarm.model.messages import copy_with
 from swarm.model.services.containers import RUN_LABEL
 from tests.support.cores.data_cluster import db
 from tests.support.cores.standby_cluster import StandbyCluster, labelled, with_standby
@@ -188,6 +190,31 @@ def test_manual_failover_has_no_lease() -> None:
     assert cluster.dataset().lease_id not in ("", first)
 
 
+def test_stack_that_is_down_has_no_lease_and_no_problem() -> None:
+    cluster = with_standby()
+    cluster.down()
+    assert (cluster.pair(), cluster.dataset().lease_id, cluster.problem()) == (("a", "b"), "", "")
+
+
+def test_no_lease_while_older_standbys_wouldnt_wait() -> None:
+    cluster = with_standby()
+    old = copy_with(cluster.store.cluster(), feature_level=PATIENT_FAILOVER_LEVEL - 1)
+    cluster.propose(lambda draft: draft.replace(old))
+    cluster.pass_time(2)
+    assert not cluster.dataset().lease_id
+    assert cluster.problem().endswith("Run `swarmctl cluster upgrade`.")
+
+
+def test_one_off_on_the_host_network_ends_the_lease_while_it_runs() -> None:
+    cluster = with_standby()
+    cluster.create_service("tool", on_host(one_off("g_data:/d")))
+    cluster.pass_time(12)
+    assert not cluster.dataset().lease_id
+    cluster.report(cluster.tasks("tool")[0], api.TASK_STATE_COMPLETE)
+    cluster.pass_time(61)
+    assert cluster.dataset().lease_id
+
+
 def test_lease_begins_with_the_first_copy() -> None:
     cluster = StandbyCluster()
     cluster.is_copying = False
@@ -294,7 +321,7 @@ def test_volumes_of_the_only_manager_get_a_warning_but_no_alert() -> None:
     cluster.set_availability("m", ACTIVE)
     cluster.transfer("move", to_node="m")
     (warning,) = list_warnings(cluster)
-    assert warning.endswith("can't fail over. The quorum needs m. Use three managers.")
+    assert "can't fail over. The quorum needs m. " in warning
     assert cluster.problem() == ""
     cluster.lose("a")
     assert list_warnings(cluster) == {cluster.problem()} != {""}
@@ -302,12 +329,16 @@ def test_volumes_of_the_only_manager_get_a_warning_but_no_alert() -> None:
     assert list_warnings(cluster) == {""}
 
 
-def test_absent_manager_of_three_causes_no_advice_to_use_three() -> None:
-    cluster = StandbyCluster()
-    cluster.set_managers("mab")
-    cluster.deploy(db("g_data:/d"))
-    cluster.lose("m")
-    assert list_warnings(cluster) == {""}
+def test_worker_replaces_a_standby_that_the_quorum_needs() -> None:
+    cluster = with_standby()
+    for name in "wx":
+        cluster.add_node(name)
+    cluster.set_managers("mbx")
+    cluster.lose("x")
+    (warning,) = list_warnings(cluster)
+    assert warning.endswith("The quorum needs b. Keep three managers up.")
+    cluster.pass_time(WAIT_DEFAULT_S)
+    assert (cluster.pair(), list_warnings(cluster)) == (("a", "w"), {""})
 
 
 def test_only_manager_keeps_a_copy_but_causes_no_lease() -> None:
@@ -319,7 +350,7 @@ def test_only_manager_keeps_a_copy_but_causes_no_lease() -> None:
     assert (cluster.pair(), cluster.dataset().lease_id) == (("b", "m"), "")
     assert "The quorum needs m" in list_warnings(cluster).pop()
     cluster.add_node("c")
-    cluster.pass_time(61)
+    cluster.pass_time(WAIT_DEFAULT_S)
     assert (cluster.pair(), cluster.problem()) == (("b", "c"), "")
 
 
