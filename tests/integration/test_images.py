@@ -64,6 +64,8 @@ def the_image_of_a_registry_runs_with_a_login(
     cluster: Cluster, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(folder))
+    # A prune spares the tiny image with which each node tries its runtime.
+    own_layers, own_blobs = unpacked(cluster), list_blobs(cluster)
     with serve_registry(folder / "served") as registry:
         image = f"{registry}/private/app:1"
         auth = base64.b64encode(b"me:secret").decode()
@@ -84,9 +86,13 @@ def the_image_of_a_registry_runs_with_a_login(
     assert header not in shown
     assert not files_containing(cluster.folder, header.encode())
     cluster.do("service", "rm", "refused", "pulled")
-    assert unpacked(cluster)
-    until(lambda: bool(cluster.do("image", "prune", "-af")) and not unpacked(cluster))
-    until(lambda: not list(cluster.folder.glob("*/worker/images/blobs/sha256/*")))
+    assert unpacked(cluster) > own_layers
+    until(lambda: bool(cluster.do("image", "prune", "-af")) and unpacked(cluster) == own_layers)
+    until(lambda: list_blobs(cluster) <= own_blobs)
+
+
+def list_blobs(cluster: Cluster) -> set[Path]:
+    return set(cluster.folder.glob("*/worker/images/blobs/sha256/*"))
 
 
 def unpacked(cluster: Cluster) -> set[Path]:

@@ -97,7 +97,10 @@ def test_tunnels_work_and_survive_the_first_manager() -> None:
         for node in site.nodes.values():
             drop_packets(node, f"ip saddr {site.laptop.address} tcp dport != 22")
         site.run("swarmctl init ssh://root@n1")
-        site.run("swarmctl node add --role manager ssh://root@n2 ssh://anna@n3")
+        site.run("swarmctl service create -q --name early --mount src=early,dst=/d swarm/demo")
+        said = site.run("swarmctl node add --role manager ssh://root@n2 ssh://anna@n3 2>&1")
+        assert "Give it a standby with `swarmctl volume move early`." in said
+        site.run("swarmctl service rm early")
         check_restore(site)
 
         with site.running("swarmctl ui --no-browser --read-only") as dashboard:
