@@ -119,7 +119,9 @@ class DiskSpace:
         return freed + await self._runtime.images.prune()
 
     async def free_for_image(self) -> bool:
-        """Clean up now, unless cleanup is off. Return True if that has removed an image."""
+        """Shrink the pool, or else clean up if that is on. Return True if either has made room."""
+        if await self._inventory.store.pool.give_way():
+            return True
         is_on = self._threshold_percent() < 100
         return is_on and await self._clean_up("A new image doesn't fit", is_urgent=True)
 

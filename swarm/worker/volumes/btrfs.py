@@ -20,6 +20,7 @@ _GET_SUBVOL_ROOTREF, _INO_LOOKUP_USER = 0xD000943D, 0xD000943E
 _GET_SUBVOL_INFO, _SUBVOL_GETFLAGS, _FS_INFO = 0x81F8943C, 0x80089419, 0x8400941F
 _TREE_SEARCH, _TREE_SEARCH_V2, _INO_LOOKUP = 0xD0009411, 0xC0709411, 0xD0009412
 _SEND, _SET_RECEIVED_SUBVOL, _CLONE_RANGE = 0x40489426, 0xC0C89425, 0x4020940D
+_SYNC, _DEV_INFO = 0x9408, 0xD000941E
 _READING = (
     _GET_SUBVOL_INFO, _SUBVOL_GETFLAGS, _FS_INFO, _TREE_SEARCH, _TREE_SEARCH_V2, _INO_LOOKUP,
 )  # fmt: skip
@@ -128,6 +129,18 @@ def list_nested(subvolume: Path) -> list[Path]:
 
 def resize(mount_point: Path, size_bytes: int) -> None:
     _call_with_name(mount_point, _RESIZE, str(size_bytes))
+
+
+def measure_unallocated(mount_point: Path) -> int:
+    """Return the bytes of the first device that are set aside neither for data nor for metadata."""
+    answer = _call(mount_point, _DEV_INFO, struct.pack("Q", 1))
+    allocated_bytes, total_bytes = struct.unpack_from("24xQQ", answer)
+    return total_bytes - allocated_bytes
+
+
+def start_cleaner(folder: Path) -> None:
+    """Let the kernel free the blocks of deleted subvolumes now. It would wait for up to 30 s."""
+    _call(folder, _SYNC, b"")
 
 
 def _call_with_name(folder: Path, request: int, name: str) -> None:

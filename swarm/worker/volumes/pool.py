@@ -14,6 +14,7 @@ import logging
 import math
 import os
 import secrets
+import shutil
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -44,8 +45,11 @@ _POLL_S_MIN, _POLL_S_MAX = 0.05, 2.0
 _STEP_BYTES = 16 << 20  # Sizes are multiples of this.
 # Shrinking moves data, and the pool can't grow meanwhile.
 _SHRINK_BYTES_MAX = 1 << 30
-_SHRINK_DELAY_S = 15.0
+_SHRINK_DELAY_S = 15.0  # After a growth, a task has this long to try its write again.
 _FAILED_SHRINK_DELAYS = 8  # A failed attempt may have moved much data.
+# The pool keeps this share of the node's free space, and less while an image needs the room.
+SHARE, _SHARE_WITH_IMAGE = 1 / 2, 1 / 16
+_IMAGE_S = 120.0  # An image is unpacked soon after it has arrived.
 _ROOM_BYTES_MIN = 2 * SIZE_BYTES_MIN  # A new pool takes at most half of the room.
 _ALL_USERS = ["0", "0", "4294967295"]
 
@@ -66,6 +70,8 @@ class Pool:
         self._prepared = asyncio.Event()
         self._lock = asyncio.Lock()
         self._shrink_at = 0.0
+        self._gives_way_until = 0.0
+        self._had_unallocated = False
         self._resize_error = ""
 
     @property
@@ -164,33 +170,56 @@ class Pool:
                 check_at = time.monotonic() + _CHECK_S
                 report(await self.check())
             await self.adjust_size()
-            free_bytes = self.file.measure_free_bytes() if self.file.is_in_use else math.inf
-            fill_s = free_bytes / _POLL_BYTES_PER_S
+            fill_s = self._measure_headroom() / _POLL_BYTES_PER_S
             await asyncio.sleep(max(_POLL_S_MIN, min(fill_s, _POLL_S_MAX)))
 
-    async def adjust_size(self) -> None:
-        """Grow or shrink the pool if that is due."""
+    def _measure_headroom(self) -> float:
+        """Return the bytes that a writer in the pool or outside of it can use before a resize."""
+        if not self.file.is_in_use:
+            return math.inf
+        return min(self.file.measure_free_bytes(), shutil.disk_usage(self._store).free)
+
+    async def give_way(self) -> bool:
+        """Leave most of the free space to an image. Return True if the pool has shrunk."""
+        self._gives_way_until, self._shrink_at = time.monotonic() + _IMAGE_S, 0.0
+        return await self.adjust_size() < 0
+
+    async def adjust_size(self) -> int:
+        """Grow or shrink the pool if that is due. Return the bytes that it has gained."""
         async with self._lock:
             try:
-                await finish_in_thread(self._adjust_size)
+                return await finish_in_thread(self._adjust_size)
             except _ERRORS as error:
                 if (reason := describe_failure(error)) != self._resize_error:
                     log.warning("The btrfs pool can't be resized: %s", reason)
                 self._resize_error = reason
                 self._shrink_at = time.monotonic() + _FAILED_SHRINK_DELAYS * _SHRINK_DELAY_S
+                return 0
 
-    def _adjust_size(self) -> None:
+    def _adjust_size(self) -> int:
         if not self.file.is_in_use or self._is_read_only():
-            return
+            return 0
         self.file.fill_holes()
         size_bytes, room = self.file.path.stat().st_size, room_bytes(self._store)
         limit = self.free_bytes_max or SIZE_BYTES_MIN
-        change = plan_change(self.file.measure_free_bytes(), room, limit)
+        share = _SHARE_WITH_IMAGE if time.monotonic() < self._gives_way_until else SHARE
+        free_bytes, had_unallocated = self.file.measure_free_bytes(), self._had_unallocated
+        change = plan_change(free_bytes, room, limit, share)
+        self._had_unallocated = self._has_unallocated()
+        if had_unallocated and not self._had_unallocated:
+            # A fallocate that doesn't fit leaves no other trace, and the task will try it again.
+            change = max(change, _round_down(min(free_bytes, room // 2)))
         new_bytes = max(SIZE_BYTES_MIN, size_bytes + change)
-        if new_bytes >= size_bytes:
+        if new_bytes > size_bytes:
             self._shrink_at = time.monotonic() + _SHRINK_DELAY_S
-        if new_bytes > size_bytes or time.monotonic() >= self._shrink_at:
-            self.file.resize(new_bytes)
+        elif new_bytes == size_bytes or time.monotonic() < self._shrink_at:
+            return 0
+        self.file.resize(new_bytes)
+        self._had_unallocated = new_bytes > size_bytes or self._has_unallocated()
+        return new_bytes - size_bytes
+
+    def _has_unallocated(self) -> bool:
+        return btrfs.measure_unallocated(self.root) >= _STEP_BYTES
 
     def _is_read_only(self) -> bool:
         return bool(os.statvfs(self.root).f_flag & os.ST_RDONLY)
@@ -236,14 +265,18 @@ def _has_btrfs() -> bool:
         return False
 
 
-def plan_change(free_bytes: int, room_bytes: int, limit_bytes: int) -> int:
+def plan_change(free_bytes: int, room_bytes: int, limit_bytes: int, share: float) -> int:
     """Return the bytes by which a pool should grow, or a negative number if it should shrink.
 
     `free_bytes` are free in the pool, and `room_bytes` on the disk outside of it.
     """
-    wanted_bytes = min(limit_bytes, (free_bytes + room_bytes) // 2)
+    wanted_bytes = min(limit_bytes, int((free_bytes + room_bytes) * share))
     if free_bytes < wanted_bytes * 3 // 4:
-        return min(room_bytes, wanted_bytes - free_bytes + _STEP_BYTES) // _STEP_BYTES * _STEP_BYTES
+        return _round_down(min(room_bytes, wanted_bytes - free_bytes + _STEP_BYTES))
     if free_bytes > wanted_bytes * 3 // 2 + _STEP_BYTES:
-        return -(min(_SHRINK_BYTES_MAX, free_bytes - wanted_bytes) // _STEP_BYTES * _STEP_BYTES)
+        return -_round_down(min(_SHRINK_BYTES_MAX, free_bytes - wanted_bytes))
     return 0
+
+
+def _round_down(size_bytes: int) -> int:
+    return size_bytes // _STEP_BYTES * _STEP_BYTES

@@ -14,7 +14,8 @@ import pytest
 
 from swarm import api
 from swarm.host.disk_usage import read_disks
-from swarm.images.room import reserve_bytes
+from swarm.images.room import reserve_bytes, room_bytes
+from swarm.model.limits import POOL_FREE_BYTES_DEFAULT
 from swarm.node.state import StateFolder
 from swarm.worker.runtime.driver import RuntimeFailed
 from swarm.worker.volumes import pool as pool_module
@@ -249,6 +250,20 @@ async def test_pool_grows_to_the_reserve_and_shrinks(disk: Path, monkeypatch: py
             await asyncio.to_thread(run, "btrfs", "filesystem", "sync", pool.root)
         await asyncio.to_thread(until, lambda: pool.file.path.stat().st_size < 700 * MIB)
         assert await pool.check() == ""
+
+
+async def test_image_and_fallocate_each_get_most_of_the_disk(disk: Path):
+    def reserve(path: Path) -> bool:
+        return not subprocess.run(["fallocate", "-l", "800M", path], check=False).returncode
+
+    async with open_pooled_store(disk / "store") as store:
+        pool = store.pool
+        pool.free_bytes_max = POOL_FREE_BYTES_DEFAULT
+        await pool.adjust_size()
+        assert room_bytes(disk) < 700 * MIB
+        assert await pool.give_way()
+        assert room_bytes(disk) > 900 * MIB
+        await asyncio.to_thread(until, lambda: reserve(pool.root / "large"))
 
 
 async def test_holes_of_fstrim_are_filled(tmp_path: Path):

@@ -91,11 +91,15 @@ async def test_cleanup_and_prune_spare_kept_images(tmp_path: Path, is_full: bool
     await images.close()
 
 
-@pytest.mark.parametrize(("threshold_percent", "cleanups"), [(99, 1), (100, 0)])
-async def test_new_image_starts_no_cleanup_if_cleanup_is_off(
-    tmp_path: Path, threshold_percent: int, cleanups: int
+@pytest.mark.parametrize(
+    ("percent", "has_shrunk", "cleanups"), [(99, False, 1), (100, False, 0), (99, True, 0)]
+)
+async def test_new_image_shrinks_the_pool_before_a_cleanup(
+    tmp_path: Path, percent: int, has_shrunk: bool, cleanups: int
 ) -> None:
-    disk = DiskSpace(tmp_path, FakeRuntime(), Mock(), Mock(), {}, Mock(), lambda: threshold_percent)
+    inventory = Mock()
+    inventory.store.pool.give_way = AsyncMock(return_value=has_shrunk)
+    disk = DiskSpace(tmp_path, FakeRuntime(), Mock(), inventory, {}, Mock(), lambda: percent)
     disk._clean_up = AsyncMock(return_value=True)
-    assert await disk.free_for_image() == bool(cleanups)
+    assert await disk.free_for_image() == (has_shrunk or bool(cleanups))
     assert disk._clean_up.await_count == cleanups

@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarm.worker.volumes.pool import plan_change
+from swarm.worker.volumes.pool import SHARE, plan_change
 
 GIB = 1 << 30
 
@@ -14,10 +14,10 @@ GIB = 1 << 30
 def test_pool_settles_near_half_of_the_free_space(free_gib: int, room_gib: int, settled_gib: int):
     free, room = free_gib * GIB, room_gib * GIB
     for _ in range(10):
-        change = plan_change(free, room, 20 * GIB)
+        change = plan_change(free, room, 20 * GIB, SHARE)
         free, room = free + change, room - change
-    assert (plan_change(free, room, 20 * GIB), free // GIB) == (0, settled_gib)
+    assert (plan_change(free, room, 20 * GIB, SHARE), free // GIB) == (0, settled_gib)
 
 
 def test_pool_never_takes_more_than_the_disks_room():
-    assert plan_change(0, 10 << 20, GIB) == 0
+    assert plan_change(0, 10 << 20, GIB, SHARE) == 0
