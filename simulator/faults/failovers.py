@@ -19,10 +19,19 @@ from simulator.world.machine import Machine
 from swarm import api
 from swarm.manager.core.datasets.standbys import holds_quorum, is_failing_over
 from swarm.manager.core.events import Resign
+from swarm.manager.core.scheduler.destinations import Destinations
 from swarm.manager.core.scheduler.nodes import count_nodes
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.transfers.failovers import why_no_failover
-from swarm.model.failover import AUTO, LEASE_S, MANUAL, TAKEOVER_WAIT_S, WAIT_MIN_S, parse_failover
+from swarm.model.failover import (
+    AUTO,
+    COPY_PERIOD_S,
+    LEASE_S,
+    MANUAL,
+    TAKEOVER_WAIT_S,
+    WAIT_MIN_S,
+    parse_failover,
+)
 from swarm.worker.core import events
 
 # This leaves time for an election, the node's timeout, and the standby's wait.
@@ -53,6 +62,8 @@ class FailoverFaults:
             "standby_changed": self._change_standby,
             "old_copy": self._let_copy_age,
             "copy_accepted": self._accept_copy,
+            "damaged_copy": self._damage_copy,
+            "full_standby": self._fill_standby,
             "short_outages": self._cause_short_outages,
             "swarmd_stopped": self._stop_daemons,
             "all_lose_power": self._cut_all_power,
@@ -194,6 +205,29 @@ class FailoverFaults:
         self._is_disturbed = not isinstance((yield from self._user.move("")), control.Done)
         yield from self._expect_failover()
         yield from self._user.set_default(SHORT_WAIT)
+
+    def _damage_copy(self) -> control.Steps:
+        """Damage a block of the copy unnoticed. The node then leaves, or fails."""
+        self._standby.containers.store.copies[self._dataset.id].has_bad_block = True
+        yield self._rng.uniform(0.0, 12.0)
+        if self._rng.random() < 0.5:
+            yield from self._let_node_leave()
+        else:
+            self._fail_node()
+            yield from self._wait_for(self._has_moved, 62.0)
+
+    def _fill_standby(self) -> control.Steps:
+        def is_best(view: View) -> bool:
+            row = view.get(api.Dataset, self._dataset.id) or self._dataset
+            places = Destinations(view, count_nodes(view), row)
+            is_replaced = row.standby_node_id != self._standby.name
+            return is_replaced or not places.choose_standby([self._standby.name])
+
+        self._standby.agent.pool.is_full = True
+        yield COPY_PERIOD_S
+        if not (yield from self._wait_for(is_best, COPY_PERIOD_S)):
+            raise Violation("a full standby is replaced if another node fits", self._standby.name)
+        self._standby.agent.pool.is_full = False
 
     def _cause_short_outages(self) -> control.Steps:
         """Take machines away in any order, each for less than the wait. Some outages overlap."""

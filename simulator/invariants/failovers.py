@@ -108,6 +108,8 @@ class FailoverInvariants:
         lost = {row for volume in old.values() for row in volume.rows} - kept
         if lost and not self.may_lose_writes:
             raise Violation(SHORT_OUTAGE, f"{what} loses {len(lost)}")
+        if new and new.source and new.source.has_bad_block and not transfer.accepts_damage:
+            raise Violation("only a user accepts a damaged copy", what)
         if transfer.kind == api.TRANSFER_KIND_MOVE:
             self._replaced_ids.add(transfer.generation_id)
             return

@@ -83,8 +83,10 @@ def exit_keeps_lease(_real: Real, self: AgentCore) -> None:
 
 
 stub("slow-copies-keep-lease", failovers._find_copy_error, returns="")
+stub("full-standby-stays", standbys.lacks_room, returns=False)
 stub("wait-is-ignored", standbys.find_wait_ns, returns=0)
 stub("lease-ends-with-dead-node", Liveness.was_alive_since, returns=True)
 
-# The real sync is I/O, so this bug is planted in the simulated pool.
+# The real sync and scrub are I/O, so these bugs are planted in the simulated pool.
+stub("scrub-finds-nothing", Pool.scrub, returns=None)
 stub("copy-counts-before-sync", Pool.sync_copy, returns=None)

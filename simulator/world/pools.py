@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from simulator.world.loop import Process, spawn
 from simulator.world.volumes import Copy, Folder, StepFailed, Work
 from swarm import api
+from swarm.model.messages import copy_with
 from swarm.worker.core import effects, events
 
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ class Pool:
         self._cancelled_ids: set[str] = set()
         # Maps a dataset's id to the copy that its latest stream brings.
         self.incoming: dict[str, Copy] = {}
+        self.is_full = False
 
     def report_copies(self) -> None:
         for copy in self._store.copies.values():
@@ -43,6 +45,8 @@ class Pool:
                 peer = self._cluster.machine_of(standby.node_id).agent
                 send = self._cluster.network.send_datagram
                 send(agent.name, peer.name, lambda: self._ask_standby(peer, request, epoch))
+            case effects.ScrubPool():
+                agent.call_later(self._rng.uniform(0.1, 20.0), self.scrub)
 
     def _ask_standby(self, peer: AgentHost, request: api.Leases, epoch: int) -> None:
         agent, network = self._agent, self._cluster.network
@@ -52,6 +56,13 @@ class Pool:
             )
             late = (network.grant_delay_s, agent.call_in_epoch, epoch, agent.submit, answer)
             network.send_datagram(peer.name, agent.name, lambda: self._cluster.loop.after(*late))
+
+    def scrub(self) -> None:
+        for key, copy in self._store.copies.items():
+            if copy.has_bad_block and not copy.record.is_damaged:
+                self.incoming.pop(key, None)
+                copy.record = copy_with(copy.record, is_damaged=True)
+                self._agent.submit(events.CopyStored(copy.record))
 
     def _delete_copies(self, key: str) -> None:
         self.incoming.pop(key, None)
@@ -89,7 +100,12 @@ class Pool:
         receiver = peer.pool
         self._check_stream(peer, label)
         record = api.StandbyCopy(label=label, taken_at_ns=peer.machine.clock.unix_ns(loop.now))
-        copy = receiver.incoming[key] = Copy(record, loop.now)
+        sent = Copy(api.StandbyCopy(label=api.CopyLabel(dataset_id=key)))
+        old = peer.containers.store.copies.get(key, sent)
+        if receiver.is_full:
+            peer.submit(events.CopyStored(copy_with(old.record, lacks_room=True)))
+            raise StepFailed("the standby is full")
+        copy = receiver.incoming[key] = Copy(record, loop.now, is_whole=old.record.is_damaged)
         yield self._rng.uniform(0.001, 0.05)
         if label.generation_id not in self._store.folders:
             raise StepFailed("the generation is missing")
@@ -97,7 +113,6 @@ class Pool:
         volumes = self._store.volumes_of(label.generation_id)
         copy.volumes = {name: volume.copy_as(name) for name, volume in volumes.items()}
         record.volumes[:] = sorted(volumes)
-        sent = Copy(api.StandbyCopy(label=api.CopyLabel(dataset_id=key)))
         self._store.copies.setdefault(key, sent)
         yield self._rng.uniform(0.05, 1.0)
         self._check_stream(peer, label)
@@ -118,6 +133,8 @@ class Pool:
     def record_copy(self, copy: Copy) -> None:
         if self.incoming.get(key := copy.record.label.dataset_id) is copy:
             self.sync_copy(copy)
+            old = self._store.copies.get(key, copy)
+            copy.has_bad_block = old.has_bad_block and not copy.is_whole
             self._store.copies[key] = copy
             self._agent.submit(events.CopyStored(copy.record))
 

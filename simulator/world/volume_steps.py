@@ -106,6 +106,8 @@ class StepRunner:
         if step.id in store.folders.get(step.transfer_id, Folder()).done_step_ids:
             self._add_copy_time(step, result)
             return
+        if step.scrubbed_dataset_id:
+            self._agent.pool.scrub()
         match step.WhichOneof("action"):
             case "prepare_repository" if (prepare := step.prepare_repository).last_backup_id:
                 found = repositories.find(prepare.repository, prepare.last_backup_id)

@@ -43,6 +43,9 @@ class Copy:
     taken_at: float = 0.0
     volumes: dict[str, Volume] = field(default_factory=dict[str, Volume])
     is_synced: bool = False
+    # Only a scrub finds a bad block, and only a whole new copy gets rid of it.
+    has_bad_block: bool = False
+    is_whole: bool = False
     dataset: api.Dataset | None = None
 
 

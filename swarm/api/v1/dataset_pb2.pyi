@@ -369,6 +369,26 @@ class DataReport(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class DamagedFilesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     INCARNATION_FIELD_NUMBER: _builtins.int
     GENERATIONS_FIELD_NUMBER: _builtins.int
     POOLED_IDS_FIELD_NUMBER: _builtins.int
@@ -376,6 +396,7 @@ class DataReport(_message.Message):
     COPY_ERRORS_FIELD_NUMBER: _builtins.int
     COPIED_DATASETS_FIELD_NUMBER: _builtins.int
     WAITS_FIELD_NUMBER: _builtins.int
+    DAMAGED_FILES_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     """The incarnation of the assignments that the node has compared its disk with."""
     @_builtins.property
@@ -400,6 +421,10 @@ class DataReport(_message.Message):
 
     @_builtins.property
     def waits(self) -> _containers.RepeatedCompositeFieldContainer[_standby_pb2.FailoverWait]: ...
+    @_builtins.property
+    def damaged_files(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Maps the id of a generation in force to one of its files that can't be read."""
+
     def __init__(
         self,
         *,
@@ -410,10 +435,11 @@ class DataReport(_message.Message):
         copy_errors: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         copied_datasets: _abc.Iterable[Global___Dataset] | None = ...,
         waits: _abc.Iterable[_standby_pb2.FailoverWait] | None = ...,
+        damaged_files: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_datasets", b"copied_datasets", "copies", b"copies", "copy_errors", b"copy_errors", "generations", b"generations", "incarnation", b"incarnation", "pooled_ids", b"pooled_ids", "waits", b"waits"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_datasets", b"copied_datasets", "copies", b"copies", "copy_errors", b"copy_errors", "damaged_files", b"damaged_files", "generations", b"generations", "incarnation", b"incarnation", "pooled_ids", b"pooled_ids", "waits", b"waits"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -130,10 +130,16 @@ class StandbyCopy(_message.Message):
     LABEL_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     TAKEN_AT_NS_FIELD_NUMBER: _builtins.int
+    IS_DAMAGED_FIELD_NUMBER: _builtins.int
+    LACKS_ROOM_FIELD_NUMBER: _builtins.int
     taken_at_ns: _builtins.int
     """The copy has every write from before this time on the standby's clock. A DataReport leaves
     the time out, so that copies cause no Raft writes.
     """
+    is_damaged: _builtins.bool
+    """True if the standby can't read one of the copy's files. It then asks for a whole new copy."""
+    lacks_room: _builtins.bool
+    """True if the latest copies haven't fitted on the standby's disk."""
     @_builtins.property
     def label(self) -> Global___CopyLabel: ...
     @_builtins.property
@@ -146,10 +152,12 @@ class StandbyCopy(_message.Message):
         label: Global___CopyLabel | None = ...,
         volumes: _abc.Iterable[_builtins.str] | None = ...,
         taken_at_ns: _builtins.int = ...,
+        is_damaged: _builtins.bool = ...,
+        lacks_room: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["label", b"label"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["label", b"label", "taken_at_ns", b"taken_at_ns", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_damaged", b"is_damaged", "label", b"label", "lacks_room", b"lacks_room", "taken_at_ns", b"taken_at_ns", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -161,6 +161,7 @@ class Transfer(_message.Message):
     DAMAGE_FIELD_NUMBER: _builtins.int
     TO_POOL_FIELD_NUMBER: _builtins.int
     LEASE_ID_FIELD_NUMBER: _builtins.int
+    ACCEPTS_DAMAGE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     kind: Global___TransferKind.ValueType
     phase: Global___TransferPhase.ValueType
@@ -203,6 +204,8 @@ class Transfer(_message.Message):
     """The next generation's `is_in_pool`."""
     lease_id: _builtins.str
     """The lease that the leader's own failover relies on. It is empty if a user has accepted the copy."""
+    accepts_damage: _builtins.bool
+    """True if a user has asked for this failover while the copy was known to be damaged."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -257,10 +260,11 @@ class Transfer(_message.Message):
         damage: _builtins.str = ...,
         to_pool: _builtins.bool = ...,
         lease_id: _builtins.str = ...,
+        accepts_damage: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "meta", b"meta", "owner", b"owner"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "damage", b"damage", "dataset_id", b"dataset_id", "ended_at_ns", b"ended_at_ns", "error", b"error", "generation_id", b"generation_id", "id", b"id", "kind", b"kind", "lease_id", b"lease_id", "manager_node_id", b"manager_node_id", "meta", b"meta", "next_id", b"next_id", "node_id", b"node_id", "owner", b"owner", "paused_ns", b"paused_ns", "phase", b"phase", "replaces_silent", b"replaces_silent", "repository", b"repository", "sources", b"sources", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "to_pool", b"to_pool", "volumes", b"volumes", "warning", b"warning", "writer_ids", b"writer_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_damage", b"accepts_damage", "backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "damage", b"damage", "dataset_id", b"dataset_id", "ended_at_ns", b"ended_at_ns", "error", b"error", "generation_id", b"generation_id", "id", b"id", "kind", b"kind", "lease_id", b"lease_id", "manager_node_id", b"manager_node_id", "meta", b"meta", "next_id", b"next_id", "node_id", b"node_id", "owner", b"owner", "paused_ns", b"paused_ns", "phase", b"phase", "replaces_silent", b"replaces_silent", "repository", b"repository", "sources", b"sources", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "to_pool", b"to_pool", "volumes", b"volumes", "warning", b"warning", "writer_ids", b"writer_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -645,10 +649,13 @@ class TakeOverStep(_message.Message):
     LABEL_FIELD_NUMBER: _builtins.int
     AWAITS_LEASE_FIELD_NUMBER: _builtins.int
     WAIT_NS_FIELD_NUMBER: _builtins.int
+    ACCEPTS_DAMAGE_FIELD_NUMBER: _builtins.int
     awaits_lease: _builtins.bool
     """If true, the step begins only when all leases of the old node have ended."""
     wait_ns: _builtins.int
     """The step also gives the old node this long to return."""
+    accepts_damage: _builtins.bool
+    """See Transfer.accepts_damage."""
     @_builtins.property
     def label(self) -> _standby_pb2.CopyLabel:
         """The copy must be of this generation. If this has a lease's id, the copy must have the same one."""
@@ -659,10 +666,11 @@ class TakeOverStep(_message.Message):
         label: _standby_pb2.CopyLabel | None = ...,
         awaits_lease: _builtins.bool = ...,
         wait_ns: _builtins.int = ...,
+        accepts_damage: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["label", b"label"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaits_lease", b"awaits_lease", "label", b"label", "wait_ns", b"wait_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_damage", b"accepts_damage", "awaits_lease", b"awaits_lease", "label", b"label", "wait_ns", b"wait_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -761,6 +769,7 @@ class VolumeStep(_message.Message):
     NEXT_ID_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     TO_POOL_FIELD_NUMBER: _builtins.int
+    SCRUBBED_DATASET_ID_FIELD_NUMBER: _builtins.int
     PREPARE_REPOSITORY_FIELD_NUMBER: _builtins.int
     BACK_UP_FIELD_NUMBER: _builtins.int
     BACK_UP_STATE_FIELD_NUMBER: _builtins.int
@@ -782,6 +791,8 @@ class VolumeStep(_message.Message):
     """The generation that the transfer builds, if this node gets it."""
     to_pool: _builtins.bool
     """True if `next_id` belongs in the pool."""
+    scrubbed_dataset_id: _builtins.str
+    """If the node has a copy of this dataset, it scrubs its pool before the action."""
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[_dataset_pb2.DatasetVolume]: ...
     @_builtins.property
@@ -817,6 +828,7 @@ class VolumeStep(_message.Message):
         next_id: _builtins.str = ...,
         volumes: _abc.Iterable[_dataset_pb2.DatasetVolume] | None = ...,
         to_pool: _builtins.bool = ...,
+        scrubbed_dataset_id: _builtins.str = ...,
         prepare_repository: Global___PrepareRepositoryStep | None = ...,
         back_up: Global___BackUpStep | None = ...,
         back_up_state: Global___BackUpStateStep | None = ...,
@@ -832,7 +844,7 @@ class VolumeStep(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "back_up_state", b"back_up_state", "check", b"check", "copy", b"copy", "download", b"download", "fetch_images", b"fetch_images", "import_files", b"import_files", "prepare_repository", b"prepare_repository", "receive", b"receive", "send", b"send", "serve_repository", b"serve_repository", "take_over", b"take_over"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "back_up_state", b"back_up_state", "check", b"check", "copy", b"copy", "download", b"download", "fetch_images", b"fetch_images", "generation_id", b"generation_id", "id", b"id", "import_files", b"import_files", "next_id", b"next_id", "prepare_repository", b"prepare_repository", "receive", b"receive", "send", b"send", "serve_repository", b"serve_repository", "take_over", b"take_over", "to_pool", b"to_pool", "transfer_id", b"transfer_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "back_up_state", b"back_up_state", "check", b"check", "copy", b"copy", "download", b"download", "fetch_images", b"fetch_images", "generation_id", b"generation_id", "id", b"id", "import_files", b"import_files", "next_id", b"next_id", "prepare_repository", b"prepare_repository", "receive", b"receive", "scrubbed_dataset_id", b"scrubbed_dataset_id", "send", b"send", "serve_repository", b"serve_repository", "take_over", b"take_over", "to_pool", b"to_pool", "transfer_id", b"transfer_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_action: _TypeAlias = _typing.Literal["prepare_repository", "back_up", "back_up_state", "download", "serve_repository", "fetch_images", "send", "receive", "import_files", "check", "copy", "take_over"]  # noqa: Y015
     _WhichOneofArgType_action: _TypeAlias = _typing.Literal["action", b"action"]  # noqa: Y015

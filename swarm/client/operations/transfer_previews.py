@@ -66,6 +66,8 @@ def _describe_plan(view: api.TransferView) -> Iterator[str]:
             else "of unknown age"
         )
         yield f"Continue {data} with the copy on {to}, which is {age}."
+        if transfer.accepts_damage:
+            yield "That copy is damaged, so the services can't read at least one of its files."
         yield f"Later writes stay on {view.hostname}, but the services won't see them."
     else:
         yield _describe_replacement(view)

@@ -52,6 +52,7 @@ class Copies:
         self._running: dict[str, _Sender] = {}
         self._obsolete_ids: list[str] = []
         self._deleting_ids: set[str] = set()
+        self._damaged_file_by_generation_id: Mapping[str, str] = {}
 
     @property
     def busy_ids(self) -> set[str]:
@@ -92,6 +93,8 @@ class Copies:
                     self._stored_rows.pop(copy.label.dataset_id, None)
                 elif row := self.find_row(copy.label.dataset_id):
                     self._stored_rows[row.id] = row
+            case events.PoolScrubbed(file_by_generation_id):
+                self._damaged_file_by_generation_id, self.changed = file_by_generation_id, True
             case events.CopiesDeleted(dataset_id, error):
                 self._deleting_ids.remove(dataset_id)
                 if error:
@@ -184,6 +187,7 @@ class Copies:
             report.copies.append(copy_with(copy, taken_at_ns=0))
         senders = self._sender_by_dataset.items()
         report.copy_errors.update({key: one.error for key, one in senders if one.error})
+        report.damaged_files.update(self._damaged_file_by_generation_id)
         room_bytes = DATA_REPORT_BYTES_MAX - report.ByteSize()
         for key, row in sorted(self._stored_rows.items()):
             if key not in self._assigned_rows and (room_bytes := room_bytes - row.ByteSize()) > 0:
@@ -193,6 +197,10 @@ class Copies:
         """Return why the node's copy must not become the step's generation, or "" (rule 5)."""
         wanted = step.take_over.label
         copy = self.stored.get(wanted.dataset_id, api.StandbyCopy())
+        if copy.is_damaged and not step.take_over.accepts_damage:
+            return "The standby's copy is damaged."
+        if not step.take_over.awaits_lease:
+            return ""
         if copy.label.generation_id != wanted.generation_id:
             return "The standby has no complete copy."
         if not wanted.lease_id:

@@ -453,6 +453,11 @@ class DeleteCopies:
 
 
 @dataclass(frozen=True, slots=True)
+class ScrubPool:
+    """Look for damage in the pool. CopyStored and PoolScrubbed follow if there is any."""
+
+
+@dataclass(frozen=True, slots=True)
 class AskStandby:
     """Ask a standby for leases. LeasesGranted follows if it answers."""
 
@@ -460,7 +465,7 @@ class AskStandby:
     request: api.Leases
 
 
-StandbyEffect = SendCopy | CancelCopy | DeleteCopies | AskStandby
+StandbyEffect = SendCopy | CancelCopy | DeleteCopies | ScrubPool | AskStandby
 
 DataEffect = (
     ListGenerations | StoreManifest | DeleteGeneration | RunStep | CancelStep | StandbyEffect

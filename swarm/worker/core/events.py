@@ -133,6 +133,14 @@ class CopiesDeleted:
 
 
 @dataclass(frozen=True, slots=True)
+class PoolScrubbed:
+    """These generations in force are damaged now, and no others. CopyStored reports on copies."""
+
+    # Maps a generation's id to one of its files that can't be read.
+    file_by_generation_id: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
 class LeasesGranted:
     """A standby has answered AskStandby."""
 
@@ -525,7 +533,7 @@ TaskEvent = (
 
 GenerationEvent = GenerationsListed | GenerationsListFailed | GenerationChanged
 
-StandbyEvent = CopySent | CopyStored | CopiesDeleted | LeasesGranted
+StandbyEvent = CopySent | CopyStored | CopiesDeleted | PoolScrubbed | LeasesGranted
 
 RouterResult = RouterRead | RouterChanged | RouterFailed
 

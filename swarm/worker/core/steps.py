@@ -79,6 +79,8 @@ class Steps:
             if step.take_over.awaits_lease
             if step.transfer_id in self._wait_by_id or step.id not in known_ids
         }
+        # The wait is the time to look for damage in the copy.
+        scrubs = [effects.ScrubPool()] if waits.keys() - self._wait_by_id.keys() else []
         self.changed |= waits != self._wait_by_id
         self._wait_by_id = waits
         wanted = {step.id for step in self._assigned}
@@ -87,7 +89,7 @@ class Steps:
         self._result_by_id = results
         withdrawn = [key for key in self._running if key not in wanted | self._cancelled_ids]
         self._cancelled_ids.update(withdrawn)
-        return [effects.CancelStep(key) for key in withdrawn]
+        return [*scrubs, *map(effects.CancelStep, withdrawn)]
 
     def _find_takeover_times(self) -> dict[str, float]:
         """Map each waiting failover's id to its wait's end. A user may change the length."""
@@ -132,7 +134,7 @@ class Steps:
         return out
 
     def _start_step(self, step: api.VolumeStep) -> list[effects.Effect]:
-        if step.take_over.awaits_lease and (error := self._copies.why_no_takeover(step)):
+        if step.HasField("take_over") and (error := self._copies.why_no_takeover(step)):
             self._fail_step(step, error)
             return []
         if step.HasField("copy"):

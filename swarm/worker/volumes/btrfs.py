@@ -21,6 +21,7 @@ _GET_SUBVOL_INFO, _SUBVOL_GETFLAGS, _FS_INFO = 0x81F8943C, 0x80089419, 0x8400941
 _TREE_SEARCH, _TREE_SEARCH_V2, _INO_LOOKUP = 0xD0009411, 0xC0709411, 0xD0009412
 _SEND, _SET_RECEIVED_SUBVOL, _CLONE_RANGE = 0x40489426, 0xC0C89425, 0x4020940D
 _SYNC, _DEV_INFO = 0x9408, 0xD000941E
+_SCRUB, _SCRUB_CANCEL, _GET_DEV_STATS = 0xC400941B, 0x941C, 0xC4089434
 _READING = (
     _GET_SUBVOL_INFO, _SUBVOL_GETFLAGS, _FS_INFO, _TREE_SEARCH, _TREE_SEARCH_V2, _INO_LOOKUP,
 )  # fmt: skip
@@ -30,6 +31,7 @@ RECEIVE_IOCTLS = (
     *_READING, _SUBVOL_CREATE, _SNAP_CREATE_V2, _CLONE_RANGE, _SET_RECEIVED_SUBVOL,
     _SUBVOL_SETFLAGS,
 )  # fmt: skip
+SCRUB_IOCTLS = (_FS_INFO, _SCRUB)
 _SUBVOL_RDONLY = 2
 _ARGUMENT_BYTES = 4096
 _SUBVOLUME_INODE = 256
@@ -139,8 +141,31 @@ def measure_unallocated(mount_point: Path) -> int:
 
 
 def start_cleaner(folder: Path) -> None:
-    """Let the kernel free the blocks of deleted subvolumes now. It would wait for up to 30 s."""
+    """Commit, and wake the kernel's thread that frees the blocks of deleted subvolumes."""
     _call(folder, _SYNC, b"")
+
+
+def scrub(mount_point: Path) -> int:
+    """Compare all blocks with their checksums. Return how many are wrong and can't be repaired."""
+    answers = _call_for_devices(mount_point, _SCRUB, struct.pack("QQ", 0, 2**64 - 1))
+    return sum(struct.unpack_from("120xQ", answer)[0] for answer in answers)
+
+
+def cancel_scrub(mount_point: Path) -> None:
+    _call(mount_point, _SCRUB_CANCEL, b"")
+
+
+def count_errors(mount_point: Path) -> int:
+    """Return the sum of the numbers that `btrfs device stats` prints. They survive a reboot."""
+    answers = _call_for_devices(mount_point, _GET_DEV_STATS, struct.pack("Q", 5))
+    return sum(sum(struct.unpack_from("24x5Q", answer)) for answer in answers)
+
+
+def _call_for_devices(mount_point: Path, request: int, argument: bytes) -> list[bytearray]:
+    """Return each device's answer. An admin's own pool may have several, with gaps in their ids."""
+    (last_id,) = struct.unpack_from("Q", _call(mount_point, _FS_INFO, b""))
+    heads = (struct.pack("Q", device_id) for device_id in range(1, last_id + 1))
+    return [_call(mount_point, request, head + argument, errno.ENODEV) for head in heads]
 
 
 def _call_with_name(folder: Path, request: int, name: str) -> None:

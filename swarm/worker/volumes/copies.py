@@ -99,13 +99,40 @@ class CopyStore:
 
     def read_record(self, dataset_id: str) -> api.CopyRecord:
         """Return the dataset's record, or one with only its id. This call blocks."""
-        with suppress(FileNotFoundError, DecodeError):
-            record = api.CopyRecord.FromString(self._record_of(dataset_id).read_bytes())
-            if record.snapshot and (self.pool.copies_of(dataset_id) / record.snapshot).exists():
-                return record
+        record = self.peek_record(dataset_id)
+        if record.snapshot and (self.pool.copies_of(dataset_id) / record.snapshot).exists():
+            return record
         # Otherwise a stream could create the snapshot that the record names.
         self._delete_record(dataset_id)
-        return api.CopyRecord(copy=api.StandbyCopy(label=api.CopyLabel(dataset_id=dataset_id)))
+        return api.CopyRecord(copy=_name_only(dataset_id))
+
+    def peek_record(self, dataset_id: str) -> api.CopyRecord:
+        """Return the stored record or an empty one, without `hold`. Its snapshot may be gone."""
+        with suppress(FileNotFoundError, DecodeError):
+            return api.CopyRecord.FromString(self._record_of(dataset_id).read_bytes())
+        return api.CopyRecord()
+
+    async def mark_damaged(self, dataset_id: str) -> None:
+        """Record that the copy is damaged. End a running stream, because it builds on the copy."""
+        async with self.hold(dataset_id):
+            record = await finish_in_thread(self.read_record, dataset_id)
+            if record.copy.label.generation_id:
+                record.copy.is_damaged = True
+                await self.store_record(record)
+
+    async def report_no_room(self, dataset_id: str) -> None:
+        """Deliver CopyStored with `lacks_room`. The disk may be too full to record that."""
+        record = await finish_in_thread(self.read_record, dataset_id)
+        record.copy.lacks_room = True
+        self._deliver(events.CopyStored(record.copy))
+
+    async def delete_snapshots(self, dataset_id: str) -> None:
+        """Free the space of the dataset's snapshots. The next copy then sends everything."""
+        await finish_in_thread(self._delete_record, dataset_id)
+        self._deliver(events.CopyStored(_name_only(dataset_id)))
+        await self.pool.make_copies_folder(dataset_id)
+        await self.keep_only(dataset_id, ())
+        await self.pool.reclaim_space()
 
     async def store_record(self, record: api.CopyRecord) -> None:
         """Write a record durably, and deliver CopyStored even if the caller is cancelled."""
@@ -172,6 +199,10 @@ class CopyStore:
             snapshot = self.pool.copies_of(label.dataset_id) / record.snapshot
             await self._store.adopt_snapshot(next_id, snapshot)
             return api.StepResult(copied_at_ns=record.copy.taken_at_ns)
+
+
+def _name_only(dataset_id: str) -> api.StandbyCopy:
+    return api.StandbyCopy(label=api.CopyLabel(dataset_id=dataset_id))
 
 
 def _delete_others(folder: Path, names: Collection[str]) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Protocol
 
 from swarm import api
+from swarm.host.trees import tree_bytes
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.images.room import is_disk_full_error
 from swarm.model.limits import FROM_NODE
@@ -21,7 +22,7 @@ from swarm.worker.volumes.inventory import AgentView
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.pool_file import room_bytes
-from swarm.worker.volumes.sandbox import Sandbox, disk_full
+from swarm.worker.volumes.sandbox import DiskFull, Sandbox, disk_full
 from swarm.worker.volumes.store import DATA
 
 _SNAPSHOT_NAME = re.compile("[0-9a-f]{16}")
@@ -31,6 +32,10 @@ _UNSYNCED_BYTES_MAX = 128 << 20
 # Several streams may be using the same free space.
 _ROOM_PARTS = 4
 _ROOM_BYTES_MIN = 4 << 20
+# After this many copies in a row without room, the standby reports that. The first may only have
+# met the blocks of a deleted snapshot.
+_FULL_COPIES_MAX = 2
+_OVERHEAD = 1.1  # A copy needs more room than its files, because it also has metadata.
 _INCOMPLETE = "The copy's stream is incomplete or out of order."
 
 
@@ -46,6 +51,7 @@ class CopyReceiver:
         self._pool = copies.pool
         self._agent = agent
         self._failures_by_dataset_id = Counter[str]()
+        self._full_copies_by_dataset_id = Counter[str]()
 
     async def receive_copy(self, node_id: str, label: api.CopyLabel, stream: CopyStream) -> None:
         """Return once the copy is durable. A newer stream of the dataset cancels this call."""
@@ -59,8 +65,19 @@ class CopyReceiver:
                 self._check_caller(node_id, label)
                 await self._copies.store_record(record)
                 del self._failures_by_dataset_id[dataset_id]
+                del self._full_copies_by_dataset_id[dataset_id]
+            except DiskFull:
+                self._full_copies_by_dataset_id[dataset_id] += 1
+                if self._lacks_room(dataset_id):
+                    await self._copies.report_no_room(dataset_id)
+                await self._copies.delete_leftovers(dataset_id)
+                await self._pool.reclaim_space()
+                raise
             finally:
                 await uninterrupted(self._copies.delete_leftovers(dataset_id))
+
+    def _lacks_room(self, dataset_id: str) -> bool:
+        return self._full_copies_by_dataset_id[dataset_id] >= _FULL_COPIES_MAX
 
     def _check_caller(self, node_id: str, label: api.CopyLabel) -> None:
         if not self._agent.accepts_copy(node_id, label):
@@ -70,24 +87,44 @@ class CopyReceiver:
         self, label: api.CopyLabel, folder: Path, stream: CopyStream
     ) -> api.CopyRecord:
         kept = await self._copies.list_snapshots(folder.name)
-        offered = kept if self._failures_by_dataset_id[folder.name] < RECEIVE_FAILURES_MAX else []
+        is_damaged = (await finish_in_thread(self._copies.read_record, folder.name)).copy.is_damaged
+        has_failed = self._failures_by_dataset_id[folder.name] >= RECEIVE_FAILURES_MAX
+        offered = [] if is_damaged or has_failed else kept
         for name in offered:
             await finish_in_thread(btrfs.allow_cloning, folder / name)
         # The caller takes its snapshot only after the offer, so the copy is at least this recent.
         copy = api.StandbyCopy(label=label, taken_at_ns=time.time_ns())
         copy.DiscardUnknownFields()
-        await stream.write(api.PipeResponse(copy_offer=api.CopyOffer(snapshots=offered)))
-        name = (await _read_in_time(stream)).copy_header.snapshot
-        if name not in offered:
+        offer = api.CopyOffer(snapshots=offered, wants_size=self._lacks_room(folder.name))
+        await stream.write(api.PipeResponse(copy_offer=offer))
+        header = (await _read_in_time(stream)).copy_header
+        if (name := header.snapshot) not in offered:
             if not _SNAPSHOT_NAME.fullmatch(name) or name in kept:
                 raise StepFailed(_INCOMPLETE)
-            await self._run_receive(folder, kept, stream)
+            if offer.wants_size and header.HasField("size_bytes"):
+                await self._receive_in_little_room(folder, kept, stream, header.size_bytes)
+            else:
+                await self._run_receive(folder, kept, stream)
             await finish_in_thread(_check_received, folder / name)
             # Without this, a power cut can leave wrong files in a snapshot that looks complete.
             await self._pool.sync()
         copy.volumes.extend(await finish_in_thread(_list_volumes, folder / name))
         dataset = self._agent.find_copied_dataset(label.dataset_id)
         return api.CopyRecord(copy=copy, snapshot=name, dataset=dataset)
+
+    async def _receive_in_little_room(
+        self, folder: Path, kept: list[str], stream: CopyStream, size_bytes: int
+    ) -> None:
+        """Refuse data that can't fit. Delete the old copy if the data fits only in its place."""
+        old_bytes = await asyncio.to_thread(tree_bytes, folder / kept[0]) if kept else 0
+        if size_bytes > (room := old_bytes + await asyncio.to_thread(room_bytes, folder)):
+            raise disk_full(folder)
+        try:
+            await self._run_receive(folder, kept, stream)
+        except DiskFull:
+            if kept and size_bytes * _OVERHEAD <= room:
+                await self._copies.delete_snapshots(folder.name)
+            raise
 
     async def _run_receive(self, folder: Path, kept: list[str], stream: CopyStream) -> None:
         allowed_bytes, is_complete = await self._find_allowance(folder), False
@@ -126,7 +163,6 @@ class CopyReceiver:
         if await asyncio.to_thread(_measure_room, folder) < _ROOM_PARTS * _UNSYNCED_BYTES_MAX:
             await self._pool.adjust_size()
         if (room := await asyncio.to_thread(_measure_room, folder)) < _ROOM_BYTES_MIN:
-            await self._pool.sync()  # This frees the space of deleted snapshots for the next copy.
             raise disk_full(folder)
         return min(room // _ROOM_PARTS, _UNSYNCED_BYTES_MAX)
 

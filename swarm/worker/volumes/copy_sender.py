@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import time
 from collections.abc import Callable
 from contextlib import closing, suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 import grpc.aio
 
 from swarm import api
 from swarm.host.background import cancel_and_wait
+from swarm.host.trees import tree_bytes
 from swarm.model.volumes import describe_volume
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
@@ -19,14 +22,25 @@ from swarm.worker.volumes import btrfs, pipe, stalls
 from swarm.worker.volumes.copies import RECEIVE_FAILED, RECEIVE_FAILURES_MAX, SNAPSHOTS, CopyStore
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.places import check_name
-from swarm.worker.volumes.sandbox import Sandbox, printable
-from swarm.worker.volumes.store import DATA
+from swarm.worker.volumes.pool_file import room_bytes
+from swarm.worker.volumes.sandbox import Sandbox
+from swarm.worker.volumes.store import DATA, name_file
 
 # The standby may get its assignments a moment later. After this time, the next copy tries again.
 ACCEPT_TIMEOUT_S = 5.0
 # This many copies work at once. Each then waits for another turn, so a large one starves no other.
 _TURNS_MAX = 2
 _TURN_S = 1.0
+_MEASURING_SHARE = 0.02  # A dataset may have millions of files, so it is rarely measured.
+
+
+@dataclass(slots=True)
+class _Outage:
+    """A dataset's failed copies in a row."""
+
+    # The pool had this room after the first of them.
+    room_bytes: int
+    measure_at: float = 0.0
 
 
 class _Turn:
@@ -55,6 +69,7 @@ class CopySender:
         self._bundle = bundle
         self._turns = asyncio.Semaphore(_TURNS_MAX)
         self._progress_by_dataset_id: dict[str, ReportProgress] = {}
+        self._outage_by_dataset_id: dict[str, _Outage] = {}
 
     async def send_for_step(self, copy: api.CopyStep, progress: ReportProgress) -> None:
         """Send a copy that a transfer waits for. Also report on a copy that it queues behind."""
@@ -72,21 +87,50 @@ class CopySender:
 
     async def send_copy(self, copy: api.CopyStep, accept_timeout_s: float) -> None:
         """Return once the standby durably has every write from before this call."""
-        dataset_id = copy.label.dataset_id
-        first = api.PipeRequest(copy=copy.label)
-        async with (
-            self._copies.hold(dataset_id),
-            node_channel(copy.to.address, copy.to.node_id, self._bundle()) as channel,
-        ):
+        key = copy.label.dataset_id
+        async with self._copies.hold(key):
             await self._pool.open()
             await asyncio.to_thread(self._check_volumes, copy)
+            outage = self._outage_by_dataset_id.pop(key, None)
+            try:
+                await self._send_changes(copy, accept_timeout_s)
+            except StepFailed:
+                room = await asyncio.to_thread(room_bytes, self._pool.root)
+                self._outage_by_dataset_id[key] = outage or _Outage(room)
+                if outage and await self._keeps_too_much(copy.label, outage, room):
+                    await self._copies.delete_snapshots(key)
+                raise
+
+    async def _keeps_too_much(self, label: api.CopyLabel, outage: _Outage, room: int) -> bool:
+        """Return True if the sent snapshots may keep so many old blocks that they should go.
+
+        Without them the next copy sends everything, so a standby's reboot is no reason.
+        """
+        folder, started_at = self._pool.copies_of(label.dataset_id), time.monotonic()
+        if not folder.exists() or not (names := await self._copies.list_snapshots(folder.name)):
+            return False
+        # Only this shows the blocks that tasks have overwritten.
+        if (is_short := room <= outage.room_bytes // 2) or started_at < outage.measure_at:
+            return is_short
+        live_bytes = await asyncio.to_thread(tree_bytes, self._pool.live_of(label.generation_id))
+        deleted_bytes = await asyncio.to_thread(tree_bytes, folder / names[-1]) - live_bytes
+        outage.measure_at = started_at + (time.monotonic() - started_at) / _MEASURING_SHARE
+        return deleted_bytes > min(room, live_bytes)
+
+    async def _send_changes(self, copy: api.CopyStep, accept_timeout_s: float) -> None:
+        dataset_id, first = copy.label.dataset_id, api.PipeRequest(copy=copy.label)
+        async with node_channel(copy.to.address, copy.to.node_id, self._bundle()) as channel:
             call = await pipe.open_call(channel, copy.to, first, accept_timeout_s)
             answer = await _read_answer(call)
             if answer.HasField("copy_offer"):
                 with closing(_Turn(self._turns)) as turn:
                     await turn.wait()
                     snapshot, parent = await self._take_snapshot(copy.label, answer.copy_offer)
-                    answer = await self._exchange(call, copy, snapshot, parent, turn)
+                    header = api.CopyHeader(snapshot=snapshot)
+                    if answer.copy_offer.wants_size:
+                        path = self._pool.copies_of(dataset_id) / snapshot
+                        header.size_bytes = await asyncio.to_thread(tree_bytes, path)
+                    answer = await self._exchange(call, copy, header, parent, turn)
                 if answer.HasField("end") and not answer.end.error:
                     await self._copies.keep_only(dataset_id, [snapshot])
                     return
@@ -121,7 +165,7 @@ class CopySender:
         snapshot = secrets.token_hex(8)
         await self._pool.take_snapshot(live, folder / snapshot, read_only=True)
         for nested in await self._pool.list_nested(live):
-            path = printable(bytes(nested.relative_to(live)).replace(b"/_data/", b"/", 1))
+            path = name_file(bytes(nested.relative_to(live)))
             raise StepFailed(
                 f"A task has created the btrfs subvolume {path}, whose files a copy would omit. "
                 "Move its files to a plain folder, and delete it."
@@ -136,10 +180,10 @@ class CopySender:
         return await asyncio.to_thread(btrfs.has_same_commit, live, snapshot)
 
     async def _exchange(
-        self, call: pipe.Call, copy: api.CopyStep, snapshot: str, parent: str, turn: _Turn
+        self, call: pipe.Call, copy: api.CopyStep, header: api.CopyHeader, parent: str, turn: _Turn
     ) -> api.PipeResponse:
         """Send a snapshot, and return the standby's answer. An error may come at any time."""
-        sending = asyncio.create_task(self._write_stream(call, copy, snapshot, parent, turn))
+        sending = asyncio.create_task(self._write_stream(call, copy, header, parent, turn))
         reading = asyncio.create_task(_read_answer(call, may_idle=True))
         try:
             await asyncio.wait([sending, reading], return_when=asyncio.FIRST_COMPLETED)
@@ -154,11 +198,11 @@ class CopySender:
             await cancel_and_wait(sending, reading)
 
     async def _write_stream(
-        self, call: pipe.Call, copy: api.CopyStep, snapshot: str, parent: str, turn: _Turn
+        self, call: pipe.Call, copy: api.CopyStep, header: api.CopyHeader, parent: str, turn: _Turn
     ) -> None:
         dataset_id, sent_bytes = copy.label.dataset_id, 0
-        await call.write(api.PipeRequest(copy_header=api.CopyHeader(snapshot=snapshot)))
-        if snapshot == parent:
+        await call.write(api.PipeRequest(copy_header=header))
+        if header.snapshot == parent:
             return
 
         async def write(data: bytes) -> None:
@@ -177,7 +221,7 @@ class CopySender:
             has_proc=True,
         )
         since = ["-p", f"{SNAPSHOTS}/{parent}"] if parent else []
-        command = ["btrfs", "-q", "send", *since, f"{SNAPSHOTS}/{snapshot}"]
+        command = ["btrfs", "-q", "send", *since, f"{SNAPSHOTS}/{header.snapshot}"]
         exit_code, errors = await sandbox.run(command, write=write)
         if exit_code:
             raise StepFailed(f"btrfs can't send the copy: {errors[-1]}")

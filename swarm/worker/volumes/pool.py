@@ -39,6 +39,7 @@ log = logging.getLogger(__name__)
 
 _ERRORS = (StepFailed, OSError, NoSpaceError, FatalDiskError)
 _CHECK_S = 10.0
+_CLEANER_S = 1.0  # The kernel frees large files in this time. Many small ones take longer.
 # The free space is read again before a writer of this speed could use it up.
 _POLL_BYTES_PER_S = 4 << 30
 _POLL_S_MIN, _POLL_S_MAX = 0.05, 2.0
@@ -65,7 +66,8 @@ class Pool:
         self.root = self.file.mount_point
         self.free_bytes_max = free_bytes_max
         self._store = store
-        # With this record, a missing file or mount is never replaced by an empty pool.
+        # With this record, a missing file or mount is never replaced by an empty pool. It is
+        # written again after each scrub that finds no damage, and has btrfs's count of errors.
         self._record = store / f"{POOL_FOLDER}.made"
         self._prepared = asyncio.Event()
         self._lock = asyncio.Lock()
@@ -147,6 +149,20 @@ class Pool:
 
     async def sync(self) -> None:
         await asyncio.to_thread(sync_file_system, self.root)
+
+    async def reclaim_space(self) -> None:
+        """Free the blocks of deleted subvolumes now. The kernel would take up to a minute."""
+        await asyncio.to_thread(btrfs.start_cleaner, self.root)
+        await asyncio.sleep(_CLEANER_S)
+        await asyncio.to_thread(btrfs.start_cleaner, self.root)  # Only a commit frees the blocks.
+
+    def read_clean_scrub(self) -> tuple[float, int]:
+        """Return the Unix time of the last scrub without damage, and the error count after it."""
+        count = self._record.read_bytes()
+        return self._record.stat().st_mtime, int(count) if count.isdigit() else 0
+
+    def record_clean_scrub(self) -> None:
+        write_durably(self._record, b"%d" % btrfs.count_errors(self.root))
 
     async def check(self) -> str:
         """Mount the pool if the node has one. Return what is wrong with it, or ""."""

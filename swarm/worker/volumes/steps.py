@@ -39,6 +39,7 @@ from swarm.worker.volumes.pipe import open_pipes
 from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.pool_file import room_bytes
 from swarm.worker.volumes.receiving import Receiver
+from swarm.worker.volumes.scrubber import Scrubber
 
 if TYPE_CHECKING:
     from swarm.worker.volumes.live import LiveUploads
@@ -69,6 +70,7 @@ class Steps:
         self._store = self.inventory.store
         self._copies = CopyStore(self._store, dependencies.deliver)
         self._sender = copy_sender.CopySender(self._copies, dependencies.bundle)
+        self._scrubber = Scrubber(self._copies, self.inventory, dependencies.deliver)
         self._leases = LeaseCaller(dependencies.bundle, dependencies.deliver)
         self.receiver = Receiver(self.inventory, self._copies, dependencies.backups)
         self.importer = Importer(self.inventory)
@@ -79,8 +81,9 @@ class Steps:
         self._live_uploads: LiveUploads = {}
 
     def start(self) -> None:
-        """Begin to report the copies that the node has."""
+        """Begin to report the copies that the node has, and their damage."""
         self._background.spawn(self._copies.report_all())
+        self._background.spawn(self._scrubber.watch())
 
     def list_copied_datasets(self) -> list[api.Dataset]:
         return self._copies.list_datasets()
@@ -116,6 +119,8 @@ class Steps:
                         task.cancel()
             case effects.DeleteCopies(dataset_id):
                 self._background.spawn(self._delete_copies(dataset_id))
+            case effects.ScrubPool():
+                self._scrubber.start_scrub()
             case effects.AskStandby(standby, request):
                 self._background.spawn(self._leases.ask_standby(standby, request))
 
@@ -182,6 +187,7 @@ class Steps:
     async def close(self) -> None:
         """End all steps. The agent must ignore their results, because the next one takes over."""
         await self._background.cancel()
+        await self._scrubber.close()
         await self._copies.close()
         await self._leases.close()
         await self._store.close()
@@ -230,6 +236,10 @@ class Steps:
         self, step: api.VolumeStep, progress: ReportProgress
     ) -> api.StepResult | None:
         action = step.WhichOneof("action")
+        if (key := step.scrubbed_dataset_id) and self._store.pool.copies_of(key).exists():
+            progress("checking the standby's copy", 0, 0)
+            if error := await asyncio.shield(self._scrubber.start_scrub()):
+                raise StepFailed(error)
         if step.to_pool and action in ("download", "receive", "import_files", "check"):
             await self._store.put_in_pool(step.next_id)
         match action:

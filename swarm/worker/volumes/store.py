@@ -46,7 +46,7 @@ from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.pool import Pool
 from swarm.worker.volumes.pool_file import POOL_FOLDER
-from swarm.worker.volumes.sandbox import check_root
+from swarm.worker.volumes.sandbox import check_root, printable
 
 log = logging.getLogger(__name__)
 
@@ -305,6 +305,11 @@ def entry_name(name: str) -> str:
     if len(entry := quote(name, safe="")) > _FILE_NAME_LENGTH_MAX:
         raise StepFailed(f"The path {name} is too long for backups. Use a shorter link to it.")
     return entry
+
+
+def name_file(path: bytes) -> str:
+    """Return "VOLUME/FILE" for a path that is relative to a generation's subvolume."""
+    return printable(path.replace(f"/{DATA}/".encode(), b"/", 1))
 
 
 def _name_temporary() -> str:

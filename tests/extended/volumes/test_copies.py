@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import math
 import os
 import shutil
 import stat
@@ -18,12 +19,14 @@ import pytest
 from swarm import api
 from swarm.images.room import reserve_bytes
 from swarm.worker.core import effects, events
-from swarm.worker.volumes import btrfs, copies, copy_sender, places, stalls
+from swarm.worker.volumes import btrfs, copies, copy_sender, places, scrubber, stalls
+from swarm.worker.volumes.pool_file import room_bytes
 from swarm.worker.volumes.sandbox import Sandbox, python_command
 from tests.support.linux.disks import mount_image
 from tests.support.needs import OCI, POOL, TRANSFERS, needs
 from tests.support.volumes.nodes import StepNode, StepNodes
 from tests.support.volumes.odd_files import describe_tree
+from tests.support.volumes.pools import damage_block
 from tests.support.volumes.standbys import (
     STREAM_HEADER,
     encode,
@@ -331,6 +334,107 @@ async def test_receiving_stops_before_the_pool_is_full(tmp_path: Path):
             await check_next_copy(Pair(node, standby, data))
         finally:
             await nodes.close()
+
+
+@pytest.mark.parametrize("new_mib", [0, 350])
+async def test_dead_standby_keeps_no_deleted_files(tmp_path: Path, monkeypatch, new_mib: int):
+    monkeypatch.setattr(copy_sender, "_MEASURING_SHARE", math.inf)
+    nodes = StepNodes(tmp_path)
+    with mount_image(tmp_path / "node", "ext4", 1200):
+        try:
+            node, standby = await nodes.add("node"), await nodes.add("standby")
+            data = await pair_up(node, standby)
+            await write_file(node, data / "old", 300)
+            assert await send_copy(node) == ""
+            del standby.pairs["d"]
+            for _ in range(2):
+                assert await send_copy(node)
+                assert len(list_snapshots(node)) == 1
+            (data / "old").unlink()
+            await write_file(node, data / "new", new_mib)
+            assert await send_copy(node)
+            assert list_snapshots(node) == []
+            await wait_until(lambda: room_bytes(data) > 400 * MIB)
+            await pair_up(node, standby)
+            await check_next_copy(Pair(node, standby, data))
+        finally:
+            await nodes.close()
+
+
+async def test_full_standby_gives_up_its_copy_only_if_that_helps(tmp_path: Path):
+    nodes = StepNodes(tmp_path)
+    with mount_image(tmp_path / "standby", "ext4", 800):
+        try:
+            node, standby = await nodes.add("node"), await nodes.add("standby")
+            data = await pair_up(node, standby)
+            await write_file(node, data / "old", 300)
+            assert await send_copy(node) == ""
+            await write_file(node, data / "new", 350)
+            for lacks_room in (False, True, True):
+                assert "too full" in await send_copy(node)
+                assert standby.copies["d"].lacks_room == lacks_room
+                assert (find_copy(standby) / "old").exists()
+            (data / "old").unlink()
+            while "too full" in await send_copy(node):  # noqa: ASYNC110 - btrfs frees space later
+                await asyncio.sleep(1)
+            await check_next_copy(Pair(node, standby, data))
+            assert not standby.copies["d"].lacks_room
+        finally:
+            await nodes.close()
+
+
+async def write_file(node: StepNode, path: Path, size_mib: int) -> None:
+    """Append to a file slowly enough for the pool to grow."""
+    for _ in range(size_mib // 50):
+        await node.store.pool.adjust_size()
+        with path.open("ab") as file:
+            file.write(os.urandom(MIB) * 50)
+        await node.store.pool.sync()
+
+
+async def damage_contract(pair: Pair, victim: StepNode) -> None:
+    (pair.data / "contract").write_bytes(b"a contract " * 100_000)
+    assert await send_copy(pair.node) == ""
+    damage_block(victim.store.pool.file.path, b"a contract ")
+
+
+async def test_move_replaces_a_damaged_copy(pair: Pair):
+    await damage_contract(pair, pair.standby)
+    assert await pair.standby.run(fetch_images={}, scrubbed_dataset_id="d") == ""
+    await pair.standby.stop_agent()
+    await pair.standby.start_agent()
+    await wait_until(lambda: pair.standby.copies)
+    assert pair.standby.copies["d"].is_damaged
+    assert await send_copy(pair.node) == ""
+    assert not pair.standby.copies["d"].is_damaged
+    assert describe_tree(await take_over(pair.standby)) == describe_tree(pair.data)
+
+
+async def test_failed_read_names_the_file_until_it_is_gone(pair: Pair, monkeypatch):
+    for name in ("_POLL_S", "_RETRY_S", "_REST_FACTOR"):
+        monkeypatch.setattr(scrubber, name, 0.05)
+    await damage_contract(pair, pair.node)
+    await pair.node.stop_agent()
+    await pair.node.start_agent()
+    with (pair.data / "contract").open("rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        with pytest.raises(OSError, match="Input/output error"):
+            file.read()
+    damaged = events.PoolScrubbed({"g1": "data/contract"})
+    assert await pair.node.events.get() == damaged
+    (pair.data / "contract").unlink()
+    while (event := await pair.node.events.get()) == damaged:
+        pass
+    assert event == events.PoolScrubbed({})
+
+
+async def test_weekly_scrub_finds_a_damaged_copy(pair: Pair, monkeypatch):
+    await damage_contract(pair, pair.standby)
+    monkeypatch.setattr(scrubber, "_POLL_S", 0.05)
+    os.utime(pair.standby.store.root / ".pool.made", (0, 0))
+    await pair.standby.stop_agent()
+    await pair.standby.start_agent()
+    await wait_until(lambda: any(copy.is_damaged for copy in pair.standby.copies.values()))
 
 
 def write_to(path: str) -> bytes:

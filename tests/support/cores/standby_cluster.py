@@ -24,6 +24,7 @@ class StandbyCluster(DataCluster):
         # Maps a node's id to what it reports in `copy_errors`.
         self.copy_errors: dict[str, dict[str, str]] = {}
         self.waits: list[api.FailoverWait] = []
+        self.damaged_files: dict[str, str] = {}
         super().__init__()
 
     def add_node(self, name: str, *arguments, **labels) -> None:
@@ -76,6 +77,7 @@ class StandbyCluster(DataCluster):
         report.copies.extend(copy for (at, _), copy in self.copies.items() if at == node_id)
         report.copy_errors.update(self.copy_errors.get(node_id, {}))
         report.waits.extend(self.waits)
+        report.damaged_files.update(self.damaged_files)
         report.pooled_ids.extend(row.generation.id for row in assigned.datasets)
 
     def _copy(self, node_id: str, to_id: str, named: api.StandbyPair | api.CopyLabel) -> None:

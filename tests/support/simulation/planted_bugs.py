@@ -186,6 +186,10 @@ BUGS = {
     "lease-ends-with-dead-node": Bug(
         "data fails over if its node stays down", recipe="all_lose_power"
     ),
+    "scrub-finds-nothing": Bug("only a user accepts a damaged copy", recipe="damaged_copy"),
+    "full-standby-stays": Bug(
+        "a full standby is replaced if another node fits", recipe="full_standby"
+    ),
     "copy-counts-before-sync": Bug(
         "a task starts only on a complete copy", recipe="standby_restart"
     ),

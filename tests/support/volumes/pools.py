@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import mmap
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -28,6 +29,15 @@ async def open_pooled_store(folder: Path, node_id: str = "node") -> AsyncGenerat
         await cancel_and_wait(watching)
         await store.close()
         delete_pool(store)
+
+
+def damage_block(image: Path, text: bytes) -> None:
+    """Change a byte in a pool's file behind btrfs's back, in the middle of a repeated text."""
+    with image.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+        start = mapped.find(text * 1000)
+        assert start >= 0
+        mapped[start + len(text) * 900] ^= 0xFF
+        mapped.flush()
 
 
 def delete_pool(store: Store) -> None:

@@ -365,6 +365,8 @@ def _examine_standby(view: View, dataset: api.Dataset) -> Iterator[api.Problem]:
         # The removal of the latest old generation must not repeat the message of an earlier one.
         problem.episode = dataset.failovers[-1].copied_at_ns
         yield problem
+    if damage := standbys.describe_damage(view, dataset):
+        yield _problem("damage", damage)
     if (shown := judge_standby(view, dataset)).problem:
         make = _problem if shown.is_missing else _warning
         yield make(STANDBY, shown.problem, SERVICE_ALERT_DELAY_NS)

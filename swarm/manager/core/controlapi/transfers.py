@@ -156,6 +156,7 @@ class _Plan:
     def _add_failover(self, dataset: api.Dataset, to_node_id: str) -> None:
         row = new_failover(dataset, self.ids.new(), self.ids.new())
         row.to_node_id = to_node_id or row.to_node_id
+        row.accepts_damage = standbys.has_damaged_copy(self.view, dataset)
         self._add_replacement(row, dataset, "")
 
     def add_import(self) -> None:

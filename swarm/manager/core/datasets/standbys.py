@@ -22,8 +22,10 @@ from swarm.model.services.containers import is_one_off
 from swarm.model.services.settings import FAILOVER
 from swarm.model.time.cron import format_time
 from swarm.model.transfers import has_ended, is_backup
-from swarm.model.units import NS_PER_SECOND, truncate_id
+from swarm.model.units import NS_PER_SECOND, ellipsis, truncate_id
 from swarm.model.volumes import is_anonymous_name, is_folder, list_created
+
+_PATH_WIDTH_MAX = 200
 
 
 def on_standby(view: View, node_id: str) -> list[api.Dataset]:
@@ -113,6 +115,33 @@ def set_standby(dataset: api.Dataset, node_id: str) -> None:
 def find_copy(view: View, dataset: api.Dataset) -> api.StandbyCopy | None:
     """Return the complete copy of the present generation that the standby has reported."""
     return find_copy_on(view.node(dataset.standby_node_id) or api.Node(), dataset)
+
+
+def has_damaged_copy(view: View, dataset: api.Dataset) -> bool:
+    return (find_copy(view, dataset) or api.StandbyCopy()).is_damaged
+
+
+def lacks_room(view: View, dataset: api.Dataset) -> bool:
+    """Return True if the dataset's latest copies haven't fitted on its standby."""
+    copies = (view.node(dataset.standby_node_id) or api.Node()).description.data.copies
+    return any(copy.lacks_room for copy in copies if copy.label.dataset_id == dataset.id)
+
+
+def describe_damage(view: View, dataset: api.Dataset) -> str:
+    """Say which file the dataset's own node can't read and what to do, or return ""."""
+    report = (view.node(dataset.node_id) or api.Node()).description.data
+    if not (path := report.damaged_files.get(dataset.generation.id)):
+        return ""
+    text = (
+        f"The {rows.describe_dataset(dataset)} is damaged. {rows.node_name(view, dataset)} can't "
+        f"read the file {ellipsis(path, _PATH_WIDTH_MAX)}, so check its disk. "
+    )
+    # A move sends only the changes, so it doesn't read the damaged blocks.
+    has_copy = find_copy(view, dataset) and not has_damaged_copy(view, dataset)
+    if has_copy and dataset.id not in report.copy_errors:
+        move = f"`swarmctl volume move {rows.reference_to(view, dataset)}`"
+        return f"{text}To continue with the standby's copy, run {move}."
+    return f"{text}Delete the file, or get it back with `swarmctl backup cp`."
 
 
 def find_copy_on(node: api.Node, dataset: api.Dataset) -> api.StandbyCopy | None:

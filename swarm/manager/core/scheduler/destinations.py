@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -86,12 +86,13 @@ class Destinations:
         others = self._sort_nodes(self._list_others(), hostname)
         return next((info.node.id for info in others if not self.why_unfit(info)), "")
 
-    def choose_standby(self) -> str:
+    def choose_standby(self, excluded_ids: Container[str] = ()) -> str:
         """Return the id of the best node that can be the standby now, or ""."""
         if standbys.has_unknown_settings(self.view, self.dataset):
             return ""
         pooled = (info for info in self._list_others() if info.node.description.pool.is_supported)
         ids = [info.node.id for info in self._sort_nodes(pooled, "")]
+        ids = [key for key in ids if key not in excluded_ids]
         # A standby that the quorum needs would allow no lease.
         ids.sort(key=lambda key: standbys.holds_quorum(self.view, key))
         return next((key for key in ids if not self.why_not_standby(key)), "")

@@ -59,7 +59,8 @@ def judge_standby(view: View, dataset: api.Dataset) -> api.StandbyView:
         # The quorum has its own problem. A cluster with one manager would have this one for good.
         if not obstacle and mode == AUTO and not _why_no_quorum(view, dataset):
             obstacle = why_no_failover(view, nodes, dataset)
-        shown.is_missing = is_down(standby) or bool(_find_copy_error(view, dataset))
+        is_useless = _find_copy_error(view, dataset) or standbys.has_damaged_copy(view, dataset)
+        shown.is_missing = is_down(standby) or bool(is_useless)
         if obstacle:
             start = "has no current standby" if shown.is_missing else "can't fail over"
             shown.problem = f"{what} {start}. {obstacle}"
@@ -108,6 +109,8 @@ def _list_copy_obstacles(places: Destinations) -> Iterator[str]:
     error = _find_copy_error(view, dataset)
     if standbys.find_copy(view, dataset) is None:
         yield f"{standby} has no complete copy yet. {error}".rstrip()
+    if standbys.has_damaged_copy(view, dataset):
+        yield f"The copy on {standby} is damaged, so check that node's disk. {error}".rstrip()
     yield error and f"The copy on {standby} is behind. {error}"
     yield places.why_not_standby(dataset.standby_node_id)
     for other in rows.find_linked(view, dataset):

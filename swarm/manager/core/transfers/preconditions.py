@@ -177,6 +177,9 @@ def _check_failover(view: View, failover: api.Transfer, dataset: api.Dataset) ->
     is_automatic &= not standbys.has_unknown_settings(view, dataset)
     if failover.lease_id and not (is_automatic and failover.lease_id == dataset.lease_id):
         yield "The data no longer fails over by itself."
+    if standbys.has_damaged_copy(view, dataset) and not failover.accepts_damage:
+        move = f"`swarmctl volume move {rows.reference_to(view, dataset)}`"
+        yield f"The standby's copy is damaged. To continue with it anyway, run {move}."
     if dataset.forks:
         yield from _as_sentence(generations.describe_doubt(view, dataset))
     yield from rows.list_fixed(view, dataset)

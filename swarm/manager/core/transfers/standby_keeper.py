@@ -32,6 +32,8 @@ _SOON_S, _LATER_S = 5.0, 60.0
 _HEARTBEAT_POLL_S = 0.25
 # A standby that has just restarted may not have reported its copy yet.
 _RECALL_S = 30.0
+# A node that lacked room isn't chosen again for this long, because each try sends much data.
+_FULL_S = 3600.0
 _RETRY_NS = 10 * NS_PER_SECOND
 _DECISIONS_PER_PASS = 20
 
@@ -47,6 +49,8 @@ class StandbyKeeper(Controller):
         self._recall_at_by_id: dict[str, float] = {}
         # Maps a dataset's id to the time since which its lease should end.
         self._ending_since_by_id: dict[str, float] = {}
+        # Maps a dataset's id and a node's id to the last time at which that standby lacked room.
+        self._full_at_by_id: dict[str, dict[str, float]] = {}
 
     def start(self, view: View) -> None:
         self._mark_datasets(view.rows(api.Dataset))
@@ -90,6 +94,7 @@ class StandbyKeeper(Controller):
             if dataset is None or not dataset.generation.is_in_pool:
                 self._absence_by_id.pop(key, None)
                 self._recall_at_by_id.pop(key, None)
+                self._full_at_by_id.pop(key, None)
                 self._ending_since_by_id.pop(key, None)
             elif ctx.draft.has_changed(dataset):
                 self._due.set(key, ctx.now + _SOON_S)
@@ -117,7 +122,8 @@ class StandbyKeeper(Controller):
         changed = copy_with(dataset)
         # A move has made its destination the standby.
         if transfer is None or transfer.to_node_id != dataset.standby_node_id:
-            standbys.set_standby(changed, _choose_standby(places, absent_s))
+            full_ids = self._list_full(draft, dataset, ctx.now)
+            standbys.set_standby(changed, _choose_standby(places, absent_s, full_ids))
         changed.lease_id = _choose_lease(ctx, changed)
         # The node may have died together with others. It then keeps its lease, and fails over.
         is_ending = dataset.lease_id not in ("", changed.lease_id)
@@ -127,6 +133,13 @@ class StandbyKeeper(Controller):
         if changed != dataset:
             draft.replace(changed)
         return _LATER_S if absent_s is None and changed == dataset else _SOON_S
+
+    def _list_full(self, view: View, dataset: api.Dataset, now: float) -> list[str]:
+        """Return the ids of the nodes that have lately lacked room for the dataset."""
+        if standbys.lacks_room(view, dataset):
+            self._full_at_by_id.setdefault(dataset.id, {})[dataset.standby_node_id] = now
+        times = self._full_at_by_id.get(dataset.id, {})
+        return [key for key, at in times.items() if now < at + _FULL_S]
 
     def _measure_absence(self, places: Destinations, now: float) -> float | None:
         """Return for how many seconds the standby hasn't fitted, or None if it fits.
@@ -143,7 +156,7 @@ class StandbyKeeper(Controller):
         return now - self._absence_by_id[key][1]
 
 
-def _choose_standby(places: Destinations, absent_s: float | None) -> str:
+def _choose_standby(places: Destinations, absent_s: float | None, full_ids: list[str]) -> str:
     """Return the id of the dataset's standby, or "". An unfit one stays until another fits."""
     view, dataset = places.view, places.dataset
     present = view.node(dataset.standby_node_id)
@@ -154,8 +167,9 @@ def _choose_standby(places: Destinations, absent_s: float | None) -> str:
     has_copy = standbys.find_copy(view, dataset) is not None
     # A new standby needs a whole copy. A node that reboots after a move needs only the changes.
     is_awaited = has_copy or is_shutting_down(present) or was_shut_down(present)
-    if absent_s is not None and (absent_s >= WAIT_DEFAULT_S or not is_awaited):
-        return places.choose_standby() or present.id
+    is_gone = absent_s is not None and (absent_s >= WAIT_DEFAULT_S or not is_awaited)
+    if is_gone or standbys.lacks_room(view, dataset):
+        return places.choose_standby(full_ids) or present.id
     return present.id
 
 

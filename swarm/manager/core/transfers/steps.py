@@ -139,10 +139,15 @@ class _Steps:
             yield from self._use_repository(target) if target is not None else ()
         elif is_preparing:
             fetch = api.FetchImagesStep(images=images_of_dataset(self.view, self._dataset))
-            yield self._step(transfer.to_node_id, fetch_images=fetch)
+            node_id, step = self._step(transfer.to_node_id, fetch_images=fetch)
+            if moves_by_copy(transfer, self._dataset):
+                # The tasks still run, and the next phase replaces a damaged copy.
+                step.scrubbed_dataset_id = transfer.dataset_id
+            yield node_id, step
         elif transfer.phase == api.TRANSFER_PHASE_TAKEOVER:
             take_over = api.TakeOverStep(label=self._label, awaits_lease=transfer.replaces_silent)
             if transfer.replaces_silent:
+                take_over.accepts_damage = transfer.accepts_damage
                 take_over.wait_ns = standbys.find_wait_ns(self.view, self._dataset, transfer)
             yield self._step(transfer.to_node_id, take_over=take_over)
         elif not (is_copying and transfer.to_node_id):

@@ -383,6 +383,26 @@ def test_standby_refuses_an_unfit_copy(world, copy, error: str, is_refused_to_us
     assert bool(world.of(effects.RunStep)) != is_refused_to_users
 
 
+@pytest.mark.parametrize(("awaits_lease", "runs"), [(True, False), (True, True), (False, False)])
+def test_only_a_user_accepts_a_damaged_copy(world, awaits_lease: bool, runs: bool) -> None:
+    step = copy_with(TAKE_OVER)
+    step.take_over.awaits_lease, step.take_over.accepts_damage = awaits_lease, runs
+    world.give(events.CopyStored(api.StandbyCopy(label=LABEL, volumes=["data"], is_damaged=True)))
+    for _ in range(2):
+        fail_over(world, step)
+    world.pass_time(TAKEOVER_WAIT_S)
+    assert len(world.of(effects.ScrubPool)) == awaits_lease
+    assert bool(world.of(effects.RunStep)) == runs
+
+
+def test_damaged_file_is_reported_until_it_is_gone(world) -> None:
+    world.send_data(datasets=[DATASET])
+    for damaged in ({"g1": "data/file"}, {}):
+        world.give(events.PoolScrubbed(damaged))
+        world.settle()
+        assert world.description().data.damaged_files == damaged
+
+
 def waiting(wait_s: int) -> api.VolumeStep:
     step = copy_with(TAKE_OVER)
     step.take_over.wait_ns = wait_s * 10**9

@@ -222,6 +222,36 @@ def test_down_doesnt_shorten_the_wait_of_a_label() -> None:
     assert find_wait_s(cluster) == 12 * HOUR_S
 
 
+def test_damaged_copy_ends_a_failover_until_accepted() -> None:
+    cluster = begin_failover()
+    cluster.copies["b", cluster.dataset().id].is_damaged = True
+    cluster.pass_time(20)
+    (failover,) = cluster.list_transfers()
+    assert "damaged. To continue with it anyway, run `swarmctl volume move" in failover.error
+    assert "has no current standby. The copy on b is damaged" in cluster.problem()
+    cluster.release_steps()
+    assert cluster.transfer("move", replace_silent=True).accepts_damage
+    assert cluster.last_step("take_over").take_over.accepts_damage
+    assert cluster.pair()[0] == "b"
+
+
+def test_damaged_file_is_a_problem_that_a_move_ends() -> None:
+    cluster = with_standby()
+    cluster.damaged_files[cluster.dataset().generation.id] = "g_data/file"
+    cluster.pass_time(1)
+    (message,) = cluster.list_problems()
+    assert "a can't read the file g_data/file" in message
+    assert "`swarmctl volume move g" in message
+    cluster.copy_errors["a"] = {cluster.dataset().id: "Input/output error"}
+    cluster.pass_time(1)
+    assert any("`swarmctl backup cp`" in text for text in cluster.list_problems())
+    cluster.copy_errors.clear()
+    cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
+    cluster.pass_time(12)
+    assert cluster.last_step("fetch_images").scrubbed_dataset_id == cluster.dataset().id
+    assert not any("damaged" in text for text in cluster.list_problems())
+
+
 def test_failed_failover_is_retried_after_a_pause() -> None:
     cluster = with_standby()
     cluster.result_by_action["take_over"] = {"error": "The pool is full."}

@@ -296,6 +296,22 @@ def test_machine_that_reboots_stays_the_standby() -> None:
     assert cluster.pair() == ("b", "a")
 
 
+def test_full_standby_is_replaced_but_not_by_a_full_one() -> None:
+    cluster = with_standby()
+    key, cluster.is_copying = cluster.dataset().id, False
+    cluster.copies["b", key].lacks_room = True
+    cluster.pass_time(1)
+    assert cluster.pair() == ("a", "b")
+    cluster.add_node("c")
+    cluster.pass_time(61)
+    assert cluster.pair() == ("a", "c")
+    cluster.copies["c", key] = api.StandbyCopy(label={"dataset_id": key}, lacks_room=True)
+    for _ in range(3):
+        cluster.pass_time(5)
+        assert cluster.pair() == ("a", "c")
+    assert ("b", key) in cluster.copies
+
+
 def test_removed_standby_is_replaced_immediately() -> None:
     cluster = with_standby()
     cluster.remove_node("b")
