@@ -23,30 +23,29 @@ _sym_db = _symbol_database.Default()
 
 
 from swarm.api.v1 import backup_pb2 as swarm_dot_api_dot_v1_dot_backup__pb2
-from swarm.api.v1 import types_pb2 as swarm_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aswarm/api/v1/standby.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/backup.proto\x1a\x18swarm/api/v1/types.proto\"2\n\x0bPoolSupport\x12\x14\n\x0cis_supported\x18\x01 \x01(\x08\x12\r\n\x05lacks\x18\x02 \x01(\t\"\xe4\x01\n\x0bStandbyPair\x12\x12\n\ndataset_id\x18\x01 \x01(\t\x12\x15\n\rgeneration_id\x18\x02 \x01(\t\x12)\n\x05owner\x18\x03 \x01(\x0b\x32\x1a.swarm.api.v1.DatasetOwner\x12\x0f\n\x07node_id\x18\x04 \x01(\t\x12\x30\n\x07standby\x18\x05 \x01(\x0b\x32\x1f.swarm.api.v1.VolumePeerAddress\x12\x10\n\x08lease_id\x18\x06 \x01(\t\x12\x17\n\x0fis_failing_over\x18\x07 \x01(\x08\x12\x11\n\tis_moving\x18\x08 \x01(\x08\"H\n\tCopyLabel\x12\x12\n\ndataset_id\x18\x01 \x01(\t\x12\x15\n\rgeneration_id\x18\x02 \x01(\t\x12\x10\n\x08lease_id\x18\x03 \x01(\t\"\x83\x01\n\x0bStandbyCopy\x12&\n\x05label\x18\x01 \x01(\x0b\x32\x17.swarm.api.v1.CopyLabel\x12\x0f\n\x07volumes\x18\x02 \x03(\t\x12\x13\n\x0btaken_at_ns\x18\x03 \x01(\x03\x12\x12\n\nis_damaged\x18< \x01(\x08\x12\x12\n\nlacks_room\x18= \x01(\x08\"8\n\x06Leases\x12\x16\n\x0erequest_number\x18\x01 \x01(\x04\x12\x16\n\x0egeneration_ids\x18\x02 \x03(\t\"5\n\x0c\x46\x61iloverWait\x12\x13\n\x0btransfer_id\x18\x01 \x01(\t\x12\x10\n\x08since_ns\x18\x02 \x01(\x03\"y\n\x08\x46\x61ilover\x12\x19\n\x11old_generation_id\x18\x01 \x01(\t\x12\x13\n\x0bold_node_id\x18\x02 \x01(\t\x12\x13\n\x0bto_hostname\x18\x03 \x01(\t\x12\x14\n\x0c\x63opied_at_ns\x18\x04 \x01(\x03\x12\x12\n\ndown_at_ns\x18\x05 \x01(\x03\"\x95\x01\n\x0bStandbyView\x12\x10\n\x08hostname\x18\x01 \x01(\t\x12\x18\n\x0b\x63opy_age_ns\x18\x02 \x01(\x03H\x00\x88\x01\x01\x12\x0c\n\x04mode\x18\x03 \x01(\t\x12\x0f\n\x07problem\x18\x04 \x01(\t\x12\x17\n\x0fis_failing_over\x18\x05 \x01(\x08\x12\x12\n\nis_missing\x18\x06 \x01(\x08\x42\x0e\n\x0c_copy_age_nsb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aswarm/api/v1/standby.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/backup.proto\"2\n\x0bPoolSupport\x12\x14\n\x0cis_supported\x18\x01 \x01(\x08\x12\r\n\x05lacks\x18\x02 \x01(\t\"\xe4\x01\n\x0bStandbyPair\x12\x12\n\ndataset_id\x18\x01 \x01(\t\x12\x15\n\rgeneration_id\x18\x02 \x01(\t\x12)\n\x05owner\x18\x03 \x01(\x0b\x32\x1a.swarm.api.v1.DatasetOwner\x12\x0f\n\x07node_id\x18\x04 \x01(\t\x12\x30\n\x07standby\x18\x05 \x01(\x0b\x32\x1f.swarm.api.v1.VolumePeerAddress\x12\x10\n\x08lease_id\x18\x06 \x01(\t\x12\x17\n\x0fis_failing_over\x18\x07 \x01(\x08\x12\x11\n\tis_moving\x18\x08 \x01(\x08\"H\n\tCopyLabel\x12\x12\n\ndataset_id\x18\x01 \x01(\t\x12\x15\n\rgeneration_id\x18\x02 \x01(\t\x12\x10\n\x08lease_id\x18\x03 \x01(\t\"\x83\x01\n\x0bStandbyCopy\x12&\n\x05label\x18\x01 \x01(\x0b\x32\x17.swarm.api.v1.CopyLabel\x12\x0f\n\x07volumes\x18\x02 \x03(\t\x12\x13\n\x0btaken_at_ns\x18\x03 \x01(\x03\x12\x12\n\nis_damaged\x18< \x01(\x08\x12\x12\n\nlacks_room\x18= \x01(\x08\"8\n\x06Leases\x12\x16\n\x0erequest_number\x18\x01 \x01(\x04\x12\x16\n\x0egeneration_ids\x18\x02 \x03(\t\"5\n\x0c\x46\x61iloverWait\x12\x13\n\x0btransfer_id\x18\x01 \x01(\t\x12\x10\n\x08since_ns\x18\x02 \x01(\x03\"y\n\x08\x46\x61ilover\x12\x19\n\x11old_generation_id\x18\x01 \x01(\t\x12\x13\n\x0bold_node_id\x18\x02 \x01(\t\x12\x13\n\x0bto_hostname\x18\x03 \x01(\t\x12\x14\n\x0c\x63opied_at_ns\x18\x04 \x01(\x03\x12\x12\n\ndown_at_ns\x18\x05 \x01(\x03\"\x95\x01\n\x0bStandbyView\x12\x10\n\x08hostname\x18\x01 \x01(\t\x12\x18\n\x0b\x63opy_age_ns\x18\x02 \x01(\x03H\x00\x88\x01\x01\x12\x0c\n\x04mode\x18\x03 \x01(\t\x12\x0f\n\x07problem\x18\x04 \x01(\t\x12\x17\n\x0fis_failing_over\x18\x05 \x01(\x08\x12\x12\n\nis_missing\x18\x06 \x01(\x08\x42\x0e\n\x0c_copy_age_nsb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.standby_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_POOLSUPPORT']._serialized_start=97
-  _globals['_POOLSUPPORT']._serialized_end=147
-  _globals['_STANDBYPAIR']._serialized_start=150
-  _globals['_STANDBYPAIR']._serialized_end=378
-  _globals['_COPYLABEL']._serialized_start=380
-  _globals['_COPYLABEL']._serialized_end=452
-  _globals['_STANDBYCOPY']._serialized_start=455
-  _globals['_STANDBYCOPY']._serialized_end=586
-  _globals['_LEASES']._serialized_start=588
-  _globals['_LEASES']._serialized_end=644
-  _globals['_FAILOVERWAIT']._serialized_start=646
-  _globals['_FAILOVERWAIT']._serialized_end=699
-  _globals['_FAILOVER']._serialized_start=701
-  _globals['_FAILOVER']._serialized_end=822
-  _globals['_STANDBYVIEW']._serialized_start=825
-  _globals['_STANDBYVIEW']._serialized_end=974
+  _globals['_POOLSUPPORT']._serialized_start=71
+  _globals['_POOLSUPPORT']._serialized_end=121
+  _globals['_STANDBYPAIR']._serialized_start=124
+  _globals['_STANDBYPAIR']._serialized_end=352
+  _globals['_COPYLABEL']._serialized_start=354
+  _globals['_COPYLABEL']._serialized_end=426
+  _globals['_STANDBYCOPY']._serialized_start=429
+  _globals['_STANDBYCOPY']._serialized_end=560
+  _globals['_LEASES']._serialized_start=562
+  _globals['_LEASES']._serialized_end=618
+  _globals['_FAILOVERWAIT']._serialized_start=620
+  _globals['_FAILOVERWAIT']._serialized_end=673
+  _globals['_FAILOVER']._serialized_start=675
+  _globals['_FAILOVER']._serialized_end=796
+  _globals['_STANDBYVIEW']._serialized_start=799
+  _globals['_STANDBYVIEW']._serialized_end=948
 # @@protoc_insertion_point(module_scope)

@@ -141,9 +141,10 @@ def _choose_on_platform(
 
     # Services with the same image tend to get the same keepers.
     others = rotate_nodes(view.find(api.Node, by_platform, platform), repository_of(image))
-    fitting = (n for n in islice(others, _NODES_SAMPLED_MAX) if why_unfit(n, demand) is None)
+    sampled = filter(may_keep, islice(others, _NODES_SAMPLED_MAX))
+    fitting = (node for node in sampled if why_unfit(node, demand) is None)
     new = (node for node in fitting if all(node.id != one.id for one in preferred))
-    chosen = list(islice(filter(may_keep, chain(preferred, new)), COPIES))
+    chosen = list(islice(chain(filter(may_keep, preferred), new), COPIES))
     if chosen:
         managers = sorted(filter(may_keep, view.manager_nodes()), key=lambda node: node.id)
         chosen += [node for node in managers if all(node.id != one.id for one in chosen)]
