@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.convergence import QUICK_VERIFY_S, wait_for_services
+from swarm.model.failover import TAKEOVER_WAIT_S
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job
 from swarm.model.services.updates import awaited_to_complete
@@ -157,5 +158,7 @@ def describe_activity(view: api.TransferView) -> str:
     if view.waits_for:
         return f"waits for {view.waits_for}"
     if view.transfer.kind == api.TRANSFER_KIND_FAILOVER and not has_ended(view.transfer):
-        return f"waits for {view.hostname} to return"
+        if view.transfer.lease_id:
+            return f"waits for {view.hostname} to return"
+        return f"waits {TAKEOVER_WAIT_S:g} s, and then takes over"
     return _ACTIVITY_BY_PHASE.get(view.transfer.phase, view.progress.activity)

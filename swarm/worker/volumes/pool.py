@@ -51,6 +51,9 @@ _FAILED_SHRINK_DELAYS = 8  # A failed attempt may have moved much data.
 # The pool keeps this share of the node's free space, and less while an image needs the room.
 SHARE, _SHARE_WITH_IMAGE = 1 / 2, 1 / 16
 _IMAGE_S = 120.0  # An image is unpacked soon after it has arrived.
+# The kernel frees deleted snapshots in one round, and their empty block groups in the next.
+# Until then, a shrink finds no free space or fails.
+_GIVE_WAY_TRIES = 4
 _ROOM_BYTES_MIN = 2 * SIZE_BYTES_MIN  # A new pool takes at most half of the room.
 _ALL_USERS = ["0", "0", "4294967295"]
 
@@ -197,8 +200,13 @@ class Pool:
 
     async def give_way(self) -> bool:
         """Leave most of the free space to an image. Return True if the pool has shrunk."""
-        self._gives_way_until, self._shrink_at = time.monotonic() + _IMAGE_S, 0.0
-        return await self.adjust_size() < 0
+        for _ in range(_GIVE_WAY_TRIES if self.file.is_in_use else 0):
+            self._gives_way_until, self._shrink_at = time.monotonic() + _IMAGE_S, 0.0
+            if await self.adjust_size() < 0:
+                return True
+            with suppress(OSError):  # The pool's own check reports its errors.
+                await self.reclaim_space()
+        return False
 
     async def adjust_size(self) -> int:
         """Grow or shrink the pool if that is due. Return the bytes that it has gained."""

@@ -128,11 +128,12 @@ def test_two_power_cuts_lose_only_the_reported_writes(cluster: Lab) -> None:
             lost = customers.check_failover(first, "The leader loses its power")
             for command in ("volume ls", "service ps shop_db", "drill"):
                 show(second, command)
-            sent_bytes = second.count_sent_bytes()
 
-    check_only_changes_travel(lab, second, sent_bytes)
-    _, returned = await_standby(lab)
-    assert (returned.name, returned.find_processes("postgres")) == (first.name, [])
+    # The third node has got a copy meanwhile.
+    assert await_standby(lab)[1].name not in (first.name, second.name)
+    assert (
+        next(node for node in lab.nodes if node.name == first.name).find_processes("postgres") == []
+    )
     assert {ack.number for ack in lost} <= read_lost_orders(lab)
 
     with place_customers(lab).ordering() as customers:

@@ -264,6 +264,10 @@ async def test_image_and_fallocate_each_get_most_of_the_disk(disk: Path):
         assert await pool.give_way()
         assert room_bytes(disk) > 900 * MIB
         await asyncio.to_thread(until, lambda: reserve(pool.root / "large"))
+        # The file's empty block groups still fill the pool.
+        (pool.root / "large").unlink()
+        assert await pool.give_way()
+        assert room_bytes(disk) > 900 * MIB
 
 
 async def test_holes_of_fstrim_are_filled(tmp_path: Path):

@@ -31,6 +31,9 @@ def why_no_lease(places: Destinations) -> str:
 
 def why_no_failover(view: View, nodes: NodeSet, dataset: api.Dataset) -> str:
     """Return sentences that say why the dataset wouldn't fail over by itself now, or ""."""
+    if any(standbys.is_declined(view, row) for row in generations.transfers_of(view, dataset.id)):
+        move = f"`swarmctl volume move {rows.reference_to(view, dataset)}`"
+        return f"A user has cancelled the failover. To take the copy after all, run {move}."
     obstacles = _list_copy_obstacles(Destinations(view, nodes, dataset))
     if obstacle := _first(chain(obstacles, _list_lease_obstacles(view, dataset))):
         return obstacle
@@ -42,7 +45,7 @@ def why_no_failover(view: View, nodes: NodeSet, dataset: api.Dataset) -> str:
         return ""
     name = rows.node_name(view, dataset)
     if is_down(view.node(dataset.node_id)):
-        return f"{name} had no lease, so its tasks may still answer."
+        return f"The tasks on {name} may still answer. If only swarmd has stopped there, start it."
     return _why_no_quorum(view, dataset) or f"{name} hasn't confirmed its lease yet."
 
 

@@ -198,9 +198,7 @@ def _start_failover(ctx: PassContext, dataset: api.Dataset) -> None:
     draft, nodes = ctx.draft, ctx.scheduler.nodes
     for row in transfers_of(draft, dataset.id):
         is_recent = row.error and 0 <= ctx.now_ns - row.ended_at_ns < _RETRY_NS
-        if (row.kind == api.TRANSFER_KIND_FAILOVER and is_recent) or standbys.is_declined(
-            draft, row
-        ):
+        if row.kind == api.TRANSFER_KIND_FAILOVER and is_recent:
             return
     if standbys.find_replacement(draft, dataset) or why_no_failover(draft, nodes, dataset):
         return

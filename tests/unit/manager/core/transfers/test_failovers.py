@@ -199,6 +199,7 @@ def test_cancel_holds_only_for_the_present_outage() -> None:
     cluster.release_steps()
     cluster.clock_set_s += 2 * HOUR_S
     cluster.pass_time(12)
+    assert "A user has cancelled the failover." in cluster.problem()
     assert (len(cluster.list_transfers()), cluster.pair()) == (1, ("a", "b"))
     cluster.bring_back("a")
     cluster.lose("a")
@@ -479,7 +480,7 @@ def test_former_standby_has_the_last_copy() -> None:
     cluster.lose("a")
     assert cluster.pair() == ("a", "c")
     cluster.pass_time(30)
-    assert "a had no lease" in cluster.problem()
+    assert "The tasks on a may still answer" in cluster.problem()
     cluster.transfer("move", replace_silent=True)
     assert (cluster.task().node_id, cluster.rows()) == ("b", ["row"])
 
