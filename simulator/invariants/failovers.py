@@ -143,6 +143,8 @@ def find_standby_problem(cluster: Cluster, view: View) -> str | None:
             row = view.get(api.Dataset, key) or api.Dataset()
             if name == row.standby_node_id and (copy.dataset or api.Dataset()).id != key:
                 return f"{name} lacks the row of dataset {short_id(key)}, which a recovery needs"
+            if row.id and not row.node_id:
+                continue  # The copy of abandoned data stays until the dataset has a node again.
             if not row.standby_node_id or name not in (row.node_id, row.standby_node_id):
                 return f"{name} has an obsolete copy of dataset {short_id(key)}"
     return None
