@@ -653,7 +653,7 @@ class TakeOverStep(_message.Message):
     awaits_lease: _builtins.bool
     """If true, the step begins only when all leases of the old node have ended."""
     wait_ns: _builtins.int
-    """The step also gives the old node this long to return."""
+    """With `awaits_lease`, the step also gives the old node this long to return."""
     accepts_damage: _builtins.bool
     """See Transfer.accepts_damage."""
     @_builtins.property

@@ -146,9 +146,8 @@ class _Steps:
             yield node_id, step
         elif transfer.phase == api.TRANSFER_PHASE_TAKEOVER:
             take_over = api.TakeOverStep(label=self._label, awaits_lease=transfer.replaces_silent)
-            if transfer.replaces_silent:
-                take_over.accepts_damage = transfer.accepts_damage
-                take_over.wait_ns = standbys.find_wait_ns(self.view, self._dataset, transfer)
+            take_over.accepts_damage = transfer.accepts_damage
+            take_over.wait_ns = standbys.find_wait_ns(self.view, self._dataset, transfer)
             yield self._step(transfer.to_node_id, take_over=take_over)
         elif not (is_copying and transfer.to_node_id):
             return

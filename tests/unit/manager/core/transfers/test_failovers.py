@@ -153,8 +153,10 @@ def test_move_shortens_the_wait() -> None:
     assert "sooner" not in cluster.problem()
     with pytest.raises(InvalidRequest, match="hasn't ended"):
         cluster.plan("move", replace_silent=True)
-    cluster.release_steps()
-    assert cluster.task().node_id == "b"
+    cluster.fail_over()  # A new leader delays only its own failovers.
+    cluster.held.clear()
+    cluster.pass_time(3)
+    assert cluster.pair()[0] == "b"
 
 
 def test_new_leader_lets_the_old_node_report_first() -> None:

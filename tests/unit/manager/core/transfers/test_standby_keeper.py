@@ -142,6 +142,15 @@ def test_one_off_container_doesnt_end_the_standby() -> None:
     assert not cluster.problem()
 
 
+def test_plain_volume_of_a_one_off_container_is_no_problem() -> None:
+    cluster = StandbyCluster()
+    cluster.set_default("off")
+    cluster.create_service("tool", one_off("g_data:/d"))
+    cluster.pass_time(12)
+    cluster.set_default("auto")
+    assert (cluster.pair(), cluster.problem()) == (("a", ""), "")
+
+
 def test_anonymous_volume_of_a_container_gets_no_standby() -> None:
     cluster = StandbyCluster()
     cluster.create_service("tool", one_off("/d"))
