@@ -20,7 +20,7 @@ def create_services(cluster: Cluster) -> None:
         memory = client.nodes.list()[0].node.description.resources.memory_bytes
     for name, flags in {
         "db": ("--mount", "src=rows,dst=/data", "--label", "swarm.failover=off"),
-        "protected": ("--mount", "src=orders,dst=/data"),
+        "protected": ("--mount", "src=orders,dst=/data", "--label", "swarm.failover=40s"),
         "pinned": ("--constraint", "node.hostname==manager-2"),
         "search": ("--replicas", "3", "--constraint", "node.role==manager"),
         "agent": ("--mode", "global", "--constraint", "node.role==worker"),
