@@ -139,7 +139,9 @@ def _about_to_end(service: api.Service, store: Store) -> str | None:
         spec = store.spec(service.id, task.revision)
         is_short = spec is not None and spec.task.container.image == JOB_IMAGE
         is_started = task.node_id and task.desired_state == api.TASK_STATE_RUNNING
-        if is_short and is_started and not is_terminal(task):
+        # The scheduler leaves a quarantined service's tasks pending, even if they have a node.
+        is_left = service.HasField("quarantine") and task.status.state < api.TASK_STATE_ASSIGNED
+        if is_short and is_started and not (is_left or is_terminal(task)):
             return f"has a task that is about to end: {short_id(task.id)}"
     return None
 
