@@ -9,8 +9,8 @@ from functools import cached_property
 from swarm import api
 from swarm.manager.core.cluster.quorum import advise_on_managers, count_voters
 from swarm.manager.core.datasets import rows
-from swarm.manager.core.datasets.coverage import judge_volumes
-from swarm.manager.core.datasets.standbys import find_copy, policy_of
+from swarm.manager.core.datasets.coverage import has_living_copy, judge_volumes
+from swarm.manager.core.datasets.standbys import policy_of
 from swarm.manager.core.dispatcher.image_peers import can_get_pulled
 from swarm.manager.core.orchestrator.image_placement import find_holders, serves_images
 from swarm.manager.core.orchestrator.pulled_images import find_kept
@@ -184,13 +184,12 @@ class Aftermath:
         nodes = count_nodes(self.before, filter(None, [self.before.node(dataset.standby_node_id)]))
         obstacle = why_no_failover(self.before, nodes, dataset)
         obstacle = obstacle or why_no_failover(view, self._nodes, dataset)
-        standby = view.node(dataset.standby_node_id)
-        if standby is not None and not is_down(standby) and find_copy(view, dataset):
+        if has_living_copy(view, dataset):
             finding = api.DrillFinding(
                 result=api.DRILL_RESULT_NEEDS_RESTORE,
                 problem=f"its {what} doesn't fail over by itself. {obstacle}",
                 remedy=f"`swarmctl volume move {rows.reference_to(view, dataset)}` would continue "
-                f"with the copy on {hostname_of(standby)}.",
+                f"with the copy on {view.node_name(dataset.standby_node_id)}.",
             )
         else:
             problem = f"its {what} is only on {dataset.hostname}."
