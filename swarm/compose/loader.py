@@ -171,8 +171,8 @@ class Loader:
                 place = asked or Place(self._files.short_path(path))
                 raise ComposeError(place, f"files include each other in a circle: {chain}")
             tree = self._load_file(path, folder, variables, asked)
-            tree = self._apply_extends(tree, path, folder, variables)
-            trees.append(self._with_included(tree, variables, (*including, path)))
+            tree = self._with_included(tree, variables, (*including, path))
+            trees.append(self._apply_extends(tree, path, folder, variables))
         return reduce(merge, trees)
 
     def _load_file(
@@ -358,20 +358,17 @@ def _with_sections(tree: Mapping, sections: dict[str, dict[str, Mapping]]) -> Ma
 
 
 def _add_included(tree: Mapping, included: Mapping) -> Mapping:
-    """Add an included file's definitions. Raise ComposeError if any of them conflict."""
-    result = tree
+    """Add an included file's definitions. Those in `tree` override them, as in an override file."""
     for section in _SECTIONS:
         theirs = as_mapping(included.get(section), section)
         ours = as_mapping(tree.get(section), section)
-        if not theirs.entries:
-            continue
-        for name, own in ours.entries.items():
-            if name in theirs.entries and to_plain(own) != to_plain(theirs.entries[name]):
-                raise ComposeError(
-                    ours.place_of(name),
-                    f"{section[:-1]} {name} is defined differently in an included file "
-                    f"({theirs.place_of(name)})",
-                )
-        both = replace(theirs, entries=theirs.entries | ours.entries, keys=theirs.keys | ours.keys)
-        result = result.with_key(section, both)
-    return result
+        entries = theirs.entries | ours.entries
+        for name in theirs.entries.keys() & ours.entries.keys():
+            base, over = (as_mapping(one.get(name), section) for one in (theirs, ours))
+            # Two included files may include the same one, whose lists must not be doubled.
+            if to_plain(base) != to_plain(over):
+                entries[name] = merge(base, over, (section, "*"))
+        if theirs.entries:
+            both = replace(theirs, entries=entries, keys=theirs.keys | ours.keys)
+            tree = tree.with_key(section, both)
+    return tree

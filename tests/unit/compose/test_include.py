@@ -11,15 +11,32 @@ def test_file_included_twice_is_loaded_once(files):
     assert sorted(files.load().services) == ["db", "l", "r", "web"]
 
 
-def test_conflicting_included_definition_is_rejected(files):
-    files.write("other.yml", "services: {db: {image: d}}\nnetworks: {n: {driver: a}}\n")
-    assert files.refused("include: [other.yml]\nservices: {db: {image: x}}\n") == (
-        "compose.yml:2: service db is defined differently in an included file (other.yml:1)"
-    )
-    text = "include: [other.yml]\nservices: {web: {image: x}}\nnetworks: {n: {driver: b}}\n"
-    assert files.refused(text) == (
-        "compose.yml:3: network n is defined differently in an included file (other.yml:2)"
-    )
+def test_file_overrides_an_included_definition(files):
+    db = "{image: d, command: [a], environment: [A=1, B=1], ports: ['80'], volumes: ['/a:/d']}"
+    files.write("db.yml", f"services: {{db: {db}}}\nvolumes: {{v: {{labels: {{a: b}}}}}}\n")
+    db = "{command: [b], environment: [B=2], ports: !reset [], volumes: ['v:/d']}"
+    volumes = "volumes: {v: {labels: {c: d}}}"
+    (spec,) = files.stack(f"include: [db.yml]\nservices: {{db: {db}}}\n{volumes}\n").services
+    container = spec.task.container
+    assert (container.image, container.args, container.env) == ("d", ["b"], ["A=1", "B=2"])
+    assert not spec.endpoint.ports
+    (mount,) = container.mounts
+    assert mount.source == "s_v"
+    assert {"a", "c"} <= set(mount.volume_labels)
+
+
+def test_earlier_include_overrides_a_later_one(files):
+    files.write("one.yml", "services: {db: {image: one}}\n")
+    files.write("two.yml", "services: {db: {image: two, user: ada}}\n")
+    (spec,) = files.stack("include: [one.yml, two.yml]\n").services
+    assert (spec.task.container.image, spec.task.container.user) == ("one", "ada")
+
+
+def test_extends_finds_an_included_service(files):
+    files.write("db.yml", "services: {db: {image: d}}\n")
+    stack = files.stack("include: [db.yml]\nservices: {db: {user: ada}, copy: {extends: db}}\n")
+    containers = [spec.task.container for spec in stack.services]
+    assert [(one.image, one.user) for one in containers] == [("d", "ada")] * 2
 
 
 def test_an_included_file_has_variables_of_its_own(files):
