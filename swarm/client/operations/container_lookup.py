@@ -72,11 +72,11 @@ def get_container(client: Client, reference: str) -> Container:
 
 
 def _search_containers(client: Client, reference: str) -> Container | None:
-    """Return the newest container with this name, or the one with this ID prefix."""
+    """Return the container with this name or ID prefix. A replica's tasks share their names."""
     containers = list_containers(client, with_tasks=True)
     if named := [container for container in containers if container.has_name(reference)]:
         _require_one_service(reference, {one.spec.annotations.name for one in named})
-        return named[0]
+        return next((one for one in named if one.state == "running"), named[0])
     found = [container for container in containers if container.id.startswith(reference)]
     if len(found) > 1:
         raise AmbiguousError(f"multiple IDs found with provided prefix: {reference}")

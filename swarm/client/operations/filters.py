@@ -280,7 +280,7 @@ FILTERS: Mapping[str, Mapping[str, Filter]] = {
     # Docker's clients see other ids than swarmctl shows, and they see the tasks of services too.
     "docker container": _CONTAINER
     | {
-        "id": _prefix(lambda c: c.id),
+        "id": Filter(lambda c, text: c.id.startswith(text) or text == c.own_id),
         "is-task": _flag(lambda c: not c.is_standalone),
         "isolation": _equal(lambda _: "default"),
     },

@@ -156,7 +156,7 @@ def _config_to_json(container: Container, image: Json) -> Json:
     exposed = [*(image.get("ExposedPorts") or ()), *port_bindings(container.spec.endpoint.ports)]
     defaults = {"User": "", "WorkingDir": "", "Tty": False, "OpenStdin": False, "Volumes": None}
     return defaults | image | rename_keys(to_json(spec), CONFIG_KEYS) | {
-        "Hostname": spec.hostname or container.id[:12],
+        "Hostname": spec.hostname or container.own_id,
         "Domainname": "",
         "AttachStdin": spec.attach_first and spec.open_stdin,
         "AttachStdout": spec.attach_first,

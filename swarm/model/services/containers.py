@@ -30,7 +30,7 @@ from swarm.model.stacks.stacks import (
     short_name,
     stack_of,
 )
-from swarm.model.units import NS_PER_SECOND, human_duration
+from swarm.model.units import NS_PER_SECOND, SHORT_ID_LENGTH, human_duration
 
 STATES = ("created", "dead", "exited", "paused", "removing", "restarting", "running")
 ALIVE_STATES = ("running", "restarting")
@@ -120,13 +120,32 @@ def find_compose_slot(spec: api.ServiceSpec, name: str) -> int | None:
 def container_id_of(object_id: str) -> str:
     """Return the 64-digit hex container id that Docker's clients see for a service or task."""
     number = int(object_id, 36) if _OBJECT_ID.fullmatch(object_id) else 0
+    return f"{_hash_text(object_id)[:_HASH_DIGITS]}{number:033x}"
+
+
+def _hash_text(text: str) -> str:
     import hashlib  # This loads OpenSSL, which most commands don't need.
 
-    return f"{hashlib.sha256(object_id.encode()).hexdigest()[:_HASH_DIGITS]}{number:033x}"
+    return hashlib.sha256(text.encode()).hexdigest()
 
 
 def container_id_of_task(task: api.Task, spec: api.ServiceSpec) -> str:
     return container_id_of(task.service_id if is_container(spec) else task.id)
+
+
+def default_hostname_of(task: api.Task, spec: api.ServiceSpec) -> str:
+    """Return the hostname of a task whose spec has none. As in Docker, it is a short container ID.
+
+    A replica of a Compose file's service keeps one name of that form for all of its tasks, because
+    programs such as RabbitMQ name their data after it. So this formula must never change.
+    """
+    if COMPOSE_LABEL not in spec.annotations.labels or is_container(spec):
+        return container_id_of_task(task, spec)[:SHORT_ID_LENGTH]
+    replica = f"{task.service_name}.{task.slot or task.node_id}"
+    # Resolvers take a name with only digits for an address, so it starts with a letter.
+    lasting = f"c{_hash_text(replica)}"[:SHORT_ID_LENGTH]
+    # A task that release 0.4.0 has placed still runs under its container's ID.
+    return task.hostname or lasting
 
 
 def object_id_of(container_id: str) -> str:
@@ -233,10 +252,18 @@ class Container(NamedTuple):
         given = self.spec.annotations.labels.get(CONTAINER_NAME_LABEL) if is_first else ""
         return given or self.service.name
 
+    @property
+    def own_id(self) -> str:
+        """The ID that a program takes from its hostname, to look up its own container."""
+        if self.task is None or self.spec.task.container.hostname:
+            return self.id[:SHORT_ID_LENGTH]
+        return default_hostname_of(self.task.task, self.spec)
+
     def has_name(self, name: str) -> bool:
-        """Return True for its name in Docker's API, and for one such as "shop-web-1"."""
+        """Return True for its name in Docker's API, its `own_id`, or one such as "shop-web-1"."""
         slot = self.task.task.slot if self.task is not None else 0
-        return name == self.docker_name or find_compose_slot(self.spec, name) == slot
+        is_replica = find_compose_slot(self.spec, name) == slot
+        return is_replica or name in (self.docker_name, self.own_id)
 
     @property
     def is_standalone(self) -> bool:

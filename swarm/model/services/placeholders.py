@@ -15,9 +15,9 @@ from swarm.model.gotemplate import UNTRUSTED_LIMITS, Limits, Template, TemplateE
 from swarm.model.gotemplate.errors import RenderAbortedError
 from swarm.model.gotemplate.values import StrictTextMap
 from swarm.model.messages import copy_with
-from swarm.model.services.containers import container_id_of_task
+from swarm.model.services.containers import default_hostname_of
 from swarm.model.services.tasks import container_name_of
-from swarm.model.units import SHORT_ID_LENGTH, ellipsis
+from swarm.model.units import ellipsis
 
 _SHOWN_WIDTH = 100
 # A manager checks this many characters of one spec's templates, which takes up to 30 ms.
@@ -68,7 +68,7 @@ def hostname_of_task(task: api.Task, spec: api.ServiceSpec, node: api.NodeDescri
     """
     text = spec.task.container.hostname
     if "{{" not in text:
-        return text or container_id_of_task(task, spec)[:SHORT_ID_LENGTH]
+        return text or default_hostname_of(task, spec)
     if len(text) > _CHECKED_LENGTH_MAX:
         return ""
     values = placeholder_values(task, spec, task.node_id, node.hostname, node.platform)

@@ -23,6 +23,7 @@ from swarm.model.nodes.runtimes import PROCESS_RUNTIME
 from swarm.model.services.containers import (
     compose_container_name,
     container_id_of_task,
+    default_hostname_of,
     is_container,
     swarm_labels,
 )
@@ -148,6 +149,7 @@ def task_run(
         name=container_name_of(task),
         container=container,
         container_id=container_id_of_task(task, spec),
+        default_hostname=default_hostname_of(task, spec),
         keeps_files=is_container(spec),
         resources=spec.task.resources,
         log_driver=_limit_log(spec.task.log_driver) if spec.confined else spec.task.log_driver,

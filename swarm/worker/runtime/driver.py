@@ -193,6 +193,8 @@ class TaskRun:
     # True if a deployer has written the spec. The task must then get nothing that the spec lacks.
     is_confined: bool = False
     stack: str = ""
+    # The hostname if the container's spec has none.
+    default_hostname: str = ""
 
     def with_image(self, image: str) -> TaskRun:
         container = deepcopy(self.container)
@@ -220,7 +222,8 @@ class TaskRun:
     @property
     def hostname(self) -> str:
         """The container's hostname. As in Docker, it defaults to the short container ID."""
-        return self.container.hostname or (self.container_id or self.task_id)[:SHORT_ID_LENGTH]
+        short_id = (self.container_id or self.task_id)[:SHORT_ID_LENGTH]
+        return self.container.hostname or self.default_hostname or short_id
 
     @property
     def address(self) -> str:

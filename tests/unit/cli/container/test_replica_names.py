@@ -10,7 +10,7 @@ from swarm.cli.container.exec import container_task
 from swarm.cli.container.logs import _resolve_compose_name
 from swarm.client import NotFoundError
 from swarm.client.operations.container_lookup import get_container
-from swarm.model.services.containers import container_id_of
+from swarm.model.services.containers import container_id_of, default_hostname_of
 from swarm.model.stacks.stacks import COMPOSE_LABEL, STACK_LABEL
 
 
@@ -47,3 +47,12 @@ def test_similar_name_finds_no_container(name: str) -> None:
     for find in (_resolve_compose_name, get_container):
         with pytest.raises(NotFoundError, match=f"such container: {name}"):
             find(client_with_replicas(), name)
+
+
+@pytest.mark.parametrize("newest_has_failed", [False, True])
+def test_hostname_finds_the_running_task_of_a_replica(newest_has_failed: bool) -> None:
+    client = client_with_replicas()
+    failed, running, _ = client.tasks.list.return_value
+    failed.task.meta.created_at_ns = 9 if newest_has_failed else 0
+    hostname = default_hostname_of(failed.task, failed.spec)
+    assert get_container(client, hostname).id == container_id_of(running.task.id)

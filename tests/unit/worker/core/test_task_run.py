@@ -5,8 +5,11 @@ from __future__ import annotations
 import pytest
 
 from swarm import api
+from swarm.model.services.containers import container_id_of
 from swarm.model.services.defaults import stop_grace_s
+from swarm.model.services.placeholders import hostname_of_task
 from swarm.model.services.tasks import container_name_of
+from swarm.model.stacks.stacks import COMPOSE_LABEL, RUN_LABEL
 from swarm.worker.core.run import (
     NodeFacts,
     published_ports,
@@ -39,6 +42,36 @@ def test_task_receives_its_generic_resources():
 def test_a_task_is_named_as_docker_names_it():
     assert container_name_of(a_task()) == "web.2.t1"
     assert container_name_of(a_task(slot=0)) == "web.node1.t1"
+
+
+def hostname_of(task: api.Task, *labels: str) -> str:
+    """Return the task's hostname, on which its agent and the managers must agree."""
+    annotations = api.Annotations(labels=dict.fromkeys(labels, "true"))
+    spec = api.ServiceSpec(annotations=annotations, replicated={})
+    hostname = task_run(task, spec, NODE).hostname
+    assert hostname == hostname_of_task(task, spec, api.NodeDescription())
+    return hostname
+
+
+def test_compose_replica_keeps_its_hostname():
+    restored = a_task(id="t2", service_id="s2", node_id="node2", revision=7)
+    # Users' data is named after this value, so no release may change it.
+    assert {hostname_of(one, COMPOSE_LABEL) for one in (a_task(), restored)} == {"c7515d04d473"}
+
+
+def test_compose_replicas_have_different_hostnames():
+    tasks = [a_task(), a_task(slot=1), a_task(service_name="db")]
+    tasks += [a_task(slot=0), a_task(slot=0, node_id="node2")]
+    assert len({hostname_of(task, COMPOSE_LABEL) for task in tasks}) == len(tasks)
+
+
+def test_other_containers_have_their_id_as_hostname():
+    assert hostname_of(a_task()) == container_id_of("t1")[:12]
+    assert hostname_of(a_task(), COMPOSE_LABEL, RUN_LABEL) == container_id_of("s1")[:12]
+
+
+def test_task_of_an_older_release_keeps_its_hostname():
+    assert hostname_of(a_task(hostname="0123456789ab"), COMPOSE_LABEL) == "0123456789ab"
 
 
 def test_unset_init_is_left_to_the_engine():
