@@ -164,6 +164,8 @@ services:
       mode: global
       placement:
         constraints: [node.role == manager]
+      # This policy also replaces a Traefik that no longer answers.
+      restart_policy: {condition: any}
       update_config: {order: start-first, failure_action: rollback}
       labels:
         # A visitor of one node then depends on no other node's Traefik.
@@ -219,6 +221,7 @@ services:
     user: "65534:65534"
     read_only: true
     cap_drop: [ALL]
+    restart: always
     deploy:
       replicas: 2
       placement:

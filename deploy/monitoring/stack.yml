@@ -53,6 +53,7 @@ services:
       # swarmprom's dashboards look for the node's disk at /rootfs.
       - /:/rootfs:ro
     networks: [monitoring]
+    restart: always
     deploy:
       mode: global
       labels: {prometheus-job: node-exporter, prometheus-port: "9100"}

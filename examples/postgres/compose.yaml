@@ -5,6 +5,9 @@ x-members: &members
   replicas: 3
   placement:
     max_replicas_per_node: 1
+  # This policy also replaces a member that stays unhealthy.
+  restart_policy:
+    condition: any
   # The delay lets Patroni choose a synchronous standby before the next member stops.
   update_config: &one-at-a-time
     parallelism: 1
@@ -21,6 +24,7 @@ services:
     command: haproxy -f /etc/postgres/haproxy.cfg
     init: true
     networks: [clients, members]
+    restart: always
     deploy:
       mode: global
 

@@ -74,5 +74,5 @@ def _is_true(task: api.Task, container: Container) -> bool:
     if status.state == api.TASK_STATE_COMPLETE:
         return container.exit.exit_code == 0
     return status.container.exit_code == code and not (
-        is_fit and status.cause == api.TASK_CAUSE_UNHEALTHY and not task.starts_first
+        is_fit and status.cause == api.TASK_CAUSE_UNHEALTHY and not task.must_be_ready
     )

@@ -60,8 +60,12 @@ def _find_broken_rule(backend: TaskRoute, store: Store) -> str:
     task, is_up = store.task(backend.task_id), not is_down(store.node(backend.node_id))
     if not is_up:
         return "no client waits for a task on a down node"
+    if backend.ready and not _is_running(task):
+        return "nothing is sent to a task that has ended or is lost"
+    if backend.ready != _is_serving(task, store) and _is_running(task):
+        return "an unhealthy task gets connections exactly if no replica is healthy"
     if backend.ready:
-        return "" if _is_serving(task) else "nothing is sent to a task that has ended or is lost"
+        return ""
     spec = task and store.spec(task.service_id, task.revision)
     if task is None or spec is None or not overlay_networks_of(spec.task):
         return ""
@@ -87,7 +91,8 @@ def table_problem(cluster: Cluster, name: str, store: Store) -> str | None:
             (each.host, each.port)
             for each in cluster.machine_of(task.node_id).agent.listening.get(task.id, [])
         ]
-        for task in filter(_is_serving, store.tasks())
+        for task in store.tasks()
+        if _is_serving(task, store)
         if task.service_id in published or any(a.network_id in joined for a in addresses_of(task))
     }
     found = {
@@ -113,5 +118,20 @@ def _is_reached(service: api.Service, network_ids: set[str], store: Store) -> bo
     )
 
 
-def _is_serving(task: api.Task | None) -> bool:
+def _is_serving(task: api.Task | None, store: Store) -> bool:
+    if task is None or not _is_running(task):
+        return False
+    return _is_healthy(task, store) or not any(
+        _is_running(other) and _is_healthy(other, store) and not is_down(store.node(other.node_id))
+        for other in store.tasks_of_service(task.service_id)
+    )
+
+
+def _is_healthy(task: api.Task, store: Store) -> bool:
+    spec = store.spec(task.service_id, task.revision)
+    is_advisory = spec is not None and spec.task.container.health_is_advisory
+    return not is_advisory or task.status.container.health not in ("starting", "unhealthy")
+
+
+def _is_running(task: api.Task | None) -> bool:
     return task is not None and task.status.state == api.TASK_STATE_RUNNING == task.desired_state

@@ -64,7 +64,8 @@ class SiteUser(StackUser):
             web.task.container.mounts.add(type=kind, source=image, target=target, read_only=True)
         web.annotations.labels[f"traefik.http.routers.{_WEB}-80.rule"] = "Host(`web.example.com`)"
         web.task.container.health_check.test[:] = ("CMD", "true")
-        web.task.container.health_is_advisory = rng.random() < 0.5
+        if rng.random() < 0.5:
+            specs.add_advisory_check(web)
         web.replicated.replicas = 1 if self._volume else rng.randint(1, 2)
         if not is_plain:
             web.update.failure_action = rng.choice(api.UpdateFailureAction.values())

@@ -15,7 +15,7 @@ from swarm.model.nodes.host_access import needed_access
 from swarm.model.services import settings
 from swarm.model.services.autoscaling import policy_of
 from swarm.model.services.updates import is_paused
-from swarm.model.stacks.stacks import STACK_LABEL
+from swarm.model.stacks.stacks import COMPOSE_LABEL, STACK_LABEL
 from swarm.model.units import NS_PER_SECOND
 
 _REPLICAS_PER_NODE_AT_REST = 2
@@ -247,8 +247,10 @@ def limit_autoscaling(spec: api.ServiceSpec, replicas: int) -> None:
 
 
 def add_advisory_check(spec: api.ServiceSpec) -> None:
+    """Give the spec a health check as a Compose file does."""
     spec.task.container.health_check.test[:] = ("CMD", "true")
     spec.task.container.health_is_advisory = True
+    spec.annotations.labels[COMPOSE_LABEL] = "true"
 
 
 def draw_host_access(rng: random.Random, spec: api.ServiceSpec) -> None:

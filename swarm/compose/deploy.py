@@ -11,8 +11,9 @@ from swarm.compose.host_access import parse_device_request
 from swarm.compose.tree import Scalar, at_path
 from swarm.model.docker import enum_names
 from swarm.model.docker.restart import parse_restart
+from swarm.model.networks.ports import is_server
 from swarm.model.services import defaults
-from swarm.model.services.modes import drop_inapplicable_settings
+from swarm.model.services.modes import drop_inapplicable_settings, is_job
 from swarm.model.units import parse_bytes, parse_cpus, quota_to_nano_cpus
 
 _DEPLOY_PATH_BY_LEGACY_KEY: dict[str, tuple[str, ...]] = {
@@ -32,18 +33,29 @@ _MICROSECONDS_MAX = 2**32 - 1
 _MODES = {m: m for m in ("replicated", "global", "replicated-job", "global-job")}
 
 
-def apply_restart(task: api.TaskSpec, fields: Fields, default: str) -> None:
-    """Set a task's restart policy from the `restart` key. Raise ComposeError if it is invalid.
-
-    If the key is missing, use `default`. If that is empty too, the cluster's default applies.
-    """
-    written = fields.text("restart") or default
-    if not written:
+def apply_restart(task: api.TaskSpec, fields: Fields) -> None:
+    """Set a task's restart policy from the `restart` key. Raise ComposeError if it is invalid."""
+    if not (written := fields.text("restart")):
         return
     try:
         task.restart.CopyFrom(parse_restart(written))
     except ValueError as error:
         raise fields.error("restart", f"is {written}: {error}") from None
+
+
+def apply_default_restart(spec: api.ServiceSpec, *, completes: bool) -> None:
+    """Give a finished spec a restart policy if its file names none.
+
+    `completes` means that other services wait for this one to finish. Whatever the policy, a task
+    is replaced if its node goes down.
+    """
+    if spec.task.HasField("restart"):
+        return
+    if completes and not is_job(spec):
+        spec.task.restart.CopyFrom(parse_restart("no"))
+    elif completes or not (is_server(spec) or is_job(spec)):
+        # Without an address, only the exit code tells a crashed server from a finished set-up.
+        spec.task.restart.CopyFrom(parse_restart("on-failure"))
 
 
 def apply_deploy(spec: api.ServiceSpec, fields: Fields) -> None:
@@ -66,7 +78,7 @@ def _apply_section(spec: api.ServiceSpec, deploy: Fields, scale: int | None) -> 
     _apply_update(spec.update, deploy.section("update_config"))
     _apply_update(spec.rollback, deploy.section("rollback_config"))
     _apply_resources(spec.task, deploy.section("resources"))
-    _apply_restart_policy(spec.task.restart, deploy.section("restart_policy"))
+    _apply_restart_policy(spec.task, deploy.section("restart_policy"))
     _apply_placement(spec.task, deploy.section("placement"))
     drop_inapplicable_settings(spec)
 
@@ -122,14 +134,16 @@ def _apply_update(config: api.UpdateConfig, fields: Fields | None) -> None:
         config.order = fields.enum_value("order", enum_names.UPDATE_ORDER)
 
 
-def _apply_restart_policy(policy: api.RestartPolicy, fields: Fields | None) -> None:
+def _apply_restart_policy(task: api.TaskSpec, fields: Fields | None) -> None:
     if fields is None:
         return
-    delay = fields.duration_ns("delay")
+    policy, delay = task.restart, fields.duration_ns("delay")
     policy.delay_ns = defaults.RESTART_DELAY_NS if delay is None else delay
     policy.max_attempts = fields.count("max_attempts") or 0
     policy.window_ns = fields.duration_ns("window") or 0
     policy.condition = fields.enum_value("condition", enum_names.RESTART_CONDITION)
+    # The policy also asks to replace an unhealthy container, unless it forbids restarts.
+    task.container.health_is_advisory = policy.condition == api.RESTART_CONDITION_NONE
 
 
 def _apply_placement(task: api.TaskSpec, fields: Fields | None) -> None:

@@ -12,8 +12,7 @@ from typing import Any, TypeAlias, TypeVar, cast
 
 from swarm import api
 from swarm.compose.service_spec import CONDITIONS
-from swarm.compose.swarm_rules import DOMAINS_KEY
-from swarm.compose.traefik import split_domains
+from swarm.compose.traefik import DOMAINS_KEY, split_domains
 from swarm.compose.yaml_text import dump_plain
 from swarm.model.containers.security_options import format_security_options
 from swarm.model.docker import enum_names
@@ -38,8 +37,6 @@ _M = TypeVar("_M", api.RestartPolicy, api.UpdateConfig)
 _DEFAULTS = with_defaults(api.ServiceSpec())
 _CONDITION_NAMES = {value: name for name, value in CONDITIONS.items()}
 _MIB = 1 << 20
-# These keys of `deploy` can be written in a way that doesn't choose Swarm's rules.
-_KEYS_OF_COMPOSE = {"replicas", "resources", "restart_policy"}
 _RESTART_BY_CONDITION = {
     api.RESTART_CONDITION_ANY: "always",
     api.RESTART_CONDITION_ON_FAILURE: "on-failure",
@@ -89,7 +86,7 @@ class _Writer:
             ),
             memswap_limit=_write_swap_limit(spec.task.resources),
         )
-        return _write_container(container) | keys | _write_rules(spec)
+        return _write_container(container) | keys | _write_restart_and_deploy(spec)
 
     def _declare(self, section: str, name: str, **settings: object) -> str:
         """Declare a network, volume, secret or config, and return its key in the file."""
@@ -236,18 +233,17 @@ def _write_port(port: api.PortConfig) -> str | _Section:
     return f"{source}:{port.target_port}/{protocol}".removesuffix("/tcp")
 
 
-def _write_rules(spec: api.ServiceSpec) -> _Section:
-    """Return `deploy`, or the keys that leave a service under the rules of Docker Compose."""
+def _write_restart_and_deploy(spec: api.ServiceSpec) -> _Section:
+    """Write `restart_policy` only if unhealthy tasks are replaced, because it asks for that too."""
     deploy, policy = _write_deploy(spec), spec.task.restart
-    if not spec.task.container.health_is_advisory or deploy.keys() - _KEYS_OF_COMPOSE:
-        return {"deploy": deploy}
+    if not spec.task.container.health_is_advisory:
+        condition = {"condition": _write_restart(policy)["condition"]}
+        changed = _write_changed(_write_restart, policy, _DEFAULTS.task.restart)
+        return {"deploy": deploy | {"restart_policy": condition | changed}}
     restart = _RESTART_BY_CONDITION[policy.condition]
     has_count = policy.max_attempts and policy.condition == api.RESTART_CONDITION_ON_FAILURE
-    scale: _Section = {} if deploy["replicas"] == 1 else {"scale": deploy["replicas"]}
-    return scale | _section(
-        restart=f"{restart}:{policy.max_attempts}" if has_count else restart,
-        deploy=_section(resources=deploy.get("resources")),
-    )
+    restart = f"{restart}:{policy.max_attempts}" if has_count else restart
+    return {"restart": restart, "deploy": deploy}
 
 
 def _write_deploy(spec: api.ServiceSpec) -> _Section:
@@ -273,7 +269,6 @@ def _write_deploy(spec: api.ServiceSpec) -> _Section:
             reservations=_write_amounts(resources.reservations)
             | _section(generic_resources=generic),
         ),
-        restart_policy=_write_changed(_write_restart, task.restart, _DEFAULTS.task.restart),
         update_config=_write_changed(_write_update, spec.update, _DEFAULTS.update),
         rollback_config=_write_changed(_write_update, spec.rollback, _DEFAULTS.rollback),
     )

@@ -18,7 +18,7 @@ from swarm.compose.mounts import find_own_paths, find_relative_paths
 from swarm.compose.names import project_name_of
 from swarm.compose.project import Note, Project
 from swarm.compose.reading import Files
-from swarm.compose.references import check_references, without_impossible_order
+from swarm.compose.references import check_references
 from swarm.compose.selection import Selection, inactive_services, select_services
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text, to_plain
 
@@ -313,7 +313,7 @@ class Loader:
             # Keep all volumes, because `compose run -v` may name one that no selected service uses.
             **sections | {"volumes": _section_entries(tree, "volumes")},
         )
-        return check_references(without_impossible_order(project), every)
+        return check_references(project, every)
 
 
 def _with_version_as_text(tree: Mapping) -> Mapping:

@@ -6,11 +6,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from swarm.compose.errors import ComposeError, Place
-from swarm.compose.project import Note, Project
-from swarm.compose.swarm_rules import has_swarm_rules
-from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping
-
-_IMPOSSIBLE_ORDER = "depends_on ignores these services, because they are missing or form a circle"
+from swarm.compose.project import Project
+from swarm.compose.tree import Mapping, Scalar, as_listing, as_mapping
 
 
 def check_references(project: Project, all_services: dict[str, Mapping]) -> Project:
@@ -29,25 +26,6 @@ def check_references(project: Project, all_services: dict[str, Mapping]) -> Proj
     return replace(project, services=services)
 
 
-def without_impossible_order(project: Project) -> Project:
-    """Drop a plain dependency on a missing service or in a circle, if Swarm's rules apply.
-
-    Docker Swarm ignores `depends_on`, so its users' files have such entries.
-    """
-    services, notes = dict(project.services), list(project.notes)
-    for name in filter(lambda name: has_swarm_rules(services[name]), project.services):
-        needs = as_mapping(services[name].get("depends_on"), "depends_on")
-        ignored = [
-            other
-            for other, how in needs.entries.items()
-            if _is_start_order(how)
-            if other not in project.all_services or name in with_dependencies([other], services)
-        ]
-        services[name] = services[name].with_key("depends_on", needs.without(*ignored))
-        notes += [Note(needs.place_of(other), _IMPOSSIBLE_ORDER, other) for other in ignored]
-    return replace(project, services=services, notes=tuple(notes))
-
-
 def with_dependencies(names: Iterable[str], services: dict[str, Mapping]) -> set[str]:
     """Return the names, and those of the services that they depend on directly or indirectly."""
     found: set[str] = set()
@@ -58,11 +36,6 @@ def with_dependencies(names: Iterable[str], services: dict[str, Mapping]) -> set
             found.add(name)
             waiting += dependencies_of(services[name])
     return found
-
-
-def _is_start_order(dependency: Node) -> bool:
-    condition = as_mapping(dependency, "depends_on").get("condition")
-    return not isinstance(condition, Scalar) or condition.text == "service_started"
 
 
 def dependencies_of(service: Mapping) -> dict[str, Place]:

@@ -21,8 +21,7 @@ from swarm.compose.networks import parse_references
 from swarm.compose.ports import apply_ports
 from swarm.compose.project import Note, Project
 from swarm.compose.secrets_configs import apply_files
-from swarm.compose.swarm_rules import has_swarm_rules
-from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_listing, as_mapping, as_text
+from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text
 from swarm.model.services.defaults import LOG_DRIVER
 from swarm.model.services.placeholders import escape_foreign_templates
 from swarm.model.stacks.stacks import COMPOSE_LABEL, CONTAINER_NAME_LABEL, IMAGE_LABEL, STACK_LABEL
@@ -36,17 +35,14 @@ CONDITIONS: dict[str, api.DependencyCondition.ValueType] = {
 
 
 def service_spec(
-    name: str, node: Mapping, project: Project, names: Names, *, completes: bool = False
+    name: str, node: Mapping, project: Project, names: Names
 ) -> tuple[api.ServiceSpec, list[Note]]:
-    """Convert a Compose service to a spec and a list of warnings, or raise ComposeError.
-
-    `completes` means that other services wait for this one to finish.
-    """
+    """Convert a Compose service to a spec and a list of warnings, or raise ComposeError."""
     fields = Fields(node, f"services.{name}")
     notes: list[Note] = []
     fields.pop_node("build")  # The client builds the image before it deploys the stack.
     container = _parse_container(name, fields, names)
-    container.health_is_advisory = not has_swarm_rules(node)
+    container.health_is_advisory = True
     _apply_command(container, fields, notes)
     task = api.TaskSpec(container=container)
     spec = api.ServiceSpec(
@@ -57,7 +53,7 @@ def service_spec(
     spec.annotations.labels[COMPOSE_LABEL] = "true"
     if container_name := fields.text("container_name"):
         spec.annotations.labels[CONTAINER_NAME_LABEL] = container_name
-    apply_restart(spec.task, fields, _default_restart(node, completes))
+    apply_restart(spec.task, fields)
     apply_deploy(spec, fields)
     apply_ports(spec, fields, notes)
     apply_mounts(spec.task.container, fields, project, names, notes)
@@ -82,19 +78,6 @@ def image_of(name: str, node: Mapping, stack: str) -> str:
     if node.get("build") is None:
         raise ComposeError(node.place, f"services.{name} needs an image or a build section")
     return f"{stack}-{name}"
-
-
-def _default_restart(node: Mapping, completes: bool) -> str:
-    """Return the restart policy for a service with no `restart` key, or "" for Swarm's default.
-
-    Whatever the policy, a task is replaced if its node goes down.
-    """
-    if has_swarm_rules(node):
-        return "on-failure" if completes else ""
-    if completes:
-        return "no"
-    # Without a port, only the exit code tells a server that has crashed from a finished set-up.
-    return "" if as_listing(node.get("ports"), "ports").items else "on-failure"
 
 
 def _parse_container(name: str, fields: Fields, names: Names) -> api.ContainerSpec:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 
 from swarm import api
 from swarm.compose import unsupported, workflow
+from swarm.compose.deploy import apply_default_restart
 from swarm.compose.errors import Place
 from swarm.compose.fields import Fields
 from swarm.compose.forms import SERVICE_CONTEXT
@@ -177,9 +178,10 @@ def stack_of(project: Project, name: str) -> Stack:
         fields = Fields(node, f"services.{key}")
         workflows[names.scoped(key)] = workflow.parse_workflow(key, node, notes)
         node = node.without(*workflow.KEYS, "volumes_from")
-        spec, found = service_spec(key, node, project, names, completes=key in completing)
+        spec, found = service_spec(key, node, project, names)
         services.append(spec)
         domains[spec.annotations.name] = apply_domains(spec, fields)
+        apply_default_restart(spec, completes=key in completing)
         notes += [*recommend_lbswarm(spec, fields), *found]
         # `volumes_from` implies a dependency, so the other services are already converted.
         apply_volumes_from(spec.task.container, fields, container_by_service, notes)

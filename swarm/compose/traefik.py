@@ -7,12 +7,13 @@ from swarm import api
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.fields import Fields
 from swarm.compose.project import Note
-from swarm.compose.swarm_rules import DOMAINS_KEY
 from swarm.compose.tree import as_listing, as_text, at_path
 from swarm.model.messages import copy_with
 from swarm.model.networks.ports import parse_port_range, uses_traefik
 from swarm.model.traefik import short_form
 from swarm.model.traefik.domains import PUBLIC_NETWORK
+
+DOMAINS_KEY = "x-domains"
 
 
 def apply_domains(spec: api.ServiceSpec, fields: Fields) -> dict[str, Place]:

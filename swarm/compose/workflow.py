@@ -7,7 +7,6 @@ from dataclasses import dataclass
 
 from swarm.compose.fields import Fields
 from swarm.compose.project import Note
-from swarm.compose.swarm_rules import has_swarm_rules
 from swarm.compose.tree import Mapping
 
 KEYS = ("attach", "pull_policy")
@@ -34,5 +33,5 @@ def parse_workflow(name: str, service: Mapping, notes: list[Note]) -> Workflow:
     # The Compose Specification pulls the tag "latest" every time.
     image = Fields(service, fields.path).text("image").rpartition("/")[2]
     is_latest = image.partition(":")[2] in ("", "latest")
-    follows_tag = pull_policy == "always" if pull_policy else is_latest or has_swarm_rules(service)
+    follows_tag = pull_policy == "always" if pull_policy else is_latest
     return Workflow(fields.boolean("attach") is not False, pull_policy, follows_tag or refreshes)

@@ -316,7 +316,7 @@ class IngressBackend(_message.Message):
     node_id: _builtins.str
     node_number: _builtins.int
     ready: _builtins.bool
-    """The task runs, is healthy and isn't stopping, so it may get new connections."""
+    """The task may get new connections. It runs, isn't stopping, and is healthy unless none is."""
     slot: _builtins.int
     """The task's slot, which is part of its DNS name. It is 0 in a global service."""
     alias: _builtins.str

@@ -734,8 +734,8 @@ class ContainerSpec(_message.Message):
     (Docker's StdinOnce).
     """
     health_is_advisory: _builtins.bool
-    """The health check only informs, as in Docker's containers. The task runs from its start, and
-    isn't stopped if it becomes unhealthy.
+    """As in Docker's containers, the task runs from its start, and isn't stopped if it becomes
+    unhealthy. But it gets no connections while only other tasks of its service are healthy.
     """
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...

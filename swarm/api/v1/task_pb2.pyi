@@ -342,6 +342,7 @@ class Task(_message.Message):
     FAILING_SINCE_NS_FIELD_NUMBER: _builtins.int
     OUTGOING_FIELD_NUMBER: _builtins.int
     STARTS_FIRST_FIELD_NUMBER: _builtins.int
+    MUST_BE_READY_FIELD_NUMBER: _builtins.int
     RUN_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     REQUIRED_PATHS_FIELD_NUMBER: _builtins.int
@@ -386,6 +387,10 @@ class Task(_message.Message):
     starts_first: _builtins.bool
     """True if the task is to start next to the outgoing one, which then runs until this one is ready.
     The leader decides again once the task is prepared.
+    """
+    must_be_ready: _builtins.bool
+    """True if a healthy task serves until this one is ready. This one then runs only once it has
+    passed its health check, even an advisory one. It is final when the task is told to start.
     """
     run: _builtins.int
     """The number of the scheduled job's run that the task belongs to."""
@@ -462,6 +467,7 @@ class Task(_message.Message):
         failing_since_ns: _builtins.int = ...,
         outgoing: _builtins.bool = ...,
         starts_first: _builtins.bool = ...,
+        must_be_ready: _builtins.bool = ...,
         run: _builtins.int = ...,
         volumes: _abc.Iterable[Global___TaskVolume] | None = ...,
         required_paths: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
@@ -470,7 +476,7 @@ class Task(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "status", b"status", "stop", b"stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "connections", b"connections", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "hostname", b"hostname", "id", b"id", "meta", b"meta", "node_id", b"node_id", "outgoing", b"outgoing", "rebalances", b"rebalances", "replaces", b"replaces", "required_paths", b"required_paths", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "run", b"run", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "starts_first", b"starts_first", "status", b"status", "stop", b"stop", "stranded_id", b"stranded_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "connections", b"connections", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "hostname", b"hostname", "id", b"id", "meta", b"meta", "must_be_ready", b"must_be_ready", "node_id", b"node_id", "outgoing", b"outgoing", "rebalances", b"rebalances", "replaces", b"replaces", "required_paths", b"required_paths", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "run", b"run", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "starts_first", b"starts_first", "status", b"status", "stop", b"stop", "stranded_id", b"stranded_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -13,9 +13,10 @@ from swarm.model.docker.json_values import Json
 from swarm.model.docker.task import task_to_json
 from swarm.model.services.containers import container_id_of_task, is_container
 from swarm.model.services.schedules import is_of_current_run
+from swarm.model.services.tasks import is_healthy, runs_as_desired
 
 
-def _list_tasks(request: Request) -> list[Json]:
+def list_tasks(request: Request, *, is_for_proxy: bool = False) -> list[Json]:
     client, filters = request.client, request.filters
     services, nodes = filters.pop("service", ()), filters.pop("node", ())
     is_up_to_date = "true" in filters.pop("_up-to-date", ())
@@ -26,6 +27,8 @@ def _list_tasks(request: Request) -> list[Json]:
         return []
     tasks = request.client.tasks.list(service_ids=of_services, node_ids=of_nodes)
     tasks = [view for view in tasks if of_services or not is_container(view.spec)]
+    if is_for_proxy:
+        _show_unhealthy_as_starting(tasks)
     if is_up_to_date:
         rows = {view.service.id: view.service for view in client.services.list()}
         tasks = [
@@ -34,6 +37,15 @@ def _list_tasks(request: Request) -> list[Json]:
             if t.task.service_id in rows and is_of_current_run(rows[t.task.service_id], t.task)
         ]
     return [task_for_clients(view) for view in tasks if passes(view)]
+
+
+def _show_unhealthy_as_starting(views: Sequence[api.TaskView]) -> None:
+    """Keep a proxy from unhealthy tasks while healthy ones exist, as a virtual address does."""
+    running = [view for view in views if runs_as_desired(view.task)]
+    served = {view.task.service_id for view in running if is_healthy(view.task, view.spec)}
+    for view in running:
+        if view.task.service_id in served and not is_healthy(view.task, view.spec):
+            view.task.status.state = api.TASK_STATE_STARTING
 
 
 def task_for_clients(view: api.TaskView) -> Json:
@@ -64,4 +76,4 @@ def _inspect_task(request: Request) -> Json:
     return task_for_clients(request.client.tasks.get(request.path["id"]))
 
 
-ROUTES = (Route("GET", "/tasks", _list_tasks), Route("GET", "/tasks/{id}", _inspect_task))
+ROUTES = (Route("GET", "/tasks", list_tasks), Route("GET", "/tasks/{id}", _inspect_task))

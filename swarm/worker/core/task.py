@@ -345,7 +345,8 @@ class TaskStateMachine:
         """Update the task if the manager has told it to start or stop, or marked it as ended."""
         changed = task.desired_state > self.task.desired_state
         if changed:
-            self.task.desired_state, self.task.starts_first = task.desired_state, task.starts_first
+            self.task.desired_state = task.desired_state
+            self.task.must_be_ready = task.must_be_ready
         if task.status.state >= api.TASK_STATE_COMPLETE and not self.is_terminal:
             data = list(self.status.data)
             self.task.status.CopyFrom(task.status)
@@ -614,8 +615,8 @@ class TaskStateMachine:
 
     @property
     def _health_is_advisory(self) -> bool:
-        if self.task.starts_first and self.status.state < api.TASK_STATE_RUNNING:
-            return False  # The old task serves until this one is healthy.
+        if self.task.must_be_ready and self.status.state < api.TASK_STATE_RUNNING:
+            return False  # Another task serves until this one is healthy.
         return self.spec is not None and self.spec.task.container.health_is_advisory
 
     @property

@@ -26,7 +26,7 @@ services:
         etcd-3=http://etcd-3:2380"
     volumes: [data:/data]
     healthcheck: {test: [CMD, etcdctl, endpoint, health], interval: 1s, start_period: 2m}
-    deploy: {replicas: 3, update_config: {monitor: 1s}}
+    deploy: {replicas: 3, restart_policy: {condition: any}, update_config: {monitor: 1s}}
 volumes:
   data: {name: "etcd-{{.Task.Slot}}"}
 """

@@ -151,6 +151,11 @@ BUGS = {
         recipe="short_outage volumes",
     ),
     "update-delay-by-worker": Bug(*UPDATED, recipe="clock_skew updates"),
+    "unhealthy-task-gets-connections": Bug(
+        "an unhealthy task gets connections exactly if no replica is healthy",
+        CONVERGES,
+        recipe="flapping_health health_checks networks",
+    ),
     "renamed-service-starts-empty": Bug(WITH_DATA, recipe="databases"),
     "stopping-writer-ignored": Bug(
         "no task starts on a volume that a stopping task writes to", recipe="databases"

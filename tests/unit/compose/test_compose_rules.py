@@ -1,4 +1,4 @@
-"""A file is read as `docker compose` reads it, and `deploy` chooses Swarm's rules for a service.
+"""A file is read as `docker compose` reads it, whatever else a service has under `deploy`.
 
 The expected words and values are those of `docker compose config`, except where it garbles a value.
 """
@@ -7,6 +7,7 @@ import pytest
 
 from swarm import api
 from swarm.compose.command_words import split_command
+from swarm.compose.errors import ComposeError
 from swarm.model.services.containers import compose_container_name, resolves_to_itself
 from swarm.model.services.placeholders import expand_container
 
@@ -79,14 +80,18 @@ def test_default_of_a_variable_is_expanded_too(files, written, value):
         ("restart: always", ANY, True),
         ("restart: 'no', ports: [80]", NONE, True),
         ("scale: 2, deploy: {resources: {limits: {memory: 1G}}}", ON_FAILURE, True),
-        ("x-domains: ['a.org:80']", ANY, False),
-        ("deploy: {replicas: 2}", ANY, False),
+        ("x-domains: ['a.org:80']", ANY, True),
+        ("deploy: {replicas: 2}", ON_FAILURE, True),
+        ("deploy: {labels: [swarm.failover=manual]}", ON_FAILURE, True),
+        ("deploy: {mode: global}", ON_FAILURE, True),
+        ("deploy: {mode: replicated-job}", ANY, True),
+        ("deploy: {update_config: {order: start-first}}", ON_FAILURE, True),
         ("deploy: {restart_policy: {condition: on-failure}}", ON_FAILURE, False),
-        ("deploy: {mode: global}", ANY, False),
-        ("deploy: {update_config: {order: start-first}}", ANY, False),
+        ("deploy: {restart_policy: {delay: 1s}}", ANY, False),
+        ("deploy: {restart_policy: {condition: none}}", NONE, True),
     ],
 )
-def test_file_chooses_restarts_and_health_rules(files, keys, condition, is_advisory):
+def test_only_restart_policy_replaces_unhealthy_tasks(files, keys, condition, is_advisory):
     task = read_web(files, keys).task
     assert (task.restart.condition, task.container.health_is_advisory) == (condition, is_advisory)
 
@@ -106,7 +111,10 @@ def test_each_dependency_sets_an_order(files, keys):
     assert needed.service_name == "s_db"
 
 
-@pytest.mark.parametrize(("keys", "condition"), [("", NONE), ("deploy: {replicas: 1}", ON_FAILURE)])
+@pytest.mark.parametrize(
+    ("keys", "condition"),
+    [("", NONE), ("deploy: {replicas: 1}", NONE), ("deploy: {mode: replicated-job}", ON_FAILURE)],
+)
 @pytest.mark.parametrize("profiles", ["[]", "[inactive]"])
 def test_awaited_service_never_runs_again_after_success(files, keys, condition, profiles):
     needs = "{web: {condition: service_completed_successfully}}"
@@ -114,16 +122,10 @@ def test_awaited_service_never_runs_again_after_success(files, keys, condition, 
     assert read_web(files, keys, other).task.restart.condition == condition
 
 
-def test_swarms_rules_drop_only_impossible_dependencies(files):
-    stack = files.stack("""
-        services:
-          web: {image: x, depends_on: [web, gone, db, api], deploy: {replicas: 1}}
-          api: {image: x, depends_on: [web]}
-          db: {image: x}
-        """)
-    needs = {s.annotations.name: [d.service_name for d in s.depends_on] for s in stack.services}
-    assert needs == {"s_db": [], "s_web": ["s_db"], "s_api": ["s_web"]}
-    assert [note.item for note in stack.notes] == ["web", "gone", "api"]
+@pytest.mark.parametrize(("other", "error"), [("web", "in a circle"), ("gone", "doesn't exist")])
+def test_impossible_dependency_is_refused_also_with_deploy(files, other, error):
+    with pytest.raises(ComposeError, match=error):
+        read_web(files, f"depends_on: [{other}], deploy: {{replicas: 1}}")
 
 
 @pytest.mark.parametrize(
@@ -135,7 +137,7 @@ def test_swarms_rules_drop_only_impossible_dependencies(files):
         ("image: 'db:latest'", True),
         ("image: db, pull_policy: missing", False),
         ("image: 'db:17', pull_policy: always", True),
-        ("image: 'db:17', deploy: {replicas: 1}", True),
+        ("image: 'db:17', deploy: {replicas: 1}", False),
     ],
 )
 def test_file_says_whether_a_service_follows_its_tag(files, keys, follows):

@@ -32,7 +32,7 @@ from swarm.model.networks.networks import (
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.containers import compose_container_name, has_virtual_addresses
 from swarm.model.services.settings import PORTS_PREFER_SAME_NODE, PORTS_PROXY_PROTOCOL
-from swarm.model.services.tasks import is_desired_running
+from swarm.model.services.tasks import is_desired_running, runs_as_desired
 from swarm.model.stacks.stacks import PROJECT_LABEL, STACK_LABEL, project_of, stack_of
 
 _TO_EVERYONE = (EVERYONE,)
@@ -53,6 +53,9 @@ class RouteTable:
         # Both count the tasks for which a node listens to a network.
         self._tasks_by_network_and_node: dict[str, dict[str, int]] = {}
         self._tasks_by_node_and_network: dict[str, dict[str, int]] = {}
+        # Both map a service's id to the ids of its tasks that run on nodes that are up.
+        self._healthy_by_service: dict[str, set[str]] = {}
+        self._unhealthy_by_service: dict[str, set[str]] = {}
         # A deleted network stays available to its tasks until they have shut down.
         self._subnet_by_removed_network: dict[str, str] = {}
         self._changed_topics: dict[str, None] = {}
@@ -111,7 +114,7 @@ class RouteTable:
             self._update_service(row.id)
         else:
             self._count_listener(row, +1)
-            self._update_task(row.id)
+            self._update_task(row.service_id, row.id)
             for link in addresses_held_by(row):
                 if self._view.get(api.Network, link.network_id) is None:
                     # The network's row is gone, but an agent may hold it from another manager. An
@@ -125,7 +128,7 @@ class RouteTable:
         if isinstance(row, api.Task):
             self._count_listener(new, +1)
             self._count_listener(old, -1)
-            self._update_task(row.id)
+            self._update_task(row.service_id, row.id)
             if not addresses_held_by(old):
                 # The task's peers need the route to it now, even if its row is for everyone.
                 self._changed_topics |= {link.network_id: None for link in addresses_held_by(new)}
@@ -198,9 +201,32 @@ class RouteTable:
 
     def _update_tasks(self, tasks: Collection[api.Task]) -> None:
         for task in tasks:
-            self._update_task(task.id)
+            self._update_task(task.service_id, task.id)
 
-    def _update_task(self, task_id: str) -> None:
+    def _update_task(self, service_id: str, task_id: str) -> None:
+        had_healthy = service_id in self._healthy_by_service
+        self._record_health(service_id, task_id)
+        self._put_task(task_id)
+        if had_healthy != (service_id in self._healthy_by_service):
+            for other_id in sorted(self._unhealthy_by_service.get(service_id, ())):
+                self._put_task(other_id)
+
+    def _record_health(self, service_id: str, task_id: str) -> None:
+        for ids_by_service in (self._healthy_by_service, self._unhealthy_by_service):
+            ids_by_service.get(service_id, set()).discard(task_id)
+            if not ids_by_service.get(service_id):
+                ids_by_service.pop(service_id, None)
+        if (task := self._view.task(task_id)) and self._view.is_serving(task):
+            passes = self._view.is_healthy(task)
+            ids_by_service = self._healthy_by_service if passes else self._unhealthy_by_service
+            ids_by_service.setdefault(service_id, set()).add(task_id)
+
+    def _is_ready(self, task: api.Task) -> bool:
+        """Return True if the task gets connections. If no task is healthy, all running ones do."""
+        healthy_ids = self._healthy_by_service.get(task.service_id)
+        return runs_as_desired(task) and (healthy_ids is None or task.id in healthy_ids)
+
+    def _put_task(self, task_id: str) -> None:
         key, task = (api.TABLE_TASK, task_id), self._view.task(task_id)
         topics = self._find_topics(task) if task is not None else ()
         if task is not None and topics and (row := self._describe_task(task)):
@@ -226,7 +252,7 @@ class RouteTable:
             # Without a route, clients get a reset. They would otherwise retransmit for 15 minutes.
             return None
         addresses = addresses_held_by(task)
-        ready = service is not None and _is_ready(task)
+        ready = service is not None and self._is_ready(task)
         if not (ready or addresses):
             return None
         return api.IngressBackend(
@@ -303,7 +329,3 @@ def _describe_service(service: api.Service, spec: api.ServiceSpec) -> api.Ingres
         for reference in row.networks:
             reference.aliases.append(alias)
     return row
-
-
-def _is_ready(task: api.Task) -> bool:
-    return task.status.state == api.TASK_STATE_RUNNING == task.desired_state

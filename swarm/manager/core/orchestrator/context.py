@@ -9,7 +9,7 @@ from typing import TypeVar
 from swarm import api
 from swarm.manager.core.allocator.port_changes import with_serving_ports
 from swarm.manager.core.allocator.revision import run_the_same
-from swarm.manager.core.orchestrator.order import why_stop_first
+from swarm.manager.core.orchestrator.order import must_be_ready, why_stop_first
 from swarm.manager.core.orchestrator.work_queue import WorkQueue
 from swarm.manager.core.quarantine import Guard, Quarantine
 from swarm.manager.core.scheduler.demand import Demand
@@ -130,6 +130,7 @@ class PassContext:
         )
         if (old := outgoing_before(self.draft, task)) is not None:
             task.starts_first = not why_stop_first(self.draft, service, old, status)
+        task.must_be_ready = desired == api.TASK_STATE_RUNNING and must_be_ready(self.draft, task)
         self.changes += 1
         self.draft.create(task)
         self.scheduler.task_changed(task, self.draft)
@@ -143,8 +144,9 @@ class PassContext:
 
     def start_task(self, task: api.Task, *, starts_first: bool) -> None:
         """Let a task start that was held at READY."""
-        running = api.TASK_STATE_RUNNING
-        self.replace_task(copy_with(task, desired_state=running, starts_first=starts_first))
+        started = copy_with(task, desired_state=api.TASK_STATE_RUNNING, starts_first=starts_first)
+        started.must_be_ready = must_be_ready(self.draft, task)
+        self.replace_task(started)
 
     def orphan_task(self, task: api.Task) -> None:
         """Mark a task as ORPHANED, because its node will never report a final state."""

@@ -17,10 +17,14 @@ from swarm.model.networks.ports import is_server
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job
 from swarm.model.services.settings import MULTI_WRITER
-from swarm.model.services.tasks import is_desired_running, is_terminal
+from swarm.model.services.tasks import (
+    is_desired_running,
+    is_terminal,
+    slot_key,
+)
 from swarm.model.services.updates import is_rolling_back, list_data_mounts
 from swarm.model.stacks.project_files import has_following_volume
-from swarm.model.stacks.stacks import stack_of
+from swarm.model.stacks.stacks import COMPOSE_LABEL, stack_of
 from swarm.model.traefik.short_form import read_domains
 from swarm.model.volumes import clean_path, describe_volume
 
@@ -42,16 +46,12 @@ def why_stop_first(view: View, service: api.Service, old: api.Task, found: api.T
     if any(_names_stop_first(one) for one in (config, spec.update)):
         return "its order is stop-first. To avoid that, remove the order"
     health = old.status.container.health
-    is_healthy, is_proxy = health == "healthy", _is_proxy(view, service)
-    if not (is_proxy or read_domains(spec) or (is_healthy and _is_behind_proxy(view, spec))):
+    passes, is_proxy = health == "healthy", _is_proxy(view, service)
+    if not (is_proxy or read_domains(spec) or (passes and _is_behind_proxy(view, spec))):
         return _NO_WEB_SERVER
     old_spec = view.spec(service.id, old.revision) or spec
     if reason := _why_exclusive(spec) or _why_exclusive(old_spec):
         return reason
-    is_same_check = spec.task.container.health_check == old_spec.task.container.health_check
-    if is_same_check and health not in ("", "healthy") and not old.status.container.was_healthy:
-        # Compose ignores a broken check, but a task that starts first would have to pass it.
-        return "it has never passed its health check. To avoid that, repair or remove the check"
     if found.databases:
         place = describe_volume(found.databases[0])
         return f"{place} may hold a database. To avoid that, move the database to its own service"
@@ -62,11 +62,28 @@ def why_stop_first(view: View, service: api.Service, old: api.Task, found: api.T
     shared = _find_shared(view, service).intersection(old.status.data)
     written = map(_name_source, [*list_data_mounts(spec), *list_data_mounts(old_spec)])
     for name in (*old.status.data, *found.data, *written):
-        if name in shared and not (is_healthy or is_proxy):
+        if name in shared and not (passes or is_proxy):
             return "it writes to shared files, and passes no health check. To avoid that, add one"
         if name not in shared:
             return _describe_writing(name, old_spec, spec)
     return ""
+
+
+def must_be_ready(view: View, task: api.Task) -> bool:
+    """Return True if a healthy task serves while this one starts, or a rollback can bring it back.
+
+    Otherwise a new task has nothing to protect, and a check that has never passed must not stop it.
+    Only a Compose file's tasks need this. Other tasks always wait for their check, as in Swarm.
+    """
+    spec = view.current_spec(task.service_id)
+    if COMPOSE_LABEL not in spec.annotations.labels:
+        return False
+    of_slot = view.tasks_of_slot(*slot_key(task))
+    rolls_back = task.by_update and spec.update.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK
+    if rolls_back and any(old.status.container.was_healthy for old in of_slot):
+        return True
+    others = view.tasks_of_service(task.service_id) if task.by_update else of_slot
+    return any(view.is_serving(other) and view.is_healthy(other) for other in others)
 
 
 def _describe_writing(name: str, old_spec: api.ServiceSpec, spec: api.ServiceSpec) -> str:

@@ -70,8 +70,6 @@ def why_pinned(
         return "" if choice == "true" else f"{REBALANCE.label} is false"
     if replicas_of(service, spec) < 2:
         return f"it is a single replica without {REBALANCE.label}=true"
-    if container.health_is_advisory:
-        return f"it gets requests before it is healthy, and has no {REBALANCE.label}=true"
     if any(task.status.container.health != "healthy" for task in tasks):
         return f"it has neither a health check nor {REBALANCE.label}=true"
     return ""

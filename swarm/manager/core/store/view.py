@@ -24,9 +24,9 @@ from swarm.manager.core.store.kinds import (
     by_stack_label,
     by_used_object,
 )
-from swarm.manager.core.store.objects import hostname_of, revision_id
+from swarm.manager.core.store.objects import hostname_of, is_down, revision_id
 from swarm.model.images.login import login_for
-from swarm.model.services.tasks import SlotKey, runs_as_desired
+from swarm.model.services.tasks import SlotKey, is_healthy, runs_as_desired
 
 
 class View(ABC):
@@ -170,6 +170,13 @@ class View(ABC):
     def running_tasks(self, service_id: str) -> list[api.Task]:
         """Return the service's tasks that run and are meant to."""
         return list(filter(runs_as_desired, self.tasks_of_service(service_id)))
+
+    def is_serving(self, task: api.Task) -> bool:
+        """Return True if the task runs as desired, on a node that is up."""
+        return runs_as_desired(task) and not is_down(self.node(task.node_id))
+
+    def is_healthy(self, task: api.Task) -> bool:
+        return is_healthy(task, self.spec(task.service_id, task.revision) or api.ServiceSpec())
 
     def members(self) -> Collection[api.Member]:
         return self.rows(api.Member)

@@ -166,10 +166,8 @@ def test_definition_alone_describes_the_whole_stack(every_key):
     assert [find_differences(spec, every_key.specs()[name]) for name, spec in before.items()] == [
         []
     ] * 5
-    advisory = [
-        name for name, s in every_key.specs().items() if s.task.container.health_is_advisory
-    ]
-    assert advisory == ["shop_plain", "shop_spare"]
+    containers = {name: spec.task.container for name, spec in every_key.specs().items()}
+    assert [name for name, one in containers.items() if not one.health_is_advisory] == ["shop_web"]
 
 
 def test_definition_without_edits_changes_nothing(shop, every_key):

@@ -159,10 +159,10 @@ def test_task_with_advisory_health_runs_and_reports_changes(world):
         (HealthStatus.UNHEALTHY, api.TASK_STATE_FAILED),
     ],
 )
-def test_task_that_starts_first_must_pass_an_advisory_check(world, health, state):
+def test_task_that_must_be_ready_needs_its_advisory_check(world, health, state):
     world.health["t1"] = HealthStatus.STARTING
     spec = api.ServiceSpec(task={"container": {"health_is_advisory": True}})
-    world.assign("t1", spec, api.TASK_STATE_READY).starts_first = True
+    world.assign("t1", spec, api.TASK_STATE_READY).must_be_ready = True
     world.want("t1", api.TASK_STATE_RUNNING)
     world.pass_time(1)
     assert world.status("t1").state == api.TASK_STATE_STARTING

@@ -77,7 +77,7 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     "waits_for unmet_dependencies",
     api.Task: "id meta service_id service_name slot node_id revision desired_state status "
     "start_after_ns running_at_ns replaces addresses failures failing_since_ns outgoing run "
-    "volumes stranded_id starts_first connections",
+    "volumes stranded_id starts_first must_be_ready connections",
     api.TaskConnection: "network address",
     api.TaskVolume: "name writable target",
     api.TaskStatus: "state timestamp_ns container endpoints",

@@ -53,6 +53,32 @@ def test_only_the_changed_rows_reach_only_their_network(routed, web):
     assert not stranger.manager.flush()
 
 
+@pytest.mark.parametrize("other", ["starting", "unhealthy"])
+def test_unhealthy_task_is_ready_only_if_none_is_healthy(routed, other):
+    spec = routed.spec(2)
+    spec.MergeFrom(api.ServiceSpec(endpoint=PUBLISHED))
+    spec.task.container.health_is_advisory = True
+    commit(routed, service.create(routed.store, spec, routed.ids, ""))
+    routed.obey()
+    first, second = routed.running(next(iter(routed.store.services())).id)
+    agent = Agent(routed, "c")
+
+    def report(task, health):
+        at_ns = routed.store.task(task.id).status.timestamp_ns + 1
+        routed.report(task, api.TASK_STATE_RUNNING, at_ns, health=health)
+        agent.receive()
+        assert Agent(routed, "c").backends == agent.backends  # A new manager has the same rows.
+        return {key for key, row in agent.backends.items() if row.ready}
+
+    assert report(first, other) == {second.id}
+    assert report(second, "unhealthy") == {first.id, second.id}
+    assert report(first, "healthy") == {first.id}
+    routed.slow = True
+    routed.report(first, api.TASK_STATE_FAILED)
+    agent.receive()
+    assert agent.backends[second.id].ready
+
+
 def test_node_stays_on_the_network_while_its_task_is_replaced(routed, web):
     agent = Agent(routed, "a")
     routed.slow = True

@@ -7,8 +7,10 @@ import pytest
 from swarm import api
 from swarm.manager.core.controlapi import service, stack
 from swarm.manager.core.controlapi.interruptions import warn_of_interruptions
+from swarm.model.messages import copy_with
 from swarm.model.services.settings import MULTI_WRITER
 from swarm.model.services.tasks import is_desired_running, is_terminal
+from swarm.model.stacks.stacks import COMPOSE_LABEL
 from tests.support.cores.data_cluster import DataCluster, db, following
 from tests.support.cores.small_cluster import CPU
 
@@ -169,7 +171,6 @@ INTERRUPTED = {
         site("idle:/d"),
         changed(app("worker", "idle:/d"), lambda spec: setattr(spec.replicated, "replicas", 0)),
     ],
-    "it has never passed its health check": [site(check="false")],
     "it writes to shared files": [site("up:/d", check=""), app("worker", "up:/d")],
 }
 
@@ -321,6 +322,50 @@ def test_update_ends_while_the_old_tasks_still_stop() -> None:
         project.revive(node)
     assert project.store.service_by_name("g_web").update.state == api.UPDATE_STATE_COMPLETED
     assert project.list_states() == 3 * ["shutdown"] + 3 * ["running"]
+
+
+def from_file(spec: api.ServiceSpec, replicas: int = 1) -> api.ServiceSpec:
+    spec.annotations.labels[COMPOSE_LABEL] = "true"
+    spec.task.container.health_is_advisory = True
+    spec.replicated.replicas, spec.update.parallelism = replicas, 1
+    return spec
+
+
+def name_start_first(spec: api.ServiceSpec) -> None:
+    spec.update.order = api.UPDATE_ORDER_START_FIRST
+
+
+def ask_for_rollback(spec: api.ServiceSpec) -> None:
+    spec.update.failure_action = api.UPDATE_FAILURE_ACTION_ROLLBACK
+
+
+@pytest.mark.parametrize(("check", "expected"), [("true", True), ("false", False)])
+@pytest.mark.parametrize(
+    "spec",
+    [
+        from_file(site()),
+        from_file(app("web"), replicas=2),
+        from_file(changed(app("web"), name_start_first)),
+        from_file(changed(app("web"), ask_for_rollback)),
+    ],
+    ids=["site", "replicas", "start-first", "rollback"],
+)
+def test_new_task_must_be_ready_if_the_old_version_was_healthy(
+    spec: api.ServiceSpec, check: str, expected: bool
+) -> None:
+    spec.task.container.health_check.test[:] = ["CMD-SHELL", check]
+    project = Project(copy_with(spec))
+    project.update()
+    project.pass_time(12)
+    assert {task.must_be_ready for task in project.store.tasks() if task.by_update} == {expected}
+    assert not any(task.must_be_ready for task in project.store.tasks() if not task.by_update)
+
+
+def test_only_replica_that_stops_first_runs_unchecked() -> None:
+    project = Project(from_file(app("web", check="true")))
+    project.update()
+    project.pass_time(12)
+    assert [task.must_be_ready for task in project.store.tasks() if task.by_update] == [False]
 
 
 def test_replica_has_at_most_three_tasks() -> None:

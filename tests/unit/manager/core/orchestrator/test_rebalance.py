@@ -301,7 +301,6 @@ def test_nothing_moves_while_an_update_is_monitored(cluster) -> None:
 @pytest.mark.parametrize(
     "fields",
     [
-        {"task": {"container": {"health_is_advisory": True}}},
         {"task": {"networks": [{"network_id": "host"}]}},
         {"endpoint": {"ports": [{"target_port": 80, "publish_mode": api.PUBLISH_MODE_HOST}]}},
     ],
