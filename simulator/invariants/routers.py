@@ -121,7 +121,23 @@ def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
         yield from _walk_to_tasks(routers, link, links, store)
     limit = cluster.scenario.scale.balanced_tasks_max
     for service in store.services():
-        yield from _walk_to_service(routers, service, links, store, limit)
+        backends = _list_backends(cluster, service, links, store)
+        yield from _walk_to_service(routers, service, backends, links, store, limit)
+
+
+def _list_backends(
+    cluster: Cluster, service: api.Service, links: list[_Link], store: Store
+) -> list[_Link]:
+    """Return the interfaces of the service's healthy containers, or of all if none is healthy."""
+    task_ids = {task.id for task in store.tasks_of_service(service.id)}
+    running = [link for link in links if link.task_id in task_ids]
+    unhealthy_ids = {
+        task_id
+        for machine in cluster.machines.values()
+        for task_id, container in machine.containers.find_advisory().items()
+        if not container.is_healthy
+    }
+    return [link for link in running if link.task_id not in unhealthy_ids] or running
 
 
 def _check_connections(task: api.Task, store: Store) -> Iterator[str]:
@@ -186,11 +202,14 @@ def _walk_to_tasks(
 
 
 def _walk_to_service(
-    routers: Routers, service: api.Service, links: list[_Link], store: Store, limit: int
+    routers: Routers,
+    service: api.Service,
+    backends: list[_Link],
+    links: list[_Link],
+    store: Store,
+    limit: int,
 ) -> Iterator[str]:
-    """Report virtual IPs and published ports whose backends differ from the running tasks."""
-    task_ids = {task.id for task in store.tasks_of_service(service.id)}
-    backends = [link for link in links if link.task_id in task_ids]
+    """Report virtual IPs and published ports whose backends differ from the expected ones."""
     for virtual in service.addresses:
         expected = sorted(b.arrival for b in backends if b.network_id == virtual.network_id)
         if (store.get(api.Network, virtual.network_id) or api.Network()).spec.ingress:

@@ -56,7 +56,7 @@ def test_only_the_changed_rows_reach_only_their_network(routed, web):
 @pytest.mark.parametrize("other", ["starting", "unhealthy"])
 def test_unhealthy_task_is_ready_only_if_none_is_healthy(routed, other):
     spec = routed.spec(2)
-    spec.MergeFrom(api.ServiceSpec(endpoint=PUBLISHED))
+    spec.MergeFrom(api.ServiceSpec(annotations={"name": "web"}, endpoint=PUBLISHED))
     spec.task.container.health_is_advisory = True
     commit(routed, service.create(routed.store, spec, routed.ids, ""))
     routed.obey()

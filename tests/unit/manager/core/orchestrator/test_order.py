@@ -33,6 +33,7 @@ class Project(DataCluster):
             task.service_id, task.revision
         ).task.container.health_check.test:
             status.container.health = "unhealthy" if "false" in check else "healthy"
+            status.container.was_healthy = "false" not in check
 
     def send(self, transaction: api.Transaction) -> str:
         """Commit a change, let the workers prepare its tasks, and return its warnings."""
