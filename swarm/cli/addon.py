@@ -83,6 +83,8 @@ def enable(
     chosen.check_before(client, values)
     secrets = generate_missing_secrets(client, chosen)
     display = DeploymentDisplay(client, chosen.stack, quiet=quiet)
+    # An add-on's tag names a minor version, and this command is the way to get its fixes.
+    options = DeployOptions(resolve="always")
 
     def finish_preparing(built: Stack) -> None:
         chosen.check_built(client, built, values, kept)
@@ -98,12 +100,12 @@ def enable(
         # The plan also finds a taken port or a missing right before anything is built or created.
         with_secrets = replace(stack, secrets=[*stack.secrets, *secrets])
         if plan:
-            planned = plan_stack(client, with_secrets, observer=display)
+            planned = plan_stack(client, with_secrets, options, display)
             raise click.exceptions.Exit(print_plan(planned, None, can_check_index=False))
         plan_stack(client, with_secrets, DeployOptions(resolve="never"))
         if not yes and (questions := _list_questions(chosen, values, deployed)):
             require_consent("\n".join(questions), "--yes")
-        answer = display.deploy(stack, DeployOptions(), finish_preparing)
+        answer = display.deploy(stack, options, finish_preparing)
     display.wait(stack.services, answer.changes, wait_timeout)
     remark = chosen.check_after(client, stack, values) or chosen.next_step
     if not quiet:

@@ -19,19 +19,17 @@ _REFRESHING_POLICY = re.compile(r"daily|weekly|refresh|every_\w+")
 class Workflow:
     attach: bool = True
     pull_policy: str = ""
-    # If False, the service keeps its image when the registry moves the tag to a newer one.
-    follows_tag: bool = True
+
+    @property
+    def follows_tag(self) -> bool:
+        """True if the file asks for the newer image when the registry has moved the tag."""
+        return self.pull_policy == "always" or bool(_REFRESHING_POLICY.fullmatch(self.pull_policy))
 
 
 def parse_workflow(name: str, service: Mapping, notes: list[Note]) -> Workflow:
     """Parse a service's `attach` and `pull_policy`. Raise ComposeError if invalid."""
     fields = Fields(service.without(*(service.entries.keys() - KEYS)), f"services.{name}")
     pull_policy = fields.text("pull_policy")
-    refreshes = bool(_REFRESHING_POLICY.fullmatch(pull_policy))
-    if not (refreshes or pull_policy in _PULL_POLICIES):
+    if not (pull_policy in _PULL_POLICIES or _REFRESHING_POLICY.fullmatch(pull_policy)):
         notes.append(fields.note("pull_policy", "is ignored. Use always, missing, never or build."))
-    # The Compose Specification pulls the tag "latest" every time.
-    image = Fields(service, fields.path).text("image").rpartition("/")[2]
-    is_latest = image.partition(":")[2] in ("", "latest")
-    follows_tag = pull_policy == "always" if pull_policy else is_latest
-    return Workflow(fields.boolean("attach") is not False, pull_policy, follows_tag or refreshes)
+    return Workflow(fields.boolean("attach") is not False, pull_policy)

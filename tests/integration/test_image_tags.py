@@ -75,7 +75,10 @@ def test_tag_that_is_pushed_again_is_deployed(
     assert "nothing has changed" in cluster.do(*deploy, "--resolve-image=changed", "two")
     docker.do(*update)
     docker.do(*deploy, "one")
-    cluster.do(*deploy, "two")
+    done = cluster.run(*deploy, "two")
+    assert "nothing has changed" in done.stdout
+    assert "--resolve-image always" in done.stderr
+    cluster.do(*deploy, "--resolve-image=always", "two")
     until(lambda: all(versions(cluster, name, 1) == ["v2"] for name in services))
 
     # Replicas that start later run the deployed image, not the newest or a cached one.
@@ -91,7 +94,7 @@ def test_tag_that_is_pushed_again_is_deployed(
     registry.stop()
     tasks = [cluster.running(name) for name in services]
     for client, stack in ((docker, "one"), (cluster, "two")):
-        for done in (client.run(*deploy, stack), client.run(*update)):
+        for done in (client.run(*deploy, "--resolve-image=always", stack), client.run(*update)):
             assert done.returncode == 0, done.stderr
             assert "can't be reached" in done.stdout + done.stderr
             assert "keeps its current image" in done.stdout + done.stderr
@@ -101,6 +104,32 @@ def test_tag_that_is_pushed_again_is_deployed(
     assert "Each service uses the tag" in done.stderr
     assert image_of(docker, "new") == image
     cluster.do("service", "rm", *services, "new")
+
+
+def test_project_keeps_its_image_until_it_pulls(
+    cluster: Cluster, docker: DockerCli, registry: DockerRegistry, tmp_path: Path
+) -> None:
+    image, file = f"{registry.address}/kept", tmp_path / "compose.yaml"
+    service = f"image: '{image}', stop_signal: SIGKILL, volumes: ['data:/data']"
+    file.write_text(f"services: {{app: {{{service}}}}}\nvolumes: {{data: {{}}}}")
+    compose = ("compose", "-p", "kept", "-f", str(file))
+    first = push(tmp_path, "v1", f"{image}:latest")
+    cluster.do(*compose, "up", "-d")
+    cluster.do(*compose, "down")
+
+    push(tmp_path, "v2", f"{image}:latest")
+    done = cluster.run(*compose, "up", "-d")
+    assert (done.returncode, "--pull always" in done.stderr) == (0, True), done.stderr
+    assert image_of(docker, "kept_app") == first
+    cluster.do(*compose, "pull")
+    push(tmp_path, "v3", f"{image}:latest")
+    cluster.do(*compose, "up", "-d")
+    assert versions(cluster, "kept_app", 1) == ["v2"]
+    cluster.do(*compose, "up", "-d", "--pull=always")
+    assert versions(cluster, "kept_app", 1) == ["v3"]
+    assert "nothing has changed" in cluster.do(*compose, "up", "-d", "--pull=always")
+    cluster.do(*compose, "down", "--volumes")
+    docker.do("image", "prune", "-af")
 
 
 @pytest.mark.parametrize("registry", [True], indirect=True)

@@ -11,6 +11,7 @@ from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import backup_pb2 as _backup_pb2
+from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import standby_pb2 as _standby_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
@@ -57,6 +58,7 @@ class Dataset(_message.Message):
     STANDBY_NODE_ID_FIELD_NUMBER: _builtins.int
     LEASE_ID_FIELD_NUMBER: _builtins.int
     FAILOVERS_FIELD_NUMBER: _builtins.int
+    LAST_IMAGES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     node_id: _builtins.str
     """It is empty after a user has given up all data. The next task then places the dataset again."""
@@ -90,6 +92,10 @@ class Dataset(_message.Message):
     def failovers(self) -> _containers.RepeatedCompositeFieldContainer[_standby_pb2.Failover]:
         """The latest failovers, oldest first."""
 
+    @_builtins.property
+    def last_images(self) -> _containers.RepeatedCompositeFieldContainer[_image_pb2.StackImage]:
+        """The images of the stack's removed services, oldest first. The next deployment reuses them."""
+
     def __init__(
         self,
         *,
@@ -105,10 +111,11 @@ class Dataset(_message.Message):
         standby_node_id: _builtins.str = ...,
         lease_id: _builtins.str = ...,
         failovers: _abc.Iterable[_standby_pb2.Failover] | None = ...,
+        last_images: _abc.Iterable[_image_pb2.StackImage] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "generation", b"generation", "meta", b"meta", "owner", b"owner"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "failovers", b"failovers", "forks", b"forks", "generation", b"generation", "hostname", b"hostname", "id", b"id", "lease_id", b"lease_id", "meta", b"meta", "node_id", b"node_id", "owner", b"owner", "standby_node_id", b"standby_node_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "failovers", b"failovers", "forks", b"forks", "generation", b"generation", "hostname", b"hostname", "id", b"id", "last_images", b"last_images", "lease_id", b"lease_id", "meta", b"meta", "node_id", b"node_id", "owner", b"owner", "standby_node_id", b"standby_node_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -130,6 +130,7 @@ class Image(_message.Message):
     KEEPER_NODE_IDS_FIELD_NUMBER: _builtins.int
     PLATFORMS_FIELD_NUMBER: _builtins.int
     REGISTRY_DIGESTS_FIELD_NUMBER: _builtins.int
+    PULLED_AT_NS_FIELD_NUMBER: _builtins.int
     BUILD_DIGESTS_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
@@ -143,6 +144,8 @@ class Image(_message.Message):
     """The user who added the image."""
     user_id: _builtins.str
     """That user's id, or empty if the caller wasn't a user."""
+    pulled_at_ns: _builtins.int
+    """When a user last pulled the image."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -196,12 +199,13 @@ class Image(_message.Message):
         keeper_node_ids: _abc.Iterable[_builtins.str] | None = ...,
         platforms: _abc.Iterable[_types_pb2.Platform] | None = ...,
         registry_digests: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        pulled_at_ns: _builtins.int = ...,
         build_digests: _abc.Iterable[_builtins.str] | None = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "quarantine", b"quarantine"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["architecture", b"architecture", "blobs", b"blobs", "build_digests", b"build_digests", "config_digest", b"config_digest", "created_at_ns", b"created_at_ns", "id", b"id", "keeper_node_ids", b"keeper_node_ids", "labels", b"labels", "meta", b"meta", "names", b"names", "os", b"os", "platforms", b"platforms", "quarantine", b"quarantine", "registry_digests", b"registry_digests", "user_id", b"user_id", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["architecture", b"architecture", "blobs", b"blobs", "build_digests", b"build_digests", "config_digest", b"config_digest", "created_at_ns", b"created_at_ns", "id", b"id", "keeper_node_ids", b"keeper_node_ids", "labels", b"labels", "meta", b"meta", "names", b"names", "os", b"os", "platforms", b"platforms", "pulled_at_ns", b"pulled_at_ns", "quarantine", b"quarantine", "registry_digests", b"registry_digests", "user_id", b"user_id", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -669,12 +673,15 @@ class ImageQuery(_message.Message):
     REGISTRY_AUTH_FIELD_NUMBER: _builtins.int
     SERVICE_NAME_FIELD_NUMBER: _builtins.int
     ONLY_REGISTRY_FIELD_NUMBER: _builtins.int
+    STACK_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
     registry_auth: _builtins.str
     service_name: _builtins.str
     """If `registry_auth` is empty, the credentials that are stored with this service are used."""
     only_registry: _builtins.bool
     """Ask the registry even if the cluster has an image of this name, and return only its answer."""
+    stack: _builtins.str
+    """A deployment names its stack, so that the answer has `kept`."""
     def __init__(
         self,
         *,
@@ -682,10 +689,11 @@ class ImageQuery(_message.Message):
         registry_auth: _builtins.str = ...,
         service_name: _builtins.str = ...,
         only_registry: _builtins.bool = ...,
+        stack: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["only_registry", b"only_registry", "reference", b"reference", "registry_auth", b"registry_auth", "service_name", b"service_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["only_registry", b"only_registry", "reference", b"reference", "registry_auth", b"registry_auth", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -704,6 +712,8 @@ class ResolvedImage(_message.Message):
     IN_CLUSTER_FIELD_NUMBER: _builtins.int
     FAILURE_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
+    KEPT_FIELD_NUMBER: _builtins.int
+    KEPT_DIGESTS_FIELD_NUMBER: _builtins.int
     digest: _builtins.str
     """The digest, media type and size of the image's manifest or index."""
     media_type: _builtins.str
@@ -715,6 +725,14 @@ class ResolvedImage(_message.Message):
     """A sentence that explains `failure` to the user."""
     @_builtins.property
     def platforms(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Platform]: ...
+    @_builtins.property
+    def kept(self) -> Global___StackImage:
+        """The image that the query's stack has under this tag, if there is one."""
+
+    @_builtins.property
+    def kept_digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The digests that have the same content as `kept`."""
+
     def __init__(
         self,
         *,
@@ -725,14 +743,51 @@ class ResolvedImage(_message.Message):
         in_cluster: _builtins.bool = ...,
         failure: Global___ResolveFailure.ValueType = ...,
         error: _builtins.str = ...,
+        kept: Global___StackImage | None = ...,
+        kept_digests: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["kept", b"kept"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "error", b"error", "failure", b"failure", "in_cluster", b"in_cluster", "media_type", b"media_type", "platforms", b"platforms", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "error", b"error", "failure", b"failure", "in_cluster", b"in_cluster", "kept", b"kept", "kept_digests", b"kept_digests", "media_type", b"media_type", "platforms", b"platforms", "size_bytes", b"size_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ResolvedImage: _TypeAlias = ResolvedImage  # noqa: Y015
+
+@_typing.final
+class StackImage(_message.Message):
+    """An image to which a stack has pinned a tag."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REFERENCE_FIELD_NUMBER: _builtins.int
+    PLATFORMS_FIELD_NUMBER: _builtins.int
+    SINCE_NS_FIELD_NUMBER: _builtins.int
+    SERVICE_NAME_FIELD_NUMBER: _builtins.int
+    reference: _builtins.str
+    """The reference in a service's spec, such as NAME:TAG@DIGEST."""
+    since_ns: _builtins.int
+    """When the service got the image."""
+    service_name: _builtins.str
+    @_builtins.property
+    def platforms(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Platform]:
+        """That spec's placement platforms."""
+
+    def __init__(
+        self,
+        *,
+        reference: _builtins.str = ...,
+        platforms: _abc.Iterable[_types_pb2.Platform] | None = ...,
+        since_ns: _builtins.int = ...,
+        service_name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["platforms", b"platforms", "reference", b"reference", "service_name", b"service_name", "since_ns", b"since_ns"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StackImage: _TypeAlias = StackImage  # noqa: Y015
 
 @_typing.final
 class ResolveImagesRequest(_message.Message):

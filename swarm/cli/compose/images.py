@@ -62,7 +62,7 @@ image_flags = option_group(
 def read_image_flags(flags: Mapping[str, Any]) -> dict[str, str]:
     """Return the fields of `DeployOptions` for `image_flags` and `--no-build`."""
     build = "never" if flags.get("no_build") else "always" if flags["build"] else "policy"
-    return {"build": build, "pull": flags["pull"]}
+    return {"build": build, "pull": flags["pull"], "upgrade_hint": "use `--pull always`"}
 
 
 @docker_command(

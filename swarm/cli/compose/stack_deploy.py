@@ -40,6 +40,8 @@ from swarm.client.operations.stacks import (
 )
 from swarm.compose.project import Project
 
+_UPGRADE_HINT = "use `stack deploy --resolve-image always`"
+
 
 @docker_command("deploy", aliases=("up",), help="Deploy a new stack or update an existing stack")
 @file_flags("--compose-file", "-c")
@@ -73,6 +75,7 @@ def deploy(session: Session, name: str, resolve_image: str | None, **flags: Any)
     stack = replace(stack, builds=builds)
     build, resolve = "always" if pull or no_cache else "policy", resolve_image or "policy"
     options = read_options(session, flags, prune=flags["prune"], build=build, resolve=resolve)
+    options = replace(options, upgrade_hint=_UPGRADE_HINT)
     display = DeploymentDisplay(session.client, name, quiet=flags["quiet"])
     if flags["plan"]:
         return print_plan(plan_stack(session.client, stack, options, display), flags["format"])
@@ -95,7 +98,8 @@ def deploy(session: Session, name: str, resolve_image: str | None, **flags: Any)
 def diff(session: Session, name: str, prune: bool, **sources: Any) -> None:
     stack = read_stack(_read_project(session, sources, name), name)
     display = DeploymentDisplay(session.client, name, quiet=True)
-    answer = plan_stack(session.client, stack, DeployOptions(prune=prune), display)
+    options = DeployOptions(prune=prune, upgrade_hint=_UPGRADE_HINT)
+    answer = plan_stack(session.client, stack, options, display)
     diffs, _ = find_changes(answer, shows_values=shows_values())
     lines = change_lines(answer, diffs, only_updates=True)
     click.echo("\n".join(lines) or f"Stack {name} is up to date.")

@@ -27,12 +27,14 @@ from swarm.client.operations.services import services_of
 from swarm.client.operations.stack_builds import (
     build_stack,
     has_context,
+    may_give_name,
     pin_own_images,
     plan_builds,
     stored_name,
 )
 from swarm.client.operations.stack_pulls import is_published, warn_of_replaced_build
 from swarm.client.operations.stacks import (
+    UPGRADE_BY_FILE,
     check_domains,
     deploy_request,
     keep_images,
@@ -69,6 +71,8 @@ class DeployOptions:
     resolve: str = "policy"
     # When to copy an image into the cluster first: "policy", "always", "missing" or "never".
     pull: str = "policy"
+    # This tells the user how to get a newer image with the command that they have typed.
+    upgrade_hint: str = UPGRADE_BY_FILE
     # When to build: "always", "never", or with "policy" if the inputs have changed.
     build: str = "policy"
     # These services get new tasks.
@@ -128,12 +132,14 @@ def deploy_stack(
     for line in describe_files(stack, files, deployed):
         observer.on_step(line)
     pin_file_images(client, stack, files.listing_by_path, deployed, observer.on_step)
-    pulled = _select_pulled(stack, options)
+    pulled = _select_pulled(client, stack, options)
     for image in sorted({spec.task.container.image for spec in pulled}):
         observer.on_step(f"Pulling image {image}")
         observer.on_warnings([*warn_of_replaced_build(client, image, running)])
         list(client.images.pull(image, registry_auth=options.login(image)))
-    _resolve_images(client, stack, running, options, observer, skipped=pulled)
+    _resolve_images(
+        client, stack, running, options, observer, [spec.annotations.name for spec in pulled]
+    )
     if build_stack(client, stack, observer.on_step, observer.on_build_output) or pulled:
         running = services_of(client, stack.name)  # Minutes may have passed.
     request = _build_request(client, stack, running, options)
@@ -273,7 +279,7 @@ def _pull_policy(stack: Stack, name: str, options: DeployOptions) -> str:
     return stack.workflow_of(name).pull_policy if options.pull == "policy" else options.pull
 
 
-def _select_pulled(stack: Stack, options: DeployOptions) -> list[api.ServiceSpec]:
+def _select_pulled(client: Client, stack: Stack, options: DeployOptions) -> list[api.ServiceSpec]:
     """Return the services whose images are pulled first. Nodes pull the others themselves."""
     # An image such as shop-web has no registry, so a stranger's would be pulled.
     own = {stored_name(name) for name in stack.own_images.values()}
@@ -282,6 +288,7 @@ def _select_pulled(stack: Stack, options: DeployOptions) -> list[api.ServiceSpec
         for spec in pulling_services(stack)
         if _pull_policy(stack, spec.annotations.name, options) == "always"
         and stored_name(spec.task.container.image) not in own
+        and may_give_name(client, stored_name(spec.task.container.image))
     ]
 
 
@@ -291,14 +298,17 @@ def _resolve_images(
     running: _Views,
     options: DeployOptions,
     observer: Observer,
-    skipped: Sequence[api.ServiceSpec] = (),
+    pulled: Collection[str] = (),
 ) -> None:
-    others = replace(stack, services=[spec for spec in stack.services if spec not in skipped])
     when = options.resolve if options.pull == "policy" else options.pull
     if options.pull == "never":
-        require_stored_images(client, keep_images(others, running), "--pull never")
+        require_stored_images(client, keep_images(stack, running), "--pull never")
     login = options.login if options.sends_login else None
-    observer.on_warnings(resolve_images(client, others, running, when, login))
+    observer.on_warnings(
+        resolve_images(
+            client, stack, running, when, login, pulled=pulled, upgrade_hint=options.upgrade_hint
+        )
+    )
 
 
 def _build_request(

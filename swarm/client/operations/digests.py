@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from swarm import api
 from swarm.client import Client
 from swarm.model.images.reference import InvalidReference, is_demo, parse, short_name
 from swarm.model.units import name_all
+
+Lookup = tuple[api.ServiceSpec, api.ResolvedImage]
 
 
 def pin_images(
@@ -15,42 +17,41 @@ def pin_images(
     specs: Sequence[api.ServiceSpec],
     deployed: Mapping[str, api.ServiceSpec],
     login: Callable[[str], str] | None,
-    staying: Collection[str] = (),
 ) -> list[str]:
     """Add the registry's digest and platforms to each spec. Return warnings for the user.
 
     `deployed` maps service names to their current specs. `login` returns the credentials for an
-    image. Images stored in the cluster are skipped, because the managers pin them. The services in
-    `staying` keep their deployed image, even if the registry has a newer one for their tag.
+    image. Images stored in the cluster are skipped, because the managers pin them.
     """
+    return pin_newest(look_up_tags(client, specs, login), deployed)
+
+
+def look_up_tags(
+    client: Client,
+    specs: Iterable[api.ServiceSpec],
+    login: Callable[[str], str] | None,
+    stack: str = "",
+) -> list[Lookup]:
+    """Return each spec that needs a digest, with the managers' answer for its tag."""
     specs = [spec for spec in specs if needs_digest(spec.task.container.image)]
     queries = [
         api.ImageQuery(
             reference=spec.task.container.image,
             registry_auth=login(spec.task.container.image) if login else "",
             service_name=spec.annotations.name,
+            stack=stack,
         )
         for spec in specs
     ]
-    failures: list[tuple[api.ServiceSpec, api.ResolvedImage]] = []
-    outdated: list[str] = []
-    for spec, found in zip(specs, client.images.resolve(queries) if specs else (), strict=True):
-        name, tag = spec.annotations.name, short_name(spec.task.container.image)
-        old = deployed.get(name) if name in staying else None
-        if old is not None and short_name(old.task.container.image) == tag:
-            if not found.in_cluster:
-                keep_image(spec, old)
-                has_moved = spec.task.container.image.partition("@")[2] not in ("", found.digest)
-                outdated += [tag] if found.digest and has_moved else []
-        elif found.error:
-            failures.append((spec, found))
-        elif found.digest and not found.in_cluster:
+    return list(zip(specs, client.images.resolve(queries) if specs else (), strict=True))
+
+
+def pin_newest(lookups: Sequence[Lookup], deployed: Mapping[str, api.ServiceSpec]) -> list[str]:
+    """Pin each spec to the image that its tag has now. Return warnings for the user."""
+    for spec, found in lookups:
+        if found.digest and not (found.error or found.in_cluster):
             _pin_image(spec, found)
-    return fall_back(failures, deployed) + [
-        f"{tag} has a newer image, which isn't deployed. To get it, run `swarmctl pull {tag}` and "
-        "deploy again, or set pull_policy: always."
-        for tag in dict.fromkeys(outdated)
-    ]
+    return fall_back([(spec, found) for spec, found in lookups if found.error], deployed)
 
 
 def pin_new_image(
@@ -85,13 +86,17 @@ def is_pinned_to(spec: api.ServiceSpec | None, image: str) -> bool:
 
 def keep_image(spec: api.ServiceSpec, deployed: api.ServiceSpec) -> None:
     """Copy the deployed image to `spec`. If it is pinned, also copy its platform constraints."""
-    spec.task.container.image = deployed.task.container.image
-    if "@" in spec.task.container.image and not spec.task.placement.platforms:
-        spec.task.placement.platforms.extend(deployed.task.placement.platforms)
+    use_image(spec, deployed.task.container.image, deployed.task.placement.platforms)
+
+
+def use_image(spec: api.ServiceSpec, image: str, platforms: Iterable[api.Platform]) -> None:
+    spec.task.container.image = image
+    if "@" in image and not spec.task.placement.platforms:
+        spec.task.placement.platforms.extend(platforms)
 
 
 def fall_back(
-    failures: Iterable[tuple[api.ServiceSpec, api.ResolvedImage]],
+    failures: Iterable[Lookup],
     deployed: Mapping[str, api.ServiceSpec],
 ) -> list[str]:
     """Choose the images of specs whose digests are unknown. Return a warning for each cause.

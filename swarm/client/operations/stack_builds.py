@@ -114,7 +114,7 @@ def pin_own_images(client: Client, stack: Stack) -> None:
         name = stored_name(written)
         if name in built or name == stored_name(own) or not (found := find_image(client, own)):
             continue
-        if not _may_give_name(client, name, own) or _runs_newer(client, stack, name, found.image):
+        if not may_give_name(client, name, own) or _runs_newer(client, stack, name, found.image):
             for container in (spec.task.container for spec in stack.services):
                 if stored_name(container.image) == name:
                     container.image = f"{name}@{found.image.id}"
@@ -134,11 +134,11 @@ def _choose_names(client: Client, build: Build) -> list[str]:
     if build.is_one_off:
         return [f"{build.own_image}:{_ONE_OFF_TAG}"]
     written, own = map(normalize_tag, [build.image, *build.tags]), stored_name(build.own_image)
-    chosen = (name if name == own or _may_give_name(client, name, own) else own for name in written)
+    chosen = (name if name == own or may_give_name(client, name, own) else own for name in written)
     return list(dict.fromkeys(chosen))
 
 
-def _may_give_name(client: Client, name: str, own: str) -> bool:
+def may_give_name(client: Client, name: str, own: str = "") -> bool:
     """Return False if the caller is a deployer, and other stacks may mean this image name too."""
     user = client.users.get_caller().user
     if user.spec.role == api.USER_ROLE_ADMIN:

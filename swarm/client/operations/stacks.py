@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -12,16 +12,17 @@ from typing import TYPE_CHECKING, Any
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.builds import read_file
-from swarm.client.operations.digests import keep_image, pin_images
+from swarm.client.operations.digests import Lookup, keep_image, look_up_tags, pin_newest, use_image
 from swarm.client.operations.domains import require_https
 from swarm.client.operations.images import find_image
 from swarm.client.operations.stack_builds import stored_name
 from swarm.compose.errors import ComposeError, NoSuchServiceError
 from swarm.compose.project import Project
 from swarm.compose.stack import Stack, stack_of
-from swarm.model.images.reference import is_demo
+from swarm.model.images.reference import image_key, is_demo, short_name
 from swarm.model.stacks.stacks import IMAGE_LABEL, STACK_NAME
 from swarm.model.traefik.short_form import list_certified
+from swarm.model.units import name_all
 
 # The loader is imported on first use, because its libraries for YAML and schemas load slowly.
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
 
 Reader = Callable[[str], bytes]
 _OBJECT_NAME = re.compile(r"(?:service|network|secret|config) [^ :]+")
+UPGRADE_BY_FILE = "set `pull_policy: always`"
 
 
 def load_stack(
@@ -88,25 +90,53 @@ def resolve_images(
     running: Sequence[api.ServiceView],
     when: str = "policy",
     login: Callable[[str], str] | None = None,
+    *,
+    pulled: Collection[str] = (),
+    upgrade_hint: str = UPGRADE_BY_FILE,
 ) -> list[str]:
     """Pin the services' image tags to digests, except for images that the stack builds.
 
-    `when` says what happens to a service whose tag is the deployed one. With "always" it gets the
-    registry's newest image. With "missing" only an image that the cluster stores replaces its own,
-    and with "changed" none does. "policy" lets the file choose between "always" and "missing".
-    With "never", no registry is asked. Return the warnings.
+    `when` says what happens to a tag that the stack has used before. With "always" it gets the
+    registry's newest image. With "missing" only an image that a user has pulled or stored replaces
+    its own, and with "changed" none does. "policy" lets the file choose between "always" and
+    "missing". With "never", no registry is asked. The services in `pulled` have just got the newest
+    image. Return the warnings, in which `upgrade_hint` says how to ask for a newer image.
     """
     unpulled = {name for name in stack.names if stack.workflow_of(name).pull_policy == "never"}
     forbidden = (spec for spec in pulling_services(stack) if spec.annotations.name in unpulled)
     require_stored_images(client, forbidden, "pull_policy: never")
     specs = keep_images(stack, running) if when in ("changed", "never") else pulling_services(stack)
     deployed = {view.service.name: view.spec for view in running}
-    staying = {
-        name
-        for name in stack.names
-        if when == "missing" or (when == "policy" and not stack.workflow_of(name).follows_tag)
-    }
-    return [] if when == "never" else pin_images(client, specs, deployed, login, staying)
+    newest: list[Lookup] = []
+    outdated: dict[str, None] = {}
+    for spec, found in () if when == "never" else look_up_tags(client, specs, login, stack.name):
+        name, tag = spec.annotations.name, short_name(spec.task.container.image)
+        _assume_kept(found, tag, deployed.get(name))
+        follows = when == "always" or (when == "policy" and stack.workflow_of(name).follows_tag)
+        is_current = found.digest in found.kept_digests
+        if found.kept.reference and (is_current or not follows or name in pulled):
+            use_image(spec, found.kept.reference, found.kept.platforms)
+            if found.digest and "@" in found.kept.reference and not is_current:
+                outdated[tag] = None
+        else:
+            newest.append((spec, found))
+    warnings = pin_newest(newest, deployed)
+    if outdated:
+        warnings.append(
+            f"There is a newer version of {name_all('image', [*outdated], len(outdated))}, which "
+            f"isn't deployed. To upgrade, {upgrade_hint}."
+        )
+    return warnings
+
+
+def _assume_kept(found: api.ResolvedImage, tag: str, deployed: api.ServiceSpec | None) -> None:
+    """Fill in the service's own image if the managers have named none, as those of 0.4.0 do."""
+    if deployed is None or found.kept.reference or found.in_cluster:
+        return
+    image, platforms = deployed.task.container.image, deployed.task.placement.platforms
+    if short_name(image) == tag:
+        found.kept.MergeFrom(api.StackImage(reference=image, platforms=platforms))
+        found.kept_digests.append(image_key(image))
 
 
 def require_stored_images(client: Client, specs: Iterable[api.ServiceSpec], rule: str) -> None:

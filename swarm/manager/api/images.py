@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.controlapi import images
 from swarm.manager.core.controlapi.images import Removal
+from swarm.manager.core.controlapi.stack_images import StackImages
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import image_names
 from swarm.manager.core.store.objects import hostname_of
@@ -64,16 +66,16 @@ class ImageMethods(ControlRequests):
             images.resolve_locally(store, q.reference, node_id, only_registry=q.only_registry)
             for q in request.queries
         ]
-        queries = [
-            images.with_stored_login(store, query)
-            for query, found in zip(request.queries, known, strict=True)
-            if found is None
-        ]
-        asked = await self.image_nodes.ask_registries(queries) if queries else []
-        answers = (
-            answer if query.only_registry else images.prefer_pulled(store, query.reference, answer)
-            for query, answer in zip(queries, asked, strict=True)
-        )
+        queries = [q for q, found in zip(request.queries, known, strict=True) if found is None]
+        with_logins = [images.with_stored_login(store, query) for query in queries]
+        asked = await self.image_nodes.ask_registries(with_logins) if queries else []
+        images_by_stack = {name: StackImages(store, name) for name in {q.stack for q in queries}}
+        for query, answer in zip(queries, asked, strict=True):
+            if not query.only_registry:
+                answer.CopyFrom(images.prefer_pulled(store, query.reference, answer))
+            if query.stack:
+                images_by_stack[query.stack].add_kept(query, answer)
+        answers = iter(asked)
         yield api.ResolveImagesResponse(
             images=[next(answers) if found is None else found for found in known]
         )
@@ -133,6 +135,9 @@ class ImageMethods(ControlRequests):
     async def RegisterImages(
         self, request: api.RegisterImagesRequest, caller: api.Caller
     ) -> api.RegisterImagesResponse:
+        # The leader's clock also dates the revisions that this time is compared with.
+        for image in request.images:
+            image.pulled_at_ns = time.time_ns() if image.registry_digests else 0
         await self.commit(
             caller,
             request.request_id,

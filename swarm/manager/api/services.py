@@ -9,7 +9,7 @@ from swarm.host.background import cooperative_iter
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, index_of, on_leader
 from swarm.manager.api.views import service_view
-from swarm.manager.core.controlapi import objects, resolve, service
+from swarm.manager.core.controlapi import objects, resolve, service, stack_images
 from swarm.manager.core.controlapi.logins import attach_login
 from swarm.manager.core.controlapi.node_support import why_no_network
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
@@ -156,6 +156,8 @@ class ServiceMethods(ControlRequests):
             if index is not None:
                 row = service.check_version(self.store, key, 0, index)
                 transaction.changes[0].expected_version = row.meta.version
+            removed = objects.require(self.store, api.Service, key)
+            transaction.changes.extend(stack_images.remember_images(self.store, [removed]))
             return transaction
 
         warnings = await self.change_services(caller, request.request_id, build)

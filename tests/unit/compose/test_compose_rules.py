@@ -128,22 +128,6 @@ def test_impossible_dependency_is_refused_also_with_deploy(files, other, error):
         read_web(files, f"depends_on: [{other}], deploy: {{replicas: 1}}")
 
 
-@pytest.mark.parametrize(
-    ("keys", "follows"),
-    [
-        ("image: 'db:17'", False),
-        ("image: 'a.org:5000/db:17'", False),
-        ("image: 'a.org:5000/db'", True),
-        ("image: 'db:latest'", True),
-        ("image: db, pull_policy: missing", False),
-        ("image: 'db:17', pull_policy: always", True),
-        ("image: 'db:17', deploy: {replicas: 1}", False),
-    ],
-)
-def test_file_says_whether_a_service_follows_its_tag(files, keys, follows):
-    assert files.stack(f"services: {{db: {{{keys}}}}}").workflows["s_db"].follows_tag == follows
-
-
 def test_container_name_and_hostname_are_aliases(files):
     spec = read_web(files, "container_name: www, hostname: www.example")
     assert spec.task.networks[0].aliases == ["web", "www.example", "www"]

@@ -189,6 +189,7 @@ def register(
         else:
             row.names[:] = dict.fromkeys([*row.names, *names])
             row.registry_digests.update(image.registry_digests)
+            row.pulled_at_ns = image.pulled_at_ns or row.pulled_at_ns
         rows.stage_row(row)
     return rows.to_transaction(who)
 

@@ -22,6 +22,7 @@ from swarm.manager.core.controlapi import (
     renames,
     secrets_configs,
     service,
+    stack_images,
     stack_versions,
 )
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
@@ -80,8 +81,7 @@ def deploy(
     renames.check_keeps_data(view, specs, orphans)
     if request.prune:
         # Remove old services first, because a renamed service may need their ports.
-        for old in orphans:
-            work.remove_service(old)
+        work.remove_services(orphans)
     else:
         renames.check_single_writer(view, specs, orphans)
     work.prepare_endpoints(specs)
@@ -150,8 +150,7 @@ def remove(view: View, name: str, who: str) -> tuple[api.Transaction, list[api.S
     if not name:
         raise InvalidRequest(EMPTY_STACK_NAME)
     work = Deployment(view, name, None, who)
-    for old in view.services_of_stack(name):
-        work.remove_service(old)
+    work.remove_services(view.services_of_stack(name))
     gone = {change.name for change in work.done}
     for row_type in (api.Secret, api.Config, api.Network):
         for row in view.find(row_type, by_stack_label, name):
@@ -404,6 +403,12 @@ class Deployment:
     def _update_service(self, old: api.Service, spec: api.ServiceSpec) -> None:
         version = old.meta.version
         self.add_part(service.update(self.draft, old.id, version, spec, self.who, is_release=True))
+
+    def remove_services(self, removed: Sequence[api.Service]) -> None:
+        """Remove services, and remember their images for a later deployment."""
+        for old in removed:
+            self.remove_service(old)
+        self.changes += stack_images.remember_images(self.view, removed)
 
     def remove_service(self, old: api.Service) -> None:
         self.add_part(objects.remove(self.draft, api.Service, old.id, self.who))

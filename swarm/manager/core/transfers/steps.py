@@ -63,7 +63,7 @@ def assignments_of_node(view: View, node_id: str) -> api.DataAssignments:
 
 def _trim_for_node(dataset: api.Dataset) -> api.Dataset:
     trimmed = copy_with(dataset)
-    for field in ("backup", "forks", "standby_node_id", "lease_id", "failovers"):
+    for field in ("backup", "forks", "standby_node_id", "lease_id", "failovers", "last_images"):
         trimmed.ClearField(field)
     return trimmed
 

@@ -208,15 +208,18 @@ def test_leaving_out_a_file_of_the_last_release_warns(managers, cluster, swarmct
         ("", "stack deploy shop", OLD),
         ("", "compose up -d", OLD),
         ("", "stack deploy --resolve-image=always shop", NEW),
-        ("deploy: {replicas: 1}", "stack deploy shop", NEW),
-        ("deploy: {replicas: 1}", "compose up -d", NEW),
-        ("deploy: {replicas: 1}", "compose up -d --pull=missing", OLD),
+        ("deploy: {replicas: 1}", "stack deploy shop", OLD),
+        ("pull_policy: missing", "compose up -d", OLD),
+        ("pull_policy: daily", "compose up -d", NEW),
+        ("pull_policy: always", "compose up -d --pull=missing", OLD),
     ],
 )
-def test_moved_tag_is_deployed_or_reported(managers, swarmctl, keys, command, digest):
-    Path("compose.yaml").write_text(f"services: {{db: {{image: 'db:17', {keys}}}}}")
+@pytest.mark.parametrize("tag", ["db:17", "db:latest"])
+def test_moved_tag_is_deployed_or_reported(managers, swarmctl, tag, keys, command, digest):
+    Path("compose.yaml").write_text(f"services: {{db: {{image: '{tag}', {keys}}}}}")
     managers.run(*command.split())
     managers.digest = NEW
     done = swarmctl(*command.split())
-    assert managers.requests[-1].services[0].task.container.image == f"db:17@{digest}"
-    assert ("db:17 has a newer image" in done.err) == (digest == OLD)
+    assert managers.requests[-1].services[0].task.container.image == f"{tag}@{digest}"
+    flag = "--pull always" if "compose" in command else "--resolve-image always"
+    assert (f"newer version of image {tag}" in done.err and flag in done.err) == (digest == OLD)

@@ -101,7 +101,7 @@ _WATCHED_TABLES = (
 )
 # `ps` runs on the node. With other arguments it could be tricked into showing other processes.
 _PS_ARGUMENTS = ("", "-ef", "aux")
-_NO_PULL = "Use it in a service, whose nodes pull it themselves, or ask an admin."
+_NO_PULL = "Let the nodes pull it with `swarmctl compose up --pull always`, or ask an admin."
 _REMOVE_IMAGES = "Remove your own images with `swarmctl image rm`."
 
 
@@ -399,6 +399,8 @@ def _confine_request(view: View, user: api.User, request: Message) -> None:
                 # The name selects a stored registry login.
                 if not owns_stack(user, stack_of_service_name(view, query.service_name)):
                     query.ClearField("service_name")
+                if not owns_stack(user, query.stack):
+                    query.ClearField("stack")
         case api.BuildImageRequest() if request.HasField("settings"):
             request.settings.confined_user_id = "" if user.spec.host_access else user.id
         case api.TagImageRequest():

@@ -54,7 +54,7 @@ PUBLIC_TYPES: frozenset[type[Message]] = frozenset({
     api.GetCallerResponse, api.AuditResponse, api.ListCoverageResponse, api.GenerationView,
     # `check_call` has made sure that these parts are about the caller's own objects.
     api.CheckHealthResponse, api.VolumeBackup, api.VolumeRemoval, api.ResolvedImage,
-    api.AttachOutput, api.PathStat, api.ProcessRow, api.ContextQuery,
+    api.AttachOutput, api.PathStat, api.ProcessRow, api.ContextQuery, api.StackImage,
 })  # fmt: skip
 
 # These fields are shown of objects that aren't the reader's own. A message that is in neither table
@@ -91,7 +91,7 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.NetworkSpec: "annotations subnet gateway attachable internal encrypted ingress bridge "
     "ip_range local_scope",
     api.Image: "id meta names config_digest blobs created_at_ns architecture os labels who "
-    "user_id keeper_node_ids platforms registry_digests build_digests",
+    "user_id keeper_node_ids platforms registry_digests pulled_at_ns build_digests",
     api.GetImageResponse: "image layer_bytes",
     # `volume prune` skips other stacks' volumes, because it doesn't see that they are dangling.
     api.Volume: "service_name owner "
