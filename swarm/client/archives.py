@@ -1,4 +1,4 @@
-"""Pack local files while they are sent to a container."""
+"""Pack local files while they are sent to a container or a volume."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import tarfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from swarm.client.client import Client
+from swarm.client.client import Client, FilePlace
 
 _CHUNK_BYTES = 1 << 20
 
@@ -23,8 +23,10 @@ def walk_tree(top: Path) -> Iterator[Path]:
             pending += path.iterdir()
 
 
-def send_archive(client: Client, task_id: str, folder: str, members: Members) -> None:
-    """Copy files into a container's folder. Raise OSError, or EOFError if a file has shrunk."""
+def send_archive(
+    client: Client, place: FilePlace, folder: str, members: Members, *, keep_owner: bool = True
+) -> None:
+    """Copy files into a folder. Raise OSError, or EOFError if a file has shrunk."""
     # gRPC would only log an error of the iterator.
     errors: list[OSError | EOFError] = []
 
@@ -35,7 +37,7 @@ def send_archive(client: Client, task_id: str, folder: str, members: Members) ->
             errors.append(error)
 
     try:
-        client.tasks.write_files(task_id, folder, read_chunks())
+        client.tasks.write_files(place, folder, read_chunks(), keep_owner=keep_owner)
     finally:
         if errors:
             raise errors[0]

@@ -42,6 +42,9 @@ _LOAD_TIMEOUT_S = 3600.0
 _SEND_TIMEOUT_S = 60.0
 _READY_POLL_S = 0.05
 
+# Files are in the container of the task with this id, or in a volume.
+FilePlace = str | api.VolumePlace
+
 
 class Client(Connection):
     """A client for one cluster. Use it as a context manager. Failed calls raise SwarmError."""
@@ -351,22 +354,29 @@ class Tasks(_Calls):
     def attach(self, inputs: Iterator[api.AttachInput]) -> Iterator[api.AttachOutput]:
         return self._connection.exchange(lambda s: s.control.Attach, inputs)
 
-    def stat_path(self, task_id: str, path: str) -> api.PathStat:
-        """Return file metadata for a path in a task's container. Raise NotFoundError if missing."""
-        [only] = self._read_files(api.ReadFilesRequest(task_id=task_id, path=path, stat_only=True))
+    def stat_path(self, place: FilePlace, path: str) -> api.PathStat:
+        """Return the metadata of a path. Raise NotFoundError if it is missing."""
+        [only] = self._read_files(
+            api.ReadFilesRequest(**_to_fields(place), path=path, stat_only=True)
+        )
         return only.stat
 
-    def read_files(self, task_id: str, path: str) -> tuple[api.PathStat, Iterator[bytes]]:
-        """Return the metadata of a path in a task's container, and its content as tar chunks."""
-        pieces = self._read_files(api.ReadFilesRequest(task_id=task_id, path=path))
+    def read_files(self, place: FilePlace, path: str) -> tuple[api.PathStat, Iterator[bytes]]:
+        """Return the metadata of a path, and its content as tar chunks."""
+        pieces = self._read_files(api.ReadFilesRequest(**_to_fields(place), path=path))
         return next(pieces).stat, (piece.data for piece in pieces)
 
     def _read_files(self, request: api.ReadFilesRequest) -> Iterator[api.ReadFilesResponse]:
         return self._connection.follow(lambda s: s.control.ReadFiles, request, resume=False)
 
-    def write_files(self, task_id: str, folder: str, archive: Iterable[bytes]) -> None:
-        """Unpack the chunks of a tar archive into an existing folder of a task's container."""
-        first = api.WriteFilesRequest(task_id=task_id, path=folder)
+    def write_files(
+        self, place: FilePlace, folder: str, archive: Iterable[bytes], *, keep_owner: bool = True
+    ) -> None:
+        """Unpack the chunks of a tar archive into a folder that exists.
+
+        Without `keep_owner`, a volume's files keep their owners, and new ones get their folder's.
+        """
+        first = api.WriteFilesRequest(**_to_fields(place), path=folder, keep_owner=keep_owner)
         requests = chain([first], (api.WriteFilesRequest(data=data) for data in archive))
         self._connection.call_once(lambda s: s.control.WriteFiles(requests), current=True)
 
@@ -756,3 +766,7 @@ class Daemon(_Calls):
 
     def restore(self, chunks: Iterator[api.RestoreRequest]) -> api.RestoreResponse:
         return self._connection.call_once(lambda s: s.daemon.Restore(chunks, _RESTORE_TIMEOUT_S))
+
+
+def _to_fields(place: FilePlace) -> dict[str, Any]:
+    return {"task_id": place} if isinstance(place, str) else {"volume": place}

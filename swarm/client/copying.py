@@ -1,4 +1,4 @@
-"""Copy files between this machine and a task's container or a backup, by the rules of `docker cp`.
+"""Copy files between this machine and a container, a volume or a backup, as `docker cp` does.
 
 If the target is a folder, the source is copied into it. Otherwise the copy gets the target's name.
 A source that ends with "/." stands for the content of that folder.
@@ -17,62 +17,63 @@ from typing import Any
 
 from swarm import api
 from swarm.client.archives import Members, send_archive, walk_tree
-from swarm.client.client import Client
+from swarm.client.client import Client, FilePlace
 from swarm.client.errors import NotFoundError, SwarmError
 
 
-def copy_to_task(
+def copy_in(
     client: Client,
-    task_id: str,
+    place: FilePlace,
     source: str,
     target: str,
     *,
     follow_link: bool = False,
     keep_owner: bool = False,
 ) -> None:
-    """Copy a local file or folder into a task's container. Raise SwarmError if the copy fails.
+    """Copy a local file or folder into a container or a volume. Raise SwarmError if the copy fails.
 
-    With `follow_link`, copy the file that `source` links to. The copies belong to root, unless
-    `keep_owner` is set.
+    With `follow_link`, copy the file that `source` links to. Unless `keep_owner` is set, the copies
+    belong to root in a container. In a volume, they get the owners that it already has.
     """
     local = os.path.realpath(source) if follow_link else source
-    existing = _find_path(client, task_id, target)
+    existing = _find_path(client, place, target)
     if existing is not None and existing.link_target:
         target = existing.link_target
-        existing = _find_path(client, task_id, target)
+        existing = _find_path(client, place, target)
     try:
         target_mode = existing.mode if existing is not None else None
         folder, name = _choose_place(source, os.lstat(local).st_mode, target, target_mode)
-        send_archive(client, task_id, folder, _describe_tree(local, name, keep_owner=keep_owner))
+        members = _describe_tree(local, name, keep_owner=keep_owner)
+        send_archive(client, place, folder, members, keep_owner=keep_owner)
     except EOFError:
         raise SwarmError(f"cannot copy {source}: a file has shrunk during the copy") from None
     except OSError as error:
         raise SwarmError(f"cannot copy {error.filename or source}: {error.strerror}") from None
 
 
-def copy_from_task(
+def copy_out(
     client: Client,
-    task_id: str,
+    place: FilePlace,
     source: str,
     target: str,
     *,
     follow_link: bool = False,
     keep_owner: bool = False,
 ) -> None:
-    """Copy a file or folder out of a task's container. Raise SwarmError if the copy fails.
+    """Copy a file or folder out of a container or a volume. Raise SwarmError if the copy fails.
 
     With `follow_link`, copy the file that `source` links to. The copies belong to the calling user,
     unless `keep_owner` is set.
     """
-    linked = client.tasks.stat_path(task_id, source).link_target if follow_link else ""
-    found, chunks = client.tasks.read_files(task_id, linked or source)
+    linked = client.tasks.stat_path(place, source).link_target if follow_link else ""
+    found, chunks = client.tasks.read_files(place, linked or source)
     _unpack(chunks, source, target, found, keep_owner=keep_owner)
 
 
 def copy_from_backup(
     client: Client, request: api.ReadBackupRequest, target: str, *, keep_owner: bool = False
 ) -> None:
-    """Copy a file or folder out of a backup, by the rules of `copy_from_task`."""
+    """Copy a file or folder out of a backup, by the rules of `copy_out`."""
     _unpack(client.backups.read(request), request.path, target, None, keep_owner=keep_owner)
 
 
@@ -111,9 +112,9 @@ def _describe_first(archive: tarfile.TarFile) -> api.PathStat:
     return api.PathStat(name=name, mode=stat.S_IFDIR if first.isdir() else stat.S_IFREG)
 
 
-def _find_path(client: Client, task_id: str, path: str) -> api.PathStat | None:
+def _find_path(client: Client, place: FilePlace, path: str) -> api.PathStat | None:
     try:
-        return client.tasks.stat_path(task_id, path)
+        return client.tasks.stat_path(place, path)
     except NotFoundError:
         return None
 

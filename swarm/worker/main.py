@@ -318,7 +318,7 @@ class Process:
         rescan = partial(self._deliver_event, events.VolumesRemoved())
         guard = Guard(config.cluster_id, lambda: self._bundle)
         services: list[Service] = [
-            ContainerNode(runtime, images.store),
+            ContainerNode(runtime, images.store, inventory),
             DiskNode(disk),
             ImageNode(runtime, images),
             ImagePeer(runtime, images.store, guard),

@@ -216,6 +216,20 @@ def test_stack_needs_no_files_on_its_nodes(project: Project):
     assert project.do("exec -T web sh -c", script) == "site conf data "
 
 
+def test_generated_file_is_edited_before_the_first_start(project: Project):
+    project.write("""
+        services: {app: {<<: *demo, user: "991", volumes: ["chat:/data"]}}
+        volumes: {chat: {}}
+    """)
+    generate = "umask 77; echo generated >/data/app.yaml; chown -R 991 /data"
+    project.do("run --rm -T -u 0 app sh -c", generate)
+    project.cluster.do("volume", "cp", "shop_chat:app.yaml", str(project.folder))
+    file = project.folder / "app.yaml"
+    file.write_text(f"{file.read_text()}edited")
+    project.cluster.do("volume", "cp", str(file), "shop_chat:")
+    assert project.do("run --rm -T app cat /data/app.yaml") == "generated\nedited"
+
+
 def test_names_resolve_as_in_docker_compose(project: Project):
     project.write("""
         services:

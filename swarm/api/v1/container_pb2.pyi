@@ -9,6 +9,7 @@ from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import task_pb2 as _task_pb2
+from swarm.api.v1 import volume_pb2 as _volume_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -197,21 +198,27 @@ class ReadFilesRequest(_message.Message):
     TASK_ID_FIELD_NUMBER: _builtins.int
     PATH_FIELD_NUMBER: _builtins.int
     STAT_ONLY_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     path: _builtins.str
     """A relative path starts at the container's root."""
     stat_only: _builtins.bool
     """Describe the path, but send no archive."""
+    @_builtins.property
+    def volume(self) -> _volume_pb2.VolumePlace:
+        """Read a volume instead of a task. A client may leave out its node, or give a node's name."""
+
     def __init__(
         self,
         *,
         task_id: _builtins.str = ...,
         path: _builtins.str = ...,
         stat_only: _builtins.bool = ...,
+        volume: _volume_pb2.VolumePlace | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["path", b"path", "stat_only", b"stat_only", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["path", b"path", "stat_only", b"stat_only", "task_id", b"task_id", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -251,19 +258,29 @@ class WriteFilesRequest(_message.Message):
     TASK_ID_FIELD_NUMBER: _builtins.int
     PATH_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    KEEP_OWNER_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     path: _builtins.str
     data: _builtins.bytes
+    keep_owner: _builtins.bool
+    """Give a volume's files the archive's owners and modes. A task's files always get them."""
+    @_builtins.property
+    def volume(self) -> _volume_pb2.VolumePlace:
+        """See ReadFilesRequest.volume."""
+
     def __init__(
         self,
         *,
         task_id: _builtins.str = ...,
         path: _builtins.str = ...,
         data: _builtins.bytes = ...,
+        volume: _volume_pb2.VolumePlace | None = ...,
+        keep_owner: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "path", b"path", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "keep_owner", b"keep_owner", "path", b"path", "task_id", b"task_id", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

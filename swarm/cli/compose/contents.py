@@ -9,7 +9,6 @@ from swarm.cli.compose.running import find_task, index_option
 from swarm.cli.container import contents
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import docker_bool_option
 from swarm.model.services.tasks import task_name
 
 
@@ -20,11 +19,8 @@ from swarm.model.services.tasks import task_name
     epilog="Use - as the local path to read a tar archive from STDIN or to write one to STDOUT.",
     unsupported=("--all",),
 )
-@docker_bool_option("--archive", "-a", help="Archive mode (copy all uid/gid information)")
-@docker_bool_option("--follow-link", "-L", help="Always follow symbol link in SRC_PATH")
+@contents.copy_flags
 @index_option
-@click.argument("source")
-@click.argument("target")
 @click.pass_obj
 def cp(options: ComposeOptions, source: str, target: str, index: int, **flags: bool) -> None:
     from_service, source = contents.split_container_path(source)
@@ -38,7 +34,7 @@ def cp(options: ComposeOptions, source: str, target: str, index: int, **flags: b
         raise CliError("An archive from stdin can go to only one replica. Choose it with --index.")
     for task in tasks or [find_task(state, index, may_have_exited=True)]:
         contents.copy_files(
-            options.session.client, task.id, source, target, to_task=bool(to_service), **flags
+            options.session.client, task.id, source, target, is_upload=bool(to_service), **flags
         )
 
 

@@ -1,4 +1,4 @@
-"""`swarmctl cp` and `top`: copy files and list processes in a container on any node."""
+"""`swarmctl cp`, `volume cp` and `top`: copy files and list processes on any node."""
 
 from __future__ import annotations
 
@@ -11,14 +11,22 @@ from swarm import api
 from swarm.cli.container.exec import container_task
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import docker_bool_option, ignored_option
+from swarm.cli.framework.flags import NODE, docker_bool_option, ignored_option, option_group
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client, NotFoundError
-from swarm.client.copying import copy_from_task, copy_to_task
+from swarm.client.client import FilePlace
+from swarm.client.copying import copy_in, copy_out
 from swarm.client.operations.container_lookup import find_container
 
 _CHUNK_BYTES = 1 << 20
+
+copy_flags = option_group(
+    docker_bool_option("--archive", "-a", help="Archive mode (copy all uid/gid information)"),
+    docker_bool_option("--follow-link", "-L", help="Always follow symbol link in SRC_PATH"),
+    click.argument("source"),
+    click.argument("target"),
+)
 
 
 @docker_command(
@@ -27,11 +35,8 @@ _CHUNK_BYTES = 1 << 20
     help="Copy files/folders between a container and the local filesystem",
     epilog="Use - as the local path to read a tar archive from STDIN or to write one to STDOUT.",
 )
-@docker_bool_option("--archive", "-a", help="Archive mode (copy all uid/gid information)")
-@docker_bool_option("--follow-link", "-L", help="Always follow symbol link in SRC_PATH")
+@copy_flags
 @ignored_option("--quiet", "-q", help="Suppress progress output during copy (always on)")
-@click.argument("source")
-@click.argument("target")
 @click.pass_obj
 def cp(session: Session, source: str, target: str, **flags: bool) -> None:
     from_container, source = split_container_path(source)
@@ -42,28 +47,48 @@ def cp(session: Session, source: str, target: str, **flags: bool) -> None:
         raise CliError("must specify at least one container source")
     client = session.client
     task_id = _task_with_files(client, from_container or to_container).id
-    copy_files(client, task_id, source, target, to_task=bool(to_container), **flags)
+    copy_files(client, task_id, source, target, is_upload=bool(to_container), **flags)
+
+
+@docker_command(
+    "cp",
+    usage="[OPTIONS] [VOLUME:]SRC_PATH [VOLUME:]DEST_PATH",
+    help="Copy files/folders between a volume and the local filesystem",
+    epilog="The volume's services may be stopped. A path starts inside the volume, so leave out "
+    "the container's mount point. Without --archive, a file in the volume keeps its owner and "
+    "mode, and a new one gets its folder's owner. Use - as the local path for a tar archive.",
+)
+@copy_flags
+@click.option("--node", type=NODE, default="", help="Choose the node, if several have the volume")
+@click.pass_obj
+def volume_cp(session: Session, source: str, target: str, node: str, **flags: bool) -> None:
+    from_volume, source = split_container_path(source)
+    to_volume, target = split_container_path(target)
+    if bool(from_volume) == bool(to_volume):
+        raise CliError("Exactly one of the paths must be in a volume. Write it as VOLUME:PATH.")
+    place = api.VolumePlace(name=from_volume or to_volume, node_id=node)
+    copy_files(session.client, place, source, target, is_upload=bool(to_volume), **flags)
 
 
 def copy_files(
     client: Client,
-    task_id: str,
+    place: FilePlace,
     source: str,
     target: str,
     *,
-    to_task: bool,
+    is_upload: bool,
     archive: bool,
     follow_link: bool,
 ) -> None:
-    """Copy to or from a task. The local path "-" stands for a tar archive on stdin or stdout."""
-    if not to_task and target == "-":
-        sys.stdout.buffer.writelines(client.tasks.read_files(task_id, source)[1])
-    elif to_task and source == "-":
+    """Copy files. The local path "-" stands for a tar archive on stdin or stdout."""
+    if not is_upload and target == "-":
+        sys.stdout.buffer.writelines(client.tasks.read_files(place, source)[1])
+    elif is_upload and source == "-":
         chunks = iter(partial(sys.stdin.buffer.read, _CHUNK_BYTES), b"")
-        client.tasks.write_files(task_id, target, chunks)
+        client.tasks.write_files(place, target, chunks, keep_owner=archive)
     else:
-        copy = copy_to_task if to_task else copy_from_task
-        copy(client, task_id, source, target, follow_link=follow_link, keep_owner=archive)
+        copy = copy_in if is_upload else copy_out
+        copy(client, place, source, target, follow_link=follow_link, keep_owner=archive)
 
 
 def split_container_path(text: str) -> tuple[str, str]:

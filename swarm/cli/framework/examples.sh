@@ -205,6 +205,8 @@ swarmctl backup create books
 swarmctl backup ls books
 # Copy the volume orders out of the latest backup, into a new folder
 swarmctl backup cp books:orders old-orders
+# Copy the files of a folder into the volume orders
+swarmctl volume cp old-orders/. orders:
 # Return to the latest backup, without asking. The present data is kept
 swarmctl backup restore --force books
 # List the present data, and the data that restores have replaced

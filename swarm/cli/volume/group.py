@@ -49,6 +49,7 @@ volume = DockerGroup(
     lazy=(
         lazy_verb("abandon", "volume.generations:abandon"),
         lazy_verb("cancel", "volume.move:cancel"),
+        lazy_verb("cp", "container.contents:volume_cp"),
         lazy_verb("generation", "volume.generations:generation"),
         lazy_verb("move", "volume.move:move"),
     ),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -15,7 +15,7 @@ from swarm.manager.agents import Agents
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.images import ImageMethods
 from swarm.manager.api.requests import on_leader
-from swarm.manager.core.controlapi import containers, images, objects
+from swarm.manager.core.controlapi import containers, data_references, images, objects
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.image_nodes import Upload
 from swarm.model.calls.message_limits import clamp_message
@@ -66,7 +66,7 @@ class ContainerMethods(ImageMethods):
     async def ReadFiles(
         self, request: api.ReadFilesRequest, context: CallContext
     ) -> AsyncIterator[api.ReadFilesResponse]:
-        async with self._agent_of(request.task_id, context) as agent:
+        async with await self._find_files(request, context) as agent:
             async for piece in agent.ReadFiles(request):
                 yield piece
 
@@ -80,11 +80,26 @@ class ContainerMethods(ImageMethods):
             async for request in request_iterator:
                 yield request
 
-        async with self._agent_of(first.task_id, context) as agent:
+        async with await self._find_files(first, context) as agent:
             upload = Upload(requests())
             call = agent.WriteFiles(upload)
             with upload.watch_call(call):
-                return await call
+                answer = await call
+        if first.HasField("volume"):
+            await self.read(context)
+            data_references.check_unmoved(self.store, first.volume)
+        return answer
+
+    async def _find_files(
+        self, request: api.ReadFilesRequest | api.WriteFilesRequest, context: CallContext
+    ) -> AbstractAsyncContextManager[ContainerNodeAsyncStub]:
+        """Return the agent that has a request's files, and fill in its volume's place."""
+        if not request.HasField("volume"):
+            return self._agent_of(request.task_id, context)
+        await self.read(context)
+        request.volume.CopyFrom(data_references.locate_files(self.store, request.volume))
+        request.ClearField("task_id")  # Only the right to use the volume was checked.
+        return self._agent_on(request.volume.node_id, f"Volume {request.volume.name}")
 
     async def ReadRoot(
         self, request: api.ReadRootRequest, context: CallContext
@@ -125,7 +140,12 @@ class ContainerMethods(ImageMethods):
         if context is not None:
             await self.read(context)
         node_id = objects.require(self.store, api.Task, task_id).node_id
-        unreachable = FailedPrecondition(f"Task {task_id} is not on a node that can be reached.")
+        async with self._agent_on(node_id, f"Task {task_id}") as agent:
+            yield agent
+
+    @asynccontextmanager
+    async def _agent_on(self, node_id: str, subject: str) -> AsyncGenerator[ContainerNodeAsyncStub]:
+        unreachable = FailedPrecondition(f"{subject} is not on a node that can be reached.")
         address = self.agents.addresses([node_id]).get(node_id)
         if address is None:
             raise unreachable

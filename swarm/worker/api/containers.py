@@ -1,4 +1,4 @@
-"""The gRPC service that gives managers access to a task's files and processes."""
+"""The gRPC service that gives managers access to a task's processes, and to files."""
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
@@ -11,20 +11,23 @@ from swarm.api.v1.container_pb2_grpc import (
 from swarm.worker.api.guard import Context
 from swarm.worker.images.commit import commit_container
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.driver import Runtime
+from swarm.worker.runtime.driver import Contents, Runtime
+from swarm.worker.volumes.contents import open_volume
+from swarm.worker.volumes.inventory import Inventory
 
 
 class ContainerNode(ContainerNodeServicer):
     add_to_server = add_ContainerNodeServicer_to_server
 
-    def __init__(self, runtime: Runtime, store: ImageStore) -> None:
+    def __init__(self, runtime: Runtime, store: ImageStore, inventory: Inventory) -> None:
         self._runtime = runtime
         self._store = store
+        self._inventory = inventory
 
     async def ReadFiles(  # type: ignore[override]
         self, request: api.ReadFilesRequest, context: Context
     ) -> AsyncIterator[api.ReadFilesResponse]:
-        contents = await self._runtime.contents(request.task_id)
+        contents = await self._open(request)
         reading = contents.read_files(request.path, stat_only=request.stat_only)
         async with aclosing(reading):
             async for piece in reading:
@@ -40,9 +43,16 @@ class ContainerNode(ContainerNodeServicer):
             async for request in request_iterator:
                 yield request.data
 
-        contents = await self._runtime.contents(first.task_id)
+        contents = await self._open(first, keep_owner=first.keep_owner)
         await contents.write_files(first.path, archive())
         return api.WriteFilesResponse()
+
+    async def _open(
+        self, request: api.ReadFilesRequest | api.WriteFilesRequest, *, keep_owner: bool = False
+    ) -> Contents:
+        if request.HasField("volume"):
+            return await open_volume(self._inventory, request.volume, keep_owner=keep_owner)
+        return await self._runtime.contents(request.task_id)
 
     async def ReadRoot(  # type: ignore[override]
         self, request: api.ReadRootRequest, context: Context

@@ -54,10 +54,10 @@ class RuntimeFailed(Exception):  # noqa: N818 - it is the verdict FAILED
 
 
 class PathNotFound(RuntimeRefused):
-    """A path doesn't exist in a task's container."""
+    """A path doesn't exist in a task's container, or in a volume."""
 
-    def __init__(self, path: str) -> None:
-        super().__init__(f"Could not find the file {path} in the container")
+    def __init__(self, path: str, place: str = "container") -> None:
+        super().__init__(f"Could not find the file {path} in the {place}")
 
 
 class PathsDeclared(Exception):  # noqa: N818 - it is no error

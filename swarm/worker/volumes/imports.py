@@ -12,7 +12,7 @@ from swarm import api
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.model.transfers import ARCHIVE_SOURCE
-from swarm.model.volumes import describe_volume, is_folder
+from swarm.model.volumes import is_folder
 from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.volumes import archives, stalls
 from swarm.worker.volumes.inventory import Inventory
@@ -62,11 +62,7 @@ class Importer:
         if is_folder(source):
             folder = await inventory.resolve_folder(source, exists=True)
         elif step.import_files.is_in_dataset:
-            rows = inventory.agent.datasets.get(step.generation_id, api.Dataset()).volumes
-            wanted = [row for row in rows if row.name == source]
-            if not (found := await inventory.find_data(step.generation_id, wanted)):
-                raise StepFailed(f"The {describe_volume(source)} has no files on the node yet.")
-            folder = found[source]
+            folder = await inventory.find_volume(step.generation_id, source)
         elif "/" in source:
             key, name = source.split("/", 1)
             found = await inventory.find_data(key, [api.DatasetVolume(name=name, created=True)])

@@ -215,6 +215,13 @@ class Inventory:
                 raise StepFailed(f"The {what} is missing on the node. It should be in {data}.")
         return folders
 
+    async def find_volume(self, generation_id: str, name: str) -> Path:
+        """Return the folder of a volume whose generation is in force, or raise StepFailed."""
+        rows = self.agent.datasets.get(generation_id, api.Dataset()).volumes
+        if not (found := await self.find_data(generation_id, [r for r in rows if r.name == name])):
+            raise StepFailed(f"The {describe_volume(name)} has no files on the node yet.")
+        return found[name]
+
     async def find_outside_data(self, name: str) -> Path:
         """Return the folder with the files of one of the runtime's volumes, or raise StepFailed."""
         volume = await self._volumes.inspect(check_name(name))

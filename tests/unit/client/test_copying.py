@@ -15,7 +15,7 @@ import pytest
 from swarm import api
 from swarm.client import NotFoundError, SwarmError
 from swarm.client.archives import send_archive
-from swarm.client.copying import copy_from_task, copy_to_task
+from swarm.client.copying import copy_in, copy_out
 from swarm.worker.runtime.driver import PathNotFound
 from swarm.worker.runtime.monitored.contents import LocalContents
 
@@ -38,7 +38,7 @@ class Tasks:
             raise NotFoundError(str(error)) from None
         return first.stat, (piece.data for piece in rest)
 
-    def write_files(self, _: str, folder: str, archive: Iterable[bytes]) -> None:
+    def write_files(self, _: str, folder: str, archive: Iterable[bytes], keep_owner: bool) -> None:
         async def chunks() -> Any:
             for chunk in archive:
                 yield chunk
@@ -47,7 +47,7 @@ class Tasks:
 
 
 CLIENT: Any = SimpleNamespace(tasks=Tasks())
-both_ways = pytest.mark.parametrize("copy", [copy_to_task, copy_from_task])
+both_ways = pytest.mark.parametrize("copy", [copy_in, copy_out])
 
 
 @pytest.fixture
@@ -95,7 +95,7 @@ def test_impossible_copy_is_refused(copy, top, source, target, said) -> None:
 
 def test_link_with_a_dot_stands_for_the_folders_content(top) -> None:
     (top / "current").symlink_to("from")
-    copy_to_task(CLIENT, "task", f"{top}/current/.", f"{top}/to", keep_owner=True)
+    copy_in(CLIENT, "task", f"{top}/current/.", f"{top}/to", keep_owner=True)
     assert (top / "to/file").read_text() == "content"
 
 
@@ -133,7 +133,7 @@ def copy_hostile(target: Path, *members: tarfile.TarInfo) -> None:
             archive.addfile(member)
     answer = api.PathStat(name="d", mode=0o40755), iter([packed.getvalue()])
     hostile: Any = SimpleNamespace(tasks=SimpleNamespace(read_files=lambda *_: answer))
-    copy_from_task(hostile, "task", "/d", str(target))
+    copy_out(hostile, "task", "/d", str(target))
 
 
 @pytest.mark.parametrize("escape", ["d/../evil", "evil", "d/up/evil"])

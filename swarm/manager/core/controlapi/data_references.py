@@ -4,16 +4,19 @@ from collections.abc import Iterator, Sequence
 
 from swarm import api
 from swarm.manager.core.controlapi.annotations import check_name
-from swarm.manager.core.datasets import reports, rows
-from swarm.manager.core.errors import ErrorCode, InvalidRequest
-from swarm.manager.core.store import View
+from swarm.manager.core.datasets import generations, reports, rows
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
+from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_volume_name
 from swarm.manager.core.store.objects import hostname_of
-from swarm.model.transfers import STATE_REPOSITORY
+from swarm.model.cluster.features import VOLUME_CP_LEVEL, advise_upgrade, level_of_cluster
+from swarm.model.transfers import STATE_REPOSITORY, describe_conflict
 from swarm.model.units import ellipsis, join_names
 from swarm.model.volumes import (
     describe_unknown_generation,
+    describe_volume,
     is_anonymous_name,
+    is_folder,
     is_named_by,
     resolve_unnamed,
 )
@@ -52,6 +55,51 @@ def require_datasets(view: View, reference: str, node: str = "") -> list[api.Dat
         f"No stack, service or volume {ellipsis(reference, _QUOTED_LENGTH_MAX)} has data on a "
         "node's own disk. See `swarmctl volume ls`.",
         ErrorCode.NOT_FOUND,
+    )
+
+
+def find_volume(view: View, place: api.VolumePlace) -> tuple[api.Dataset, api.DatasetVolume]:
+    """Return the only volume with this name on a node's disk. The place may name its node."""
+    name = full_name(view, place.name)
+    found = [row for row in rows.with_volume(view, name) if row.node_id and not is_folder(name)]
+    if not found:
+        name = ellipsis(name, _QUOTED_LENGTH_MAX)
+        raise FailedPrecondition(
+            f"No node has a volume {name} on its own disk. See `swarmctl volume ls`. To fill a new "
+            f"volume, run `tar -c -C FOLDER . | swarmctl volume create --from - {name}`."
+        )
+    found = _select_node(view, found, place.node_id) if place.node_id else found
+    require_one_node(view, found, name)
+    return next((found[0], one) for one in found[0].volumes if one.name == name)
+
+
+def locate_files(view: View, place: api.VolumePlace) -> api.VolumePlace:
+    """Return where a volume's files are. Raise InvalidRequest if they may be out of date there."""
+    dataset, volume = find_volume(view, place)
+    node, hostname = view.node(dataset.node_id), rows.node_name(view, dataset)
+    if node is None or is_down(node):
+        raise FailedPrecondition(
+            f"Node {hostname}, which has the {describe_volume(volume.name)}, is down or was "
+            "removed. See `swarmctl explain cluster`."
+        )
+    if doubt := generations.describe_doubt(view, dataset):
+        raise FailedPrecondition(doubt[0].upper() + doubt[1:])
+    if lock := generations.find_lock(view, dataset):
+        raise FailedPrecondition(describe_conflict(lock))
+    if level_of_cluster(view.cluster()) < VOLUME_CP_LEVEL:
+        raise FailedPrecondition(f"New features are off. {advise_upgrade(view.nodes())}")
+    return api.VolumePlace(name=volume.name, node_id=node.id, generation_id=dataset.generation.id)
+
+
+def check_unmoved(view: View, place: api.VolumePlace) -> None:
+    """Raise InvalidRequest unless each later move will take along the writes made so far."""
+    for dataset in rows.with_volume(view, place.name, place.node_id):
+        is_current = dataset.generation.id == place.generation_id and not dataset.forks
+        if is_current and generations.find_lock(view, dataset) is None:
+            return
+    raise FailedPrecondition(
+        f"The {describe_volume(place.name)} was moved or replaced during the copy, and may have "
+        "only a part of your files. Run the command again."
     )
 
 

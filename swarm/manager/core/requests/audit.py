@@ -54,6 +54,10 @@ def describe_call(view: View, caller: api.Caller, request: Message) -> api.Audit
                 action, details = "exec", f"{details}: {_program_of(command[0])}"
             elif request.start.HasField("port"):
                 action, details = "port-forward", f"{details}: port {request.start.port}"
+        case api.ReadFilesRequest(stat_only=False) if request.HasField("volume"):
+            details = f"from volume {request.volume.name}"
+        case api.WriteFilesRequest() if request.HasField("volume"):
+            details = f"to volume {request.volume.name}"
         case api.ReadFilesRequest(stat_only=False):
             details = f"from {_task_name(view, request.task_id)}"
         case api.WriteFilesRequest() if request.task_id:

@@ -83,9 +83,9 @@ class LocalContents:
                 process.kill()
                 await process.communicate()
         if process.returncode == jail.EXIT_NOT_FOUND:
-            raise PathNotFound(path)
+            raise PathNotFound(path, "volume" if "volume" in self.file_system else "container")
         if process.returncode:
-            raise RuntimeRefused(f"cannot copy {path}: {error.decode(errors='replace')}")
+            raise RuntimeRefused(f"cannot copy {path or '/'}: {error.decode(errors='replace')}")
 
     async def list_processes(self, ps_args: str) -> api.ListProcessesResponse:
         if "\0" in ps_args:

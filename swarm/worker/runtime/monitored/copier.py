@@ -1,4 +1,4 @@
-"""A program that packs or unpacks a tar archive inside a container's file system.
+"""A program that packs or unpacks a tar archive inside a container's file system, or a volume.
 
 The container may be hostile and may change its files at any time. So the copier runs in a jail
 (see jail.py), and the kernel resolves every path and symbolic link in the container's root. It
@@ -12,8 +12,10 @@ Its one argument is a JSON object with these keys:
   differences from the image as Docker's JSON, and "layer" prints them as a layer of an image.
 - `layers`: the folders with the image's unpacked layers, lowest first.
 - `root`, `read_only` and `binds`: the container's root and its [source, target, read_only] bind
-  mounts. A source must not contain symbolic links. Without `root`, the copier works on the
-  machine's own files.
+  mounts. A source must not contain symbolic links. Without `root` and `volume`, the copier
+  works on the machine's own files.
+- `volume`: a folder that takes the place of the root. It must not contain symbolic links either.
+- `keep_owner`: if true, a volume's files get the archive's owners and modes.
 """
 
 from __future__ import annotations
@@ -26,8 +28,9 @@ import re
 import stat
 import sys
 import tarfile
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple, cast
 
@@ -66,10 +69,13 @@ def main() -> None:
     capabilities = jail.WRITE_FILES if job["action"] == "write" else jail.READ_FILES
     if job.get("root"):
         _enter_container(job["root"], job["binds"], capabilities, read_only=job["read_only"])
+    elif job.get("volume"):
+        _enter_volume(job["volume"], capabilities)
     else:
         jail.drop_capabilities(capabilities)
     if job["action"] == "write":
-        _unpack(job["path"])
+        fit = partial(_fit_into_volume, keep_owner=job.get("keep_owner", False))
+        _unpack(job["path"], fit if job.get("volume") else _make_way)
     else:
         _pack(job["path"], stat_only=job["action"] == "stat")
 
@@ -78,8 +84,7 @@ def _enter_container(
     root: str, binds: list[list[Any]], capabilities: Collection[int], *, read_only: bool
 ) -> None:
     """Chroot into the container and recreate its bind mounts in a private mount namespace."""
-    _check_call(_libc.unshare(_CLONE_NEWNS))
-    _mount("", "/", _MS_REC | _MS_PRIVATE)
+    _unshare_mounts()
     # Keep /proc/self/fd as the working directory during the chroot. The bind sources opened below
     # then stay reachable, with their file descriptor numbers as relative paths.
     os.chdir("/proc/self/fd")
@@ -89,6 +94,20 @@ def _enter_container(
         with suppress(FileNotFoundError, NotADirectoryError):
             opened.append((_open_bind_source(source), target, is_read_only))
     jail.enter(root, capabilities, lambda: _mount_binds(opened, read_only=read_only))
+
+
+def _enter_volume(folder: str, capabilities: Collection[int]) -> None:
+    _unshare_mounts()
+    # Only a mount can forbid devices. Any mount point will do, and every machine has /proc.
+    descriptor = _open_bind_source(folder)
+    _mount(f"/proc/self/fd/{descriptor}", "/proc", _MS_BIND | _MS_REC)
+    os.close(descriptor)
+    jail.enter("/proc", capabilities, lambda: _forbid_devices("/", read_only=False))
+
+
+def _unshare_mounts() -> None:
+    _check_call(_libc.unshare(_CLONE_NEWNS))
+    _mount("", "/", _MS_REC | _MS_PRIVATE)
 
 
 def _mount_binds(opened: list[tuple[int, str, bool]], *, read_only: bool) -> None:
@@ -291,22 +310,27 @@ class _PaddedFile(NamedTuple):
         return (self.file.read(size) or b"").ljust(size, b"\0")
 
 
-def _unpack(folder: str) -> None:
+def _unpack(folder: str, prepare: Callable[[tarfile.TarInfo], tarfile.TarInfo]) -> None:
     os.chdir(folder)
     with BoundedTarFile.open(
         fileobj=sys.stdin.buffer, mode="r|*", errorlevel=1, **_BUFFERS
     ) as archive:
         archive.extraction_filter = lambda member, _: member  # The chroot confines all paths.
-        archive.extractall(members=map(_make_way, archive), numeric_owner=True)  # noqa: S202
+        members = map(prepare, map(_normalize_name, archive))
+        archive.extractall(members=members, numeric_owner=True)  # noqa: S202
+
+
+def _normalize_name(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    member.name = os.path.normpath(f"/{member.name}").lstrip("/") or "."
+    return member
 
 
 def _make_way(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    """Normalize a tar entry's name, and unlink any existing file at that path.
+    """Unlink any existing file at a tar entry's path.
 
     Unlinking instead of overwriting leaves the old content intact for processes that have it open.
     Raise ValueError if the entry would replace a directory with a file.
     """
-    member.name = os.path.normpath(f"/{member.name}").lstrip("/") or "."
     path = Path(member.name)
     if path.is_dir() and not path.is_symlink() and not member.isdir():
         raise ValueError(f'cannot overwrite directory "{member.name}" with a file')
@@ -314,3 +338,32 @@ def _make_way(member: tarfile.TarInfo) -> tarfile.TarInfo:
         with suppress(OSError):  # A mounted file can't be removed, so it is written in place.
             path.unlink()
     return member
+
+
+def _fit_into_volume(member: tarfile.TarInfo, *, keep_owner: bool) -> tarfile.TarInfo:
+    """Give an entry the owner and mode of the file that it replaces, or else its folder's owner."""
+    path = Path(member.name)
+    if not keep_owner:
+        if path.is_dir() if member.isdir() else member.isreg() and path.is_file():
+            member.mode = stat.S_IMODE(path.stat().st_mode)
+        owner = path.stat() if path.exists() else _make_folder(path.parent)
+        member.uid, member.gid = owner.st_uid, owner.st_gid
+    if member.isreg() and path.is_file() and not path.is_symlink():
+        # A container that mounts only this file would never see a new one. But a program that runs
+        # can't be opened.
+        with suppress(OSError):
+            os.close(os.open(path, os.O_WRONLY | os.O_NONBLOCK))
+            return member
+    _make_way(member)
+    if member.isdir() and not keep_owner:
+        _make_folder(path)  # tarfile would set its owner only after its files are written.
+    return member
+
+
+def _make_folder(path: Path) -> os.stat_result:
+    """Create a missing folder and its parents, with the owner of the folder above."""
+    if not path.is_dir():
+        above = _make_folder(path.parent)
+        path.mkdir(0o755)
+        os.chown(path, above.st_uid, above.st_gid)
+    return path.stat()

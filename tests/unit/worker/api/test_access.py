@@ -88,7 +88,7 @@ class Node:
         self.server = AgentServer(
             self.guard,
             lambda: own,
-            ContainerNode(runtime, images.store),
+            ContainerNode(runtime, images.store, broken),
             DiskNode(broken),
             ImageNode(runtime, images),
             ImagePeer(runtime, images.store, self.guard),

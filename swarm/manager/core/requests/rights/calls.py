@@ -190,6 +190,8 @@ def _find_named(view: View, request: Message) -> Iterator[_Named]:
             yield _Named(
                 stack_of_row(view, objects.require(view, api.Transfer, key)), "fill a volume"
             )
+        case api.ReadFilesRequest() | api.WriteFilesRequest() if request.HasField("volume"):
+            yield _name_volume(view, request.volume.name)
         case api.LeaveVolumesRequest(service=name):
             yield _Named(stack_of_service_name(view, name), f"change service {name}")
         case api.RemoveVolumesRequest():
@@ -226,6 +228,8 @@ def _find_read(view: View, request: Message) -> Iterator[tuple[str, StoreObject]
             yield "read", resolve.task(view, request.task)
         case api.AttachInput() if request.HasField("start"):
             yield "enter", resolve.service_or_task(view, request.start.reference)
+        case api.ReadFilesRequest() | api.WriteFilesRequest() if request.HasField("volume"):
+            pass
         case api.WriteFilesRequest(task_id=""):
             pass
         case (
@@ -241,7 +245,7 @@ def _find_read(view: View, request: Message) -> Iterator[tuple[str, StoreObject]
 
 
 def _pin_references(view: View, request: Message) -> None:
-    """Replace the references that `_find_read` has looked up with their ids."""
+    """Replace the references that have been checked with ids and full names."""
     ids = [row.id for _, row in _find_read(view, request)]
     match request:
         case api.ServiceLogsRequest():
@@ -252,6 +256,9 @@ def _pin_references(view: View, request: Message) -> None:
             setattr(request, request.WhichOneof("reference") or "", ids[0])
         case api.AttachInput() if ids:
             request.start.reference = ids[0]
+        case api.ReadFilesRequest() | api.WriteFilesRequest() if request.HasField("volume"):
+            dataset, volume = data_references.find_volume(view, request.volume)
+            request.volume.name, request.volume.node_id = volume.name, dataset.node_id
         case _:
             pass
 
@@ -374,6 +381,12 @@ def _check_options(view: View, user: api.User, request: Message) -> None:
                 action = "revoke another user's token"
         case api.ListProcessesRequest() if request.ps_args not in _PS_ARGUMENTS:
             raise refuse(user, "give these arguments to ps", "Use none, -ef or aux.")
+        case api.ReadFilesRequest() | api.WriteFilesRequest() if request.HasField("volume"):
+            dataset, volume = data_references.find_volume(view, request.volume)
+            node = view.node(dataset.node_id) or api.Node()
+            if (volume.device or confines_nothing(node)) and not user.spec.host_access:
+                action = f"use the {describe_volume(volume.name)}, whose files are the node's own"
+                raise refuse(user, action, f"To use it, {ask_for(user, '--host-access')}")
         case api.CreateTransferRequest(kind=api.TRANSFER_KIND_IMPORT) if (
             request.name != ARCHIVE_SOURCE
         ):

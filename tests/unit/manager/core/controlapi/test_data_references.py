@@ -6,6 +6,7 @@ from swarm import api
 from swarm.manager.core.controlapi import data_references as references
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Store
+from swarm.model.messages import copy_with
 from swarm.model.transfers import STATE_REPOSITORY
 from swarm.model.volumes import PREFIX_MIN
 from tests.support.cores.data_cluster import cluster_with_rows, shop
@@ -81,3 +82,52 @@ def test_repository_is_named_after_the_datas_owner() -> None:
 def test_data_on_several_nodes_needs_a_node(kind: str, fields) -> None:
     with pytest.raises(InvalidRequest, match="Choose one with --node"):
         cluster_with_rows("g_data:/d", replicas=None).plan(kind, **fields)
+
+
+DATA = api.VolumePlace(name="g_data")
+
+
+def test_files_are_found_after_their_stack_is_removed() -> None:
+    cluster = shop()
+    cluster.down()
+    place = references.locate_files(cluster.store, DATA)
+    assert (place.node_id, place.generation_id) == ("a", cluster.dataset().generation.id)
+    references.check_unmoved(cluster.store, place)
+    with pytest.raises(InvalidRequest, match="volume create --from - other"):
+        references.locate_files(cluster.store, api.VolumePlace(name="other"))
+
+
+def test_files_on_several_nodes_need_a_node() -> None:
+    view = cluster_with_rows("g_data:/d", replicas=None).store
+    with pytest.raises(InvalidRequest, match="Choose one with --node"):
+        references.locate_files(view, DATA)
+    assert references.locate_files(view, api.VolumePlace(name="g_data", node_id="b")).node_id == "b"
+
+
+def test_files_that_may_be_stale_are_refused() -> None:
+    cluster = shop()
+    forked = copy_with(cluster.dataset())
+    forked.forks.add(id="other", node_id="b")
+    cluster.propose(lambda draft: draft.replace(forked))
+    with pytest.raises(InvalidRequest, match="has different writes"):
+        references.locate_files(cluster.store, DATA)
+    cluster.lose("a")
+    with pytest.raises(InvalidRequest, match="is down"):
+        references.locate_files(cluster.store, DATA)
+
+
+def test_write_fails_if_a_move_may_have_missed_it() -> None:
+    cluster = shop()
+    cluster.held.add("send")
+    move = cluster.transfer("move", to_node="b")
+    place = references.locate_files(cluster.store, DATA)
+    references.check_unmoved(cluster.store, place)  # The last pass hasn't begun.
+    last = copy_with(move, phase=api.TRANSFER_PHASE_LAST_PASS, stops_tasks=True)
+    cluster.propose(lambda draft: draft.replace(last))
+    for check in (references.locate_files, references.check_unmoved):
+        with pytest.raises(InvalidRequest, match="move"):
+            check(cluster.store, place)
+    cluster.release_steps()
+    with pytest.raises(InvalidRequest, match="Run the command again"):
+        references.check_unmoved(cluster.store, place)
+    assert references.locate_files(cluster.store, DATA).node_id == "b"

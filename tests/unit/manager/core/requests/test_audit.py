@@ -145,6 +145,8 @@ def test_access_to_data_is_recorded() -> None:
         (api.ReadFilesRequest(task_id=task_id, stat_only=True), None),
         (api.WriteFilesRequest(task_id=task_id), "to shop_web.1"),
         (api.WriteFilesRequest(data=b"more"), None),
+        (api.ReadFilesRequest(volume={"name": "data"}), "from volume data"),
+        (api.WriteFilesRequest(volume={"name": "data"}), "to volume data"),
         (api.ReadRootRequest(task_id=task_id), "shop_web.1"),
         (api.SaveImageRequest(references=["a", "b"]), "a, b"),
         (api.PushImageRequest(reference="a"), "a"),

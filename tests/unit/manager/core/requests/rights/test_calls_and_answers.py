@@ -142,6 +142,8 @@ def test_call_that_names_another_stack_is_refused(cluster: StacksWithUsers) -> N
         api.ListBackupsRequest(name="bank_data"),
         api.ListBackupsRequest(name="bank"),
         api.ReadBackupRequest(name="bank"),
+        api.ReadFilesRequest(volume={"name": "bank_data"}),
+        api.WriteFilesRequest(volume={"name": "bank_data"}),
         api.CreateTransferRequest(name="shop", as_name="bank"),
         api.CopyStackRequest(stack="shop", as_name="bank"),
         api.CopyStackRequest(stack="bank", as_name="shop"),
@@ -212,6 +214,16 @@ def test_data_belongs_to_the_owner_of_its_dataset(cluster: StacksWithUsers, owne
         api.RemoveVolumesRequest(volumes=[{"generation_id": key, "node_id": "n1"}]),
     ):
         (call if owner == SHOP else assert_refused)(cluster, request)
+
+
+@pytest.mark.parametrize("kind", [api.ReadFilesRequest, api.WriteFilesRequest])
+def test_volume_cp_reaches_no_folder_of_a_node(cluster: StacksWithUsers, kind) -> None:
+    volumes = [{"name": "shop_data"}, {"name": "shop_bound", "device": "/etc/cron.d"}]
+    cluster.add_rows(api.Dataset(id="d", owner=SHOP, node_id="n1", volumes=volumes))
+    assert call(cluster, kind(volume={"name": "shop_data"})).volume.node_id == "n1"
+    bound = kind(volume={"name": "shop_bound"})
+    assert_refused(cluster, bound, kind(volume={"name": "/etc"}), kind(volume={}))
+    call(cluster, bound, cluster.add_user("ops", stacks=["shop"], host_access=True))
 
 
 def test_other_stacks_volume_closes_a_datasets_backups(cluster: StacksWithUsers) -> None:

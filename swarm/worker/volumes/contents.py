@@ -1,0 +1,50 @@
+"""Copies files to and from a volume for `volume cp`, whether or not a task uses it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+from swarm import api
+from swarm.model.volumes import describe_volume
+from swarm.worker.runtime.monitored.contents import LocalContents
+from swarm.worker.runtime.oci.rootfs import sync_file_system
+from swarm.worker.volumes.inventory import Inventory
+from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.pool_file import room_bytes
+from swarm.worker.volumes.sandbox import check_root, disk_full
+
+
+class VolumeContents(LocalContents):
+    async def write_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
+        """Unpack an archive durably. Raise DiskFull before it uses the disk's reserve."""
+        folder = Path(self.file_system["volume"])
+
+        async def check_chunks() -> AsyncIterator[bytes]:
+            async for data in archive:
+                if await asyncio.to_thread(room_bytes, folder) < len(data):
+                    raise disk_full(folder)
+                yield data
+
+        await super().write_files(path, check_chunks())
+        await asyncio.to_thread(sync_file_system, folder)
+
+
+async def open_volume(
+    inventory: Inventory, place: api.VolumePlace, *, keep_owner: bool = False
+) -> VolumeContents:
+    """Raise StepFailed unless the volume has files, and its generation is in force."""
+    check_root()
+    key, agent = place.generation_id, inventory.agent
+    if key not in agent.datasets or key in agent.pending_generations:
+        raise StepFailed(f"The {describe_volume(place.name)} isn't ready on its node. Try again.")
+    folder = await inventory.find_volume(key, place.name)
+    # The copier follows no link. The path of the node's state may have one, and only that is safe.
+    if folder.is_relative_to(root := inventory.store.root):
+        folder = root.resolve() / folder.relative_to(root)
+
+    async def list_pids() -> list[int]:
+        return []
+
+    return VolumeContents(list_pids, {"volume": str(folder), "keep_owner": keep_owner})
