@@ -13,7 +13,7 @@ from swarm.cli.output.tables import failed_times, time_ago, time_left
 from swarm.cli.service.plan import replica_name, waiting_lines
 from swarm.client import Client
 from swarm.client.operations.history import describe_result, describe_role
-from swarm.client.operations.logs import read_tail, suggest_import
+from swarm.client.operations.logs import read_tail
 from swarm.model import units
 from swarm.model.cluster.problems import describe_problem, drop_effects
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, TASK_STATE
@@ -173,7 +173,6 @@ def _last_lines(client: Client, task_id: str) -> list[str]:
     """Return the last lines of a task's log, or the reason why the log is unavailable."""
     texts, warnings = read_tail(client, task_id, _LOG_LINES)
     lines = [f"        {text}" for text in (*texts, *(f"({one})" for one in warnings))]
-    lines += [f"    {hint}" for hint in suggest_import(client, task_id, texts)]
     return ["    The last lines of its log:", *lines] if lines else []
 
 

@@ -555,6 +555,11 @@ class Volumes(_Calls):
         request = api.ListVolumesRequest()
         return self._connection.call(lambda s: s.control.ListVolumes, request, deadline_s)
 
+    def find_paths(self, paths: Iterable[str]) -> api.FindPathsResponse:
+        """Ask all nodes whether they have these absolute paths."""
+        request = api.FindPathsRequest(paths=paths)
+        return self._connection.call(lambda s: s.control.FindPaths, request)
+
     def remove(self, request: api.RemoveVolumesRequest) -> Sequence[api.VolumeRemoval]:
         return self._connection.call(lambda s: s.control.RemoveVolumes, request).removals
 

@@ -48,8 +48,7 @@ class _Paths:
         """Make the path in a YAML node absolute. Return non-string nodes unchanged."""
         if not isinstance(node, Scalar) or not isinstance(node.value, str) or not node.value:
             return node
-        is_relative = not node.value.startswith(("/", "~"))
-        return replace(node, value=self.resolve_path(node.value), is_relative=is_relative)
+        return replace(node, value=self.resolve_path(node.value), written_path=node.value)
 
     def resolve_path(self, path: str) -> str:
         if path == "~" or path.startswith("~/"):

@@ -14,7 +14,7 @@ from swarm.compose.errors import ComposeError, Place
 from swarm.compose.forms import to_canonical
 from swarm.compose.interpolation import Interpolator
 from swarm.compose.merging import SERVICE_PATH, merge, strip_tags, without_repeats
-from swarm.compose.mounts import find_own_paths, find_relative_paths
+from swarm.compose.mounts import find_mounted_paths
 from swarm.compose.names import project_name_of
 from swarm.compose.project import Note, Project
 from swarm.compose.reading import Files
@@ -296,6 +296,7 @@ class Loader:
             for key, why in _UNUSED.items()
             if key in tree.entries
         ]
+        relative_paths, absolute_paths = find_mounted_paths(every, folder, self._home)
         project = Project(
             name=variables[_NAME_VARIABLE],
             folder=folder,
@@ -305,8 +306,8 @@ class Loader:
             all_services=every,
             environment=variables,
             contents=contents,
-            relative_paths=find_relative_paths(every),
-            own_paths=find_own_paths(every, (self._home, folder)),
+            relative_paths=relative_paths,
+            absolute_paths=absolute_paths,
             home=self._home,
             notes=(*unset, *unused, *chosen.notes),
             unselected=chosen.unselected,

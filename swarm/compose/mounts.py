@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Mapping
+from dataclasses import replace
 
 from swarm import api
 from swarm.compose import tree
 from swarm.compose.fields import Fields
-from swarm.compose.file_kinds import is_read_folder
 from swarm.compose.names import Names
-from swarm.compose.project import Note, Project, RelativePath
+from swarm.compose.project import IN_HOME, IN_PROJECT, ON_NODE, MountedPath, Note, Project
 from swarm.compose.tree import Scalar
 from swarm.model.containers.templated_values import check_subpath
 from swarm.model.docker import enum_names
 from swarm.model.services import defaults
+from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.stacks.project_files import is_files_image
 from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.units import parse_bytes
@@ -78,38 +79,54 @@ def apply_volumes_from(
                 notes.append(fields.note("volumes_from", text, mount.target))
 
 
-def find_relative_paths(services: Mapping[str, tree.Mapping]) -> dict[str, RelativePath]:
-    """Map the absolute form of each relative path that the services mount to its first use."""
-    return _find_paths(services, lambda source: source.is_relative)
+def find_mounted_paths(
+    services: Mapping[str, tree.Mapping], folder: str, home: str
+) -> tuple[dict[str, MountedPath], dict[str, MountedPath]]:
+    """Return the paths that the file writes as relative ones, and the other paths.
 
-
-def find_own_paths(
-    services: Mapping[str, tree.Mapping], folders: Collection[str]
-) -> dict[str, RelativePath]:
-    """Map each absolute path in these folders that the services mount to its first use."""
-    tops = [folder for folder in folders if folder.strip("/")]
-    return _find_paths(
-        services, lambda one: not one.is_relative and any(is_inside(one.text, top) for top in tops)
-    )
-
-
-def _find_paths(
-    services: Mapping[str, tree.Mapping], is_wanted: Callable[[Scalar], bool]
-) -> dict[str, RelativePath]:
-    """Map the wanted sources to their first uses. A use that may write comes before all others."""
-    found: dict[str, RelativePath] = {}
-    for name, service in services.items():
-        for volume in Fields(service, f"services.{name}").section_list("volumes"):
+    Both map a path's absolute form to its first use that may write, or else to its first use.
+    """
+    relative, absolute = dict[str, MountedPath](), dict[str, MountedPath]()
+    for name, node in services.items():
+        for volume in Fields(node, f"services.{name}").section_list("volumes"):
             source = volume.node.get("source")
-            if isinstance(source, Scalar) and is_wanted(source):
-                writer = "" if volume.boolean("read_only") else name
-                use = RelativePath(source.place, writer, volume.text("target"))
-                found[source.text] = min(found.get(source.text, use), use, key=_rank_use)
-    return found
+            if not (isinstance(source, Scalar) and source.written_path):
+                continue
+            writer = "" if volume.boolean("read_only") else name
+            use, found = MountedPath(source.place, writer, volume.text("target")), relative
+            if source.written_path.startswith(("/", "~")):
+                use, found = replace(use, anchor=_choose_anchor(source, folder, home)), absolute
+            first = found.get(source.text, use)
+            is_on_node = first.is_on_node or _asks_for_node(source.text, volume, node)
+            chosen = use if use.writer and not first.writer else first
+            found[source.text] = replace(chosen, is_on_node=is_on_node)
+    return relative, absolute
 
 
-def _rank_use(use: RelativePath) -> tuple[bool, bool]:
-    return not use.writer, bool(use.writer) and is_read_folder(use.target)
+def _choose_anchor(source: Scalar, folder: str, home: str) -> str:
+    # The variables PWD and HOME have been replaced by now, so only the location tells.
+    if source.written_path.startswith("~"):
+        return IN_HOME
+    anchor_by_top = {home: IN_HOME, folder: IN_PROJECT, "/": ON_NODE}
+    return anchor_by_top[
+        max((one for one in anchor_by_top if is_inside(source.text, one)), key=len)
+    ]
+
+
+def _asks_for_node(path: str, volume: Fields, service: tree.Mapping) -> bool:
+    """Return True if a mount expects the path to exist, or its service chooses the nodes."""
+    bind = volume.section("bind")
+    if bind is None or not bind.boolean("create_host_path") or bind.text("propagation"):
+        return True
+    deploy = Fields(tree.as_mapping(service.get("deploy"), "deploy"), "deploy")
+    placement = deploy.section("placement")
+    shared = deploy.text_map("labels").get(SHARED_VOLUMES.label, "")
+    return (
+        "{{" in path
+        or bool(placement and placement.text_list("constraints"))
+        or deploy.text("mode").startswith("global")
+        or path in SHARED_VOLUMES.parse(shared)
+    )
 
 
 def _parse_mount(volume: Fields, project: Project, names: Names, notes: list[Note]) -> api.Mount:

@@ -34,7 +34,7 @@ class PathVolume(NamedTuple):
 
 
 class PathVolumes:
-    """A stack's volumes, by paths in the project such as "./data"."""
+    """A stack's volumes, by short paths such as "./data", "~/data" or "/srv/data"."""
 
     def __init__(
         self, stack: Stack, deployed: Iterable[api.ServiceSpec], volumes: Iterable[api.Volume]
@@ -57,10 +57,14 @@ class PathVolumes:
     def paths(self) -> list[str]:
         return list(self._name_by_path)
 
+    def has(self, path: str) -> bool:
+        return bool(self._find_name(path))
+
     def is_imported(self, path: str) -> bool:
-        """Return True if the path has an imported volume. In the home, its name is enough."""
+        """Return True if a user has filled the path's volume, with `--import` or by its name."""
         labels = self._labels_by_name.get(self._find_name(path))
-        return labels is not None and (IMPORTED_LABEL in labels or path.startswith("~/"))
+        is_named = labels is not None and PATH_LABEL not in labels and not path.startswith(".")
+        return is_named or IMPORTED_LABEL in (labels or ())
 
     def find(self, path: str) -> PathVolume | None:
         """Return the path's volume if it exists. Raise ValueError if the file declares it too."""
@@ -114,7 +118,8 @@ class PathVolumes:
             )
 
     def name_after(self, path: str) -> str:
-        words = _NOT_IN_A_NAME.sub("_", re.sub("^~", "home", path).lstrip("./"))[-_PATH_LENGTH_MAX:]
+        spelled = re.sub("^~", "home", re.sub("^/", "host/", path))
+        words = _NOT_IN_A_NAME.sub("_", spelled.lstrip("./"))[-_PATH_LENGTH_MAX:]
         return f"{self._stack}_{words or 'project' + '-parent' * path.count('..')}"
 
     def _name_uniquely(self, path: str) -> str:

@@ -14,21 +14,13 @@ from typing import NamedTuple
 from swarm import api
 from swarm.compose.disk import (
     Disk,
-    Status,
     has_files,
     has_folders,
-    is_in_project,
     is_missing_file,
     list_tracked,
 )
-from swarm.compose.file_kinds import is_database, is_only_read, may_hold_password
 from swarm.compose.path_volumes import PathVolume, PathVolumes
 from swarm.compose.stack import Stack
-from swarm.model.containers.key_files import is_key
-from swarm.model.limits import SECRET_BYTES_END
-from swarm.model.services.autoscaling import most_replicas
-from swarm.model.services.modes import is_per_node
-from swarm.model.services.settings import MULTI_WRITER
 from swarm.model.stacks.project_files import (
     FOLLOWS_LABEL,
     IMPORTED_LABEL,
@@ -48,6 +40,17 @@ class ClusterData(NamedTuple):
     services: Sequence[api.ServiceSpec] = ()
     volumes: Sequence[api.Volume] = ()
     hostname_by_folder: Mapping[str, str] = {}
+
+    @property
+    def sent_paths(self) -> set[str]:
+        """The short paths whose files the deployed services get."""
+        return {path for spec in self.services for path in map_sent_targets(spec).values()}
+
+    @property
+    def bound_paths(self) -> set[str]:
+        """The nodes' paths that the deployed services mount."""
+        mounts = (mount for spec in self.services for mount in spec.task.container.mounts)
+        return {mount.source for mount in mounts if mount.type == api.MOUNT_TYPE_BIND}
 
 
 class NodePath(NamedTuple):
@@ -119,11 +122,12 @@ class PersistentPaths:
     def locate_data(self, path: str) -> NodePath | PathVolume | None:
         """Return where the path's data is, or None if it is in no persistent path."""
         outer = self.find_enclosing(path)
-        if outer != path and outer in self.followed:
-            # A file such as ./nginx.conf mustn't tie its service to the project's whole folder.
-            status = self._disk.read_status(path)
-            if status.is_file and not self._is_written(path, status):
-                return None
+        is_read_part = (
+            outer != path and outer in self.followed and not self._stack.find_writer(path)
+        )
+        # A file with `ro` mustn't tie its service to the volume of the folder around it.
+        if is_read_part and self._disk.read_status(path).is_file:
+            return None
         match self.by_path.get(outer):
             case NodePath(source):
                 return NodePath(move_path(path, outer, source))
@@ -155,7 +159,7 @@ class PersistentPaths:
                 f"has the files. To give up, run `swarmctl volume rm {volume.name}`."
             )
         if not is_wanted:
-            return None if self._is_still_sent(path, volume) else self._resume(path, volume)
+            return self._resume(path, volume)
         # The same command may be repeated, but only while it would copy the same files.
         if volume.labels.get(IMPORTED_LABEL) != self._disk.stamp_tree(path):
             raise ValueError(
@@ -165,21 +169,23 @@ class PersistentPaths:
         return volume
 
     def _resume(self, path: str, volume: PathVolume) -> PathVolume | None:
-        """Let an existing volume follow the project, unless it holds only the containers' data."""
-        disk, has_followed = self._disk, FOLLOWS_LABEL in volume.labels
+        """Let an existing volume follow the project, unless it holds a copy of other data."""
+        disk, is_following = self._disk, FOLLOWS_LABEL in volume.labels
         if IMPORTED_LABEL in volume.labels or not has_files(disk, path):
             return volume
         inside = (one for one in self._stack.relative_paths if is_inside(one, path))
-        if has_followed and not any(map(self._stack.find_writer, inside)):
-            return None  # The user has added `ro`.
-        if has_followed or (disk.read_status(path).is_folder and list_tracked(disk, path)):
+        is_written = any(map(self._stack.find_writer, inside))
+        if not is_written and (is_following or self._is_still_sent(path, volume)):
+            return None
+        # A copy or a restore leaves no labels. What Git tracks is still no data.
+        if is_following or (disk.read_status(path).is_folder and list_tracked(disk, path)):
             self.followed.add(path)
         return volume
 
     def _is_still_sent(self, path: str, volume: PathVolume) -> bool:
         """Return True if the stack runs with sent files, and a restore has brought the volume."""
+        sent = map(self._stack.full_path, self._cluster.sent_paths)
         specs = self._cluster.services
-        sent = (self._stack.full_path(p) for one in specs for p in map_sent_targets(one).values())
         mounted = (mount.source for spec in specs for mount in spec.task.container.mounts)
         return volume.name not in mounted and any(is_inside(one, path) for one in sent)
 
@@ -201,53 +207,22 @@ class PersistentPaths:
         return volume
 
     def _store(self, path: str) -> PathVolume | None:
+        """Return a new volume for a path that a service writes to."""
         disk, outer = self._disk, self.find_enclosing(path)
+        if not self._stack.find_writer(path) or is_missing_file(disk, path):
+            return None
+        status, is_filled = disk.read_status(path), has_files(disk, path)
         # A database's empty folder gets a volume of its own, because its files never follow.
-        if (outer and outer not in self.followed & self.new_volumes.keys()) or not (
-            self._stack.find_writer(path)
-        ):
+        if outer and (is_filled or outer not in self.followed & self.new_volumes.keys()):
             return None
-        status = disk.read_status(path)
-        if is_missing_file(disk, path) or not is_in_project(disk, status):
-            return None
-        if has_files(disk, path):
-            if outer or not self._is_written(path, status) or self._has_parallel_writers(path):
-                return None
-            self.followed.add(path)
-            return self._add_volume(path, {FOLLOWS_LABEL: "true"}, is_file=status.is_file)
-        volume = self._add_volume(path, {})
-        # A program may rely on the folders inside, and on an owner or mode.
+        volume = self._add_volume(path, {FOLLOWS_LABEL: "true"}, is_file=status.is_file)
         is_usual = (status.mode, status.uid, status.gid) == _NEW_VOLUME
-        if status.mode and (has_folders(disk, path) or not is_usual):
+        if is_filled:
+            self.followed.add(path)
+        elif status.mode and (has_folders(disk, path) or not is_usual):
+            # A program may rely on the folders inside, and on an owner or mode.
             self.imports.append(Import(volume, path, has_files=False))
         return volume
-
-    def _is_written(self, path: str, status: Status) -> bool:
-        """Return True if a container may write to a path that has files."""
-        if not self._stack.find_writer(path):
-            return False
-        if is_only_read(clean_path(self._stack.relative_paths[path].target), status):
-            return False
-        if not status.is_file or status.size_bytes >= SECRET_BYTES_END:
-            return True
-        is_hidden = self._disk.trusts_modes and not status.mode & stat.S_IROTH
-        data = self._disk.read_file(status.real_path)
-        is_secret = is_key(path, data, is_hidden=is_hidden) or may_hold_password(path, data)
-        return is_database(path, status, data) or not is_secret
-
-    def _has_parallel_writers(self, path: str) -> bool:
-        """Return True if the managers would refuse to let a service write to the path's volume."""
-        # We don't know the specs of unselected services. So a path stays sent if they get it so.
-        others = {f"{self._stack.name}_{name}" for name in self._stack.unselected}
-        unselected = (spec for spec in self._cluster.services if spec.annotations.name in others)
-        sent = (one for spec in unselected for one in map_sent_targets(spec).values())
-        return self._stack.short_path(path) in sent or any(
-            is_per_node(spec)
-            or most_replicas(spec) > 1
-            or api.UPDATE_ORDER_START_FIRST in (spec.update.order, spec.rollback.order)
-            for spec, mount in self._mounts
-            if mount.source == path and not (mount.read_only or MULTI_WRITER.value_in(spec))
-        )
 
     def _add_volume(
         self, path: str, labels: dict[str, str], *, is_file: bool = False
@@ -264,7 +239,9 @@ class PersistentPaths:
             for mount in spec.task.container.mounts
             if mount.type == api.MOUNT_TYPE_BIND and not mount.read_only
         }
-        for name, target in self._list_writers(path):
+        # A path in a project or a home may have been deployed from another place.
+        is_absolute = self._stack.short_path(path) == path
+        for name, target in () if is_absolute else self._list_writers(path):
             if source := deployed.get((name, clean_path(target))):
                 return NodePath(source)
         if path in self._cluster.hostname_by_folder and path in self._stack.relative_paths:

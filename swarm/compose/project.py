@@ -15,6 +15,8 @@ from swarm.model.units import join_names
 Contents: TypeAlias = dict[tuple[str, str], bytes]
 # More line numbers would push a note's text off the screen.
 _LINES_SHOWN = 8
+# The cluster knows a mounted path relative to one of these, so that all colleagues mean the same.
+IN_PROJECT, IN_HOME, ON_NODE = ".", "~", "/"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,14 +58,17 @@ def _format_places(places: list[Place]) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class RelativePath:
-    """A path that services mount, and that the file gives relative to its folder."""
+class MountedPath:
+    """How the services mount a path."""
 
     place: Place
     # A service that mounts the path without `ro`, or "" if there is none.
     writer: str
     # The path in that service's container.
     target: str = ""
+    anchor: str = IN_PROJECT
+    # True if the lines of a service say that an absolute path is a node's.
+    is_on_node: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,9 +91,9 @@ class Project:
     contents: Contents = field(default_factory=dict[tuple[str, str], bytes])
     notes: tuple[Note, ...] = ()
     # The keys are absolute. The services that were left out count too.
-    relative_paths: dict[str, RelativePath] = field(default_factory=dict[str, RelativePath])
-    # The same for the paths that are written as absolute ones, and lie in `home` or in `folder`.
-    own_paths: dict[str, RelativePath] = field(default_factory=dict[str, RelativePath])
+    relative_paths: dict[str, MountedPath] = field(default_factory=dict[str, MountedPath])
+    # The same for the paths that the file starts with / or ~.
+    absolute_paths: dict[str, MountedPath] = field(default_factory=dict[str, MountedPath])
     home: str = ""
     # The services that were left out, but are no orphans.
     unselected: tuple[str, ...] = ()

@@ -1,8 +1,8 @@
 """The rule that says what becomes of each relative path that a service mounts.
 
-Nodes don't have the project's files. So paths that containers write to are stored in volumes
-(persistent_paths.py), and the project's own files are sent (sent_files.py).
-docs/reference/compose.md has the rule as a table. Paths are absolute, unless they are "short".
+Nodes don't have the project's files. So a path with `ro` is sent (sent_files.py). Any other path is
+stored in a volume (persistent_paths.py), into which the nodes copy the project's files. Paths are
+absolute, unless they are "short".
 See docs/design/deployments.md.
 """
 
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 
@@ -32,7 +32,7 @@ from swarm.compose.persistent_paths import (
     check_no_placeholder,
 )
 from swarm.compose.project import Note
-from swarm.compose.sent_files import Listing, choose_secrets, list_files
+from swarm.compose.sent_files import Listing, TooLargeError, choose_secrets, list_files
 from swarm.compose.stack import Stack
 from swarm.model.limits import SENT_SECRET_BYTES_MAX, SENT_SECRETS_MAX
 from swarm.model.services.autoscaling import most_replicas
@@ -41,14 +41,13 @@ from swarm.model.stacks.project_files import IMPORTED_LABEL
 from swarm.model.units import bytes_size
 from swarm.model.volumes import is_inside
 
-# Without Git, nothing else tells a folder of settings or code from somebody's photos.
-_UNTRACKED_FILES_MAX, _UNTRACKED_BYTES_MAX = 1_000, 50 << 20
 _TOO_MANY_KEYS = (
     f"has too many keys and private files, because a stack can send {SENT_SECRETS_MAX} of them "
     f"with {bytes_size(SENT_SECRET_BYTES_MAX)}."
 )
 _NOT_SENT = "Changes in these paths aren't sent, because they are stored in volumes"
 _ON_ONE_NODE = "Only one node gets these imported paths. Tasks on other nodes find them empty"
+_LEFT_OUT = "These databases aren't copied, because their volumes may have newer ones"
 _EMPTY = "These read-only folders are empty or missing"
 
 # A listing is sent.
@@ -89,8 +88,11 @@ def place_files(
             sources[path] = data or _list_path(stack, disk, paths, path)
     listings = {path: one for path, one in sources.items() if isinstance(one, Listing)}
     for path in sorted(paths.followed):
-        with refusals.catch(path):
-            if listing := _list_followed(stack, disk, paths, path):
+        is_sent = stack.short_path(path) in cluster.sent_paths
+        # A run on the user's machine may have left data in the path of a volume that started empty.
+        may_skip = not (is_sent or path in paths.new_volumes)
+        with suppress(ValueError, OSError) if may_skip else refusals.catch(path):
+            if listing := _list_followed(stack, disk, paths, path, is_sent=is_sent):
                 listings[path] = listing
     for path in choose_secrets(listings):
         refusals.add(path, f"{_TOO_MANY_KEYS} {_offer_import(stack, path)}")
@@ -117,47 +119,43 @@ def _check_exists(stack: Stack, disk: Disk, paths: PersistentPaths, path: str) -
 def _list_path(stack: Stack, disk: Disk, paths: PersistentPaths, path: str) -> Listing:
     check_no_placeholder(stack.short_path(path))
     try:
-        return list_files(disk, path, paths.by_path, is_copied=path in paths.followed)
+        return list_files(disk, path, paths.by_path, is_copied=False)
     except ValueError as error:
         raise ValueError(f"{error} {_offer_import(stack, path)}") from None
 
 
-def _list_followed(stack: Stack, disk: Disk, paths: PersistentPaths, path: str) -> Listing | None:
-    """Return what a volume gets of the project, if anything. Raise ValueError for data."""
-    listing = _list_path(stack, disk, paths, path)
+def _list_followed(
+    stack: Stack, disk: Disk, paths: PersistentPaths, path: str, *, is_sent: bool
+) -> Listing | None:
+    """Return what a volume gets of the project, if anything.
+
+    Raise ValueError if a path that isn't sent yet may hold data. That must be copied only once.
+    """
     is_folder = disk.read_status(path).is_folder
     tracked = list_tracked(disk, path) if is_folder else disk.list_tracked(posixpath.dirname(path))
-    if path in paths.new_volumes:
-        is_tracked = bool(tracked) if is_folder else posixpath.basename(path) in tracked
-        _check_no_data(stack, path, listing, is_folder=is_folder, is_tracked=is_tracked)
-    if not listing.entries or (listing.is_file and listing.keys):
-        return None
-    known = {*tracked, *(str(one) for name in tracked for one in PurePosixPath(name).parents)}
-    is_in_git, checkout = disk.is_in_git, disk.read_status(stack.folder)
-    listing.entries = [
-        entry._replace(
-            is_untracked=is_in_git and entry.path not in known,
-            is_tracked=entry.path in known,
-            has_own_owner=(entry.uid, entry.gid) != (checkout.uid, checkout.gid),
-        )
-        for entry in listing.entries
-    ]
-    return listing
-
-
-def _check_no_data(
-    stack: Stack, path: str, listing: Listing, *, is_folder: bool, is_tracked: bool
-) -> None:
-    """Raise ValueError if a path may hold data, which must be copied only once and as a whole."""
+    is_tracked = bool(tracked) if is_folder else posixpath.basename(path) in tracked
     remedy = f"If {stack.find_writer(path)} only reads it, add :ro."
-    if listing.databases:
+    try:
+        must_be_small = not (is_sent or is_tracked)
+        listing = list_files(disk, path, paths.by_path, is_copied=True, must_be_small=must_be_small)
+    except TooLargeError as error:
+        raise ValueError(f"{error} {remedy} {_offer_import(stack, path)}") from None
+    except ValueError as error:
+        raise ValueError(f"{error} {_offer_import(stack, path)}") from None
+    if listing.databases and (path in paths.new_volumes or not (is_sent or is_tracked)):
         found = posixpath.normpath(f"{path}/{listing.databases[0]}") if is_folder else path
         mounted = max((one for one in stack.relative_paths if is_inside(found, one)), key=len)
         place = "" if found == path else f" in {stack.short_path(found)}"
         raise ValueError(f"holds a database{place}. {remedy} {_offer_import(stack, mounted)}")
-    sizes = listing.sizes
-    if not is_tracked and (len(sizes) > _UNTRACKED_FILES_MAX or sum(sizes) > _UNTRACKED_BYTES_MAX):
-        raise ValueError(f"is large, and may hold data. {remedy} {_offer_import(stack, path)}")
+    known = {*tracked, *(str(one) for name in tracked for one in PurePosixPath(name).parents)}
+    is_in_git = disk.is_in_git
+    listing.entries = [
+        entry._replace(
+            is_untracked=is_in_git and entry.path not in known, is_tracked=entry.path in known
+        )
+        for entry in listing.entries
+    ]
+    return listing if listing.entries else None
 
 
 def _offer_import(stack: Stack, path: str) -> str:
@@ -172,7 +170,7 @@ def _note_node_paths(stack: Stack, paths: PersistentPaths) -> Iterator[Note]:
 
 
 def _note_volumes(
-    stack: Stack, disk: Disk, paths: PersistentPaths, sent: Collection[str]
+    stack: Stack, disk: Disk, paths: PersistentPaths, sent: Mapping[str, Listing]
 ) -> Iterator[Note]:
     mounts = stack.list_relative_mounts()
     spread = {paths.find_enclosing(mount.source) for spec, mount in mounts if _must_spread(spec)}
@@ -180,6 +178,8 @@ def _note_volumes(
         if isinstance(data, PathVolume):
             if path not in (*paths.new_volumes, *sent) and has_files(disk, path):
                 yield _note(stack, path, _NOT_SENT)
+            for name in sent[path].databases if path in sent else ():
+                yield _note(stack, posixpath.normpath(f"{path}/{name}"), _LEFT_OUT)
             if path in spread and IMPORTED_LABEL in data.labels:
                 yield _note(stack, path, _ON_ONE_NODE)
 

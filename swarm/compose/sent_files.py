@@ -1,21 +1,21 @@
 """Lists the files that a deployment sends, and chooses those that travel as secrets.
 
 A node keeps a secret only in memory, but a stack can have few and small ones. The other files of a
-path travel in an image, together with its folders and links.
+path travel in an image, together with its folders and links. A container can't tell them apart.
 """
 
 from __future__ import annotations
 
 import posixpath
+import re
 import stat
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from swarm.compose.disk import GIT_FOLDER, Disk, Status, is_in_project
-from swarm.compose.file_kinds import is_database, may_hold_password
 from swarm.model.containers.key_files import has_private_key, is_key
-from swarm.model.databases import DATABASE_MARKER
-from swarm.model.images.file_trees import IN_SECRET, KEY, TOP, Entry, hash_content
+from swarm.model.databases import DATABASE_FILE, DATABASE_MARKER, SQLITE_HEADER
+from swarm.model.images.file_trees import IN_SECRET, TOP, Entry, hash_content
 from swarm.model.limits import (
     SECRET_BYTES_END,
     SENT_SECRET_BYTES_MAX,
@@ -25,6 +25,14 @@ from swarm.model.limits import (
 
 FOLDER_MODE = stat.S_IFDIR | 0o755
 _FILE_MODE, _PROGRAM_MODE = stat.S_IFREG | 0o444, stat.S_IFREG | 0o555
+_SETTINGS_NAME = re.compile(r"[^.]*|.*\.(ya?ml|json|toml|ini|conf|cfg|cnf|properties|xml|txt|php)")
+_PASSWORD = re.compile(rb"(?i)(pass(word|wd)?|secret|token|key)['\"]? *[:=,]|://[^\s/@]{1,200}@")
+# Without Git, nothing else tells a folder of settings or code from somebody's photos.
+_UNTRACKED_FILES_MAX, _UNTRACKED_BYTES_MAX = 1_000, 50 << 20
+
+
+class TooLargeError(ValueError):
+    """A path has more files than settings or code usually have."""
 
 
 @dataclass(slots=True)
@@ -83,22 +91,30 @@ class Listing:
         return entry._replace(mode=kinds.get(stat.S_IFMT(entry.mode), entry.mode), uid=0, gid=0)
 
 
-def list_files(disk: Disk, top: str, skipped: Collection[str], *, is_copied: bool) -> Listing:
+def list_files(
+    disk: Disk, top: str, skipped: Collection[str], *, is_copied: bool, must_be_small: bool = False
+) -> Listing:
     """List a file or folder. The paths in `skipped` are empty, and links inside it stay links.
 
     Raise ValueError with the rest of a sentence about `top`, or OSError.
     """
     status = disk.read_status(top)
-    if not is_in_project(disk, status):
-        raise ValueError(f"is outside the project, at {status.real_path}.")
     listing = Listing(status.real_path, is_copied, trusts_modes=disk.trusts_modes)
     if not status.mode:
         listing.entries.append(Entry(TOP, FOLDER_MODE))
         return listing
+    if not is_in_project(disk, status):
+        raise ValueError(f"is outside the project, at {status.real_path}.")
     inner = {posixpath.relpath(path, top) for path in skipped} - {TOP}
     name = TOP if status.is_folder else posixpath.basename(top)
+    file_count = total_bytes = 0
     for entry in _walk(disk, listing, (name, status, stat.S_IROTH), inner):
         listing.entries.append(entry if is_copied else listing.make_read_only(entry))
+        file_count += stat.S_ISREG(entry.mode)
+        total_bytes += entry.size_bytes
+        is_large = file_count > _UNTRACKED_FILES_MAX or total_bytes > _UNTRACKED_BYTES_MAX
+        if must_be_small and is_large:
+            raise TooLargeError("is large, and may hold data.")
         if len(listing.entries) > TREE_ENTRIES_MAX:
             raise ValueError(f"has more than {TREE_ENTRIES_MAX} files. Build it into an image.")
     return listing
@@ -142,14 +158,16 @@ def _read_file(
 ) -> Iterator[Entry]:
     is_small = status.size_bytes < SECRET_BYTES_END
     data = disk.read_file(status.real_path) if is_small else b""
-    if listing.is_copied and is_database(entry.path, status, data):
+    name = posixpath.basename(entry.path)
+    is_named_database = status.size_bytes and DATABASE_FILE.fullmatch(name)
+    if listing.is_copied and (is_named_database or data.startswith(SQLITE_HEADER)):
         listing.databases.append(entry.path)
         return
     is_hidden = listing.trusts_modes and folder_mode & ~status.mode & stat.S_IROTH
     if is_small and is_key(entry.path, data, is_hidden=bool(is_hidden)):
         listing.keys.add(entry.path)
         listing.private_keys.update([entry.path] if has_private_key(data) else ())
-    elif is_small and may_hold_password(entry.path, data):
+    elif _SETTINGS_NAME.fullmatch(name) and _PASSWORD.search(data):
         listing.with_passwords.add(entry.path)
     content = hash_content(data) if is_small else disk.hash_file(status.real_path)
     # Nodes refuse setuid programs.
@@ -179,8 +197,7 @@ def choose_secrets(listing_by_path: Mapping[str, Listing]) -> list[str]:
             size_by_file[file] = entry.size_bytes
             total_bytes += entry.size_bytes
         listing.secrets[entry.path] = listing.make_read_only(entry)
-        content = KEY if entry.path in listing.keys else IN_SECRET
-        listing.entries[number] = entry._replace(size_bytes=0, content=content)
+        listing.entries[number] = entry._replace(size_bytes=0, content=IN_SECRET)
     return sorted(refused)
 
 

@@ -15,7 +15,7 @@ from swarm.compose.forms import SERVICE_CONTEXT
 from swarm.compose.mounts import apply_volumes_from
 from swarm.compose.names import Names
 from swarm.compose.networks import parse_networks
-from swarm.compose.project import Note, Project, RelativePath
+from swarm.compose.project import IN_HOME, IN_PROJECT, MountedPath, Note, Project
 from swarm.compose.references import dependency_order
 from swarm.compose.secrets_configs import build_secrets, owned_specs
 from swarm.compose.service_spec import image_of, service_spec
@@ -29,8 +29,6 @@ from swarm.model.stacks.stacks import short_name
 from swarm.model.volumes import is_inside
 
 _COMPLETED = "service_completed_successfully"
-# Nobody wants to type more flags than this for the paths in one folder.
-_TOPS_MAX = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,11 +88,11 @@ class Stack:
     workflows: dict[str, Workflow]
     # The short names of the file's services that the user hasn't selected.
     unselected: tuple[str, ...]
-    # The project's folder and the paths that are relative to it, as in `Project`. The specs have
-    # bind mounts for them, until `apply_project_files` replaces these.
+    # The project's folder and mounted paths, as in `Project`. `adopt_absolute_paths` adds to the
+    # relative ones. The specs have bind mounts for these, until `apply_project_files` runs.
     folder: str
-    relative_paths: dict[str, RelativePath]
-    own_paths: dict[str, RelativePath]
+    relative_paths: dict[str, MountedPath]
+    absolute_paths: dict[str, MountedPath]
     home: str
     # Maps a service's name in the cluster to the domains in its `x-domains`, with their places.
     domains: dict[str, dict[str, Place]]
@@ -126,27 +124,25 @@ class Stack:
         return self.relative_paths[path].writer if path in self.relative_paths else ""
 
     def short_path(self, path: str) -> str:
-        """Return an absolute path as the project's Compose file would write it, like "./data"."""
-        is_own = any(is_inside(path, one) or is_inside(one, path) for one in self.own_paths)
-        is_apart = not (is_inside(path, self.folder) or is_inside(self.folder, path))
-        if is_own and is_apart and is_inside(path, self.home):
-            return move_path(path, self.home, "~")
-        relative = posixpath.relpath(path, self.folder)
-        return relative if relative.partition("/")[0] in (".", "..") else f"./{relative}"
+        """Return the name that the cluster has for a path in, at or above a mounted one."""
+        uses = self.relative_paths
+        above = sorted((one for one in uses if is_inside(path, one)), reverse=True)
+        nearest = above or sorted(one for one in uses if is_inside(one, path))
+        return self.spell_path(path, uses[nearest[0]].anchor if nearest else IN_PROJECT)
+
+    def spell_path(self, path: str, anchor: str) -> str:
+        """Return an absolute path as "./data", "~/data" or "/srv/data", depending on the anchor."""
+        if anchor == IN_PROJECT:
+            relative = posixpath.relpath(path, self.folder)
+            return relative if relative.partition("/")[0] in (".", "..") else f"./{relative}"
+        is_in_home = anchor == IN_HOME and is_inside(path, self.home)
+        return move_path(path, self.home, "~") if is_in_home else path
 
     def full_path(self, short: str) -> str:
         """Return the absolute path for a result of `short_path`."""
         if is_inside(short, "~"):
             return move_path(short, "~", self.home)
         return posixpath.normpath(posixpath.join(self.folder, short))
-
-    def find_tops(self, paths: Collection[str]) -> list[str]:
-        """Return few paths that contain all of these, and neither the project nor the home."""
-        tops = sorted({p for p in paths if not any(p != q and is_inside(p, q) for q in paths)})
-        if len(tops) <= _TOPS_MAX:
-            return tops
-        common = posixpath.commonpath(tops)
-        return tops if is_inside(self.folder, common) or is_inside(self.home, common) else [common]
 
     def only(self, names: Collection[str]) -> Stack:
         """Return a copy with only the named services, and no dependencies on other services."""
@@ -214,7 +210,7 @@ def stack_of(project: Project, name: str) -> Stack:
         project.unselected,
         project.folder,
         dict(project.relative_paths),
-        project.own_paths,
+        project.absolute_paths,
         project.home,
         domains,
         project.files,

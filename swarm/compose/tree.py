@@ -21,8 +21,8 @@ class Scalar:
     tag: str = ""
     # A number as the file spells it, such as "1.10" or "007".
     spelling: str = field(default="", compare=False)
-    # True for a path that the file gives relative to its folder. `value` is absolute.
-    is_relative: bool = field(default=False, compare=False)
+    # A path as the file writes it, such as "./data" or "~/data". `value` is absolute.
+    written_path: str = field(default="", compare=False)
 
     @property
     def text(self) -> str:

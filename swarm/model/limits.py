@@ -429,6 +429,7 @@ FROM_USER = FieldLimits(
         "PruneBackupsRequest.series": 1 << 10,
         "CreateTransferRequest.name": COPY_SOURCE_LENGTH_MAX,
         "ReadBackupRequest.path": COPY_SOURCE_LENGTH_MAX,
+        "FindPathsRequest.paths": COPY_SOURCE_LENGTH_MAX,
     },
     list_items={
         # A manager compares each of these with all services or all images.
@@ -437,6 +438,7 @@ FROM_USER = FieldLimits(
         "PruneBackupsRequest.series": 100,
         "CreateTransferRequest.volumes": DATASET_VOLUMES_MAX,
         "LeaveVolumesRequest.names": DATASET_VOLUMES_MAX,
+        "FindPathsRequest.paths": DATASET_VOLUMES_MAX,
         "BuildSettings.bases": IMAGE_NAMES_MAX,
         "SaveImageRequest.references": IMAGE_NAMES_MAX,
         "EndpointSpec.ports": PORTS_PER_SERVICE_MAX,

@@ -25,6 +25,8 @@ _SYSTEM_PATH = re.compile(
     r"|/etc/(localtime|timezone|machine-id|os-release|hostname|hosts|resolv\.conf|passwd|group)"
     r"|(/dev|/proc|/sys|(/var)?/run|(/usr)?/lib/modules|/usr/share/zoneinfo)(/.*)?"
 )
+# A reboot may empty these folders, so no program keeps data there.
+_SCRATCH_PATH = re.compile(r"(/var)?/(tmp|run)(/.*)?")
 VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
 _ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
 # Such a path can be spelled in a volume's name.
@@ -145,6 +147,11 @@ def is_folder(name: str) -> bool:
 def is_system_path(path: str) -> bool:
     """Return True if a normalized path belongs to the operating system of every node."""
     return bool(_SYSTEM_PATH.fullmatch(path))
+
+
+def is_scratch_path(path: str) -> bool:
+    """Return True if a normalized path of a node is for temporary files."""
+    return bool(_SCRATCH_PATH.fullmatch(path))
 
 
 def short_volume_name(name: str) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import posixpath
-from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from weakref import WeakValueDictionary
@@ -18,12 +17,11 @@ from swarm.model.stacks.project_files import (
     COPY_FOLDER,
     list_files_images,
     map_copied_images,
-    move_path,
 )
 from swarm.model.volumes import clean_path, is_inside, paths_below
 from swarm.worker.images import file_trees
 from swarm.worker.images.node import NodeImages
-from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused, TaskFile, TaskRun
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused, TaskRun
 from swarm.worker.runtime.mounts import make_volume_folders
 from swarm.worker.volumes.following import copy_changes
 
@@ -45,7 +43,7 @@ class ProjectFiles:
             return run
         files = [file for file in run.files if not is_inside(file.target, COPY_FOLDER)]
         for name in map_copied_images(run.container):
-            files += _place_keys(run, name, await self.copy(run, name))
+            await self.copy(run, name)
         mounts = [
             await self._link(run, mount, number) if mount.type == api.MOUNT_TYPE_IMAGE else mount
             for number, mount in enumerate(run.container.mounts)
@@ -53,11 +51,8 @@ class ProjectFiles:
         ]
         return replace(run.with_mounts(mounts), files=tuple(files))
 
-    async def copy(self, run: TaskRun, name: str) -> list[TaskFile]:
-        """Give a volume the task's version of its files. Raise as `provide` does.
-
-        Return the keys to mount on top. Their targets start at the volume's top.
-        """
+    async def copy(self, run: TaskRun, name: str) -> None:
+        """Give a volume the task's version of its files. Raise as `provide` does."""
         if name not in run.folder_by_volume:
             raise RuntimeRefused(
                 f"The volume {name} can't get the project's files, because it is shared or has "
@@ -66,16 +61,14 @@ class ProjectFiles:
             )
         mount = map_copied_images(run.container)[name]
         tree = await self._read_tree(mount.source)
-        sent = {posixpath.relpath(file.target, mount.target): file for file in run.files}
-        data = {path: file.data for path, file in sent.items()}
+        data = {posixpath.relpath(file.target, mount.target): file.data for file in run.files}
         async with self._lock_by_volume.setdefault(name, asyncio.Lock()):
             try:
                 await finish_in_thread(make_volume_folders, run)
-                keys = await finish_in_thread(copy_changes, run.folder_by_volume[name], tree, data)
+                await finish_in_thread(copy_changes, run.folder_by_volume[name], tree, data)
             except OSError as error:
                 why = error.strerror or error
                 raise RuntimeFailed(f"cannot copy files into volume {name}: {why}") from None
-        return [replace(sent[path], target=f"/{path}") for path in keys if path in sent]
 
     async def remove(self, task_id: str) -> None:
         """Delete the folders of a task that has no container."""
@@ -119,15 +112,3 @@ class ProjectFiles:
             ) from None
         except OSError as error:
             raise RuntimeFailed(f"cannot unpack {reference}: {error.strerror}") from None
-
-
-def _place_keys(run: TaskRun, volume: str, keys: Sequence[TaskFile]) -> Iterator[TaskFile]:
-    """Yield a volume's keys at each place at which the container sees them."""
-    taken = [clean_path(one.target) for one in (*run.container.mounts, *run.files)]
-    for mount in (one for one in run.container.mounts if one.source == volume):
-        top, part = clean_path(mount.target), clean_path(mount.volume_subpath)
-        covering = paths_below(taken, top)
-        for key in (one for one in keys if is_inside(one.target, part)):
-            target = move_path(key.target, part, top)
-            if not any(is_inside(target, other) for other in covering):
-                yield replace(key, target=target)

@@ -25,7 +25,7 @@ METHODS_BY_REASON = {
     "It only reads.": """
         Audit CheckRegistryAccess DiagnoseNetworks DiskUsage Drill Events Explain Plan ReadFiles
         ReadBackup ReadRoot ResolveImages SaveImage ServiceHistory ServiceLogs StackHistory
-        CheckHealth Stats
+        CheckHealth FindPaths Stats
     """,
     "It only reads. A story takes the same snapshot after each command.": "Backup",
     "It only carries other requests.": "Calls",

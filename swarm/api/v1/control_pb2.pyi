@@ -3548,6 +3548,99 @@ class ListVolumesResponse(_message.Message):
 Global___ListVolumesResponse: _TypeAlias = ListVolumesResponse  # noqa: Y015
 
 @_typing.final
+class FindPathsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATHS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        paths: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["paths", b"paths"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FindPathsRequest: _TypeAlias = FindPathsRequest  # noqa: Y015
+
+@_typing.final
+class FindPathsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Holders(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        HOSTNAMES_FIELD_NUMBER: _builtins.int
+        IS_EVERYWHERE_FIELD_NUMBER: _builtins.int
+        is_everywhere: _builtins.bool
+        """True if no node that has answered and takes tasks lacks the path."""
+        @_builtins.property
+        def hostnames(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """The nodes that have the path."""
+
+        def __init__(
+            self,
+            *,
+            hostnames: _abc.Iterable[_builtins.str] | None = ...,
+            is_everywhere: _builtins.bool = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["hostnames", b"hostnames", "is_everywhere", b"is_everywhere"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class HoldersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> Global___FindPathsResponse.Holders: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___FindPathsResponse.Holders | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    HOLDERS_FIELD_NUMBER: _builtins.int
+    MISSING_NODES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def holders(self) -> _containers.MessageMap[_builtins.str, Global___FindPathsResponse.Holders]:
+        """By path."""
+
+    @_builtins.property
+    def missing_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Hostnames of the nodes that didn't answer."""
+
+    def __init__(
+        self,
+        *,
+        holders: _abc.Mapping[_builtins.str, Global___FindPathsResponse.Holders] | None = ...,
+        missing_nodes: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["holders", b"holders", "missing_nodes", b"missing_nodes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FindPathsResponse: _TypeAlias = FindPathsResponse  # noqa: Y015
+
+@_typing.final
 class RemoveVolumesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -437,6 +437,11 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumeDefinitionRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumeDefinitionResponse.FromString,
                 _registered_method=True)
+        self.FindPaths = channel.unary_unary(
+                '/swarm.api.v1.Control/FindPaths',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.FindPathsRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.FindPathsResponse.FromString,
+                _registered_method=True)
         self.ListVolumes = channel.unary_unary(
                 '/swarm.api.v1.Control/ListVolumes',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ListVolumesRequest.SerializeToString,
@@ -1098,9 +1103,15 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def ListVolumes(self, request, context):
-        """These two requests call the nodes directly.
+    def FindPaths(self, request, context):
+        """These three requests call the nodes directly.
         """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListVolumes(self, request, context):
+        """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -1717,6 +1728,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RemoveVolumeDefinition,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumeDefinitionRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumeDefinitionResponse.SerializeToString,
+            ),
+            'FindPaths': grpc.unary_unary_rpc_method_handler(
+                    servicer.FindPaths,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.FindPathsRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.FindPathsResponse.SerializeToString,
             ),
             'ListVolumes': grpc.unary_unary_rpc_method_handler(
                     servicer.ListVolumes,
@@ -4005,6 +4021,33 @@ class Control:
             '/swarm.api.v1.Control/RemoveVolumeDefinition',
             swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumeDefinitionRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumeDefinitionResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FindPaths(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/FindPaths',
+            swarm_dot_api_dot_v1_dot_control__pb2.FindPathsRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.FindPathsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -133,8 +133,9 @@ class ControlStub:
     BuildImage: _grpc.StreamStreamMultiCallable[_image_pb2.BuildImageRequest, _image_pb2.ImageProgress]
     CreateVolume: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateVolumeRequest, _control_pb2.CreateVolumeResponse]
     RemoveVolumeDefinition: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumeDefinitionRequest, _control_pb2.RemoveVolumeDefinitionResponse]
+    FindPaths: _grpc.UnaryUnaryMultiCallable[_control_pb2.FindPathsRequest, _control_pb2.FindPathsResponse]
+    """These three requests call the nodes directly."""
     ListVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListVolumesRequest, _control_pb2.ListVolumesResponse]
-    """These two requests call the nodes directly."""
     RemoveVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumesRequest, _control_pb2.RemoveVolumesResponse]
     ListGenerations: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListGenerationsRequest, _control_pb2.ListGenerationsResponse]
     LeaveVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.LeaveVolumesRequest, _control_pb2.LeaveVolumesResponse]
@@ -271,8 +272,9 @@ class ControlAsyncStub(ControlStub):
     BuildImage: _aio.StreamStreamMultiCallable[_image_pb2.BuildImageRequest, _image_pb2.ImageProgress]  # type: ignore[assignment]
     CreateVolume: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateVolumeRequest, _control_pb2.CreateVolumeResponse]  # type: ignore[assignment]
     RemoveVolumeDefinition: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumeDefinitionRequest, _control_pb2.RemoveVolumeDefinitionResponse]  # type: ignore[assignment]
+    FindPaths: _aio.UnaryUnaryMultiCallable[_control_pb2.FindPathsRequest, _control_pb2.FindPathsResponse]  # type: ignore[assignment]
+    """These three requests call the nodes directly."""
     ListVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.ListVolumesRequest, _control_pb2.ListVolumesResponse]  # type: ignore[assignment]
-    """These two requests call the nodes directly."""
     RemoveVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumesRequest, _control_pb2.RemoveVolumesResponse]  # type: ignore[assignment]
     ListGenerations: _aio.UnaryUnaryMultiCallable[_control_pb2.ListGenerationsRequest, _control_pb2.ListGenerationsResponse]  # type: ignore[assignment]
     LeaveVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.LeaveVolumesRequest, _control_pb2.LeaveVolumesResponse]  # type: ignore[assignment]
@@ -876,12 +878,19 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_control_pb2.RemoveVolumeDefinitionResponse, _abc.Awaitable[_control_pb2.RemoveVolumeDefinitionResponse]]: ...
 
     @_abc_1.abstractmethod
+    def FindPaths(
+        self,
+        request: _control_pb2.FindPathsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.FindPathsResponse, _abc.Awaitable[_control_pb2.FindPathsResponse]]:
+        """These three requests call the nodes directly."""
+
+    @_abc_1.abstractmethod
     def ListVolumes(
         self,
         request: _control_pb2.ListVolumesRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_control_pb2.ListVolumesResponse, _abc.Awaitable[_control_pb2.ListVolumesResponse]]:
-        """These two requests call the nodes directly."""
+    ) -> _typing.Union[_control_pb2.ListVolumesResponse, _abc.Awaitable[_control_pb2.ListVolumesResponse]]: ...
 
     @_abc_1.abstractmethod
     def RemoveVolumes(

@@ -342,6 +342,28 @@ class NodeGenerationsResponse(_message.Message):
 Global___NodeGenerationsResponse: _TypeAlias = NodeGenerationsResponse  # noqa: Y015
 
 @_typing.final
+class NodePaths(_message.Message):
+    """Absolute paths of a node. The answer has those of the request that the node has."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATHS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        paths: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["paths", b"paths"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodePaths: _TypeAlias = NodePaths  # noqa: Y015
+
+@_typing.final
 class RemoveNodeVolumesRequest(_message.Message):
     """A place without a name is a whole generation, which must not be in force."""
 

@@ -47,6 +47,11 @@ class VolumeNodeStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeGenerationsRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeGenerationsResponse.FromString,
                 _registered_method=True)
+        self.FindPaths = channel.unary_unary(
+                '/swarm.api.v1.VolumeNode/FindPaths',
+                request_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodePaths.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodePaths.FromString,
+                _registered_method=True)
         self.Remove = channel.unary_unary(
                 '/swarm.api.v1.VolumeNode/Remove',
                 request_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.RemoveNodeVolumesRequest.SerializeToString,
@@ -85,6 +90,12 @@ class VolumeNodeServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Measure(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def FindPaths(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -136,6 +147,11 @@ def add_VolumeNodeServicer_to_server(servicer, server):
                     servicer.Measure,
                     request_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeGenerationsRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeGenerationsResponse.SerializeToString,
+            ),
+            'FindPaths': grpc.unary_unary_rpc_method_handler(
+                    servicer.FindPaths,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodePaths.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodePaths.SerializeToString,
             ),
             'Remove': grpc.unary_unary_rpc_method_handler(
                     servicer.Remove,
@@ -218,6 +234,33 @@ class VolumeNode:
             '/swarm.api.v1.VolumeNode/Measure',
             swarm_dot_api_dot_v1_dot_volume__pb2.NodeGenerationsRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_volume__pb2.NodeGenerationsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FindPaths(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.VolumeNode/FindPaths',
+            swarm_dot_api_dot_v1_dot_volume__pb2.NodePaths.SerializeToString,
+            swarm_dot_api_dot_v1_dot_volume__pb2.NodePaths.FromString,
             options,
             channel_credentials,
             insecure,

@@ -37,6 +37,7 @@ class VolumeNodeStub:
     def __new__(cls, channel: _aio.Channel) -> VolumeNodeAsyncStub: ...
     List: _grpc.UnaryUnaryMultiCallable[_volume_pb2.NodeVolumesRequest, _volume_pb2.NodeVolumesResponse]
     Measure: _grpc.UnaryUnaryMultiCallable[_volume_pb2.NodeGenerationsRequest, _volume_pb2.NodeGenerationsResponse]
+    FindPaths: _grpc.UnaryUnaryMultiCallable[_volume_pb2.NodePaths, _volume_pb2.NodePaths]
     Remove: _grpc.UnaryUnaryMultiCallable[_volume_pb2.RemoveNodeVolumesRequest, _volume_pb2.RemoveNodeVolumesResponse]
     Progress: _grpc.UnaryUnaryMultiCallable[_volume_pb2.NodeProgressRequest, _volume_pb2.NodeProgressResponse]
     ReadRepository: _grpc.UnaryUnaryMultiCallable[_volume_pb2.ReadRepositoryRequest, _volume_pb2.ReadRepositoryResponse]
@@ -55,6 +56,7 @@ class VolumeNodeAsyncStub(VolumeNodeStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     List: _aio.UnaryUnaryMultiCallable[_volume_pb2.NodeVolumesRequest, _volume_pb2.NodeVolumesResponse]  # type: ignore[assignment]
     Measure: _aio.UnaryUnaryMultiCallable[_volume_pb2.NodeGenerationsRequest, _volume_pb2.NodeGenerationsResponse]  # type: ignore[assignment]
+    FindPaths: _aio.UnaryUnaryMultiCallable[_volume_pb2.NodePaths, _volume_pb2.NodePaths]  # type: ignore[assignment]
     Remove: _aio.UnaryUnaryMultiCallable[_volume_pb2.RemoveNodeVolumesRequest, _volume_pb2.RemoveNodeVolumesResponse]  # type: ignore[assignment]
     Progress: _aio.UnaryUnaryMultiCallable[_volume_pb2.NodeProgressRequest, _volume_pb2.NodeProgressResponse]  # type: ignore[assignment]
     ReadRepository: _aio.UnaryUnaryMultiCallable[_volume_pb2.ReadRepositoryRequest, _volume_pb2.ReadRepositoryResponse]  # type: ignore[assignment]
@@ -82,6 +84,13 @@ class VolumeNodeServicer(metaclass=_abc_1.ABCMeta):
         request: _volume_pb2.NodeGenerationsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_volume_pb2.NodeGenerationsResponse, _abc.Awaitable[_volume_pb2.NodeGenerationsResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def FindPaths(
+        self,
+        request: _volume_pb2.NodePaths,
+        context: _ServicerContext,
+    ) -> _typing.Union[_volume_pb2.NodePaths, _abc.Awaitable[_volume_pb2.NodePaths]]: ...
 
     @_abc_1.abstractmethod
     def Remove(

@@ -47,7 +47,7 @@ from swarm.compose.command_words import split_command
 from swarm.compose.errors import Place
 from swarm.compose.mounts import apply_volume
 from swarm.compose.names import Names
-from swarm.compose.project import Project, RelativePath
+from swarm.compose.project import MountedPath, Project
 from swarm.compose.stack import Stack
 from swarm.model.containers.detach_keys import DETACH_KEYS, DetachKeys
 from swarm.model.messages import copy_with
@@ -200,7 +200,6 @@ def _select_one_service(
         configs=[one for one in stack.configs if one.annotations.name in config_names],
         builds=[replace(one, is_one_off=True) for one in builds],
         unselected=tuple(one.short_name for one in deployed.values()),
-        own_paths={} if name in deployed else stack.own_paths,
         notes=[] if name in deployed else stack.notes,
         files=(),
     )
@@ -330,11 +329,11 @@ def _apply_settings(container: api.ContainerSpec, project: Project, flags: dict[
                 container.secrets.remove(secret)
 
 
-def _find_relative_paths(service: str, volumes: Sequence[str]) -> dict[str, RelativePath]:
+def _find_relative_paths(service: str, volumes: Sequence[str]) -> dict[str, MountedPath]:
     """Return the relative paths in the values of `--volume`, which count as the project's."""
     mounts = (parse_volume_flag(text) for text in volumes if text.startswith(".") and ":" in text)
     place = Place("--volume")
-    return {one.source: RelativePath(place, "" if one.read_only else service) for one in mounts}
+    return {one.source: MountedPath(place, "" if one.read_only else service) for one in mounts}
 
 
 def _check_name_free(client: Client, name: str, declared: Sequence[str]) -> None:

@@ -14,7 +14,7 @@ from swarm.client.operations.deployment_monitor import (
     DeploymentMonitor,
     describe_lost_task,
 )
-from swarm.client.operations.logs import read_tail, suggest_import
+from swarm.client.operations.logs import read_tail
 from swarm.client.operations.progress import Convergence, ServiceProgress
 from swarm.client.operations.service_states import (
     ServiceState,
@@ -182,8 +182,7 @@ def quote_log(client: Client) -> Generator[None]:
         if error.task is None or not (lines := read_tail(client, error.task.id, _LOG_LINES)[0]):
             raise
         quoted = [f"The log of {task_name(error.task)} ends with:", *(f"  {one}" for one in lines)]
-        hint = suggest_import(client, error.task.id, lines)
-        raise DeploymentError("\n".join([error.message, *quoted, *hint]), error.task) from None
+        raise DeploymentError("\n".join([error.message, *quoted]), error.task) from None
 
 
 def wait_for_removal(client: Client, service_ids: Sequence[str]) -> None:

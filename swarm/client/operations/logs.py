@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.filters import parse_moment
 from swarm.client.operations.runs import limit_time
 from swarm.model.containers.log_positions import LogPositions
-from swarm.model.stacks.project_files import map_sent_targets
 
 _LINES_MAX = 2**31 - 1
 _TAIL_LINE_BYTES_MAX = 1000
@@ -33,18 +31,6 @@ def read_tail(client: Client, task_id: str, count: int) -> tuple[list[str], list
     # A container's control characters must not reach the user's terminal.
     texts = (line.decode(errors="replace").expandtabs() for line in lines)
     return ["".join(filter(str.isprintable, text)) for text in texts], warnings
-
-
-def suggest_import(client: Client, task_id: str, lines: Sequence[str]) -> list[str]:
-    """Return a hint if these lines of a task's log say that it can't write to a sent path."""
-    failed = [line for line in lines if "read-only file system" in line.lower()]
-    with suppress(SwarmError):  # The task may be gone by now.
-        path_by_target = map_sent_targets(client.tasks.get(task_id).spec) if failed else {}
-        for target in sorted(path_by_target, key=len, reverse=True):
-            if any(target in line for line in failed):
-                path = path_by_target[target]
-                return [f"Containers can only read {path}. To change that, pass --import {path}."]
-    return []
 
 
 def log_options(

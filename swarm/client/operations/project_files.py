@@ -13,19 +13,17 @@ from pathlib import Path
 from swarm import api
 from swarm.client import Client, RefusedError, SwarmError
 from swarm.client.operations.local_disk import LocalDisk
+from swarm.compose.absolute_paths import adopt_absolute_paths
 from swarm.compose.errors import PathsError
 from swarm.compose.file_mounts import apply_project_files
-from swarm.compose.own_paths import adopt_imported_paths, refuse_own_paths
 from swarm.compose.persistent_paths import ClusterData
 from swarm.compose.project_files import ProjectFiles, place_files
 from swarm.compose.stack import Stack
 from swarm.model.images.reference import is_loopback
 from swarm.model.services.settings import SHARED_VOLUMES
-from swarm.model.stacks.project_files import map_sent_targets
-from swarm.model.units import format_count, human_size, join_names, name_all
+from swarm.model.stacks.project_files import FOLLOWS_LABEL, map_sent_targets
+from swarm.model.units import format_count, human_size, join_names
 from swarm.model.volumes import is_folder, is_inside, is_system_path
-
-_IMPORT_HINT = " If a program must write to a path, pass --import PATH."
 
 
 def resolve_files(
@@ -37,7 +35,7 @@ def resolve_files(
     `pin_file_images` and `import_files` before you send the stack. Raise SwarmError for a bad path.
     """
     paths = [_find_imported(stack, path) for path in imports]
-    if not (stack.list_relative_mounts() or stack.own_paths):
+    if not (stack.list_relative_mounts() or stack.absolute_paths):
         return ProjectFiles({}, {}, {}, {})
     disk = LocalDisk(stack.folder, stack.files)
     cluster = ClusterData(
@@ -45,10 +43,8 @@ def resolve_files(
         client.volumes.list().volumes,
         dict(_list_folders(client)),
     )
-    adopt_imported_paths(stack, cluster, paths)
     try:
-        if (errors := [*refuse_own_paths(stack, disk, cluster)]) and not _is_on_node(client):
-            raise PathsError(errors)
+        adopt_absolute_paths(stack, cluster, paths, client.volumes.find_paths)
         files = place_files(stack, disk, cluster, paths)
         apply_project_files(stack, files, disk)
     except PathsError as error:
@@ -70,25 +66,25 @@ def describe_files(
     new = {path: one for path, one in listings.items() if one.sizes and path not in known}
     if sent := {path: one for path, one in new.items() if not one.is_copied}:
         sizes = [size for listing in sent.values() for size in listing.sizes]
-        is_writable = any(map(stack.find_writer, sent))
         yield (
             f"Sending {join_names([*map(stack.short_path, sent)])} "
-            f"({format_count(len(sizes), 'file')}, {human_size(sum(sizes), 3)}). Containers can "
-            f"only read {'it' if len(sizes) == 1 else 'them'}.{_IMPORT_HINT * is_writable}"
+            f"({format_count(len(sizes), 'file')}, {human_size(sum(sizes), 3)})."
         )
-    stored = [f"{stack.short_path(p)} in the volume {v.name}" for p, v in files.new_volumes.items()]
-    if stored:
-        yield f"Storing {join_names(stored)}."
-    copied = {path: one for path, one in new.items() if one.is_copied}
-    if copied:
+    for is_absolute, reason in ((False, ""), (True, ", because no node has such a folder")):
+        stored = [
+            f"{stack.short_path(path)} in the volume {volume.name}"
+            for path, volume in files.new_volumes.items()
+            if is_absolute == (path in stack.absolute_paths and FOLLOWS_LABEL in volume.labels)
+        ]
+        if stored:
+            yield f"Storing {join_names(stored)}{reason}."
+    if copied := [path for path, one in new.items() if one.is_copied and path in files.new_volumes]:
+        writers = sorted({*map(stack.find_writer, copied)})
         yield (
             f"Each deployment copies your edits of {join_names([*map(stack.short_path, copied)])}. "
-            "If containers only read a path, add :ro, so that they can run on any node."
+            f"A writable mount ties {join_names(writers)} to the node of its volume. If a service "
+            "only reads a path, add :ro to free it."
         )
-    keys = [one.move(k, path) for path, one in copied.items() for k in one.secrets if k in one.keys]
-    if keys:
-        shown = name_all("key", [*map(stack.short_path, keys)])
-        yield f"Nodes keep the {shown} only in memory, and read-only."
 
 
 def refuse_local_mounts(client: Client, spec: api.ServiceSpec, folder: str) -> None:
@@ -125,11 +121,12 @@ def _is_on_node(client: Client) -> bool:
 def _find_imported(stack: Stack, written: str) -> str:
     """Return the absolute path for a value of `--import`, as the file or a shell writes it."""
     sources = {mount.source for spec in stack.services for mount in spec.task.container.mounts}
-    importable = sources & {*stack.relative_paths, *stack.own_paths}
+    uses = stack.absolute_paths | stack.relative_paths
+    importable = sources & uses.keys()
     for path in (stack.full_path(written), os.path.normpath(Path.cwd() / written)):
         if written and any(is_inside(mounted, path) for mounted in importable):
             return path
-    known = join_names(sorted(map(stack.short_path, importable)))
+    known = join_names(sorted(stack.spell_path(path, uses[path].anchor) for path in importable))
     hint = f"Choose one of {known}." if known else "Leave out --import."
     raise SwarmError(f"Can't import {written}, because no selected service mounts it. {hint}")
 

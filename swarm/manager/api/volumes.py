@@ -41,6 +41,13 @@ class VolumeMethods(ControlRequests):
         await self.remove_object(api.Volume, request, caller)
         return api.RemoveVolumeDefinitionResponse()
 
+    async def FindPaths(
+        self, request: api.FindPathsRequest, context: CallContext
+    ) -> api.FindPathsResponse:
+        await self.read(context)
+        found = await self.node_volumes.find_paths(request.paths)
+        return volumes.describe_holders(self.store, request.paths, found)
+
     async def ListVolumes(
         self, request: api.ListVolumesRequest, context: CallContext
     ) -> api.ListVolumesResponse:

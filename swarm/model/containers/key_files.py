@@ -4,7 +4,7 @@ import posixpath
 import re
 
 # Manuals tell people to create a file with `touch` or `echo {}`, so that a program can fill it.
-BLANK_BYTES_MAX = 3
+_BLANK_BYTES_MAX = 3
 # Code mentions the first line of a key too, but has no Base64 after it.
 _PRIVATE_KEY = re.compile(rb"PRIVATE KEY( BLOCK)?-----(\s|\\n)+[A-Za-z0-9]{4}|AGE-SECRET-KEY-1")
 _KEY_NAME = re.compile(
@@ -15,9 +15,9 @@ _KEY_NAME = re.compile(
 
 
 def is_key(path: str, data: bytes, *, is_hidden: bool) -> bool:
-    """Return True if a file must reach no disk. `is_hidden` says that its mode keeps others out."""
+    """Return True if no image may hold a file. `is_hidden` says that its mode keeps others out."""
     has_name = _KEY_NAME.fullmatch(posixpath.basename(path))
-    is_private = is_hidden and len(data) > BLANK_BYTES_MAX
+    is_private = is_hidden and len(data) > _BLANK_BYTES_MAX
     return bool(has_name or is_private or has_private_key(data))
 
 

@@ -23,7 +23,7 @@ TOP = "."
 TREE_LABEL = "swarm.tree"
 # This label holds the image's first name, which says whose files these are.
 NAME_LABEL = "swarm.tree.name"
-# These contents mean that the task has a secret for the file. A key's file stays empty on the disk.
+# Both contents mean that the task has a secret for the file. Only version 0.4.0 writes KEY.
 IN_SECRET, KEY = "secret", "key"
 _IDS_KEY = "swarm.entry_ids"
 # Two entries of the largest tree get the same id once in four billion trees.
@@ -45,7 +45,7 @@ class Entry(NamedTuple):
     content: str = ""
     # In a volume, such a file is never deleted, and never replaces what a container has written.
     is_untracked: bool = False
-    # True if the owner isn't the checkout's, so somebody has chosen it.
+    # Only version 0.4.0 sets this. It stays, because the ids in that version's images need it.
     has_own_owner: bool = False
     # True if Git can bring the file back. Otherwise a volume saves it when the project drops it.
     is_tracked: bool = False

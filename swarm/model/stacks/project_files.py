@@ -23,10 +23,10 @@ SENT_LABEL_PREFIX = f"{PATH_LABEL}."
 IMPORTED_LABEL = "swarm.path-imported"
 # This label marks an import's container, and its volumes' definitions until it is complete.
 IMPORTING_LABEL = "swarm.path-importing"
-# This label marks a volume that has started with a project's sent files.
+# This label marks a volume that gets its path's files, whenever the project has any.
 FOLLOWS_LABEL = "swarm.path-follows"
 # A node doesn't show the files that are sent to /.swarm/TARGET. It copies them into the volume that
-# the container has at TARGET, or mounts them on top of it if they are keys.
+# the container has at TARGET.
 COPY_FOLDER = "/.swarm"
 
 # Such a name has at most 64 characters. The suffix of a version may replace the hash's end.
@@ -63,7 +63,7 @@ def list_files_images(container: api.ContainerSpec) -> list[str]:
 
 
 def has_following_volume(spec: api.ServiceSpec, name: str) -> bool:
-    """Return True if the service mounts this volume, and it has started with a project's files."""
+    """Return True if the service mounts this volume, and it gets the files of a project's path."""
     mounts = spec.task.container.mounts
     return any(one.source == name and FOLLOWS_LABEL in one.volume_labels for one in mounts)
 

@@ -60,6 +60,7 @@ _RULE_BY_METHOD: Final = {
     "/swarm.api.v1.TaskNode/Measure": _ANY_MANAGER,
     "/swarm.api.v1.UsageNode/Report": _ANY_MANAGER,
     "/swarm.api.v1.VolumeNode/DumpBackup": _OWN_MANAGER,
+    "/swarm.api.v1.VolumeNode/FindPaths": _ANY_MANAGER,
     "/swarm.api.v1.VolumeNode/List": _ANY_MANAGER,
     "/swarm.api.v1.VolumeNode/Measure": _ANY_MANAGER,
     "/swarm.api.v1.VolumeNode/Progress": _ANY_MANAGER,

@@ -14,6 +14,7 @@ from swarm.model.calls.message_limits import clamp_message
 from swarm.model.limits import FROM_NODE
 from swarm.worker.api.guard import Context, Guard
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.mounts import may_exist
 from swarm.worker.volumes.inventory import measure_copy_ages
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
 from swarm.worker.volumes.sizes import VolumeSizes
@@ -54,6 +55,11 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
     ) -> api.NodeGenerationsResponse:
         views = map(self._steps.inventory.measure_generation, request.ids)
         return api.NodeGenerationsResponse(generations=await asyncio.to_thread(list, views))
+
+    async def FindPaths(  # type: ignore[override]
+        self, request: api.NodePaths, context: Context
+    ) -> api.NodePaths:
+        return api.NodePaths(paths=await asyncio.to_thread(list, filter(may_exist, request.paths)))
 
     async def Remove(  # type: ignore[override]
         self, request: api.RemoveNodeVolumesRequest, context: Context

@@ -167,6 +167,15 @@ def local_folders(paths: Iterable[str]) -> list[str]:
     ]
 
 
+def may_exist(path: str) -> bool:
+    """Return False only if the node surely has nothing at the path. This call blocks."""
+    try:
+        os.lstat(path)
+    except (OSError, ValueError) as error:
+        return not isinstance(error, FileNotFoundError | ValueError)
+    return True
+
+
 def check_bind_sources(run: TaskRun) -> list[str]:
     """Return the task's `found_paths`. This call blocks.
 

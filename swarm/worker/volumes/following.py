@@ -3,7 +3,8 @@
 A record in the volume says what was copied last. Only the difference to it is applied, so whatever
 containers have written, changed or deleted stays. If both sides have changed a file, the project's
 wins, as an edit on one host would. The container's version is then moved aside.
-So is a file that the project no longer has, unless Git can bring it back.
+So is a file that the project no longer has, unless Git can bring it back. A file that is in the
+volume keeps its owner, because programs set the owners that they need.
 
 Containers can forge the record, so it is checked like any other input.
 See docs/design/deployments.md.
@@ -37,22 +38,20 @@ _FOLDER_MODE, _PRIVATE_MODE = stat.S_IFDIR | 0o755, stat.S_IFREG | 0o600
 _UNFINISHED = "unfinished"
 
 
-def copy_changes(root: Path, tree: Tree, data_by_path: Mapping[str, bytes]) -> list[str]:
-    """Make a volume follow the tree, and return the keys that would hide no container's file.
+def copy_changes(root: Path, tree: Tree, data_by_path: Mapping[str, bytes]) -> None:
+    """Make a volume follow the tree.
 
     `data_by_path` has the contents of the entries that are IN_SECRET. This call blocks, and can be
     repeated after a crash. Raise OSError.
     """
     sources: dict[Entry, Path | bytes] = {}
     for entry, path in tree.items():
-        if stat.S_ISREG(entry.mode) and entry.content == IN_SECRET:
+        if stat.S_ISREG(entry.mode) and entry.content in (IN_SECRET, KEY):
             data = data_by_path.get(entry.path, b"")
             sources[entry._replace(size_bytes=len(data), content=hash_content(data))] = data
         elif entry.path.partition("/")[0] != _OWN_FOLDER:
             sources[entry] = path
-    volume = _Volume(LiveFolder(root))
-    volume.follow(sources)
-    return [entry.path for entry in tree if _is_key(entry) and not volume.has_other(entry)]
+    _Volume(LiveFolder(root)).follow(sources)
 
 
 class _Volume:
@@ -64,15 +63,16 @@ class _Volume:
         self._record = f"{_OWN_FOLDER}/{record or f'sent-{secrets.token_hex(8)}.json'}"
         self._aside = f"{_OWN_FOLDER}/replaced-{secrets.token_hex(8)}"
         self._recorded = self._read_record()
+        is_untouched = is_empty(folder.root) and self._read_owner(TOP)[0] == os.geteuid()
         # An empty record means that the first copy was interrupted, so no container has run.
-        self._is_new = self._recorded == [] or is_empty(folder.root)
+        self._is_new = self._recorded == [] or is_untouched
 
     def follow(self, sources: Mapping[Entry, Path | bytes]) -> None:
         entries, recorded = [*sources], self._recorded or []
         paths = {entry.path for entry in entries}
         gone = [old for old in recorded if old.path not in paths]
         # Another checkout may have these files, and its edits need the version that was copied.
-        kept = [old for old in gone if _stays(old) and self._exists(old.path)]
+        kept = [old for old in gone if old.is_untracked and self._exists(old.path)]
         if recorded == (record := [*entries, *kept][:TREE_ENTRIES_MAX]):
             return
         old_by_path = {entry.path: entry for entry in recorded}
@@ -80,10 +80,10 @@ class _Volume:
         check_room(self._folder.root, sum(one.size_bytes for one in changed), "the project")
         if self._is_new:
             self._write_record([])
-        elif unfinished := self._mark_unfinished(changed, old_by_path):
+        elif unfinished := self._mark_unfinished(changed, old_by_path, entries[0]):
             self._write_record([*(old_by_path | unfinished).values()][:TREE_ENTRIES_MAX])
         for old in reversed(gone):
-            if not _stays(old):
+            if not old.is_untracked:
                 self._remove(old)
         for entry in changed:
             old = old_by_path.get(entry.path)
@@ -93,11 +93,13 @@ class _Volume:
         self._write_record(record)
 
     def _mark_unfinished(
-        self, changed: list[Entry], old_by_path: Mapping[str, Entry]
+        self, changed: list[Entry], old_by_path: Mapping[str, Entry], top: Entry
     ) -> dict[str, Entry]:
         """Return marks for the files that we write, so that none passes for a container's later."""
         return {
-            entry.path: entry._replace(content=_UNFINISHED, size_bytes=1)
+            entry.path: self._merge_metadata(entry, old, top)._replace(
+                content=_UNFINISHED, size_bytes=1
+            )
             for entry in changed
             if stat.S_ISREG(entry.mode) and _is_edited(entry, old := old_by_path.get(entry.path))
             if not self._is_theirs(entry, old)
@@ -107,24 +109,17 @@ class _Volume:
         """Return True if something else than our last version is at the entry's path."""
         return self._exists(entry.path) and not (self._is_new or (old and self._has(old)))
 
-    def has_other(self, entry: Entry) -> bool:
-        """Return True if something else than the entry is at its path."""
-        return self._exists(entry.path) and not self._has(entry)
-
     def _merge_metadata(self, entry: Entry, old: Entry | None, top: Entry) -> Entry:
-        """Return the entry with the volume's owner and mode, unless the user has changed them.
-
-        Another checkout has another owner, and many programs change the owner at their start.
-        """
+        """Return the entry with the volume's owner, and its mode unless the user has changed it."""
+        if old and _content_of(old) == (stat.S_IFMT(entry.mode), _UNFINISHED):
+            return entry._replace(mode=old.mode, uid=old.uid, gid=old.gid)
         with self._folder.pin(entry.path) as pinned:
             found = pinned.stat() if pinned else None
         owner = entry.uid, entry.gid
-        old = None if old and old.content == _UNFINISHED else old
-        if old and found and stat.S_IFMT(found.st_mode) == stat.S_IFMT(entry.mode):
-            if entry.mode == old.mode:
+        if found and stat.S_IFMT(found.st_mode) == stat.S_IFMT(entry.mode):
+            owner = found.st_uid, found.st_gid
+            if old and entry.mode == old.mode:
                 entry = entry._replace(mode=entry.mode & ~0o777 | found.st_mode & 0o777)
-            if not entry.has_own_owner or owner == (old.uid, old.gid):
-                owner = found.st_uid, found.st_gid
         elif owner == (top.uid, top.gid):
             owner = self._read_owner(top.path)
         return entry._replace(uid=owner[0], gid=owner[1])
@@ -247,15 +242,6 @@ class _Volume:
                 shutil.copyfileobj(content, file)
                 file.flush()
                 os.fsync(file.fileno())
-
-
-def _is_key(entry: Entry) -> bool:
-    return _content_of(entry) == (stat.S_IFREG, KEY)
-
-
-def _stays(entry: Entry) -> bool:
-    """Return True if the volume keeps a file that the project no longer has."""
-    return entry.is_untracked and not _is_key(entry)
 
 
 def _is_edited(entry: Entry, old: Entry | None) -> bool:

@@ -38,14 +38,14 @@ COMPOSE = """services:
     deploy: {replicas: 3, update_config: {parallelism: 0, monitor: 1s}}
     ports: ["8080:80"]
     volumes:
-      - ./conf.d:/etc/nginx/conf.d
+      - ./conf.d:/etc/nginx/conf.d:ro
       - ./site:/www:ro
   db:
     image: postgres
     environment: {POSTGRES_USER: shop, POSTGRES_PASSWORD_FILE: /password}
     healthcheck: {test: pg_isready -h 127.0.0.1, interval: 500ms, retries: 1000}
     volumes:
-      - ./password:/password
+      - ./password:/password:ro
       - ./initdb:/docker-entrypoint-initdb.d:ro
       - ./data:/var/lib/postgresql/data
 """
@@ -145,6 +145,9 @@ def list_task_ids(lab: Lab, service: str) -> set[str]:
 @pytest.mark.parametrize("token", ["deployer"], indirect=True)
 def test_changed_files_are_planned_sent_and_rolled_back(shop: Checkout, token, tmp_path: Path):
     lab = shop.lab
+    shop.write({"compose.yaml": COMPOSE.replace("conf.d:ro", "conf.d")})
+    assert "add :ro" in shop.deploy(code=1)
+    shop.write({"compose.yaml": COMPOSE})
     output = shop.deploy()
     assert "Storing ./data in the volume shop_data." in output
     assert len({task.node for task in lab.wait_for_tasks("shop_web", 3)}) == 3
@@ -183,7 +186,7 @@ def test_data_survives_backup_move_and_a_stale_laptop(shop: Checkout):
     shop.run("backup create shop")
     shop.query("INSERT INTO t VALUES (2)")
     shop.run(f"volume move --to {new_home} shop_data")
-    shop.write({"data/stale": "from the laptop"})
+    shop.write({"data/PG_VERSION": "from the laptop"})
     assert "Changes in these paths aren't sent" in shop.deploy()
     assert shop.count_rows() == 2
     shop.run("backup restore --as copy shop")
@@ -212,6 +215,16 @@ def test_folder_of_an_absolute_path_stays_until_it_is_copied(shop: Checkout):
     shop.deploy()
     assert shop.count_rows() == 2
     assert (find_folder(shop.lab, "shop_data") / "PG_VERSION").exists()
+
+
+@pytest.mark.parametrize("token", ["deployer"], indirect=True)
+def test_absolute_path_that_no_node_has_is_a_volume(shop: Checkout):
+    shop.write({"compose.yaml": COMPOSE.replace("./data", "/srv/no-such-shop/db")})
+    assert "shop_host_srv_no-such-shop_db, because no node has" in shop.deploy()
+    shop.query("INSERT INTO t VALUES (2)")
+    shop.remove()
+    assert "Storing" not in shop.deploy()
+    assert shop.count_rows() == 2
 
 
 @pytest.mark.parametrize("token", ["deployer"], indirect=True)
@@ -290,14 +303,15 @@ def test_writable_paths_keep_data_and_get_edits(shop: Checkout):
     shop.write({"app/code": "1 ", "app/settings": "ours ", "app/.env": MARKER})
     (shop.folder / "app/.env").chmod(0o600)
     (shop.folder / "link/current").symlink_to("page")
-    shop.deploy()
+    assert "add :ro to free it" in shop.deploy()
     run("echo -n theirs >/app/settings && echo -n row >/state.db && echo >/app/upload")
     assert "Read-only" in run("echo >/link/new", code=1)
+    run("busybox chown -R 33 /app")
     shop.write({"app/code": "2 "})
-    shop.deploy()
+    assert ":ro" not in shop.deploy()
     everything = "cat /link/current /app/code /app/settings /app/upload /state.db"
     assert run(everything) == "linked 2 theirs\nrow"
-    assert run("busybox stat -c %a /app/.env; cat /app/.env") == f"600\n{MARKER}"
+    assert run("busybox stat -c %a,%u /app/.env; cat /app/.env") == f"600,33\n{MARKER}"
 
     (old,) = shop.lab.wait_for_tasks("shop_app", 1)
     shop.write({"app/code": "3 ", "compose.yaml": WRITABLE.replace('"true", i', '"false", i')})
@@ -313,8 +327,6 @@ def test_writable_paths_keep_data_and_get_edits(shop: Checkout):
     assert run(everything) == "linked 3 theirs\nrow"
     shop.run("stack rollback shop")
     assert run(everything) == "linked 2 theirs\nrow"
-    for node in shop.lab.nodes[1:]:
-        assert node.shell(f"grep -rlsD skip {MARKER} {STATE} || true") == ""
 
 
 def test_most_secrets_start_and_old_versions_go(shop: Checkout):

@@ -11,7 +11,7 @@ from swarm.client.operations.deployments import DeployOptions, Observer, deploy_
 from swarm.client.operations.stacks import load_stack
 from tests.support.networks.lab import start_lab
 from tests.support.volumes.s3 import serve_s3, target_command
-from tests.support.volumes.transfers import find_folder, needs_copy_programs, refusal_of
+from tests.support.volumes.transfers import find_folder, needs_copy_programs
 
 pytestmark = [needs_copy_programs, pytest.mark.timeout(300)]
 
@@ -43,7 +43,7 @@ def test_relative_path_of_compose_run_follows_the_rule(tmp_path: Path, monkeypat
         assert lab.swarmctl(f"{command} /dump").endswith("rows")
 
 
-def test_failed_write_names_the_import_that_is_backed_up(tmp_path: Path, monkeypatch):
+def test_imported_file_is_backed_up_and_restored(tmp_path: Path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for name in ("conf", "photos"):
         Path(name).write_text(name)
@@ -56,8 +56,7 @@ def test_failed_write_names_the_import_that_is_backed_up(tmp_path: Path, monkeyp
     """)
     deploy = "stack deploy -c c.yml --import photos"
     with start_lab("oci", managers=1, workers=0) as lab, serve_s3(lab, tmp_path) as s3:
-        assert "pass --import ./conf." in refusal_of(lab, f"{deploy} shop")
-        lab.swarmctl(f"{deploy} --import conf shop")
+        lab.swarmctl(f"{deploy} shop")
         lab.swarmctl(target_command(lab, "offsite", s3.location))
         assert "shop_photos" in lab.swarmctl("backup create shop")
         assert "shop_photos" in lab.swarmctl("backup restore --force shop")

@@ -1,7 +1,8 @@
-"""The rule for a project's relative paths, on a real folder with real Git."""
+"""The rule for a project's mounted paths, on a real folder with real Git."""
 
 import os
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -10,13 +11,15 @@ from swarm import api
 from swarm.client.operations.imports import group_by_place
 from swarm.client.operations.local_disk import LocalDisk, read_commit
 from swarm.client.operations.stacks import load_stack
+from swarm.compose.absolute_paths import adopt_absolute_paths
 from swarm.compose.errors import PathsError
 from swarm.compose.file_mounts import apply_project_files
-from swarm.compose.own_paths import adopt_imported_paths, refuse_own_paths
 from swarm.compose.persistent_paths import ClusterData
 from swarm.compose.project import format_notes
 from swarm.compose.project_files import ProjectFiles, place_files
 from swarm.compose.stack import Stack
+from swarm.manager.core.controlapi.volumes import describe_holders
+from swarm.manager.core.store import Draft, Store
 from swarm.model.images.file_trees import Entry
 from swarm.model.limits import SECRET_BYTES_END, SENT_SECRETS_MAX
 from swarm.model.stacks.project_files import IMPORTING_LABEL, hash_path, list_sent_files
@@ -34,7 +37,15 @@ class Project:
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.cluster = folder, ClusterData()
+        # The cluster has the nodes n1 and n2. This has the paths of each node that answers.
+        self.paths_by_node: dict[str, set[str]] = {"n1": set(), "n2": set()}
         folder.mkdir(parents=True)
+
+    def find_paths(self, paths: Sequence[str]) -> api.FindPathsResponse:
+        store = Draft(Store())
+        for name in ("n1", "n2"):
+            store.create(api.Node(id=name, description=api.NodeDescription(hostname=name)))
+        return describe_holders(store, paths, self.paths_by_node)
 
     def write(self, *paths: str, content: bytes = b"text") -> None:
         for path in paths:
@@ -57,7 +68,7 @@ class Project:
         self.stack = load_stack("shop", str(self.folder / "c.yml"), services=services)
         disk = LocalDisk(str(self.folder), self.stack.files)
         paths = [os.path.normpath(self.folder / path) for path in imports.split()]
-        adopt_imported_paths(self.stack, self.cluster, paths)
+        adopt_absolute_paths(self.stack, self.cluster, paths, self.find_paths)
         self.files = place_files(self.stack, disk, self.cluster, paths)
         apply_project_files(self.stack, self.files, disk)
         spec = self.stack.services[self.stack.names.index("shop_web")]
@@ -103,9 +114,9 @@ def project(tmp_path: Path) -> Project:
     return Project(tmp_path / "shop")
 
 
-def test_files_and_read_only_folders_are_sent(project: Project):
+def test_read_only_files_and_folders_are_sent(project: Project):
     project.write("app.conf", "site/index.html", "site/css/a.css", "site/.git/config")
-    assert project.resolve("./app.conf:/etc/app.conf ./site:/www/:ro /srv:/srv") == [
+    assert project.resolve("./app.conf:/etc/app.conf:ro ./site:/www/:ro /srv:/srv") == [
         "/etc/app.conf <- ./app.conf",
         "/srv = /srv",
         "/www/",
@@ -134,7 +145,7 @@ def test_private_files_keep_their_mode_and_owner(project: Project):
     project.write("tls/key", "tls/chain", "pgpass")
     for path in ("tls/key", "pgpass"):
         (project.folder / path).chmod(0o640)
-    project.resolve("./tls:/tls:ro ./pgpass:/pgpass")
+    project.resolve("./tls:/tls:ro ./pgpass:/pgpass:ro")
     private = (0o640, os.geteuid())
     assert project.list_modes() == {
         "/tls/key": private,
@@ -194,69 +205,31 @@ def test_writable_folder_is_a_volume_that_follows_the_project(project: Project):
         "/data = shop_data",
     ]
     assert project.resolve("./conf:/conf ./data:/data") == wanted
-    assert project.list_entries("conf")["tls/site.key"][4:7] == (0, "key", False)
-    project.deploy_and_remove()
-    project.write("data/rows", "conf/app.db", "conf/app.db-wal", "conf/pg/PG_VERSION", "conf/pg/1")
+    project.cluster = ClusterData(project.stack.services)
+    project.write("data/rows.db", "conf/app.db", "conf/pg/PG_VERSION", "conf/pg/1")
     assert project.resolve("./conf:/conf ./data:/data") == wanted
     assert sorted(project.list_entries("conf")) == [".", "a.ini", "tls", "tls/site.key"]
+    assert "may have newer ones: ./conf/app.db, ./conf/pg\n" in project.notes
     assert project.notes.endswith("stored in volumes: ./data")
 
 
 @pytest.mark.parametrize(
-    ("mount", "content", "is_volume"),
+    ("mount", "content"),
     [
-        ("./app.db:/app.db", b"", True),
-        ("./acme.json:/etc/traefik/acme.json", b"{}\n", True),
-        ("./settings.json:/app/settings.json", b'{"port": 80}', True),
-        ("./settings.json:/app/settings.json", b'{"password": "x"}', False),
-        ("./app.yml:/etc/app.yml", b"port: 80", False),
-        ("./run.sh:/run.sh", b"echo 1", False),
-        ("./id:/id", KEY, False),
-        ("./.env:/app/.env", b"", False),
+        ("./app.db:/app.db", b""),
+        ("./settings.json:/app/settings.json", b'{"password": "x"}'),
+        ("./app.yml:/etc/app.yml:rw", b"hotkey: ctrl"),
+        ("./run.sh:/etc/conf.d/run.sh", b"echo 1"),
+        ("./id:/run/secrets/id", KEY),
     ],
 )
-def test_writable_file_is_a_volume_unless_secret_or_setting(project, mount, content, is_volume):
-    project.write(mount.partition(":")[0], content=content)
-    project.resolve(mount)
-    assert bool(project.files.new_volumes) == is_volume
-
-
-def test_folder_of_secrets_reaches_no_volume(project: Project):
-    project.write("secrets/db.txt")
-    assert project.resolve("./secrets:/run/secrets") == [
-        "/run/secrets/",
-        "/run/secrets/db.txt <- ./secrets/db.txt",
-    ]
-
-
-def test_drop_in_folder_is_sent_unless_another_mount_writes(project: Project):
-    project.write("conf/a")
-    assert "/etc/nginx/conf.d/" in project.resolve("./conf:/etc/nginx/conf.d")
-    found = project.resolve("./conf:/etc/nginx/conf.d", "./conf:/out")
-    assert "/etc/nginx/conf.d = shop_conf" in found
-
-
-@pytest.mark.parametrize(
-    ("deploy", "is_volume"),
-    [
-        ("{replicas: 2}", False),
-        ("{mode: global}", False),
-        ("{update_config: {order: start-first}}", False),
-        ("{replicas: 2, labels: {swarm.volumes.multi-writer: 'true'}}", True),
-    ],
-)
-def test_folder_of_parallel_tasks_is_sent_unless_shared(project: Project, deploy, is_volume):
-    project.write("site/index.html")
-    project.resolve("", "./site:/www", db_deploy=deploy)
-    assert bool(project.files.new_volumes) == is_volume
-
-
-def test_folder_of_unselected_parallel_tasks_stays_sent(project: Project):
-    project.write("site/index.html")
-    mounts = ("./site:/www", "./site:/www")
-    sent = project.resolve(*mounts, db_deploy="{replicas: 2}")
-    project.cluster = ClusterData(project.stack.services)
-    assert project.resolve(*mounts, db_deploy="{replicas: 2}", services=["web"]) == sent
+def test_only_ro_decides_whether_a_file_is_writable(project: Project, mount: str, content: bytes):
+    path, target, *_ = mount.split(":")
+    project.write(path, content=content)
+    for deploy in ("{}", "{replicas: 2}", "{mode: global}"):
+        project.resolve("", mount, db_deploy=deploy)
+        assert len(project.files.new_volumes) == 1
+    assert project.resolve(f"{path}:{target}:ro") == [f"{target} <- {path}"]
 
 
 def test_followed_folder_is_sent_once_every_mount_has_ro(project: Project):
@@ -299,12 +272,23 @@ def test_files_that_git_doesnt_track_are_marked(project: Project):
     assert untracked == ["uploads", "uploads/.env", "uploads/a.jpg"]
 
 
-@needs("git")
-def test_volume_that_started_empty_follows_tracked_files(project: Project):
+def test_volume_that_started_empty_gets_later_files(project: Project):
     project.resolve("./plugins:/plugins")
     project.deploy_and_remove()
-    project.track("plugins/a.js")
+    project.write("plugins/a.js")
     assert "/.swarm/plugins/a.js <- ./plugins/a.js" in project.resolve("./plugins:/plugins")
+    project.write(*(f"plugins/{number}" for number in range(1001)))
+    assert project.resolve("./plugins:/plugins") == ["/plugins = shop_plugins"]
+    assert "aren't sent" in project.notes
+
+
+@needs("git")
+def test_volume_without_labels_gets_only_tracked_folders(project: Project):
+    project.cluster = ClusterData(volumes=[api.Volume(name=f"shop_{one}") for one in "ab"])
+    project.track("a/code")
+    project.write("b/stale")
+    project.resolve("./a:/a ./b:/b")
+    assert [*project.files.listing_by_path] == [f"{project.folder}/a"]
 
 
 def test_folders_without_files_are_imported(project: Project):
@@ -363,39 +347,94 @@ def test_commit_is_read_without_running_a_filter(project: Project, monkeypatch):
 
 
 def test_path_in_the_home_is_refused_until_it_is_imported(project: Project, monkeypatch):
-    home = project.folder.parent / "home"
-    monkeypatch.setenv("HOME", str(home))
+    monkeypatch.setenv("HOME", str(project.folder.parent / "home"))
     project.write("../home/photos/a.jpg")
-
-    def refuse() -> str:
-        disk = LocalDisk(str(project.folder))
-        return "".join(map(str, refuse_own_paths(project.stack, disk, project.cluster)))
-
-    assert project.resolve("~/photos:/p", "~/missing:/m /etc:/e") == [f"/p = {home}/photos"]
-    assert "pass --import ~/photos. " in refuse()
+    assert project.refuse("~/photos:/p").endswith("pass --import ~/photos.")
     assert project.resolve("~/photos:/p", imports="../home/photos") == ["/p = shop_home_photos"]
-    assert refuse() == ""
     project.deploy_and_remove()
     assert project.resolve("~/photos/2020:/p") == ["/p = shop_home_photos/2020"]
     project.cluster = ClusterData(volumes=[api.Volume(name="shop_home_photos")])
     assert project.resolve("~/photos:/p") == ["/p = shop_home_photos"]
 
 
-def test_absolute_path_that_the_cluster_knows_is_accepted(project: Project):
-    project.write("data/rows")
-    disk, path = LocalDisk(str(project.folder)), f"{project.folder}/data"
-    assert project.resolve(f"{path}:/d") == [f"/d = {path}"]
-    stack = project.stack
-    assert [*refuse_own_paths(stack, disk, ClusterData())]
-    assert not [*refuse_own_paths(stack, disk, ClusterData(services=stack.services))]
-    assert not [*refuse_own_paths(stack, disk, ClusterData(hostname_by_folder={path: "n1"}))]
-    stack.services[0].task.placement.constraints.append("node.hostname==n1")
-    assert not [*refuse_own_paths(stack, disk, ClusterData())]
+def test_absolute_path_that_no_node_has_is_a_volume(project: Project):
+    mounts = ("/srv/shop/db/wal:/wal:ro /:/root:ro", "/srv/shop/db:/db")
+    wanted = ["/root = /:ro", "/wal = shop_host_srv_shop_db/wal:ro"]
+    assert project.resolve(*mounts) == wanted
+    assert project.resolve(*mounts, services=["web"]) == wanted
+    project.deploy_and_remove()
+    # From now on, neither the nodes nor a constraint take the data from the service.
+    project.paths_by_node = {"n1": {"/srv/shop/db"}}
+    assert project.resolve(*mounts, db_deploy="{placement: {constraints: [a==b]}}") == wanted
+
+
+@pytest.mark.parametrize(
+    ("mount", "deploy"),
+    [
+        ("/srv/a:/a", "{placement: {constraints: [node.hostname==n1]}}"),
+        ("/srv/a:/a", "{mode: global}"),
+        ("/srv/a:/a", "{labels: [swarm.volumes.shared=/srv/a]}"),
+        ("/srv/a:/a:ro", "{}"),
+        ("/srv/a:/a:rshared", "{}"),
+        ('{"type":"bind","source":"/srv/a","target":"/a"}', "{}"),
+        ("'/srv/{{.Task.Slot}}:/a'", "{}"),
+        ("/var/run/docker.sock:/a", "{}"),
+        ("/tmp/work:/a", "{}"),
+    ],
+)
+def test_absolute_path_stays_a_nodes_if_its_lines_say_so(project: Project, mount, deploy):
+    project.paths_by_node = {}
+    project.resolve("", mount, db_deploy=deploy)
+    assert not project.stack.relative_paths
+
+
+def test_absolute_path_stays_if_the_cluster_has_it(project: Project):
+    project.paths_by_node = {"n1": {"/srv/a"}, "n2": {"/srv/a"}}
+    mounts, wanted = "/srv/a:/a /srv/a/new:/new", ["/a = /srv/a", "/new = /srv/a/new"]
+    assert project.resolve(mounts) == wanted
+    project.paths_by_node = {}
+    for known in ({"services": project.stack.services}, {"hostname_by_folder": {"/srv/a": "n1"}}):
+        project.cluster = ClusterData(**known)
+        assert project.resolve(mounts) == wanted
+    project.cluster = ClusterData(project.stack.services, [api.Volume(name="shop_host_srv_a")])
+    assert project.resolve("/srv/a:/a") == ["/a = shop_host_srv_a"]
+
+
+def test_absolute_path_is_refused_if_its_data_may_be_missed(project: Project):
+    project.paths_by_node = {"n1": set()}
+    assert project.refuse("/srv/a:/a").startswith("c.yml:4: /srv/a may be on node n2, which ")
+    project.paths_by_node["n2"] = {"/srv/a"}
+    error = project.refuse("/srv/a:/a")
+    assert "constraint node.hostname==n2" in error
+    assert "volume create --from n2:/srv/a shop_host_srv_a" in error
+
+
+def test_home_and_checkout_mean_the_same_for_each_colleague(tmp_path: Path, monkeypatch):
+    specs = []
+    for name, checkout in (("ann", "ann/shop"), ("bob", "builds/7")):
+        monkeypatch.setenv("HOME", str(tmp_path / name))
+        project = Project(tmp_path / checkout)
+        project.write("app.conf")
+        mounts = f"~/shop/db:/db '${{HOME}}/up:/up' {project.folder}/app.conf:/c:ro"
+        assert project.resolve(mounts) == [
+            "/c <- ./app.conf",
+            "/db = shop_home_shop_db",
+            "/up = shop_home_up",
+        ]
+        specs.append(project.stack.services)
+    assert specs[0] == specs[1]
+
+
+def test_colleague_keeps_the_deployed_folder_of_another_home(project: Project, monkeypatch):
+    monkeypatch.setenv("HOME", "/home/bob")
+    project.cluster = ClusterData(services=[_bind("/home/ann/data", "/data")])
+    assert project.resolve("~/data:/data") == ["/data = /home/ann/data"]
+    assert project.resolve("/srv/new:/data") == ["/data = shop_host_srv_new"]
 
 
 def test_other_mounts_cover_the_files_of_a_sent_folder(project: Project):
     project.write("app/main.py", "app/settings.py", "app/cache/old", "prod.py")
-    assert project.resolve("./app:/app:ro ./prod.py:/app/settings.py named:/app/cache") == [
+    assert project.resolve("./app:/app:ro ./prod.py:/app/settings.py:ro named:/app/cache") == [
         "/app/",
         "/app/cache = shop_named",
         "/app/main.py <- ./app/main.py",
@@ -414,12 +453,11 @@ def test_stored_path_is_the_same_through_every_mount(project: Project):
     ]
 
 
-def test_volume_stays_whatever_the_folder_holds_later(project: Project):
+def test_volume_with_data_stays_if_its_writer_goes(project: Project):
     project.resolve("./data/db:/db")
     project.deploy_and_remove()
-    project.write("data/db/stale")
     assert project.resolve("./data/db:/db:ro") == ["/db = shop_data_db:ro"]
-    assert "aren't sent" in project.notes
+    project.write("data/db/stale")
     assert "never overwritten" in project.refuse("./data/db:/db", imports="data/db")
 
 
@@ -583,7 +621,6 @@ def test_taken_volume_name_is_refused_unless_imported(project: Project, mounts: 
         ("./missing.conf:/c", "doesn't exist"),
         ("./Caddyfile:/c:ro", "doesn't exist"),
         ("../key:/c", "is outside the project"),
-        ("../nothing:/c", "is outside the project"),
         ("./link:/c", "is outside the project"),
         ("./.git/config:/c:ro", "is outside the project"),
         ("./pipes:/c:ro", "contains fifo, which is a socket, FIFO or device"),
@@ -610,7 +647,9 @@ def test_checkout_is_the_project_unless_it_is_the_home(project: Project, monkeyp
 
 def test_keys_beyond_the_limits_are_refused(project: Project):
     project.write(*(f"keys/{number}.key" for number in range(SENT_SECRETS_MAX)), "small/a")
-    assert "/small = image" in project.resolve("./keys:/keys:ro ./keys/0.key:/0 ./small:/small:ro")
+    assert "/small = image" in project.resolve(
+        "./keys:/keys:ro ./keys/0.key:/0:ro ./small:/small:ro"
+    )
     project.write("keys/more.key")
     assert project.refuse("./keys:/keys:ro").startswith("c.yml:4: ./keys has too many keys")
 

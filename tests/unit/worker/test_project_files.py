@@ -20,7 +20,7 @@ from swarm.compose.file_mounts import apply_project_files
 from swarm.compose.persistent_paths import ClusterData
 from swarm.compose.project_files import place_files
 from swarm.images.layout import Layout
-from swarm.model.images.file_trees import Entry, build_config, check_tree, parse_entries
+from swarm.model.images.file_trees import KEY, Entry, build_config, check_tree, parse_entries
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.store import ImageStore
 from swarm.worker.project_files import ProjectFiles
@@ -272,37 +272,13 @@ def test_untracked_single_file_replaces_no_data(node: Node, monkeypatch):
     assert read_folder(node.volume) == {"state": "theirs"}
 
 
-def test_untracked_key_doesnt_hide_a_containers_own(node: Node, monkeypatch):
-    monkeypatch.setattr(LocalDisk, "list_tracked", lambda *_: ["code", "tracked.key"])
-    node.write(code="1")
-    node.follow()
-    for name in ("own.key", "tracked.key"):
-        (node.volume / name).write_text("theirs")
-    node.write(**dict.fromkeys(["own.key", "tracked.key", "new.key"], "of a local run"))
-    run = node.deploy("./app:/app")
-    assert [file.target for file in run.files] == ["/app/new.key", "/app/tracked.key"]
-    assert (node.volume / "own.key").read_text() == "theirs"
-
-
-def test_removed_key_leaves_no_empty_file(node: Node, monkeypatch):
-    monkeypatch.setattr(LocalDisk, "list_tracked", lambda *_: ["code"])
-    node.write(**{"code": "1", "site.key": "1"})
-    node.follow()
-    (node.project / "app/site.key").unlink()
-    assert node.follow() == {"code": "1"}
-
-
-def test_key_is_in_each_mount_unless_another_covers_it(node: Node):
-    node.write(**{"tls__a.key": "a", ".env": "local", "prod.env": "prod"})
-    (node.project / "app/tls/a.key").chmod(0o600)
-    run = node.deploy("./app:/app", "./app/tls:/tls", "./app/prod.env:/app/.env")
-    assert sorted((file.target, file.data) for file in run.files) == [
-        ("/app/.env", b"prod"),
-        ("/app/prod.env", b"prod"),
-        ("/app/tls/a.key", b"a"),
-        ("/tls/a.key", b"a"),
-    ]
-    assert {file.mode for file in run.files if file.data == b"a"} == {0o600}
+def test_key_of_version_0_4_0_replaces_its_empty_file(node: Node):
+    entries = (Entry(".", FOLDER), Entry("a.key", FILE, content=KEY, is_untracked=True))
+    (node.volume / ".swarm").mkdir(parents=True)
+    (node.volume / ".swarm/sent-0.json").write_text(json.dumps(entries))
+    (node.volume / "a.key").touch()
+    following.copy_changes(node.volume, dict.fromkeys(entries, Path()), {"a.key": b"secret"})
+    assert (read_folder(node.volume), node.read_replaced()) == ({"a.key": "secret"}, {})
 
 
 def test_forged_record_cant_make_the_node_hash_forever(node: Node):
@@ -389,22 +365,37 @@ def test_other_checkout_keeps_what_containers_have_chowned(node: Node):
 
 
 @needs("root")
-def test_chown_of_the_mounted_folder_arrives(node: Node):
-    node.write(old="1")
+def test_file_in_the_volume_never_gets_another_owner(node: Node, monkeypatch):
+    node.write(old="1", edited="1")
     node.follow()
-    node.write(new="1")
-    for name in (".", "old", "new"):
+    (node.volume / "theirs").write_text("theirs")
+    names = (".", "old", "edited", "theirs")
+    node.write(edited="2", theirs="2")
+    for number, name in enumerate(names):
+        os.chown(node.volume / name, 900 + number, 900)
         os.chown(node.project / "app" / name, 33, 33)
+    with monkeypatch.context() as patch:
+        patch.setattr(following, "sync_file_system", lambda _: os.close(-1))
+        with pytest.raises(RuntimeFailed):
+            node.follow()
+    assert node.follow() == {"old": "1", "edited": "2", "theirs": "2"}
+    assert [(node.volume / name).stat().st_uid for name in names] == [900, 901, 902, 903]
+
+
+@needs("root")
+def test_empty_volume_keeps_the_owner_that_a_program_chose(node: Node):
+    node.volume.mkdir()
+    os.chown(node.volume, 911, 911)
+    node.write(plugin="1")
     node.follow()
-    assert [(node.volume / name).stat().st_uid for name in (".", "old", "new")] == [33, 33, 33]
+    assert [(node.volume / name).stat().st_uid for name in (".", "plugin")] == [911, 911]
 
 
-def test_key_reaches_neither_the_volume_nor_the_image(node: Node, tmp_path: Path):
+def test_key_is_an_ordinary_file_that_no_image_holds(node: Node, tmp_path: Path):
     node.write(**{"site.key": "marker-1", "page": "marker-2"})
     run = node.deploy("./app:/app")
-    assert read_folder(node.volume) == {"site.key": "", "page": "marker-2"}
-    assert [(file.target, file.data) for file in run.files] == [("/app/site.key", b"marker-1")]
-    assert [mount.target for mount in run.container.mounts] == ["/app"]
+    assert read_folder(node.volume) == {"site.key": "marker-1", "page": "marker-2"}
+    assert (run.files, [mount.target for mount in run.container.mounts]) == ((), ["/app"])
     assert b"marker" not in (tmp_path / "archive.tar").read_bytes()
 
 

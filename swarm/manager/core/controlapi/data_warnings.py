@@ -19,10 +19,10 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_outside_volume, by_user
 from swarm.model.containers.key_files import is_key
 from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
-from swarm.model.stacks.project_files import sent_file_version
+from swarm.model.stacks.project_files import COPY_FOLDER, sent_file_version
 from swarm.model.stacks.stacks import STACK_LABEL, stack_of
 from swarm.model.units import join_names
-from swarm.model.volumes import clean_path, is_local_volume
+from swarm.model.volumes import clean_path, is_inside, is_local_volume
 
 
 def warn_of_data(view: View, transaction: api.Transaction) -> list[str]:
@@ -153,11 +153,15 @@ def _describe_lost_backups(view: View, row: api.ServiceRevision) -> Iterator[str
 
 def _describe_lost_keys(view: View, row: api.ServiceRevision) -> Iterator[str]:
     """Yield a warning if a sent key is gone. Git ignores most keys, so a checkout may lack one."""
-    kept = {one.file.name for one in row.spec.task.container.secrets}
+    kept = {
+        key for one in row.spec.task.container.secrets for key in (one.file.name, one.secret_id)
+    }
     lost = [
         one.file.name
         for one in view.current_spec(row.service_id).task.container.secrets
-        if one.file.name not in kept and sent_file_version(one.secret_name)
+        if kept.isdisjoint((one.file.name, one.secret_id)) and sent_file_version(one.secret_name)
+        # A volume keeps its copy of a key that Git ignores.
+        if not is_inside(one.file.name, COPY_FOLDER)
         if (secret := view.secret(one.secret_id))
         and is_key(one.file.name, secret.spec.data, is_hidden=False)
     ]

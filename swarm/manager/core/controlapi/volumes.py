@@ -15,6 +15,7 @@ from swarm.manager.core.datasets.standbys import find_copy
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Draft, Ids, View, is_down
 from swarm.manager.core.store.claims import Resource
+from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.transfers.failovers import judge_standby, warn_of_quorum
 from swarm.model.calls.rejections import volume_in_use_message
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
@@ -76,6 +77,22 @@ def apply_definitions(view: View, container: api.ContainerSpec) -> None:
         if definition is not None and definition.options:
             mount.volume_driver = definition.driver
             mount.volume_options.update(definition.options)
+
+
+def describe_holders(
+    view: View, paths: Iterable[str], paths_by_node: Mapping[str, Container[str]]
+) -> api.FindPathsResponse:
+    """Say which nodes have each path, given what the nodes that answered have found."""
+    nodes = sorted(view.nodes(), key=hostname_of)
+    asked = [node for node in nodes if node.id in paths_by_node]
+    active = [node for node in asked if node.spec.availability == api.NODE_AVAILABILITY_ACTIVE]
+    silent = (node for node in nodes if node.id not in paths_by_node)
+    answer = api.FindPathsResponse(missing_nodes=map(hostname_of, silent))
+    for path in paths:
+        holders = (node for node in asked if path in paths_by_node[node.id])
+        answer.holders[path].hostnames[:] = map(hostname_of, holders)
+        answer.holders[path].is_everywhere = all(path in paths_by_node[node.id] for node in active)
+    return answer
 
 
 def with_definitions(view: View, on_nodes: Iterable[api.Volume]) -> list[api.Volume]:

@@ -24,7 +24,13 @@ from swarm.model.limits import ANCESTORS_MAX, FORKS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.volumes import VOLUME_NAME, is_folder, is_member_name, list_created
+from swarm.model.volumes import (
+    VOLUME_NAME,
+    is_folder,
+    is_member_name,
+    is_scratch_path,
+    list_created,
+)
 
 _ID = re.compile(r"[0-9a-z]{1,64}")
 
@@ -103,7 +109,7 @@ def _may_be_forgotten(view: View, copied: api.Dataset) -> bool:
         copied.generation.incarnation < view.incarnation
         and bool(_ID.fullmatch(copied.node_id) and list_created(copied))
         and copied.hostname.isprintable()
-        and not any(volume.device for volume in copied.volumes)
+        and all(is_scratch_path(volume.name) for volume in copied.volumes if volume.device)
     )
 
 

@@ -20,7 +20,13 @@ from swarm.model.services.modes import is_per_node
 from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.services.tasks import is_terminal
 from swarm.model.transfers import name_volumes
-from swarm.model.volumes import describe_owner, describe_volume, is_folder, writable_sources
+from swarm.model.volumes import (
+    describe_owner,
+    describe_volume,
+    is_folder,
+    is_scratch_path,
+    writable_sources,
+)
 
 
 class Replica(NamedTuple):
@@ -168,7 +174,7 @@ def written_folders(spec: api.ServiceSpec) -> list[str]:
 
 def list_fixed(view: View, dataset: api.Dataset) -> Iterator[str]:
     """Yield sentences about the members whose files can't leave their node."""
-    for volume in dataset.volumes:
+    for volume in (one for one in dataset.volumes if not is_scratch_path(one.name)):
         if volume.device and not is_folder(volume.name):
             yield f"Volume {volume.name} has driver options, which don't move with it."
         users = list_users(view, volume) if volume.device else ()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import filterfalse
 
 from swarm import api
 from swarm.manager.core.datasets import rows, standbys
@@ -24,7 +25,7 @@ from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.transfers import has_ended
-from swarm.model.volumes import describe_volume, is_folder
+from swarm.model.volumes import describe_volume, is_folder, is_scratch_path
 
 _REASONS_SHOWN = 3
 
@@ -45,7 +46,7 @@ def joins_dataset(spec: api.ServiceSpec) -> bool:
 
 def describe_tie(spec: api.ServiceSpec) -> str:
     """Say why the service's data can't have a standby on any node, or return ""."""
-    for path in data_folders(spec):
+    for path in filterfalse(is_scratch_path, data_folders(spec)):
         return (
             f"Service {spec.annotations.name} writes to the folder {path} of its node. Use a "
             f"volume, or add the label {SHARED_VOLUMES.label}={path} if its files don't matter."

@@ -56,7 +56,7 @@ _METHODS_BY_ROLE = {
         TagImage RemoveImage PruneImages RegisterImages LoadImage SaveImage PullImage PushImage
         ResolveImages BuildImage CheckRegistryAccess
         CreateVolume RemoveVolumeDefinition RemoveVolumes LeaveVolumes CreateTransfer
-        CancelTransfer SendArchive ReadBackup
+        CancelTransfer SendArchive ReadBackup FindPaths
         Attach ReadFiles WriteFiles ReadRoot CommitContainer ListProcesses
         StartContainer StopContainer KillContainer
     """,

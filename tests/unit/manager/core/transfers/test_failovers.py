@@ -62,6 +62,13 @@ def test_standby_takes_over_and_the_loss_needs_attention() -> None:
     assert not cluster.list_problems()
 
 
+def test_scratch_folder_costs_no_standby() -> None:
+    cluster = with_standby(db("g_data:/d", "/tmp/work:/w"), db("/var/tmp/x:/x", name="g_job"))
+    cluster.lose("a")
+    assert (cluster.task().node_id, cluster.rows()) == ("b", ["row"])
+    assert cluster.is_running("g_job")
+
+
 def test_explain_names_the_failover_and_no_second_task() -> None:
     cluster = with_standby()
     cluster.lose("a")
