@@ -51,7 +51,8 @@ class ContainerInvariants:
                     )
 
     def _is_routed_too_early(self, task: api.Task, container: Container) -> bool:
-        if is_terminal(task) or container.has_accepted or not container.run.networks:
+        is_ready = container.has_answered if task.must_be_ready else container.has_accepted
+        if is_terminal(task) or is_ready or not container.run.networks:
             return False
         labels = self._mirror.spec_of(task).annotations.labels
         return any(key.endswith(".server.port") for key in labels)

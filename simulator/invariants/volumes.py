@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Hashable, Sequence
 from simulator.invariants.mirror import Mirror
 from simulator.trace import short_id
 from simulator.violation import Violation
-from simulator.world.containers import SQLITE_VOLUME, Containers
+from simulator.world.containers import Containers
 from simulator.world.volumes import RETIRED, Folder, Volume
 from swarm import api
 from swarm.manager.core.store import StoreChange
@@ -172,7 +172,6 @@ class VolumeInvariants:
             if self._stopped_at.get(key, released_at) < released_at:
                 raise Violation("no task starts on a volume that a stopping task writes to", detail)
             may_share = MULTI_WRITER.value_in(self._mirror.spec_of(other))
-            may_share |= task.starts_first and volume.name not in (ORDERS, SQLITE_VOLUME)
             if other.service_id == task.service_id and not may_share:
                 raise Violation("a volume has one writer", detail)
 

@@ -7,10 +7,10 @@ from typing import Any
 
 from simulator.patching import Patch, Real, mutant, patched, stub
 from swarm import api
-from swarm.manager.core.orchestrator import jobs
+from swarm.manager.core.orchestrator import jobs, order
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.model.messages import copy_with
+from swarm.worker.core import readiness
 
 
 @mutant(slots._stopped_at_ns)
@@ -28,14 +28,10 @@ def start_after_rollback(real: Real, *args: Any) -> None:
         real(*args)
 
 
-@mutant(slots._may_start_first)
-def database_starts_first(real: Real, work: PassContext, task: api.Task) -> bool:
-    """Plant a bug that overlooks the database which an agent has found."""
-    blind = copy_with(task)
-    blind.status.ClearField("databases")
-    return real(work, blind)
-
-
+# This planted bug overlooks the data that a site writes to.
+stub("database-starts-first", order._describe_writing, returns="")
+# This planted bug sends visitors to a new task that still answers 503.
+stub("site-answer-ignored", readiness._describe_errors, returns="")
 # This planted bug occasionally reruns a job's task that has already completed.
 stub("completion-counted-twice", jobs.is_complete, returns=False, every=5)
 # If it never gave up, a job without retries would get new tasks forever, within one pass.

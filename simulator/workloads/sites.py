@@ -8,9 +8,10 @@ from simulator.workloads.goal_steps import next_steps, running_tasks, wait_for
 from simulator.workloads.stack_user import StackUser
 from simulator.world import control
 from simulator.world.cluster import Cluster
-from simulator.world.containers import BROKEN_IMAGE, SQLITE_VOLUME
+from simulator.world.containers import BROKEN_IMAGE
 from swarm import api
 from swarm.manager.core.store import View
+from swarm.model.services.settings import MULTI_WRITER
 from swarm.model.stacks.project_files import COPY_FOLDER, PATH_LABEL, files_image_name
 from swarm.model.units import NS_PER_SECOND
 
@@ -23,7 +24,7 @@ class SiteUser(StackUser):
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster, STACK)
-        self._volume = self._rng.choice(("", "uploads", SQLITE_VOLUME))
+        self._volume = self._rng.choice(("", "uploads", "database"))
 
     def run(self, until: float) -> control.Steps:
         for step in next_steps(self._cluster, STACK, self._rng, until):
@@ -63,6 +64,8 @@ class SiteUser(StackUser):
             kind, target = api.MOUNT_TYPE_IMAGE, f"{COPY_FOLDER}/data"
             web.task.container.mounts.add(type=kind, source=image, target=target, read_only=True)
         web.annotations.labels[f"traefik.http.routers.{_WEB}-80.rule"] = "Host(`web.example.com`)"
+        if self._volume == "uploads":
+            web.annotations.labels[MULTI_WRITER.label] = "true"
         web.task.container.health_check.test[:] = ("CMD", "true")
         if rng.random() < 0.5:
             specs.add_advisory_check(web)

@@ -38,8 +38,6 @@ LONG_GRACE_S = 64
 if TYPE_CHECKING:
     from simulator.world.routers import Router
 
-# An agent finds a database in this volume.
-SQLITE_VOLUME = "sqlite"
 # Containers with this image always fail to start.
 BROKEN_IMAGE = "image:broken"
 # Containers with this image exit on their own, usually with status 0.
@@ -84,6 +82,7 @@ class Container:
     first_check_at: float = 0.0
     is_healthy: bool = True
     has_accepted: bool = False
+    has_answered: bool = False
 
     @property
     def health(self) -> Health:
@@ -178,7 +177,7 @@ class Containers:
         self.copy_files(run, map_copied_images(run.container))
         self.by_task.setdefault(run.task_id, Container(run, mounts))
         data = [volume.name for volume in self.written_by(run.task_id)]
-        return delay, events.Prepared(run.task_id, data, (), [*{SQLITE_VOLUME} & {*data}])
+        return delay, events.Prepared(run.task_id, data)
 
     def copy_files(self, run: TaskRun, names: Collection[str]) -> None:
         """Give these volumes the task's version of the project's files."""
@@ -267,12 +266,18 @@ class Containers:
                 raise Violation("a task on an empty volume gets no extra checks", detail)
 
     def check_ports(self, effect: effects.CheckPorts) -> events.PortsChecked:
-        """Accept connections from the time at which the first health check would pass."""
+        """Accept connections from the time at which the first health check would pass.
+
+        The first request gets the status 503.
+        """
         task_id = effect.task_id
         if not self.is_running(task_id) or self.loop.now < self.by_task[task_id].first_check_at:
             return events.PortsChecked(task_id)
-        self.by_task[task_id].has_accepted = True
-        return events.PortsChecked(task_id, effect.ports)
+        container = self.by_task[task_id]
+        container.has_answered |= container.has_accepted and bool(effect.page_by_port)
+        container.has_accepted = True
+        status_by_port = dict.fromkeys(effect.page_by_port, 200 if container.has_answered else 503)
+        return events.PortsChecked(task_id, effect.ports, (), status_by_port)
 
     def find_advisory(self) -> dict[str, Container]:
         """Return the running containers whose health is advisory, by their task's id."""

@@ -49,7 +49,6 @@ from swarm.worker.runtime.mounts import (
 from swarm.worker.session import ManagerStreams, OpenChannel
 from swarm.worker.task_connection import check_ports
 from swarm.worker.vitals import Vitals
-from swarm.worker.volumes.databases import find_databases
 from swarm.worker.volumes.steps import Steps
 
 log = logging.getLogger(__name__)
@@ -329,9 +328,6 @@ class Agent:
                     mounted = await self._runtime.prepare(run)
             data = list_written(run, mounted, await self._list_local(run, mounted))
             data += await asyncio.to_thread(local_folders, folders) if folders else ()
-            databases: list[str] = []
-            if data and effect.finds_databases:
-                databases = await asyncio.to_thread(find_databases, data, run.folder_by_volume)
         except PathsDeclared as declared:
             self.deliver(events.PathsDeclared(run.task_id, declared.paths))
         except Exception as error:
@@ -341,7 +337,7 @@ class Agent:
             cause = error.cause if isinstance(error, RuntimeRefused) else api.TASK_CAUSE_OTHER
             self.deliver(events.PrepareFailed(run.task_id, text, refused, is_node, cause))
         else:
-            self.deliver(events.Prepared(run.task_id, data, found, databases))
+            self.deliver(events.Prepared(run.task_id, data, found))
 
     async def _copy_files(self, effect: effects.CopyFiles) -> None:
         if self._files is None or self._steps is None:

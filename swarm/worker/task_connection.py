@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 from collections.abc import AsyncIterator
 from contextlib import closing, suppress
 from pathlib import Path
 
 from swarm.host.sockets.relay import connect_socket, reset
+from swarm.model.limits import VISIT_TIMEOUT_S
+from swarm.model.services.sites import Page
+from swarm.model.traefik.domains import VISIT_USER_AGENT
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.facts import DOCKER_DNS_ADDRESS
 from swarm.worker.network.kernel.namespace import Namespace
@@ -18,6 +22,9 @@ from swarm.worker.runtime.driver import LOOPBACK, Endpoint, LogLine, Port, Runti
 _CONNECT_TIMEOUT_S = 10.0  # Inside a task, only a full backlog makes a connection wait.
 _CHECK_TIMEOUT_S = 1.0  # The check is repeated anyway.
 _READ_BYTES = 256 << 10
+# Interim answers, such as "103 Early Hints", may come before the status.
+_FINAL_STATUS = re.compile(rb"^HTTP/1\.[01] ([2-9][0-9]{2})", re.MULTILINE)
+_HEAD_BYTES_MAX = 16 << 10  # A task isn't trusted, and may send without end.
 
 
 async def connect_to_task(task: Started, port: int) -> TaskConnection:
@@ -51,18 +58,39 @@ async def connect_to_task(task: Started, port: int) -> TaskConnection:
 async def check_ports(effect: effects.CheckPorts) -> events.PortsChecked:
     """Find out which of the ports accept a connection. If one doesn't, list the task's servers."""
     accepting: list[int] = []
+    status_by_port: dict[int, int] = {}
     for port in effect.ports:
         for address in effect.addresses:
             with suppress(OSError, OverflowError):  # A label can name a port above 65535.
                 sock = _create_socket(f"/proc/{effect.pid}/ns/net", address)
-                (await connect_socket(sock, address, port, _CHECK_TIMEOUT_S)).close()
-                accepting.append(port)
+                with await connect_socket(sock, address, port, _CHECK_TIMEOUT_S):
+                    accepting.append(port)
+                    if page := effect.page_by_port.get(port):
+                        status_by_port[port] = await request_status(sock, page)
                 break
-    if len(accepting) == len(effect.ports):
-        return events.PortsChecked(effect.task_id, accepting)
-    found = await asyncio.to_thread(list_listeners, effect.pid)
-    listening = [(host, port) for host, port in found if host != DOCKER_DNS_ADDRESS]
-    return events.PortsChecked(effect.task_id, accepting, listening)
+    listening: list[tuple[str, int]] = []
+    if len(accepting) < len(effect.ports):
+        found = await asyncio.to_thread(list_listeners, effect.pid)
+        listening = [(host, port) for host, port in found if host != DOCKER_DNS_ADDRESS]
+    return events.PortsChecked(effect.task_id, accepting, listening, status_by_port)
+
+
+async def request_status(sock: socket.socket, page: Page) -> int:
+    """Ask for a page as Traefik would. Return the HTTP status, or 0 if none arrives in time."""
+    request = (
+        f"GET {page.path} HTTP/1.1\r\nHost: {page.host}\r\nUser-Agent: {VISIT_USER_AGENT}\r\n"
+        "Accept: */*\r\nX-Forwarded-Proto: https\r\nConnection: close\r\n\r\n"
+    )
+    loop, answer = asyncio.get_running_loop(), b""
+    with suppress(OSError):  # This includes the timeout.
+        async with asyncio.timeout(VISIT_TIMEOUT_S):
+            await loop.sock_sendall(sock, request.encode())
+            while not (found := _FINAL_STATUS.search(answer)) and len(answer) < _HEAD_BYTES_MAX:
+                if not (data := await loop.sock_recv(sock, _HEAD_BYTES_MAX)):
+                    break
+                answer += data
+            return int(found[1]) if found else 0
+    return 0
 
 
 def _create_socket(netns: str, host: str) -> socket.socket:

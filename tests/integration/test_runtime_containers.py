@@ -23,6 +23,7 @@ from swarm import api
 from swarm.host.priority import choose_oom_score
 from swarm.model.containers.devices import parse_device, parse_gpus
 from swarm.model.containers.security_options import parse_security_options
+from swarm.model.services.sites import Page
 from swarm.worker.core.effects import CheckPorts
 from swarm.worker.core.run import NodeFacts, task_labels, task_run
 from swarm.worker.logs import send_logs
@@ -804,8 +805,11 @@ async def test_port_check_tells_where_a_task_listens(runtime: Runtime):
     await runtime.prepare(sh("t1", script))
     started = await runtime.start("t1")
     await first_line(runtime, "t1")
-    found = await check_ports(CheckPorts("t1", started.pid, ("127.0.0.2",), (8000, 9000, 70000)))
-    assert found.accepting == [9000]
+    pages = {9000: Page("example.com", "/missing")}
+    found = await check_ports(
+        CheckPorts("t1", started.pid, ("127.0.0.2",), (8000, 9000, 70000), pages)
+    )
+    assert (found.accepting, found.status_by_port) == ([9000], {9000: 404})
     assert ("127.0.0.1", 8000) in found.listening
     assert sorted(port for _, port in found.listening) == [8000, 9000]
 

@@ -80,7 +80,7 @@ class _TaskCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_TaskCause.V
     """The agent stopped the container, because it failed its health check."""
     TASK_CAUSE_OUT_OF_MEMORY: _TaskCause.ValueType  # 5
     TASK_CAUSE_WRONG_PORT: _TaskCause.ValueType  # 6
-    """The agent stopped the container, because its program didn't listen on the port of a domain."""
+    """The agent stopped the container, because its program didn't answer on the port of a domain."""
 
 class TaskCause(_TaskCause, metaclass=_TaskCauseEnumTypeWrapper):
     """Says why a task has failed or was rejected. Programs read this, and people read `TaskStatus.err`."""
@@ -96,7 +96,7 @@ TASK_CAUSE_UNHEALTHY: TaskCause.ValueType  # 4
 """The agent stopped the container, because it failed its health check."""
 TASK_CAUSE_OUT_OF_MEMORY: TaskCause.ValueType  # 5
 TASK_CAUSE_WRONG_PORT: TaskCause.ValueType  # 6
-"""The agent stopped the container, because its program didn't listen on the port of a domain."""
+"""The agent stopped the container, because its program didn't answer on the port of a domain."""
 Global___TaskCause: _TypeAlias = TaskCause  # noqa: Y015
 
 @_typing.final
@@ -221,7 +221,9 @@ class TaskStatus(_message.Message):
 
     @_builtins.property
     def databases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The part of `data` that may hold a database. Only the updates of web servers search for one."""
+        """A prepared task repeats `data` here. A leader of 0.4.0 would otherwise start it next to an old
+        task that has a database open.
+        """
 
     @_builtins.property
     def declared_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -390,7 +392,8 @@ class Task(_message.Message):
     """
     must_be_ready: _builtins.bool
     """True if a healthy task serves until this one is ready. This one then runs only once it has
-    passed its health check, even an advisory one. It is final when the task is told to start.
+    passed its health check, even an advisory one, and its site answers. The value is final when
+    the task is told to start.
     """
     run: _builtins.int
     """The number of the scheduled job's run that the task belongs to."""

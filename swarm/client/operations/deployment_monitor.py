@@ -256,7 +256,7 @@ class DeploymentMonitor:
             self._counted_ids.add(task.id)
             if progress.converged or is_updating or (is_early and task.running_at_ns):
                 continue
-            # A task has waited for minutes before it reports a wrong port.
+            # A task has waited for minutes before it reports that its site isn't ready.
             if task.status.cause != api.TASK_CAUSE_WRONG_PORT and not self._has_failed_too_often(
                 state, task
             ):

@@ -18,6 +18,12 @@ _OF_PROXY = (502, 503, 504)
 
 
 @dataclass(frozen=True, slots=True)
+class Page:
+    host: str
+    path: str
+
+
+@dataclass(frozen=True, slots=True)
 class Visit:
     """The first of `node_ids` that can be reached sends `request`.
 
@@ -35,7 +41,12 @@ class Visit:
 
 def list_failed(answers: Iterable[api.SiteAnswer]) -> list[api.SiteAnswer]:
     """Return the answers that show a site to be down. A 401, a 404 and a redirect are fine."""
-    return [one for one in answers if not 0 < one.status < _FIRST_SERVER_ERROR]
+    return [one for one in answers if not is_working(one.status)]
+
+
+def is_working(status: int) -> bool:
+    """Return True if an HTTP status shows a working program. 0 means that none has arrived."""
+    return 0 < status < _FIRST_SERVER_ERROR
 
 
 def is_silent(answer: api.SiteAnswer) -> bool:

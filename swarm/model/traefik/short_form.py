@@ -15,6 +15,7 @@ from swarm.model.networks.networks import HOST, NONE
 from swarm.model.networks.ports import parse_port_range, uses_traefik
 from swarm.model.services.modes import is_job
 from swarm.model.services.settings import NO_SITE_CHECK, SITE_CHECK
+from swarm.model.services.sites import Page
 from swarm.model.traefik.domains import (
     PUBLIC_NETWORK,
     is_domain,
@@ -94,20 +95,29 @@ def read_domains(spec: api.ServiceSpec) -> dict[str, int]:
 
 
 def list_awaited_ports(spec: api.ServiceSpec) -> tuple[int, ...]:
-    """Return the domains' ports, on which a new task must accept connections before it runs.
+    """Return the domains' ports, on which a new task must accept connections before it runs."""
+    return tuple(find_awaited_pages(spec))
 
-    A port is left out if the user's own labels send its requests elsewhere.
+
+def find_awaited_pages(spec: api.ServiceSpec) -> dict[int, Page | None]:
+    """Map each domain's port to the page that shows whether a new task is ready.
+
+    A port is left out if the user's own labels send its requests elsewhere. It has no page if they
+    name another protocol than plain HTTP/1.
     """
     labels = _lower_labels(spec)
     if not uses_traefik(labels) or labels.get(SITE_CHECK.label) == NO_SITE_CHECK:
-        return ()
-    name_by_port = {port: _name_route(spec, port).lower() for port in read_domains(spec).values()}
-    return tuple(
-        port
-        for port, name in sorted(name_by_port.items())[:DOMAINS_PER_SERVICE_MAX]
-        if labels.get(f"{_ROUTERS}{name}.service") == name
-        and labels.get(f"{_SERVICES}{name}.loadbalancer.server.port") == str(port)
-    )
+        return {}
+    domain_by_port = {port: domain for domain, port in sorted(read_domains(spec).items())}
+    page_by_port: dict[int, Page | None] = {}
+    for port, domain in sorted(domain_by_port.items())[:DOMAINS_PER_SERVICE_MAX]:
+        name = _name_route(spec, port).lower()
+        server = f"{_SERVICES}{name}.loadbalancer.server"
+        is_routed = labels.get(f"{_ROUTERS}{name}.service") == name
+        if is_routed and labels.get(f"{server}.port") == str(port):
+            page = Page(domain.replace("*", "www"), SITE_CHECK.value_in(spec))
+            page_by_port[port] = page if labels.get(f"{server}.scheme", "http") == "http" else None
+    return page_by_port
 
 
 def list_certified(spec: api.ServiceSpec) -> list[str]:

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
+from swarm.model.services.sites import Page
 from swarm.worker.core.events import Row
 from swarm.worker.core.network.facts import Step
 from swarm.worker.core.network.names import Asker
@@ -97,7 +98,6 @@ class Prepare:
     """Create a task's container. The result is Prepared, PathsDeclared or PrepareFailed."""
 
     run: TaskRun
-    finds_databases: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,6 +160,8 @@ class CheckPorts:
     pid: int
     addresses: tuple[str, ...]
     ports: tuple[int, ...]
+    # These ports also get an HTTP request.
+    page_by_port: Mapping[int, Page] = field(default_factory=dict[int, Page])
 
 
 @dataclass(frozen=True, slots=True)

@@ -304,7 +304,6 @@ class Prepared:
     # The volumes and folders on the node's own disk that the task can write to.
     data: Sequence[str] = ()
     found_paths: Sequence[str] = ()
-    databases: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -379,6 +378,8 @@ class PortsChecked:
     task_id: str
     accepting: Sequence[int] = ()
     listening: Sequence[tuple[str, int]] = ()
+    # The HTTP status of each accepting port that got a request, or 0 if it has sent none.
+    status_by_port: Mapping[int, int] = field(default_factory=dict[int, int])
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,17 +1,21 @@
 """Decide how the agent finds out that a new task is ready (docs/design/deployments.md).
 
-A task may get extra health checks while it starts. With a domain, it must also accept connections.
+A task may get extra health checks while it starts. With a domain, it must also answer requests.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from swarm import api
+from swarm.model.services.autoscaling import most_replicas
+from swarm.model.services.modes import is_per_node
+from swarm.model.services.settings import NO_SITE_CHECK, SITE_CHECK
+from swarm.model.services.sites import Page, is_working
 from swarm.model.services.updates import list_data_mounts
 from swarm.model.traefik.domains import PUBLIC_NETWORK
-from swarm.model.traefik.short_form import list_awaited_ports, read_domains
+from swarm.model.traefik.short_form import find_awaited_pages, read_domains
 from swarm.model.units import join_names
 from swarm.model.volumes import clean_path, has_scratch_volumes, is_inside, is_system_path
 from swarm.worker.core import effects, events
@@ -19,9 +23,12 @@ from swarm.worker.core.network.facts import strip_prefix
 from swarm.worker.runtime.driver import Started, TaskNetwork
 
 # A slow starter may open a port for debugging or metrics long before the port of its site.
-WRONG_PORT_S = 120.0
+# A site may also answer 503 for minutes while it starts.
+_NOT_READY_S = 120.0
 # Outside an update, a wrong port must not keep a task from its other clients for long.
 _OTHER_PORT_S = 10.0
+# A task that can't fail here runs after this time, even if it isn't ready to take over.
+_TAKEOVER_S = 60.0
 _PORT_PAUSE_S = 0.25
 # A program that keeps us waiting for this long is asked less often.
 _LATE_S, _LATE_PAUSE_S = 10.0, 1.0
@@ -71,35 +78,41 @@ def _list_data(task: api.Task, spec: api.ServiceSpec) -> set[tuple[str, ...]]:
     return {*mounts, *((one.name, one.generation_id) for one in task.volumes if one.writable)}
 
 
-def finds_databases(task: api.Task, spec: api.ServiceSpec) -> bool:
-    """Return True if the task's data must be searched for a database.
-
-    A site that stops first needs that too, or its next update would advise sharing the database.
-    """
-    return task.starts_first or (task.by_update and bool(read_domains(spec)))
-
-
 class PortWait:
     """Waits until a starting task accepts connections on the ports of its domains.
 
+    If other tasks can serve meanwhile, the task must also answer a request with a status below 500.
     Without a domain or a health check, a task that starts first needs one of its published ports.
-    A program that listens nowhere may be migrating its database, so it has no time limit.
+    A site that listens nowhere may be migrating its database, so it has no time limit.
     Only an update's task can fail here, because a domain can be added without new tasks.
     """
 
     def __init__(self, task: api.Task, spec: api.ServiceSpec | None) -> None:
-        self._task_id = task.id
-        self._needs_all = self._can_fail = task.by_update
-        self.ports = list_awaited_ports(spec) if spec is not None else ()
-        self._has_domain = spec is None or bool(read_domains(spec))
-        if spec is not None and task.starts_first and not self._has_domain:
-            self.ports, self._needs_all = _list_targets(spec), False
+        self._task = task  # `starts_first` and `must_be_ready` may still change.
+        self.set_spec(spec or api.ServiceSpec())
         self._has_ended = False
         self._is_checking = False
         self._began = self._listens_since = math.inf
         self.next_check_at: float | None = None
         # Says what the last check has found, or is empty if the task needn't wait.
         self.obstacle = ""
+
+    def set_spec(self, spec: api.ServiceSpec) -> None:
+        self._has_domain = bool(read_domains(spec))
+        self._page_by_port = find_awaited_pages(spec)
+        self._has_replicas = is_per_node(spec) or most_replicas(spec) > 1
+        starts_first = api.UPDATE_ORDER_START_FIRST in (spec.update.order, spec.rollback.order)
+        self._targets = _list_targets(spec) if starts_first and not self._has_domain else ()
+
+    @property
+    def ports(self) -> tuple[int, ...]:
+        return tuple(self._page_by_port) or (self._targets if self._task.must_be_ready else ())
+
+    @property
+    def _pages(self) -> dict[int, Page]:
+        """Map each port to the page that it must serve. An only task has nobody to wait behind."""
+        is_asked = self._task.starts_first or self._task.must_be_ready or self._has_replicas
+        return {port: page for port, page in self._page_by_port.items() if page and is_asked}
 
     def is_over(self, networks: Sequence[TaskNetwork], *, is_healthy: bool) -> bool:
         """Return True if the task needn't wait. Without a router, no proxy can reach it anyway."""
@@ -120,21 +133,38 @@ class PortWait:
         first = started.hostname_address or strip_prefix(networks[0].address)
         public = (strip_prefix(one.address) for one in networks if one.name == PUBLIC_NETWORK)
         addresses = tuple(dict.fromkeys((first, *public)))
-        return [effects.CheckPorts(self._task_id, started.pid, addresses, self.ports)]
+        return [effects.CheckPorts(self._task.id, started.pid, addresses, self.ports, self._pages)]
 
     def record_check(self, found: events.PortsChecked, now: float) -> bool:
-        """Record a check's result. Return True if the task has listened elsewhere for too long."""
+        """Record a check's result. Return True if the task has failed to get ready in time."""
         self._is_checking = False
-        closed = [port for port in self.ports if port not in found.accepting]
-        if not closed or (len(closed) < len(self.ports) and not self._needs_all):
-            self._has_ended, self.obstacle = True, ""
-            return False
         self.next_check_at = now + (_PORT_PAUSE_S if now - self._began < _LATE_S else _LATE_PAUSE_S)
-        noun = "domain's port" if self._has_domain else "target port"
-        self.obstacle = _describe_closed(noun, closed[0], found.listening)
-        self._listens_since = min(self._listens_since, now) if found.listening else math.inf
-        self._has_ended = not self._can_fail and now - self._listens_since >= _OTHER_PORT_S
-        return self._can_fail and now - self._listens_since >= WRONG_PORT_S
+        is_listening = found.accepting or found.listening
+        self._listens_since = min(self._listens_since, now) if is_listening else math.inf
+        is_update = self._task.by_update and self._has_domain
+        closed = [port for port in self.ports if port not in found.accepting]
+        if closed and (is_update or len(closed) == len(self.ports)):
+            noun = "domain's port" if self._has_domain else "target port"
+            self.obstacle = _describe_closed(noun, closed[0], found.listening)
+            can_fail, limit_s = is_update, _OTHER_PORT_S if self._has_domain else _TAKEOVER_S
+        else:
+            self.obstacle = _describe_errors(self._pages, found.status_by_port)
+            can_fail, limit_s = is_update and self._task.must_be_ready, _TAKEOVER_S
+        waited_s = now - (self._listens_since if self._has_domain else self._began)
+        if not self.obstacle or (not can_fail and waited_s >= limit_s):
+            self._has_ended, self.next_check_at = True, None
+        return not self._has_ended and can_fail and waited_s >= _NOT_READY_S
+
+
+def _describe_errors(page_by_port: Mapping[int, Page], status_by_port: Mapping[int, int]) -> str:
+    for port, status in status_by_port.items():
+        if (page := page_by_port.get(port)) and not is_working(status):
+            answer = f"answers {status}" if status else "gives no HTTP answer"
+            return (
+                f"port {port} {answer} for {page.host}{page.path}. If that is normal, set the "
+                f"label {SITE_CHECK.label} to another path, or to {NO_SITE_CHECK}"
+            )
+    return ""
 
 
 def _list_targets(spec: api.ServiceSpec) -> tuple[int, ...]:

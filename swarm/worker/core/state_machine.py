@@ -19,7 +19,6 @@ from swarm.model.cluster.scale import Scale
 from swarm.model.failover import LEASE_RELEASE_S
 from swarm.model.nodes.conditions import SHUT_DOWN
 from swarm.model.time.timers import Wakeups
-from swarm.model.traefik.short_form import list_awaited_ports
 from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.concurrency_limit import ConcurrencyLimit
 from swarm.worker.core.conditions import Conditions
@@ -526,7 +525,7 @@ class AgentCore:
             return
         if task.revision != machine.task.revision and (spec := self._spec_of(task)):
             # A task keeps running if a domain is added or removed, and gets the new revision.
-            machine.port_wait.ports = list_awaited_ports(spec)
+            machine.port_wait.set_spec(spec)
         if complete and task.status == machine.status:
             self._session.forget_status(task.id)
         elif complete and task.status.state <= machine.status.state:

@@ -30,7 +30,8 @@ def next_status(
     """Return a status for the new state that keeps the previous container details."""
     status = api.TaskStatus(state=state, timestamp_ns=at_ns, message=previous.message)
     status.data.extend(previous.data)
-    status.databases.extend(previous.databases)
+    if state == api.TASK_STATE_READY:
+        status.databases.extend(previous.data)
     status.found_paths.extend(previous.found_paths)
     status.never_started = (
         previous.state < api.TASK_STATE_STARTING and state > api.TASK_STATE_RUNNING

@@ -36,7 +36,7 @@ from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.draining import BackendState
 from swarm.worker.core.network.facts import strip_prefix
 from swarm.worker.core.outside_writers import exclusive_data, why_waiting
-from swarm.worker.core.readiness import PortWait, finds_databases
+from swarm.worker.core.readiness import PortWait
 from swarm.worker.core.retries import Retries
 from swarm.worker.core.run import (
     NodeFacts,
@@ -153,7 +153,7 @@ class TaskStateMachine:
         self._is_linking = False
         self._started: Started | None = None
         self._health: HealthStatus | None = None
-        self.port_wait = PortWait(task, spec)
+        self.port_wait = PortWait(self.task, spec)
         # The failure to report if the agent itself decides to stop the task.
         self._fault: Failure | None = None
         # Says how the task's machine has ended it. Its exit code then means nothing.
@@ -346,7 +346,7 @@ class TaskStateMachine:
         changed = task.desired_state > self.task.desired_state
         if changed:
             self.task.desired_state = task.desired_state
-            self.task.must_be_ready = task.must_be_ready
+            self.task.starts_first, self.task.must_be_ready = task.starts_first, task.must_be_ready
         if task.status.state >= api.TASK_STATE_COMPLETE and not self.is_terminal:
             data = list(self.status.data)
             self.task.status.CopyFrom(task.status)
@@ -469,7 +469,7 @@ class TaskStateMachine:
                 return
             self.phase = Phase.PREPARING
             self._touched = True
-            self._out.append(effects.Prepare(run, finds_databases(self.task, self.spec)))
+            self._out.append(effects.Prepare(run))
         else:
             self._start_container()
 
@@ -482,7 +482,6 @@ class TaskStateMachine:
         if self.phase is Phase.PREPARING:
             if self.status.state < api.TASK_STATE_READY:
                 self.status.data[:] = prepared.data
-                self.status.databases[:] = prepared.databases
                 self.status.found_paths[:] = prepared.found_paths
             self._finish_step(Phase.CREATED)
             self._set_state(api.TASK_STATE_READY, "prepared", now_ns)

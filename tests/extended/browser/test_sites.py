@@ -39,7 +39,9 @@ class Shop:
     def __init__(self, site, webhook) -> None:
         self.site, self.lab, self.webhook = site, site.lab, webhook
 
-    def deploy(self, status=200, port=8000, migration="true", labels=()) -> tuple[int, str]:
+    def deploy(
+        self, status=200, port=8000, migration="true", labels=(), order=""
+    ) -> tuple[int, str]:
         """Return the command's exit code and output."""
         common = {"image": IMAGE, "volumes": ["/usr:/usr:ro"], "stop_signal": "SIGKILL"}
         common["environment"] = {"TASK_ID": "any"}
@@ -56,6 +58,7 @@ class Shop:
                 "deploy": {
                     "labels": [*labels],
                     "placement": {"constraints": ["node.role==manager"]},
+                    **({"update_config": {"order": order}} if order else {}),
                 }
             },
         }
@@ -121,16 +124,23 @@ def test_site_that_answers_below_500_is_fine(shop, status):
     assert f"{URL} answers {status}" in shop.lab.swarmctl("explain stack shop")
 
 
-def test_release_that_answers_500_fails(shop, look):
+def test_old_task_stays_if_the_new_one_answers_500(shop):
     code, output = shop.deploy(500)
+    assert code == 1
+    assert f"port 8000 answers 500 for {DOMAIN}/." in output
+    assert f"{URL} answers 200" in shop.lab.swarmctl("explain stack shop")
+    assert shop.deploy(500, labels=["swarm.site.check=/up"])[0] == 0
+
+
+def test_release_that_answers_500_fails(shop, look):
+    code, output = shop.deploy(500, order="stop-first")
     assert code == 1
     assert f"failed, because {URL} answers 500." in output
     assert '"GET / HTTP/1.1" 500' in output
     look("answers-500", f"{URL} answers 500.", "has failed.", "stays deployed", "GET / HTTP/1.1")
-    assert shop.deploy(500)[0] == 1
+    assert shop.deploy(500, order="stop-first")[0] == 1
     assert f"serves {URL}" in shop.lab.swarmctl("stack rollback shop")
     assert "shop" not in shop.lab.swarmctl("explain cluster")
-    assert shop.deploy(500, labels=["swarm.site.check=/up"])[0] == 0
 
 
 def test_failed_migration_is_one_problem(shop, look):

@@ -1,4 +1,4 @@
-"""A project with nginx, a web server, a worker and uploads is updated without `update_config`."""
+"""A project with nginx, a web server, a worker and uploads is updated without a failed request."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("project-updates
 
 # The server listens after a second, keeps its connections, and has no handler for SIGTERM.
 WEB = """
-import http.server, os, sqlite3, time
+import http.server, os, time
 class Page(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     def do_GET(self):
@@ -33,11 +33,11 @@ class Page(http.server.BaseHTTPRequestHandler):
         self.wfile.write(page)
 for folder in ("/uploads", "/static"):
     open(f"{folder}/{os.environ['TASK_ID']}.txt", "w").close()
-if "DATABASE" in os.environ:
-    sqlite3.connect(os.environ["DATABASE"]).execute("CREATE TABLE IF NOT EXISTS t (n)")
 time.sleep(1)
 http.server.ThreadingHTTPServer(("", 8000), Page).serve_forever()
 """
+START_FIRST = {"update_config": {"order": "start-first"}}
+SHARED = {"labels": ["swarm.volumes.multi-writer=true"]}
 # nginx looks up `web` only once.
 NGINX = """# Version %d
 upstream app { server web:8000; %s }
@@ -60,16 +60,19 @@ class Project:
     def __init__(self, site: HttpsSite, folder: Path, name: str) -> None:
         self.lab, self.folder, self.name = site.lab, folder, name
 
-    def deploy(self, version: int, nginx: dict[str, Any], upstream: str = "", **env: str) -> str:
+    def deploy(
+        self, version: int, nginx: dict[str, Any], upstream: str = "", **web_keys: Any
+    ) -> str:
         """Deploy a version that replaces the tasks of all three services."""
         app = {
             "image": "app",
-            "environment": {"VERSION": str(version), "TASK_ID": "{{.Task.ID}}", **env},
+            "environment": {"VERSION": str(version), "TASK_ID": "{{.Task.ID}}"},
         }
         web = {
             "command": ["python3", "-c", WEB],
             "healthcheck": {"test": "wget -qO- http://127.0.0.1:8000/", "interval": "10s"},
             "volumes": ["uploads:/uploads", "static:/static"],
+            **web_keys,
         }
         worker = {"command": ["sleep", "1d"], "volumes": ["uploads:/uploads"]}
         services = {"web": app | web, "worker": app | worker, "nginx": {"image": "nginx", **nginx}}
@@ -129,27 +132,29 @@ def test_no_request_fails_while_all_services_are_replaced(
             site.list_targets(),
         )
     else:
-        nginx = describe_nginx(mode, ports=["8080:80"])
+        nginx = describe_nginx(mode, ports=["8080:80"], deploy=START_FIRST | SHARED)
         visitor = PlainVisitor(site.lab.outside.process, DOMAIN)
         targets = [Target(visitor, node.address, 8080) for node in site.lab.nodes]
-    project.deploy(1, nginx, upstream)
+    project.deploy(1, nginx, upstream, deploy=START_FIRST | SHARED)
     for target in 3 * targets:
         wait_for_answer(target)
     before = project.list_running()
     with send_traffic(targets, per_second=20) as outcomes:
-        output = project.deploy(2, nginx, upstream)
+        output = project.deploy(2, nginx, upstream, deploy=START_FIRST | SHARED)
         wait_for_more(outcomes, 40)
     assert [one for one in outcomes if one.error] == []
     assert len({one.task_id for one in outcomes}) == 2
     assert before.isdisjoint(project.list_running())
     assert "interrupts" not in output
+    assert "start-first" not in output
 
 
-def test_web_server_with_sqlite_in_its_uploads_stops_first(project: Project) -> None:
+def test_site_without_an_order_stops_first_and_says_so_once(project: Project) -> None:
     nginx = describe_nginx("ro", ports=["8080:80"])
-    for version in (1, 2):
-        output = project.deploy(version, nginx, DATABASE="/uploads/state")
-    old, new = sorted(project.lab.list_rows(f"{project.name}_web"), key=lambda row: row.revision)
-    assert list(new.status.databases) == [f"{project.name}_uploads"]
+    outputs = [project.deploy(version, nginx) for version in (1, 2, 3)]
+    assert [output.count("{order: start-first}") for output in outputs] == [0, 1, 0]
+    *_, old, new = sorted(
+        project.lab.list_rows(f"{project.name}_web"), key=lambda row: row.revision
+    )
     assert old.meta.updated_at_ns < new.running_at_ns
-    assert output.count(f"An old task of {project.name}_web didn't end at its stop signal") == 1
+    assert outputs[1].count(f"An old task of {project.name}_web didn't end at its stop signal") == 1

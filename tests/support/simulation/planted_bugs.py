@@ -166,6 +166,9 @@ BUGS = {
     "deleted-before-copy-has-run": Bug(
         "only a command deletes data, unless a complete copy has run", recipe="transfers"
     ),
+    "site-answer-ignored": Bug(
+        "a task with a domain runs only once it listens", recipe="releases networks"
+    ),
     "stack-is-scattered": Bug("a stack without constraints has one dataset", recipe="transfers"),
     "commit-before-last-pass": Bug(MOVED, IMPORTED, recipe="transfers"),
     "transfer-under-running-task": Bug(

@@ -26,7 +26,7 @@ from swarm.model.services.settings import (
 )
 from swarm.model.services.tasks import is_desired_running
 from swarm.model.services.updates import has_canary, is_frozen, is_paused
-from swarm.model.traefik.short_form import list_awaited_ports
+from swarm.model.traefik.short_form import find_awaited_pages, list_awaited_ports
 
 
 def next_revision(
@@ -305,8 +305,8 @@ def _without_rules(spec: api.ServiceSpec) -> api.ServiceSpec:
 
 
 def _start_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
-    """Return True if two specs produce the same tasks, and these wait for the same ports."""
-    return _run_the_same(one, other) and list_awaited_ports(one) == list_awaited_ports(other)
+    """Return True if two specs produce the same tasks, and these wait for the same answers."""
+    return _run_the_same(one, other) and find_awaited_pages(one) == find_awaited_pages(other)
 
 
 def _run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:

@@ -1,19 +1,23 @@
-"""Tell a user if an update will leave a service that has a domain without a task."""
+"""Tell a user if an update will leave a site without a task."""
 
 from collections.abc import Iterator
 
 from swarm import api
 from swarm.manager.core.allocator.revision import run_the_same
 from swarm.manager.core.controlapi.visible_data import new_revisions
+from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.manager.core.orchestrator.order import why_stop_first
 from swarm.manager.core.orchestrator.update_status import config_of
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.filters import first_rejection, why_unfit
 from swarm.manager.core.scheduler.nodes import count_nodes
 from swarm.manager.core.store import Draft, View
-from swarm.model.services.modes import is_scaled_to_zero
+from swarm.model.networks.ports import is_server
+from swarm.model.services.modes import is_job, is_scaled_to_zero
 from swarm.model.services.tasks import data_of
+from swarm.model.stacks.stacks import COMPOSE_LABEL, stack_of
 from swarm.model.traefik.short_form import read_domains
+from swarm.model.units import join_names
 
 _NO_ROOM = (
     "no node has room for a second task. To avoid that, lower its reservations, or allow more "
@@ -23,14 +27,44 @@ _NO_ROOM = (
 
 def warn_of_interruptions(view: View, transaction: api.Transaction) -> Iterator[str]:
     """Yield the warnings for a transaction that hasn't been applied yet."""
-    revisions = new_revisions(transaction)
-    sites = [row for row in revisions if view.service(row.service_id) and read_domains(row.spec)]
-    after = _apply_to_services(view, transaction) if sites else view
+    updates = [row for row in new_revisions(transaction) if view.service(row.service_id)]
+    sites = [row for row in updates if read_domains(row.spec)]
+    others = [row for row in updates if _may_need_order(view, row)]
+    after = _apply_to_services(view, transaction) if sites or others else view
     for row in sites:
         kept = read_domains(row.spec).keys() & read_domains(view.current_spec(row.service_id))
         service = after.service(row.service_id)
         if kept and service and (reason := _why_interrupted(after, service, row.spec)):
             yield f"The update of {service.name} interrupts {min(kept)}, because {reason}."
+    services = ((after.service(row.service_id), row.spec) for row in others)
+    if names := [one.name for one, spec in services if one and _why_interrupted(after, one, spec)]:
+        yield (
+            f"An update of {join_names(names)} stops the old container first, so clients see a "
+            "gap. To avoid that for a web server or a proxy, add "
+            "`deploy: {update_config: {order: start-first}}`."
+        )
+
+
+def _may_need_order(view: View, row: api.ServiceRevision) -> bool:
+    """Return True at the first update that stops a Compose file's server, or a service behind it.
+
+    A task may have started first until now, because it had a domain or 0.4.0 took it for a site.
+    """
+    spec, service = row.spec, view.service(row.service_id)
+    labels = spec.annotations.labels
+    if not service or COMPOSE_LABEL not in labels or is_job(spec) or is_migration(view, service):
+        return False
+    if spec.update.HasField("order") or read_domains(spec):
+        return False
+    started_first = any(task.starts_first for task in view.running_tasks(service.id))
+    if service.task_revision > 1 and not started_first:
+        return False
+    specs = (view.current_spec(one.id) for one in view.services_of_stack(stack_of(labels)))
+    # A proxy without `depends_on` may send its requests to any service.
+    return is_server(spec) or any(
+        not server.depends_on or any(one.service_name == service.name for one in server.depends_on)
+        for server in filter(is_server, specs)
+    )
 
 
 def _apply_to_services(view: View, transaction: api.Transaction) -> View:

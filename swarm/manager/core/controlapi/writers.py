@@ -133,10 +133,11 @@ def _check_order(view: View, old: api.ServiceSpec, spec: api.ServiceSpec) -> Ite
         if volume.is_unnamed and any(u.service == name and not u.has_left for u in volume.users)
     )
     for volume in names:
+        is_sent = has_following_volume(spec, volume)
+        remedy = _READING_HINT if is_sent else "Use stop-first for a database."
         yield (
             f"Service {name} can't use the order start-first, because the old and the new task "
-            f"would write to {describe_volume(volume)} at the same time. Use stop-first for a "
-            f"database. {SHARING_HINT}"
+            f"would write to {describe_volume(volume)} at the same time. {remedy} {SHARING_HINT}"
         )
 
 

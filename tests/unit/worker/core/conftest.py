@@ -71,6 +71,7 @@ class FakeNode:
         self.engine: api.EngineDescription | None = None
         self.health: dict[str, HealthStatus] = {}
         self.listening: list[tuple[str, int]] = []
+        self.http_status = 200
         self.hostname_address = ""
         self.prepare_fails: dict[str, tuple[str, bool]] = {}
         self.start_fails: dict[str, tuple[object, ...]] = {}
@@ -268,7 +269,8 @@ class FakeNode:
         accepting = [
             port for host, port in self.listening if host in ("0.0.0.0", *effect.addresses)
         ]
-        return events.PortsChecked(effect.task_id, accepting, list(self.listening))
+        statuses = {port: self.http_status for port in effect.page_by_port if port in accepting}
+        return events.PortsChecked(effect.task_id, accepting, list(self.listening), statuses)
 
     def _do_Stop(self, effect: effects.Stop) -> events.Event:
         self.exit(effect.task_id, 143)

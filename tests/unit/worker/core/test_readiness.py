@@ -4,6 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.model.messages import copy_with
+from swarm.model.services.sites import Page
 from swarm.model.traefik.short_form import add_domains
 from swarm.worker.core import effects
 from swarm.worker.core.readiness import gets_extra_checks
@@ -120,26 +121,86 @@ def site(*ports: int) -> api.ServiceSpec:
     return spec
 
 
-def start_site(node, *ports: int, by_update=True) -> api.Task:
+def start_site(node, *ports: int, by_update=True, spec=None, **fields) -> api.Task:
     addresses = [
         api.NetworkAddress(network_id="n1", address="10.0.1.5/24", primary=True),
         api.NetworkAddress(network_id="n2", address="10.0.2.5/24"),
     ]
-    return assign(node, "t1", site(*ports), addresses=addresses, by_update=by_update)
+    return assign(
+        node, "t1", spec or site(*ports), addresses=addresses, by_update=by_update, **fields
+    )
+
+
+@pytest.mark.parametrize("status", [200, 302, 401, 404])
+def test_successor_runs_once_its_site_answers_below_500(node, status):
+    node.listening, node.http_status = [("0.0.0.0", 8080)], 503
+    start_site(node, 8080, must_be_ready=True)
+    node.pass_time(100)
+    assert node.status("t1").state == api.TASK_STATE_STARTING
+    assert node.status("t1").err.startswith("port 8080 answers 503 for p8080.example.com/.")
+    node.http_status = status
+    node.pass_time(2)
+    assert (node.status("t1").state, node.status("t1").err) == (api.TASK_STATE_RUNNING, "")
+
+
+@pytest.mark.parametrize(("status", "words"), [(500, "answers 500"), (0, "gives no HTTP answer")])
+def test_successor_whose_site_never_answers_fails(node, status, words):
+    node.listening, node.http_status = [("0.0.0.0", 8080)], status
+    start_site(node, 8080, must_be_ready=True)
+    node.pass_time(125)
+    assert node.status("t1").state == api.TASK_STATE_FAILED
+    assert words in node.status("t1").err
+    assert "set the label swarm.site.check" in node.status("t1").err
+
+
+@pytest.mark.parametrize("by_update", [False, True])
+def test_only_task_of_a_site_runs_whatever_it_answers(node, by_update):
+    node.listening, node.http_status = [("0.0.0.0", 8080)], 503
+    start_site(node, 8080, by_update=by_update)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+
+
+def test_successor_of_an_unhealthy_task_waits_for_its_site(node):
+    node.listening, node.http_status = [("0.0.0.0", 8080)], 503
+    start_site(node, 8080, starts_first=True)
+    node.pass_time(55)
+    assert node.status("t1").state == api.TASK_STATE_STARTING
+    node.pass_time(10)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+
+
+def test_restarted_replica_waits_a_minute_for_its_site(node):
+    node.listening, node.http_status = [("0.0.0.0", 8080)], 503
+    spec = site(8080)
+    spec.replicated.replicas = 2
+    start_site(node, spec=spec, by_update=False)
+    node.pass_time(55)
+    assert node.status("t1").state == api.TASK_STATE_STARTING
+    node.pass_time(10)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
 
 
 @pytest.mark.parametrize(
-    ("ports", "fields", "expected"),
+    ("labels", "pages"),
     [
-        ((), {"by_update": True, "starts_first": True}, True),
-        ((), {"by_update": True}, False),
-        ((8080,), {"by_update": True}, True),
-        ((8080,), {}, False),
+        ({}, {80: Page("www.example.com", "/")}),
+        ({"swarm.site.check": "/up"}, {80: Page("www.example.com", "/up")}),
+        ({"traefik.http.services.web-80.loadbalancer.server.scheme": "h2c"}, {}),
     ],
 )
-def test_only_updates_of_web_servers_search_for_databases(world, ports, fields, expected):
-    assign(world, "t1", site(*ports), **fields)
-    assert [one.finds_databases for one in world.of(effects.Prepare)] == [expected]
+def test_labels_choose_the_page_that_a_successor_must_serve(node, labels, pages):
+    node.listening, spec = [("0.0.0.0", 80)], site()
+    add_domains(spec, {"*.example.com": 80})
+    spec.annotations.labels.update(labels)
+    spec.task.ClearField("networks")
+    start_site(node, spec=spec, must_be_ready=True)
+    assert [one.page_by_port for one in node.of(effects.CheckPorts)] == [pages]
+
+
+def test_prepared_task_warns_an_older_leader_of_its_data(node):
+    node.declares_volume = True
+    assign(node, "t1", site(), desired_state=api.TASK_STATE_READY)
+    assert list(node.status("t1").databases) == ["t1"]
 
 
 def test_slow_starter_runs_once_its_port_accepts(node):
@@ -211,22 +272,32 @@ def test_only_an_update_needs_all_ports(node, by_update, state):
     assert node.status("t1").state == state
 
 
-@pytest.mark.parametrize("starts_first", [False, True])
-def test_proxy_that_starts_first_needs_one_published_port(node, starts_first):
-    spec = api.ServiceSpec(endpoint={"ports": [{"target_port": 80}, {"target_port": 443}]})
-    address = api.NetworkAddress(network_id="n1", address="10.0.1.5/24", primary=True)
-    assign(node, "t1", spec, addresses=[address], by_update=True, starts_first=starts_first)
-    assert node.status("t1").err == ("nothing listens on the target port 80 yet" * starts_first)
-    node.listening = [("0.0.0.0", 80)]
-    node.pass_time(1)
+def start_proxy(node, order=api.UPDATE_ORDER_START_FIRST, must_be_ready=True) -> None:
+    ports = [{"target_port": 80}, {"target_port": 443}]
+    spec = api.ServiceSpec(endpoint={"ports": ports}, update={"order": order})
+    start_site(node, spec=spec, must_be_ready=must_be_ready)
+
+
+@pytest.mark.parametrize(("listening", "seconds"), [([("0.0.0.0", 80)], 1), ([], 62)])
+def test_proxy_that_starts_first_waits_for_a_published_port(node, listening, seconds):
+    start_proxy(node)
+    assert node.status("t1").err == "nothing listens on the target port 80 yet"
+    node.listening = listening
+    node.pass_time(seconds)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+
+
+@pytest.mark.parametrize(
+    "fields", [{"order": api.UPDATE_ORDER_STOP_FIRST}, {"must_be_ready": False}]
+)
+def test_other_tasks_need_no_published_port(node, fields):
+    start_proxy(node, **fields)
     assert node.status("t1").state == api.TASK_STATE_RUNNING
 
 
 def test_image_with_a_health_check_needs_no_published_port(node):
     node.health["t1"] = HealthStatus.HEALTHY
-    spec = api.ServiceSpec(endpoint={"ports": [{"target_port": 9229}]})
-    address = api.NetworkAddress(network_id="n1", address="10.0.1.5/24", primary=True)
-    assign(node, "t1", spec, addresses=[address], by_update=True, starts_first=True)
+    start_proxy(node)
     assert node.status("t1").state == api.TASK_STATE_RUNNING
 
 

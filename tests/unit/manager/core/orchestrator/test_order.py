@@ -1,4 +1,4 @@
-"""An update that names no order starts a web server first, if that is safe."""
+"""An update that names no order starts a site first, if two of its tasks can run at once."""
 
 from collections.abc import Callable
 
@@ -18,7 +18,7 @@ Change = Callable[[api.ServiceSpec], object]
 
 
 class Project(DataCluster):
-    """Tasks pass each health check except `false`, and find a database in the volume "sqlite"."""
+    """Tasks pass each health check except `false`."""
 
     def __init__(self, *specs: api.ServiceSpec) -> None:
         super().__init__()
@@ -27,8 +27,6 @@ class Project(DataCluster):
 
     def _add_data(self, task: api.Task, status: api.TaskStatus) -> None:
         super()._add_data(task, status)
-        if task.starts_first or task.status.databases:
-            status.databases.extend({"sqlite"} & {*status.data})
         if check := self.store.spec(
             task.service_id, task.revision
         ).task.container.health_check.test:
@@ -120,11 +118,6 @@ def depend_on_web(spec: api.ServiceSpec) -> None:
     spec.depends_on.add(service_name="g_web")
 
 
-def run_as(image: str, *args: str) -> Change:
-    return lambda spec: spec.task.container.MergeFrom(api.ContainerSpec(image=image, args=args))
-
-
-CURL = "curl -f localhost:8000"
 SAFE = {
     "domain": [site(check="")],
     "global": [changed(changed(site(), pin), lambda spec: spec.global_service.SetInParent())],
@@ -132,24 +125,12 @@ SAFE = {
     "room on another node": [changed(site(), reserve(3))],
     "one per node": [changed(site(), limit_per_node)],
     "label": [changed(site("files:/d", check=""), allow_sharing)],
-    "uploads": [site("up:/d"), app("worker", "up:/d")],
-    "two builds": [
-        changed(site("up:/d"), lambda spec: setattr(spec.task.container, "image", "g-web")),
-        app("worker", "up:/d", image="g-worker"),
-    ],
-    "behind nginx": [app("web", check=CURL), nginx()],
-    "needed by nginx": [app("web", check="./check"), changed(nginx(), depend_on_web)],
-    "built nginx": [app("web", check=CURL), changed(nginx(), run_as("g-nginx", "/run.sh"))],
-    "nginx in a script": [
-        app("web", check=CURL),
-        changed(nginx(), run_as("front", "sh", "-c", "setup;/usr/sbin/nginx -g 'daemon off;'")),
-    ],
-    "served files": [app("web", "static:/d", check=CURL), nginx("static:/www")],
+    "broken check": [site(check="false")],
 }
 
 
 @pytest.mark.parametrize("name", SAFE)
-def test_web_server_starts_first_without_a_warning(name: str) -> None:
+def test_site_starts_first_without_a_warning(name: str) -> None:
     project = Project(*SAFE[name])
     assert (project.update(), project.list_states()) == ("", STARTS_FIRST)
     project.report_newest(api.TASK_STATE_RUNNING)
@@ -164,15 +145,7 @@ INTERRUPTED = {
     "it writes to volume own": [site("own:/d", check="")],
     "it can write to volume www. If it only reads there, add :ro": [following(site("www:/d"))],
     "it writes to volume g_web.d": [site("/d")],
-    "it writes to volume saved": [site("saved:/d"), app("backup", "saved:/d", image="restic")],
-    "it writes to volume parts": [site("parts:/d:a"), app("worker", "parts:/d:b")],
-    "it writes to volume half": [site("half:/d:a", "half:/e:b"), app("worker", "half:/d:a")],
-    "it writes to volume second": [site("up:/d", "second:/e"), app("worker", "up:/d")],
-    "it writes to volume idle": [
-        site("idle:/d"),
-        changed(app("worker", "idle:/d"), lambda spec: setattr(spec.replicated, "replicas", 0)),
-    ],
-    "it writes to shared files": [site("up:/d", check=""), app("worker", "up:/d")],
+    "it writes to volume up": [site("up:/d"), app("worker", "up:/d"), nginx("up:/www")],
 }
 
 
@@ -192,67 +165,47 @@ def test_site_that_stops_first_gets_one_warning(reason: str) -> None:
     assert project.list_states() == STOPS_FIRST
 
 
-OTHERS = {
-    "no proxy": [app("web", check=CURL)],
-    "other server": [
-        app("web", check=CURL),
-        changed(nginx(), lambda spec: setattr(spec.task.container, "image", "postfix")),
-    ],
-    "log reader": [app("web", check=CURL), changed(nginx(), run_as("stats", "/var/log/nginx/a"))],
-    "exporter": [app("web", check=CURL), changed(nginx(), run_as("nginx-prometheus-exporter"))],
-    "scheduler": [
-        app("web", check=CURL),
-        app("api", check=CURL),
-        changed(nginx(), lambda spec: spec.depends_on.add(service_name="g_api")),
-    ],
-    "labelled database": [changed(site("sqlite:/d"), allow_sharing)],
-    "private nginx": [app("web", image="nginx")],
-    "no check": [app("web"), changed(nginx(), depend_on_web)],
-    "worker": [app("web", "up:/d", check="celery status"), app("worker", "up:/d"), nginx()],
-    "database": [app("web", "pg:/d", check="pg_isready"), app("dump", "pg:/d"), nginx()],
-    "sqlite": [app("web", "sqlite:/d", check=CURL), app("worker", "sqlite:/d"), nginx("sqlite:/d")],
-}
+def behind_nginx(*mounts: str) -> list[api.ServiceSpec]:
+    specs = [app("web", *mounts, check="true"), changed(nginx(*mounts), depend_on_web)]
+    return [*map(from_file, specs), from_file(app("worker", *mounts))]
 
 
-@pytest.mark.parametrize("name", OTHERS)
-def test_other_services_stop_first(name: str) -> None:
-    project = Project(*OTHERS[name])
-    assert (project.update(), project.list_states()) == ("", STOPS_FIRST)
-
-
-@pytest.mark.parametrize("read_only", [True, False])
-def test_proxy_with_shared_files_starts_first(read_only: bool) -> None:
-    project = Project(app("web", "up:/d"), nginx("up:/www", read_only=read_only))
-    project.update("proxy")
-    assert project.list_states("proxy") == STARTS_FIRST
-
-
-def test_found_database_is_named_by_the_next_update() -> None:
-    project = Project(site("sqlite:/d"), app("worker", "sqlite:/d"))
-    project.update()
-    assert project.list_states() == STOPS_FIRST
+@pytest.mark.parametrize("name", ["web", "proxy"])
+def test_service_without_a_domain_gets_the_line_once(name: str) -> None:
+    project = Project(*behind_nginx())
+    assert project.redeploy() == ""
+    (warning,) = project.update(name).splitlines()
+    assert warning.startswith(f"An update of g_{name} stops the old container first")
+    assert warning.endswith("add `deploy: {update_config: {order: start-first}}`.")
+    assert project.list_states(name) == STOPS_FIRST
     project.pass_time(12)
-    assert "because volume sqlite may hold a database" in project.update()
+    assert project.update(name) == ""
+
+
+def test_service_next_to_a_proxy_without_depends_on_gets_it() -> None:
+    project = Project(from_file(app("web")), from_file(nginx()))
+    assert "{order: start-first}" in project.update()
+
+
+def test_worker_and_named_order_get_no_line() -> None:
+    web, *others = behind_nginx()
+    project = Project(changed(web, name_stop_first), *others)
+    assert (project.update("worker"), project.update("web")) == ("", "")
+
+
+@pytest.mark.parametrize("name", ["web", "proxy"])
+def test_named_order_starts_first_on_shareable_data(name: str) -> None:
+    web, proxy, worker = behind_nginx("up:/d")
+    allow_sharing(web)
+    project = Project(changed(web, name_start_first), changed(proxy, name_start_first), worker)
+    assert (project.update(name), project.list_states(name)) == ("", STARTS_FIRST)
+    old, new = project.tasks(project.store.service_by_name(f"g_{name}").id)
+    assert (new.node_id, new.must_be_ready) == (old.node_id, True)
 
 
 def test_advice_to_share_files_excludes_databases() -> None:
     advice = "and no database, add swarm.volumes.multi-writer=true to deploy.labels."
     assert advice in Project(site("own:/d")).update()
-
-
-def test_migration_does_not_make_a_volume_shared() -> None:
-    web, migrate = site("up:/d"), app("migrate", "up:/d")
-    project = Project(web, migrate)
-    web.depends_on.add(service_name="g_migrate", condition=api.DEPENDENCY_CONDITION_COMPLETED)
-    assert "because it writes to volume up" in project.update()
-
-
-def test_added_worker_makes_a_volume_shared() -> None:
-    project = Project(site("up:/d"))
-    project.specs += (app("worker", "up:/d"),)
-    project.update()
-    project.pass_time(12)
-    assert (project.update(), project.list_states()) == ("", STARTS_FIRST)
 
 
 def test_host_port_of_the_old_version_counts() -> None:

@@ -103,6 +103,14 @@ def test_replaced_domain_port_waits_for_a_new_task(shop):
     assert (old in shop.running(shop.row().id), proxy_ports()) == (False, {"81"})
 
 
+def test_new_path_of_the_site_check_reaches_the_kept_task(shop):
+    shop.deploy(spec := with_domains(80))
+    spec.annotations.labels["swarm.site.check"] = "/up"
+    shop.deploy(spec)
+    (task,) = shop.running(shop.row().id)
+    assert (task.revision, len(shop.started)) == (shop.row().revision, 1)
+
+
 def test_added_or_removed_domain_restarts_no_task(shop):
     for ports in ((), (80,), (80, 81), (81,), ()):
         shop.deploy(with_domains(*ports))
