@@ -295,6 +295,15 @@ def test_other_tasks_need_no_published_port(node, fields):
     assert node.status("t1").state == api.TASK_STATE_RUNNING
 
 
+def test_proxy_that_listens_elsewhere_still_waits_a_minute(node):
+    node.listening = [("0.0.0.0", 9229)]
+    start_proxy(node)
+    node.pass_time(55)
+    assert node.status("t1").state == api.TASK_STATE_STARTING
+    node.pass_time(10)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+
+
 def test_image_with_a_health_check_needs_no_published_port(node):
     node.health["t1"] = HealthStatus.HEALTHY
     start_proxy(node)

@@ -110,6 +110,10 @@ def use_host_port(spec: api.ServiceSpec) -> None:
     spec.endpoint.ports.add(published_port=81, target_port=80, publish_mode=api.PUBLISH_MODE_HOST)
 
 
+def publish(spec: api.ServiceSpec) -> None:
+    spec.endpoint.ports.add(published_port=81, target_port=80)
+
+
 def allow_sharing(spec: api.ServiceSpec) -> None:
     spec.annotations.labels[MULTI_WRITER.label] = "true"
 
@@ -185,6 +189,12 @@ def test_service_without_a_domain_gets_the_line_once(name: str) -> None:
 def test_service_next_to_a_proxy_without_depends_on_gets_it() -> None:
     project = Project(from_file(app("web")), from_file(nginx()))
     assert "{order: start-first}" in project.update()
+
+
+def test_line_is_only_for_a_file_and_without_a_domain() -> None:
+    assert Project(nginx()).update("proxy") == ""
+    (warning,) = Project(from_file(changed(site("own:/d"), publish))).update().splitlines()
+    assert "interrupts" in warning
 
 
 def test_worker_and_named_order_get_no_line() -> None:
@@ -313,6 +323,12 @@ def test_new_task_must_be_ready_if_the_old_version_was_healthy(
     project.pass_time(12)
     assert {task.must_be_ready for task in project.store.tasks() if task.by_update} == {expected}
     assert not any(task.must_be_ready for task in project.store.tasks() if not task.by_update)
+
+
+def test_task_without_a_file_or_a_domain_starts_as_in_swarm() -> None:
+    project = Project(changed(app("web", check="true"), name_start_first))
+    project.update()
+    assert [task.must_be_ready for task in project.store.tasks() if task.by_update] == [False]
 
 
 def test_only_replica_that_stops_first_runs_unchecked() -> None:
