@@ -131,7 +131,13 @@ class PlacementInvariants:
             of_place.setdefault((task.node_id, task.service_id), []).append(task)
         for (node_id, service_id), tasks in of_place.items():
             there = [t for t in self._claimants(node_id) if t.service_id == service_id]
-            there = [t for t in there if not t.outgoing or self._limit_of(t) < math.inf]
+            # An update that adds the limit doesn't count the tasks that it replaces.
+            slots = {task.slot for task in tasks if task.by_update}
+            there = [
+                t
+                for t in there
+                if t in tasks or self._limit_of(t) < math.inf or not (t.outgoing or t.slot in slots)
+            ]
             count = sum(map(is_desired_running, there)) - sum(map(is_desired_running, tasks))
             for task in sorted(tasks, key=self._limit_of):
                 count += is_desired_running(task)

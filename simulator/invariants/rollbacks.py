@@ -11,6 +11,7 @@ from simulator.violation import Violation
 from simulator.world.containers import JOB_IMAGE
 from simulator.world.sites import BROKEN_SITE
 from swarm import api
+from swarm.manager.core.orchestrator.visits import routes_delay_ns
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.messages import copy_with
 from swarm.model.services.modes import replicas_in
@@ -201,6 +202,9 @@ def _has_passed(view: View, entry: api.ReleasedService, now_ns: int) -> bool:
     """Return True if a service that has converged runs as released, and its trial is long over."""
     service, spec = view.service(entry.service_id), view.current_spec(entry.service_id)
     if service is None or service.revision != entry.revision or not replicas_in(spec):
+        return False
+    # A site is visited only once its proxy has had time to read its routes.
+    if routes_delay_ns(view, service, now_ns - NS_PER_SECOND):
         return False
     since_ns = now_ns - spec.update.monitor_ns - NS_PER_SECOND
     return not (service.HasField("quarantine") or is_paused(service)) and all(

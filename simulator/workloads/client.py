@@ -450,6 +450,9 @@ class Client:
                 specs.fit_on_one_node(spec)
                 if spec != old:
                     specs.remove_schedule(spec)  # A run would keep the spec that doesn't fit.
+                    # An unnamed volume of a reverted update still counts until its replica runs.
+                    if api.UPDATE_ORDER_START_FIRST in (spec.update.order, spec.rollback.order):
+                        spec.annotations.labels[MULTI_WRITER.label] = "true"
                 elif has_schedule(spec):
                     spec.annotations.labels[SCHEDULE.label] = "manual"
                 everywhere = specs.is_demanding(old) and is_per_node(old)
