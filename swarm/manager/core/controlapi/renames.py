@@ -27,9 +27,14 @@ def check_keeps_data(
     for spec in (one for one in specs if orphans and not has_scratch_volumes(one)):
         if (repository := _repository_of(spec)) and not view.service_by_name(spec.annotations.name):
             added_by_repository.setdefault(repository, []).append(spec)
+    stack = stack_of(specs[0].annotations.labels) if added_by_repository else ""
+    releases = [{one.name for one in release.services} for release in view.releases_of(stack)]
     for old in orphans:
         before = view.current_spec(old.id)
-        added = added_by_repository.get(_repository_of(before), [])[:_SUCCESSORS_MAX]
+        alike = added_by_repository.get(_repository_of(before), [])[:_SUCCESSORS_MAX]
+        # A service that has run beside the old one only returns, as after `compose rm`.
+        shared = [names for names in releases if old.name in names]
+        added = [one for one in alike if not any(one.annotations.name in each for each in shared)]
         errors = [judge_rename(view, old, spec) for spec in added]
         if errors and all(errors):
             raise FailedPrecondition(

@@ -149,6 +149,14 @@ def test_rename_must_not_lose_an_anonymous_volume(mount, prune) -> None:
     cluster.deploy(renamed, prune=prune)
 
 
+def test_service_that_returns_beside_an_orphan_is_no_rename() -> None:
+    cluster, other = cluster_with_rows(), db(name="g_pg")
+    cluster.deploy(db(), other)
+    cluster.deploy(db(), prune=True)
+    cluster.deploy(other)
+    assert cluster.rows("g_db") == ["row"]
+
+
 def test_services_may_share_a_volume_on_purpose() -> None:
     cluster, labelled = cluster_with_rows("data:/d"), db("data:/d", name="g_c")
     cluster.deploy(db("data:/d"), db("data:/d", name="g_a"))
