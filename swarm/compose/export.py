@@ -75,9 +75,9 @@ class _Writer:
             secrets=[self._write_file("secrets", *one) for one in secrets],
             configs=[self._write_file("configs", *one) for one in configs],
             depends_on={
-                short_name(self._stack, one.service_name): {
-                    "condition": _CONDITION_NAMES[one.condition]
-                }
+                short_name(self._stack, one.service_name): _section(
+                    condition=_CONDITION_NAMES[one.condition], restart=one.restart
+                )
                 for one in spec.depends_on
                 if one.service_name in self._service_names
             },

@@ -19,7 +19,7 @@ from swarm.compose.names import project_name_of
 from swarm.compose.project import Note, Project
 from swarm.compose.reading import Files
 from swarm.compose.references import check_references
-from swarm.compose.selection import Selection, inactive_services, select_services
+from swarm.compose.selection import Selection, map_enabled, select_services
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text, to_plain
 
 DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
@@ -77,7 +77,7 @@ class Loader:
         names = tuple(posixpath.relpath(path, folder) for path in paths)
         return self._build_project(tree, names, folder, variables, selection)
 
-    def find_inactive_services(
+    def list_services(
         self,
         files: Sequence[str],
         *,
@@ -85,14 +85,14 @@ class Loader:
         env_files: Sequence[str],
         project_folder: str,
         profiles: Iterable[str],
-    ) -> list[str]:
-        """Return the services whose profiles aren't active, or raise ComposeError.
+    ) -> dict[str, bool]:
+        """Map each service's name to whether its profile is active, or raise ComposeError.
 
         Unlike `load`, this works even if the files of secrets or of `env_file` are missing.
         """
         tree, _, variables = self._read_tree(files, name, env_files, project_folder)
         every = _section_entries(tree, "services")
-        return inactive_services(every, _active_profiles(profiles, variables))
+        return map_enabled(every, _active_profiles(profiles, variables))
 
     def _read_tree(
         self, files: Sequence[str], name: str, env_files: Sequence[str], project_folder: str

@@ -64,9 +64,9 @@ def select_services(every: dict[str, Mapping], selection: Selection) -> Chosen:
     return Chosen(kept, notes, bool(selection.services), unselected)
 
 
-def inactive_services(every: dict[str, Mapping], profiles: set[str]) -> list[str]:
-    """Return the names of the services that none of the active `profiles` enables."""
-    return [name for name, service in every.items() if not _is_enabled(service, profiles)]
+def map_enabled(every: dict[str, Mapping], profiles: set[str]) -> dict[str, bool]:
+    """Map each service's name to whether the active `profiles` enable it."""
+    return {name: _is_enabled(service, profiles) for name, service in every.items()}
 
 
 def _profiles_of(service: Mapping) -> set[str]:
@@ -83,24 +83,26 @@ def _add_implied_depends(service: Mapping) -> Mapping:
     """Add the dependencies implied by links, shared volumes and shared namespaces."""
     depends = as_mapping(service.get("depends_on"), "depends_on")
     entries, keys = dict(depends.entries), dict(depends.keys)
-    for name, place in _implied_depends(service):
+    for key, name, place in _implied_depends(service):
         if name not in entries:
-            entries[name] = Mapping({"condition": Scalar("service_started", place)}, place)
+            how = Mapping({"condition": Scalar("service_started", place)}, place)
+            # As in Docker Compose, a link restarts a program that has looked its peer up once.
+            entries[name] = how.with_key("restart", Scalar(True, place)) if key == "links" else how
             keys[name] = place
     if len(entries) == len(depends.entries):
         return service
     return service.with_key("depends_on", Mapping(entries, depends.place, "", keys))
 
 
-def _implied_depends(service: Mapping) -> Iterator[tuple[str, Place]]:
+def _implied_depends(service: Mapping) -> Iterator[tuple[str, str, Place]]:
     for key in ("links", "volumes_from"):
         for item in as_listing(service.get(key), key):
             if isinstance(item, Scalar) and not item.text.startswith(_CONTAINER):
-                yield item.text.partition(":")[0], item.place
+                yield key, item.text.partition(":")[0], item.place
     for key in _SHARED:
         shared = service.get(key)
         if isinstance(shared, Scalar) and shared.text.startswith(_SERVICE):
-            yield shared.text.removeprefix(_SERVICE), service.place_of(key)
+            yield key, shared.text.removeprefix(_SERVICE), service.place_of(key)
 
 
 def _without_providers(services: dict[str, Mapping]) -> tuple[dict[str, Mapping], tuple[Note, ...]]:

@@ -60,7 +60,7 @@ def service_spec(
     apply_host_access(spec.task.container, fields, project, notes)
     apply_files(spec.task.container, fields, project, names)
     _apply_log_driver(spec.task, fields)
-    _apply_dependencies(spec, fields, names, notes)
+    _apply_dependencies(spec, fields, names)
     spec.task.networks.extend(parse_references(name, container_name, fields, project, names, notes))
     _apply_platform(spec.task, fields)
     return spec, [*notes, *fields.unread_notes(unsupported.SERVICE)]
@@ -220,22 +220,17 @@ def _apply_log_driver(task: api.TaskSpec, fields: Fields) -> None:
         task.log_driver.CopyFrom(api.LogDriver(name=driver or LOG_DRIVER, options=options))
 
 
-def _apply_dependencies(
-    spec: api.ServiceSpec, fields: Fields, names: Names, notes: list[Note]
-) -> None:
+def _apply_dependencies(spec: api.ServiceSpec, fields: Fields, names: Names) -> None:
     node = as_mapping(fields.pop_node("depends_on"), fields.path_of("depends_on"))
     for name, how in node.entries.items():
         one = Fields(as_mapping(how, "depends_on"), f"{fields.path_of('depends_on')}.{name}")
         condition = one.one_of("condition", CONDITIONS)
         one.pop_node("required")  # check_references has already handled optional dependencies.
-        if one.boolean("restart"):
-            notes.append(
-                one.note("restart", "is ignored in depends_on. Restart such services yourself.")
-            )
         spec.depends_on.append(
             api.ServiceDependency(
                 service_name=names.scoped(name),
                 condition=condition or api.DEPENDENCY_CONDITION_STARTED,
+                restart=bool(one.boolean("restart")),
             )
         )
 

@@ -65,8 +65,6 @@ class Build:
     # A lazy build runs only if its inputs have changed, in spite of `no_cache` and `pull`. It keeps
     # an image that `compose build --build-arg` has made from the same files. Others always run.
     is_lazy: bool = False
-    # The image of a one-off command takes no name from the deployed images.
-    is_one_off: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +96,9 @@ class Stack:
     domains: dict[str, dict[str, Place]]
     # The Compose files, as in `Project`.
     files: tuple[str, ...]
+    # The names of the secrets and configs with a `file`. Docker Compose mounts that file.
+    file_secrets: set[str]
+    file_configs: set[str]
 
     @property
     def names(self) -> list[str]:
@@ -214,7 +215,14 @@ def stack_of(project: Project, name: str) -> Stack:
         project.home,
         domains,
         project.files,
+        _name_file_backed(project.secrets, names),
+        _name_file_backed(project.configs, names),
     )
+
+
+def _name_file_backed(nodes: dict[str, Mapping], names: Names) -> set[str]:
+    with_file = ((key, node) for key, node in nodes.items() if "file" in node.entries)
+    return {names.of_resource(key, Fields(node, key))[0] for key, node in with_file}
 
 
 def _awaited_services(services: dict[str, Mapping]) -> set[str]:

@@ -63,7 +63,7 @@ def project(cluster: Cluster, tmp_path: Path) -> Iterator[Project]:
         process.kill()
         process.wait()
         print((tmp_path / "output").read_text())
-    made.do("down -v --timeout 0")
+    made.do("down -v --remove-orphans --timeout 0")
 
 
 def test_up_shows_output_and_ends_with_its_services(project: Project):
@@ -190,13 +190,8 @@ def test_run_has_the_settings_of_its_service(project: Project):
     until(lambda: "->8000/tcp" in project.do("ps -a web"), saying="its port")
     pruned = project.do("up -d --remove-orphans")
     assert [line for line in pruned.splitlines() if "Removing" in line] == ["Removing service once"]
-    database = project.cluster.running("shop_db")
-    releases = len(project.cluster.rows("stack", "history", "shop"))
-    (project.folder / "key").write_text("unfinished")
-    assert project.do("run --rm web cat /run/secrets/key") == "new"
-    assert project.cluster.running("shop_db") == database
-    assert len(project.cluster.rows("stack", "history", "shop")) == releases
-    assert name in project.do("down -t 0")
+    assert f"Keeping service {name}" in project.run("down -t 0").stderr
+    assert name in project.do("down -t 0 --remove-orphans")
 
 
 def test_stack_needs_no_files_on_its_nodes(project: Project):

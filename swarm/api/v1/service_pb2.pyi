@@ -1212,17 +1212,21 @@ class ServiceDependency(_message.Message):
 
     SERVICE_NAME_FIELD_NUMBER: _builtins.int
     CONDITION_FIELD_NUMBER: _builtins.int
+    RESTART_FIELD_NUMBER: _builtins.int
     service_name: _builtins.str
     condition: Global___DependencyCondition.ValueType
+    restart: _builtins.bool
+    """A deployment that has both services, and replaces the dependency's tasks, also replaces these."""
     def __init__(
         self,
         *,
         service_name: _builtins.str = ...,
         condition: Global___DependencyCondition.ValueType = ...,
+        restart: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["condition", b"condition", "service_name", b"service_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["condition", b"condition", "restart", b"restart", "service_name", b"service_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

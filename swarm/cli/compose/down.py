@@ -12,10 +12,10 @@ from swarm.cli.compose.stack_deploy import remove_stack
 from swarm.cli.compose.stop import end_tasks, remove_services, stop_services, timeout_option
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import print_warnings, try_each
-from swarm.cli.framework.flags import docker_bool_option, ignored_option
+from swarm.cli.framework.flags import docker_bool_option
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.convergence import wait_for_removal
-from swarm.client.operations.service_states import read_states
+from swarm.client.operations.service_states import ServiceState, read_states
 from swarm.client.operations.volumes import (
     is_anonymous_volume_of,
     list_volumes,
@@ -24,7 +24,7 @@ from swarm.client.operations.volumes import (
 from swarm.compose.stack import Stack
 from swarm.model.services.modes import is_per_node
 from swarm.model.stacks.project_files import PATH_LABEL
-from swarm.model.stacks.stacks import stack_of
+from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, stack_of
 from swarm.model.volume_names import VolumeNames
 
 
@@ -35,9 +35,8 @@ from swarm.model.volume_names import VolumeNames
     help='Remove images used by services. "local" removes only those without a custom tag',
 )
 @timeout_option
-@ignored_option(
-    "--remove-orphans",
-    help="Remove containers for services not defined in the Compose file (always on)",
+@docker_bool_option(
+    "--remove-orphans", help="Remove containers for services not defined in the Compose file"
 )
 @docker_bool_option(
     "--volumes",
@@ -50,26 +49,29 @@ from swarm.model.volume_names import VolumeNames
 def down(
     options: ComposeOptions,
     services: tuple[str, ...],
+    remove_orphans: bool,
     rmi: str | None,
     timeout: int | None,
     volumes: bool,
 ) -> None:
     client = options.session.client
     stack = options.load_stack(services) if rmi else None
-    name = stack.name if stack else options.name
-    found = options.find_services(services, name, one_offs=True)
-    kept = [] if services else _find_inactive(options, name, found)
-    found = [view for view in found if view not in kept]
+    states = read_states(client, options.find_services((), one_offs=True))
+    named = {view.service.id for view in options.find_services(services, one_offs=True)}
+    reasons = {one.name: _explain_keeping(options, one, services, remove_orphans) for one in states}
+    removed = [one for one in states if one.view.service.id in named and not reasons[one.name]]
+    found, kept = [one.view for one in removed], [one.view for one in states if one not in removed]
+    # A program may still write to its dependencies while it stops.
+    first = [one for one in removed if timeout is not None or one.view.spec.depends_on]
+    stop_services(client, first, timeout)
     if timeout is not None:
-        states = read_states(client, found)
-        stop_services(client, states, timeout)
-        end_tasks(client, [state for state in states if is_per_node(state.view.spec)], timeout)
+        end_tasks(client, [state for state in removed if is_per_node(state.view.spec)], timeout)
     if services or kept:
         remove_services(client, found, keeps_data=not volumes)
     else:
-        remove_stack(options.session, name, keeps_data=not volumes)
-    for view in kept:
-        click.echo(f"Keeping service {view.service.name}, whose profile isn't active", err=True)
+        remove_stack(options.session, options.name, keeps_data=not volumes)
+    for view in (one for one in kept if one.service.id in named):
+        click.echo(f"Keeping service {view.service.name}, {reasons[view.service.name]}", err=True)
     wait_for_removal(client, [view.service.id for view in found])
     if volumes:
         _remove_volumes(client, _select_volumes(options, services, found, kept))
@@ -77,22 +79,18 @@ def down(
         _remove_images(client, _only_named(stack, services), only_local=rmi == "local")
 
 
-def _ignores_files(options: ComposeOptions) -> bool:
-    """Return True for -p without -f. The current folder's file may then be another project's."""
-    return bool(options.project_name) and not options.files
-
-
-def _find_inactive(
-    options: ComposeOptions, project: str, services: Sequence[api.ServiceView]
-) -> list[api.ServiceView]:
-    """Return the services of inactive profiles, which Docker Compose keeps."""
-    if _ignores_files(options):
-        return []
-    try:
-        inactive = options.find_inactive_names(project)
-    except SwarmError:  # A project can be removed even if its file is gone or invalid.
-        return []
-    return [view for view in services if view.service.name in inactive]
+def _explain_keeping(
+    options: ComposeOptions, state: ServiceState, services: Sequence[str], remove_orphans: bool
+) -> str:
+    """Return why `down` keeps a service, as Docker Compose does, or "" if it goes."""
+    hint = "To remove it, add --remove-orphans."
+    if ONE_OFF_OF_LABEL in state.view.spec.annotations.labels:
+        return "" if state.is_stopped or remove_orphans else f"whose command still runs. {hint}"
+    if services or options.is_active(state.view):
+        return ""
+    if options.is_orphan(state.view):
+        return "" if remove_orphans else f"which isn't in the file. {hint}"
+    return "whose profile isn't active"
 
 
 def _remove_images(client: Client, stack: Stack, *, only_local: bool) -> None:
@@ -114,7 +112,7 @@ def _remove_images(client: Client, stack: Stack, *, only_local: bool) -> None:
 
 def _read_specs(options: ComposeOptions, services: Sequence[str]) -> list[api.ServiceSpec]:
     """Return the file's specs of these services, or of all. Return none without a valid file."""
-    if _ignores_files(options):
+    if options.ignores_files:
         return []
     try:
         stack = options.load_stack(services)
@@ -145,7 +143,7 @@ def _select_volumes(
     mounts = [mount for spec in (*specs, *deployed) for mount in spec.task.container.mounts]
     path_by_volume = {mount.source: mount.volume_labels.get(PATH_LABEL) for mount in mounts}
     external = {mount.source for mount in mounts if not stack_of(mount.volume_labels)}
-    takes_all = _ignores_files(options) and not services
+    takes_all = options.ignores_files and not services
     volumes, warnings = list_volumes(options.session.client)
     print_warnings(warnings)
     for found in (one for one in volumes if one.name not in external and one.name not in needed):

@@ -126,54 +126,76 @@ class ComposeOptions:
             named = loader.project_name(files, env_files=self.env_files, project_folder=folder)
         return _check_named(named)
 
-    def find_inactive_names(self, project: str) -> set[str]:
-        """Return the full names, such as "shop_web", of the services of inactive profiles.
+    @property
+    def ignores_files(self) -> bool:
+        """True for -p without -f. The current folder's file may then be another project's."""
+        return bool(self.project_name) and not self.files
 
-        Raise SwarmError if the Compose files are missing or invalid.
-        """
-        with as_swarm_error():
-            found = new_loader(self.session.environment, read=self._read).find_inactive_services(
-                self._file_paths(),
-                name=project,
-                env_files=self.env_files,
-                project_folder=self.project_directory or "",
-                profiles=self.profiles,
-            )
-        return {f"{project}_{service}" for service in found}
+    @cached_property
+    def _active_by_service(self) -> dict[str, bool] | None:
+        """Whether each service of the file has an active profile, or None without a valid file."""
+        if self.ignores_files:
+            return None
+        try:
+            with as_swarm_error():
+                return new_loader(self.session.environment, read=self._read).list_services(
+                    self._file_paths(),
+                    name=self.name,
+                    env_files=self.env_files,
+                    project_folder=self.project_directory or "",
+                    profiles=self.profiles,
+                )
+        except SwarmError:  # A project can be stopped and removed even if its file is gone.
+            return None
+
+    def is_active(self, view: api.ServiceView) -> bool:
+        """Return False for an orphan, and for a service whose profile isn't active."""
+        known = self._active_by_service
+        return known is None or known.get(short_name(self.name, _name_origin(view)), False)
+
+    def is_orphan(self, view: api.ServiceView) -> bool:
+        """Return True if the file no longer has the service."""
+        known = self._active_by_service
+        return known is not None and short_name(self.name, _name_origin(view)) not in known
+
+    def select_states(self, names: Sequence[str], *, one_offs: bool = False) -> list[ServiceState]:
+        """Return the services that a command such as `stop` changes: the named or the active."""
+        found = self.find_services(names, one_offs=one_offs)
+        return read_states(
+            self.session.client, found if names else [*filter(self.is_active, found)]
+        )
 
     def find_services(
-        self, names: Sequence[str], project: str = "", *, one_offs: bool = False
+        self, names: Sequence[str], *, one_offs: bool = False
     ) -> list[api.ServiceView]:
         """Return the project's deployed services, optionally filtered by `names`.
 
-        If the project name is already known, pass it as `project` to avoid rereading the files.
         With `one_offs`, also return the one-off containers that `compose run` created from these
         services. Raise CliError if a named service is neither deployed nor defined in the Compose
         files.
         """
-        project = project or self.name
         found = [
-            (view.spec.annotations.labels.get(ONE_OFF_OF_LABEL, view.service.name), view)
-            for view in services_of(self.session.client, project)
+            (_name_origin(view), view)
+            for view in services_of(self.session.client, self.name)
             if one_offs or ONE_OFF_OF_LABEL not in view.spec.annotations.labels
         ]
-        wanted = {f"{project}_{name}" for name in names}
+        wanted = {f"{self.name}_{name}" for name in names}
         for missing in sorted(wanted - {name for name, _ in found}):
-            self._check_declared(short_name(project, missing))
+            self._check_declared(short_name(self.name, missing))
         return [view for name, view in found if not wanted or name in wanted]
 
-    def require_services(self, names: Sequence[str], project: str = "") -> list[api.ServiceView]:
+    def require_services(self, names: Sequence[str]) -> list[api.ServiceView]:
         """Return the deployed services that match `names`. Raise CliError if there are none."""
-        found = self.find_services(names, project)
+        found = self.find_services(names)
         if names and not found:
-            hints = self.suggest_stack(project or self.name, names[0])
+            hints = self.suggest_stack(self.name, names[0])
             raise CliError("\n".join([f'service "{names[0]}" is not running', *hints]))
         if not found:
-            raise CliError(f"nothing found in stack: {project or self.name}")
+            raise CliError(f"nothing found in stack: {self.name}")
         return found
 
-    def require_states(self, names: Sequence[str], project: str = "") -> list[ServiceState]:
-        return read_states(self.session.client, self.require_services(names, project))
+    def require_states(self, names: Sequence[str]) -> list[ServiceState]:
+        return read_states(self.session.client, self.require_services(names))
 
     def suggest_stack(self, project: str, service: str) -> Iterator[str]:
         """Yield advice if the project isn't deployed, but another stack has this service.
@@ -204,6 +226,11 @@ class ComposeOptions:
 
     def _file_paths(self) -> Sequence[str]:
         return self.files or find_files(self.session.environment, self.env_files)
+
+
+def _name_origin(view: api.ServiceView) -> str:
+    """Return a service's name, or the name of the service that a one-off container is based on."""
+    return view.spec.annotations.labels.get(ONE_OFF_OF_LABEL, view.service.name)
 
 
 def _check_named(project: str) -> str:

@@ -1,15 +1,14 @@
 """`swarmctl compose run`: runs a one-off container with the settings of a service.
 
 The container is deployed as an extra service in the stack, with the label that `swarmctl run` puts
-on its containers. If the stack exists, the container copies the deployed service, and nothing else
-changes. Otherwise its dependencies are deployed with it.
+on its containers. Its missing and stopped dependencies are deployed with it. Nothing else changes.
 """
 
 from __future__ import annotations
 
 import secrets
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import redirect_stdout
 from dataclasses import replace
 from typing import Any
@@ -37,11 +36,8 @@ from swarm.cli.service.values import merge_env, to_map, updated_capabilities
 from swarm.client import Client, SwarmError
 from swarm.client.operations.containers import remove_if_exists
 from swarm.client.operations.convergence import wait_for_dependencies
-from swarm.client.operations.digests import keep_image
 from swarm.client.operations.images import has_image
-from swarm.client.operations.service_states import ServiceState, read_states
 from swarm.client.operations.services import services_of
-from swarm.client.operations.stack_pulls import is_published
 from swarm.client.operations.stacks import read_stack
 from swarm.compose.command_words import split_command
 from swarm.compose.errors import Place
@@ -50,21 +46,16 @@ from swarm.compose.names import Names
 from swarm.compose.project import MountedPath, Project
 from swarm.compose.stack import Stack
 from swarm.model.containers.detach_keys import DETACH_KEYS, DetachKeys
-from swarm.model.messages import copy_with
 from swarm.model.services.containers import REMOVE_AFTER_NS
+from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.settings import CANARY, SCHEDULE, SNAPSHOT_AFTER, SNAPSHOT_BEFORE
-from swarm.model.services.tasks import has_process
-from swarm.model.stacks.project_files import COPY_FOLDER, sent_file_version
 from swarm.model.stacks.stacks import (
     CONTAINER_NAME_LABEL,
-    IMAGE_LABEL,
     ONE_OFF_OF_LABEL,
     RUN_LABEL,
     short_name,
-    stack_of,
 )
 from swarm.model.traefik.labels import PROXY_PREFIXES
-from swarm.model.volumes import is_inside
 
 # A generated name is the service name plus "-run-" and 8 random characters. The service name is
 # truncated to this length, so that the result fits the limit of 63 characters.
@@ -86,7 +77,6 @@ _DROPPED_LABELS = (
     usage="[OPTIONS] SERVICE [COMMAND] [ARGS...]",
     help="Run a one-off command on a service",
     trailing_command=True,
-    unsupported=("--remove-orphans",),
 )
 @list_option("--cap-add", type=CAPABILITY, help="Add Linux capabilities")
 @list_option("--cap-drop", type=CAPABILITY, help="Drop Linux capabilities")
@@ -106,6 +96,9 @@ _DROPPED_LABELS = (
 @ignored_option("--tty", "-t", help="Allocate a pseudo-TTY (auto-detected)", hidden=True)
 @list_option("--publish", "-p", type=PORT, help="Publish a container's port(s) on the nodes")
 @docker_bool_option("--quiet", "-q", help="Suppress progress output")
+@docker_bool_option(
+    "--remove-orphans", help="Remove containers for services not defined in the Compose file"
+)
 @docker_bool_option("--rm", help="Automatically remove the container when it exits")
 @docker_bool_option("--service-ports", "-P", help="Run command with all service's ports published")
 @docker_bool_option("--use-aliases", help="Use the service's network aliases")
@@ -125,14 +118,15 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
     stack = read_stack(project, project.name)
     original = f"{stack.name}_{service}"
     client = options.session.client
-    deployed, declared = _read_deployed(client, stack.name), stack.names
-    chosen = read_options(options.session, flags, **read_image_flags(flags))
+    deployed, declared = services_of(client, stack.name), stack.names
+    chosen = read_options(
+        options.session, flags, prune=flags["remove_orphans"], **read_image_flags(flags)
+    )
+    hints = options.suggest_stack(stack.name, service)
+    print_warnings(f"The command won't see another stack's data. {hint}" for hint in hints)
+    stack = stack.only([original]) if flags["no_deps"] else stack
     if deployed:
-        stack = _select_one_service(client, stack, original, deployed, flags)
-    else:
-        hints = options.suggest_stack(stack.name, service)
-        print_warnings(f"The command won't see another stack's data. {hint}" for hint in hints)
-        stack = stack.only([original]) if flags["no_deps"] else stack
+        stack = _spare_deployed(client, stack, original, deployed, flags)
     one_off = _one_off_spec(stack.services[stack.names.index(original)], flags)
     _apply_command(one_off.task.container, command, flags["entrypoint"])
     _apply_settings(one_off.task.container, project, flags)
@@ -140,7 +134,14 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
     _check_name_free(client, name, declared)
     specs = [one_off if spec.annotations.name == original else spec for spec in stack.services]
     relative = _find_relative_paths(service, flags["volume"])
-    running = replace(stack, services=specs, relative_paths=relative | stack.relative_paths)
+    # Without --remove-orphans, no service counts as an orphan.
+    spared = declared if flags["remove_orphans"] else [view.service.name for view in deployed]
+    running = replace(
+        stack,
+        services=specs,
+        relative_paths=relative | stack.relative_paths,
+        unselected=(*stack.unselected, *(short_name(stack.name, one) for one in spared)),
+    )
     # Send other output to stderr, because scripts expect only the container's output on stdout.
     with redirect_stdout(sys.stderr):
         DeploymentDisplay(client, stack.name, quiet=flags["quiet"]).deploy(running, chosen)
@@ -158,104 +159,38 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
     return run_in_foreground(client, service_id, one_off, keys, rm=flags["rm"])
 
 
-def _read_deployed(client: Client, stack: str) -> dict[str, ServiceState]:
-    """Return a stack's services by name, without its one-off containers."""
-    views = services_of(client, stack)
-    lasting = [view for view in views if ONE_OFF_OF_LABEL not in view.spec.annotations.labels]
-    return {state.name: state for state in read_states(client, lasting)}
-
-
-def _select_one_service(
+def _spare_deployed(
     client: Client,
     stack: Stack,
     name: str,
-    deployed: Mapping[str, ServiceState],
+    deployed: Sequence[api.ServiceView],
     flags: Mapping[str, Any],
 ) -> Stack:
-    """Return a stack with only this service, whose deployment leaves the `deployed` ones alone."""
-    in_file = stack.services[stack.names.index(name)]
-    image = in_file.task.container.image
-    spec = _copy_serving_spec(deployed[name]) if name in deployed else copy_with(in_file)
-    _choose_dependencies(spec, deployed, no_deps=flags["no_deps"])
-    # The service's own build is the last one, because its dependencies come first.
-    builds = [one for one in stack.builds if flags["build"] and one.image == image][-1:]
-    if flags["build"] and not builds and image in stack.own_images:
-        raise CliError(f"Another service builds the image {image}. Run that one with --build.")
-    if builds or (flags["pull"] == "always" and image not in stack.own_images):
-        spec.task.container.image = image
-        spec.task.placement.ClearField("platforms")
-    elif name not in deployed:
-        _choose_existing_image(client, stack, spec, deployed.values())
-    # A deployed service's secrets and configs exist, and its references have their ids.
-    container = spec.task.container
-    secret_names = {one.secret_name for one in container.secrets if not one.secret_id}
-    config_names = {one.config_name for one in container.configs if not one.config_id}
+    """Return a stack with only this service and the dependencies that are missing or stopped."""
+    started = {view.service.name for view in deployed if not is_scaled_to_zero(view.spec)} - {name}
+    specs = [spec for spec in stack.services if spec.annotations.name not in started]
+    containers = [spec.task.container for spec in specs]
+    images = {container.image for container in containers}
+    secret_names = {one.secret_name for container in containers for one in container.secrets}
+    config_names = {one.config_name for container in containers for one in container.configs}
     existing = {network.spec.annotations.name for network in client.networks.list()}
-    missing = {one.network_id for one in spec.task.networks} - existing
+    # As in Docker Compose, only a missing image is built unasked.
+    builds = [
+        one
+        for one in stack.builds
+        if one.image in images
+        if flags["build"] or not has_image(client, one.image, one.own_image)
+    ]
     return replace(
         stack,
-        services=[spec],
-        networks=[one for one in stack.networks if one.annotations.name in missing],
+        services=specs,
+        networks=[one for one in stack.networks if one.annotations.name not in existing],
         secrets=[one for one in stack.secrets if one.annotations.name in secret_names],
         configs=[one for one in stack.configs if one.annotations.name in config_names],
-        builds=[replace(one, is_one_off=True) for one in builds],
-        unselected=tuple(one.short_name for one in deployed.values()),
-        notes=[] if name in deployed else stack.notes,
+        builds=builds,
+        notes=[] if any(view.service.name == name for view in deployed) else stack.notes,
         files=(),
     )
-
-
-def _copy_serving_spec(state: ServiceState) -> api.ServiceSpec:
-    """Return a service's spec. During an unfinished update, return the one that still serves."""
-    for view in state.task_views:
-        if view.task.revision == state.view.service.stable_revision and has_process(view.task):
-            serving = copy_with(view.spec)
-            # This version needs neither the new migration nor the other updates.
-            serving.ClearField("depends_on")
-            return serving
-    return copy_with(state.view.spec)
-
-
-def _choose_dependencies(
-    spec: api.ServiceSpec, deployed: Mapping[str, ServiceState], *, no_deps: bool
-) -> None:
-    """Keep the dependencies that are worth a wait. Raise CliError if one isn't deployed."""
-    needed = [] if no_deps else [*spec.depends_on]
-    spec.ClearField("depends_on")
-    for dependency in needed:
-        state = deployed.get(dependency.service_name)
-        if state is None:
-            short = short_name(stack_of(spec.annotations.labels), dependency.service_name)
-            raise CliError(
-                f"The command needs service {short}, which isn't deployed. Deploy it with "
-                f"`swarmctl compose up -d {short}`, or add --no-deps."
-            )
-        if not state.is_scaled_to_zero:
-            spec.depends_on.append(dependency)
-        elif dependency.condition != api.DEPENDENCY_CONDITION_COMPLETED:
-            hint = f"If you need it, run `swarmctl compose start {state.short_name}`."
-            print_warnings([f"Service {state.short_name} is stopped. {hint}"])
-
-
-def _choose_existing_image(
-    client: Client, stack: Stack, spec: api.ServiceSpec, deployed: Iterable[ServiceState]
-) -> None:
-    """Give a service that isn't deployed the image that the stack runs under the same name.
-
-    Raise CliError if the image would have to be built.
-    """
-    image = spec.task.container.image
-    for other in map(_copy_serving_spec, deployed):
-        if other.annotations.labels.get(IMAGE_LABEL) == image:
-            keep_image(spec, other)
-            return
-    own = stack.own_images.get(image)
-    if not own or has_image(client, image, own):
-        return
-    builds = (one for one in stack.builds if one.image == image)
-    policy = stack.workflow_of(spec.annotations.name).pull_policy
-    if not any(is_published(client, stack.name, one, policy, (), None) for one in builds):
-        raise CliError(f"The cluster doesn't have the image {image}. Add --build to build it.")
 
 
 def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.ServiceSpec:
@@ -318,15 +253,9 @@ def _apply_settings(container: api.ContainerSpec, project: Project, flags: dict[
     for mount in map(parse_volume_flag, flags["volume"]):
         if mount.type == api.MOUNT_TYPE_VOLUME and mount.source in project.volumes:
             apply_volume(mount, project, Names(project.name), [])
-        targets = (mount.target, COPY_FOLDER + mount.target)
-        kept = [other for other in container.mounts if other.target not in targets]
+        kept = [other for other in container.mounts if other.target != mount.target]
         container.ClearField("mounts")
         container.mounts.extend([*kept, mount])
-        # A deployed service has a secret for each file of a sent path.
-        for secret in [*container.secrets]:
-            is_covered = any(is_inside(secret.file.name, target) for target in targets)
-            if is_covered and sent_file_version(secret.secret_name):
-                container.secrets.remove(secret)
 
 
 def _find_relative_paths(service: str, volumes: Sequence[str]) -> dict[str, MountedPath]:

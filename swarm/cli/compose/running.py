@@ -1,45 +1,31 @@
-"""The `swarmctl compose` subcommands start, restart, scale, wait, exec and attach."""
+"""The `swarmctl compose` subcommands scale, wait, exec and attach."""
 
 from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import closing
-from itertools import chain
 from typing import Any
 
 import click
 
 from swarm import api
 from swarm.cli.compose.files import ComposeOptions
-from swarm.cli.compose.stop import end_tasks, timeout_option
 from swarm.cli.container.attach import attach_to_running, detach_keys_option
 from swarm.cli.container.exec import exec_in_task
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, act_on_each, print_warnings
 from swarm.cli.framework.flags import INT, STRING, docker_bool_option, ignored_option, list_option
-from swarm.cli.service.change_flags import wait_limit_s, wait_timeout_flag
+from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import ENV
-from swarm.client import Client, SwarmError
+from swarm.client import Client
 from swarm.client.operations.convergence import QUICK_VERIFY_S, check_stopped, wait_for_services
-from swarm.client.operations.service_states import (
-    ServiceState,
-    follow_states,
-    in_start_order,
-)
-from swarm.client.operations.services import (
-    Change,
-    change_service,
-    force_update,
-    scale_service,
-    scale_to,
-)
-from swarm.compose.stack import Stack
+from swarm.client.operations.service_states import ServiceState, follow_states
+from swarm.client.operations.services import scale_service, scale_to
 from swarm.model.containers.detach_keys import DetachKeys
 from swarm.model.services.containers import Container
-from swarm.model.services.modes import replicas_in
 
 _COUNT = re.compile("[0-9]{1,9}")
 
@@ -47,44 +33,6 @@ _COUNT = re.compile("[0-9]{1,9}")
 index_option = click.option(
     "--index", type=INT, default=0, help="Index of the container if service has multiple replicas"
 )
-
-
-@docker_command("restart", help="Restart service containers")
-@ignored_option("--no-deps", help="Don't restart dependent services (always on)")
-@timeout_option
-@click.argument("services", metavar="SERVICE", nargs=-1)
-@click.pass_obj
-def restart(options: ComposeOptions, services: tuple[str, ...], timeout: int | None) -> None:
-    states = options.require_states(services)
-    changes: dict[str, Change] = {state.name: force_update for state in states}
-    problem = ""
-    if any(state.is_scaled_to_zero for state in states):
-        try:
-            changes |= _start_changes(options.load_stack(services), states)
-        except SwarmError as error:
-            problem = f"Stopped services were not started: {error.message}"
-    if timeout is not None:
-        states = end_tasks(options.session.client, states, timeout)
-    _change_each(options.session.client, states, changes)
-    if problem:
-        raise CliError(problem)
-
-
-@docker_command("start", help="Start services")
-@docker_bool_option("--wait", help="Wait for services to be running|healthy")
-@wait_timeout_flag
-@click.argument("services", metavar="SERVICE", nargs=-1)
-@click.pass_obj
-def start(
-    options: ComposeOptions, services: tuple[str, ...], wait: bool, wait_timeout: int | None
-) -> None:
-    stack = options.load_stack(services)
-    options.require_services(services, stack.name)
-    states = [
-        state for state in options.require_states((), stack.name) if state.name in stack.names
-    ]
-    changes = _start_changes(stack, states)
-    _change_each(options.session.client, states, changes, must_run=wait, timeout_ns=wait_timeout)
 
 
 @docker_command("scale", usage="[OPTIONS] SERVICE=REPLICAS...", help="Scale services")
@@ -97,11 +45,11 @@ def scale(options: ComposeOptions, scales: tuple[str, ...]) -> None:
     client, name_by_short = options.session.client, {s.short_name: s.name for s in states}
 
     def scale_one(short: str) -> None:
-        answer = scale_service(client, name_by_short[short], _scale_to(wanted[short]))
-        print_warnings(answer.warnings)
+        change = scale_to(wanted[short], "{} is global and runs on every node until you remove it.")
+        print_warnings(scale_service(client, name_by_short[short], change).warnings)
 
     act_on_each(name_by_short, scale_one)
-    _wait_until_started(client, [*name_by_short.values()], scaling=True)
+    wait_until_started(client, [*name_by_short.values()], scaling=True)
     if emptied := [state.view.service.id for state in states if not wanted[state.short_name]]:
         check_stopped(client.tasks.list(service_ids=emptied))
 
@@ -126,19 +74,6 @@ def wait(options: ComposeOptions, services: tuple[str, ...]) -> int:
     return failed_code
 
 
-def _start_changes(stack: Stack, states: Sequence[ServiceState]) -> dict[str, Change]:
-    """Return a spec change that starts each stopped service, keyed by service name.
-
-    A service that was scaled to zero gets the replica count from the Compose file.
-    """
-    replicas = {spec.annotations.name: replicas_in(spec) for spec in stack.services}
-    return {
-        state.name: force_update if state.is_finished else _scale_to(replicas[state.name])
-        for state in states
-        if state.name in replicas and (state.is_finished or state.is_scaled_to_zero)
-    }
-
-
 def parse_scale(text: str) -> tuple[str, int]:
     """Parse SERVICE=NUM. Raise CliError if it is malformed."""
     name, equals, count = text.partition("=")
@@ -147,25 +82,7 @@ def parse_scale(text: str) -> tuple[str, int]:
     return name, int(count)
 
 
-def _change_each(
-    client: Client,
-    states: Sequence[ServiceState],
-    changes: Mapping[str, Change],
-    *,
-    must_run: bool = False,
-    timeout_ns: int | None = None,
-) -> None:
-    """Apply the changes in dependency order, and wait for the services to start.
-
-    `changes` is keyed by service name.
-    """
-    ordered = chain[ServiceState].from_iterable(in_start_order(states))
-    names = {state.short_name: state.name for state in ordered if state.name in changes}
-    act_on_each(names, lambda short: change_service(client, names[short], changes[names[short]]))
-    _wait_until_started(client, [*names.values()], must_run=must_run, timeout_ns=timeout_ns)
-
-
-def _wait_until_started(
+def wait_until_started(
     client: Client,
     names: Sequence[str],
     *,
@@ -184,10 +101,6 @@ def _wait_until_started(
         forgives_broken_checks=not must_run,
     )
     print_warnings(text for progress in progress_by_name.values() for text in progress.warnings)
-
-
-def _scale_to(replicas: int) -> Change:
-    return scale_to(replicas, "{} is global and runs on every node until you remove it.")
 
 
 @docker_command(

@@ -45,7 +45,7 @@ timeout_option = click.option(
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
 def stop(options: ComposeOptions, services: tuple[str, ...], timeout: int | None) -> None:
-    states = read_states(options.session.client, options.find_services(services))
+    states = options.select_states(services)
     warnings = stop_services(options.session.client, states, timeout)
     _print_stopped(states, warnings)
 
@@ -58,7 +58,7 @@ def stop(options: ComposeOptions, services: tuple[str, ...], timeout: int | None
 @click.pass_obj
 def kill(options: ComposeOptions, services: tuple[str, ...], signal: str) -> None:
     client, number = options.session.client, parse_signal(signal)
-    states = read_states(client, options.find_services(services))
+    states = options.select_states(services)
     if number == SIGKILL:
         _print_stopped(states, stop_services(client, states, 0, signal))
         return
@@ -78,7 +78,7 @@ def rm(
     options: ComposeOptions, services: tuple[str, ...], force: bool, stop: bool, volumes: bool
 ) -> None:
     client = options.session.client
-    states = read_states(client, options.find_services(services, one_offs=True))
+    states = options.select_states(services, one_offs=True)
     chosen = {state.name: state for state in states if stop or state.is_stopped}
 
     def remove(name: str) -> None:

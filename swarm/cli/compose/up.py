@@ -50,6 +50,7 @@ _CONFLICTS = (
     ("attach", "attach_dependencies"),
     ("force_recreate", "no_recreate"),
     ("always_recreate_deps", "no_recreate"),
+    ("no_recreate", "renew_anon_volumes"),
     ("build", "no_build"),
 )
 
@@ -83,7 +84,7 @@ _create_flags = option_group(
 @docker_command(
     "up",
     help="Create and start containers",
-    unsupported=("--menu", "--renew-anon-volumes", "-V", "--watch", "-w"),
+    unsupported=("--menu", "--watch", "-w"),
 )
 @docker_bool_option(
     "--abort-on-container-exit", help="Stop all containers if any container was stopped"
@@ -112,6 +113,11 @@ _create_flags = option_group(
 @docker_bool_option("--no-start", help="Don't start the services after creating them")
 @plan_flags
 @docker_bool_option("--quiet", "-q", help="Suppress progress output")
+@docker_bool_option(
+    "--renew-anon-volumes",
+    "-V",
+    help="Recreate anonymous volumes instead of retrieving data from the previous containers",
+)
 @timeout_option
 @docker_bool_option("--timestamps", help="Show timestamps")
 @docker_bool_option(
@@ -151,7 +157,8 @@ def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
 @_create_flags
 @click.pass_obj
 def create(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> None:
-    flags |= {"no_start": True, "no_deps": False, "always_recreate_deps": False}
+    flags |= dict.fromkeys(("no_deps", "always_recreate_deps", "renew_anon_volumes"), False)
+    flags["no_start"] = True
     session, stack = options.session, _read_request(options, services, flags)
     chosen = _read_options(session, stack, _find_names(stack, services), flags, is_attached=False)
     DeploymentDisplay(session.client, stack.name, quiet=False).deploy(stack, chosen)
@@ -183,9 +190,6 @@ def _read_request(options: ComposeOptions, services: Sequence[str], flags: dict[
     _check_project_name(stack)
     if services and flags["no_deps"]:
         stack = stack.only(_find_names(stack, services))
-    if services and flags["remove_orphans"]:
-        print_warnings(["--remove-orphans has no effect if you name services."])
-        flags["remove_orphans"] = False
     for service, replicas in map(parse_scale, flags["scale"]):
         (name,) = _find_names(stack, [service])
         spec = stack.services[stack.names.index(name)]
@@ -202,16 +206,18 @@ def _read_options(
 ) -> DeployOptions:
     """Return the options for the flags. `named` are the services that the user has typed."""
     selected = set(named or stack.names)
-    recreate = selected if flags["force_recreate"] else set[str]()
+    renew = selected if flags["renew_anon_volumes"] else set[str]()
+    recreate = selected if flags["force_recreate"] else renew
     dependencies = set(stack.names) - selected if flags["always_recreate_deps"] else set[str]()
     return read_options(
         session,
         flags,
         prune=flags["remove_orphans"],
         recreate=recreate | dependencies,
+        renew=renew and renew | dependencies,
         # The foreground would otherwise show nothing for a service that has finished.
         rerun=stack.names if is_attached else named,
-        keeps_running=flags["no_recreate"],
+        keeps_deployed=flags["no_recreate"],
         starts=not flags["no_start"],
         **read_image_flags(flags),
     )

@@ -43,6 +43,7 @@ from swarm.client.operations.stacks import (
     require_stored_images,
     resolve_images,
 )
+from swarm.client.operations.volumes import list_anonymous_volumes, renew_volumes
 from swarm.compose.persistent_paths import Import
 from swarm.compose.project import Note
 from swarm.compose.project_files import ProjectFiles
@@ -51,6 +52,7 @@ from swarm.model.cluster.problems import describe_problem
 from swarm.model.images.reference import UNBUILT_ID
 from swarm.model.messages import copy_with
 from swarm.model.networks.ports import is_server
+from swarm.model.services.modes import is_per_node, replicas_in, with_replicas
 from swarm.model.services.updates import has_canary
 from swarm.model.units import join_names
 
@@ -77,10 +79,12 @@ class DeployOptions:
     build: str = "policy"
     # These services get new tasks.
     recreate: Collection[str] = ()
+    # The anonymous volumes of these services are deleted, so that their new tasks get empty ones.
+    renew: Collection[str] = ()
     # These services run again if they have finished. Servers and failed services always do.
     rerun: Collection[str] = ()
-    # Leave the services that run as they are.
-    keeps_running: bool = False
+    # Only start and scale the deployed services, and leave their other settings as they are.
+    keeps_deployed: bool = False
     # If False, the services that don't run yet are scaled to zero.
     starts: bool = True
 
@@ -144,6 +148,10 @@ def deploy_stack(
         running = services_of(client, stack.name)  # Minutes may have passed.
     request = _build_request(client, stack, running, options)
     before_send(stack)
+    if renewed := list_anonymous_volumes(client, options.renew):
+        _plan_request(client, stack, request)  # Nothing is deleted for a stack that is refused.
+        request.ClearField("check_index")
+        renew_volumes(client, renewed, observer.on_step)
     if files.imports:
         # A plan chooses the nodes. It also makes sure that the managers would accept the stack.
         planned = _plan_request(client, stack, request).started
@@ -180,6 +188,8 @@ def plan_stack(
         for one in files.imports
         if one.has_files
     )
+    renewed = dict.fromkeys(one.name for one in list_anonymous_volumes(client, options.renew))
+    answer.notes.extend(f"The volume {name} is deleted first." for name in renewed)
     for planned in answer.objects:
         if (image := planned.new_service.task.container.image).endswith(UNBUILT_ID):
             planned.new_service.task.container.image = f"{image.partition('@')[0]} (new build)"
@@ -317,16 +327,17 @@ def _build_request(
     """Return the request, with the options that depend on what each service does now."""
     request = deploy_request(stack, prune=options.prune, check_index=options.check_index)
     # Most deployments leave busy services as the file says, and so needn't read their tasks.
-    needs_all = options.recreate or options.keeps_running or not options.starts
+    needs_all = options.recreate or options.keeps_deployed or not options.starts
     asked = [view for view in running if needs_all or not view.running_tasks]
     old_by_name = {old.name: old for old in read_states(client, asked)}
     for spec in request.services:
         old = old_by_name.get(name := spec.annotations.name)
         is_active = old is not None and not old.is_stopped
         reruns = old is not None and old.is_finished and (name in options.rerun or is_server(spec))
-        if old is not None and is_active and options.keeps_running:
-            spec.CopyFrom(old.view.spec)
-        elif old is not None and (reruns or name in options.recreate):
+        if old is not None and options.keeps_deployed:
+            kept, count = old.view.spec, replicas_in(spec)
+            spec.CopyFrom(kept if is_per_node(kept) else with_replicas(kept, count))
+        if old is not None and (reruns or name in options.recreate):
             spec.task.force_update = old.view.spec.task.force_update + 1
         if not (options.starts or is_active):
             if not spec.HasField("replicated"):

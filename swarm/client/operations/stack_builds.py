@@ -38,7 +38,6 @@ from swarm.model.images.reference import (
 from swarm.model.messages import copy_with
 from swarm.model.stacks.stacks import owns_stack, stack_of_annotations
 
-_ONE_OFF_TAG = "run"
 # This digest matches no inputs, but shows that a project has built the image.
 _UNKNOWN_INPUTS = "unknown"
 _OnOutput = Callable[[str], object]
@@ -131,8 +130,6 @@ def _runs_newer(client: Client, stack: Stack, name: str, image: api.Image) -> bo
 
 def _choose_names(client: Client, build: Build) -> list[str]:
     """Return the file's names for an image, with the stack's own name for each forbidden one."""
-    if build.is_one_off:
-        return [f"{build.own_image}:{_ONE_OFF_TAG}"]
     written, own = map(normalize_tag, [build.image, *build.tags]), stored_name(build.own_image)
     chosen = (name if name == own or may_give_name(client, name, own) else own for name in written)
     return list(dict.fromkeys(chosen))
@@ -229,7 +226,7 @@ def _with_needs(builds: Sequence[Build]) -> list[Build]:
     for build in found:
         for needed in build.needs:
             if all(one.service != needed.service for one in found):
-                found.append(replace(needed, is_lazy=build.is_lazy, is_one_off=build.is_one_off))
+                found.append(replace(needed, is_lazy=build.is_lazy))
     return found
 
 
@@ -311,7 +308,7 @@ class _Images:
         is_untrusted = image_id != self._find_reusable(job, digests) and _is_admin(self.client)
         if is_untrusted or self._untrusted_names.intersection(job.bases):
             self._untrusted_names |= job.all_names
-            job.settings.names[:] = job.names if job.build.is_one_off else [job.own_name]
+            job.settings.names[:] = [job.own_name]
         return image_id
 
     def _find_reusable(self, job: _Job, digests: set[str]) -> str:

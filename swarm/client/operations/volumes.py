@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -122,15 +122,19 @@ def remove_volumes(
 
 def remove_once_free(client: Client, volumes: Sequence[api.Volume]) -> None:
     """Remove volumes, retrying while their containers are still being removed."""
-    deadline = time.monotonic() + _RELEASE_TIMEOUT_S
+    deadline, left = time.monotonic() + _RELEASE_TIMEOUT_S, volumes
     while True:
         try:
-            remove_volumes(client, volumes)
-            return
+            remove_volumes(client, left, keep_definition=True)
+            break
         except InUseError:
             if time.monotonic() > deadline:
                 raise
         time.sleep(_RELEASE_POLL_S)
+        # The managers would refuse a volume that the last attempt has removed.
+        existing = {(one.node_id, one.name) for one in client.volumes.list().volumes}
+        left = [one for one in left if (one.node_id, one.name) in existing]
+    _remove_definitions(client, volumes)
 
 
 def is_anonymous_volume_of(volume: api.Volume, service: api.Service, spec: api.ServiceSpec) -> bool:
@@ -152,6 +156,27 @@ def remove_anonymous_volumes(client: Client, service: api.Service, spec: api.Ser
         specs = (view.spec.task.container for view in client.services.list())
         mounted = {mount.source for other in specs for mount in other.mounts}
         remove_once_free(client, [one for one in own if one.name not in mounted])
+
+
+def list_anonymous_volumes(client: Client, service_names: Collection[str]) -> list[api.Volume]:
+    """Return the anonymous volumes of these services, also if `down` has removed the service."""
+    volumes = client.volumes.list().volumes if service_names else ()
+    return [one for one in volumes if one.service_name in service_names]
+
+
+def renew_volumes(
+    client: Client, volumes: Sequence[api.Volume], announce: Callable[[str], object]
+) -> None:
+    """Delete anonymous volumes. Their services are removed first, because they hold them."""
+    if lost := next((one for one in volumes if one.is_lost), None):
+        raise SwarmError(f"Volume {lost.name} can't be renewed while node {lost.hostname} is down.")
+    owners = client.services.get_existing(sorted({one.service_name for one in volumes}))
+    for view in owners:
+        client.services.remove(view.service.id)
+    wait_for_removal(client, [view.service.id for view in owners])
+    for name in dict.fromkeys(one.name for one in volumes):
+        announce(f"Removing volume {name}")
+    remove_once_free(client, volumes)
 
 
 def check_removable(client: Client, volumes: Sequence[api.Volume]) -> None:

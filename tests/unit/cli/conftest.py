@@ -22,6 +22,7 @@ from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer, add_DaemonServicer_to_server
 from swarm.model.calls.rejections import ON_A_WORKER
+from swarm.model.messages import copy_with
 
 NS = 1_000_000_000
 CODES = grpc.StatusCode
@@ -243,6 +244,7 @@ class Manager(ControlServicer, DaemonServicer):
             waits_for=[f"{one.service_name} to run" for one in spec.depends_on if service.held],
             unmet_dependencies=spec.depends_on if service.held else (),
             spec=spec,
+            previous_spec=self.cluster.previous.get(service_id),
             running_tasks=sum(t.status.state == api.TASK_STATE_RUNNING for t in wanted),
             desired_tasks=desired,
             completed_tasks=len(done),
@@ -380,10 +382,12 @@ class Manager(ControlServicer, DaemonServicer):
         if self.conflicts:
             self.conflicts -= 1
             context.abort(CODES.ABORTED, "update out of sequence")
+        self.cluster.previous[request.id] = copy_with(self.cluster.specs[request.id])
         self.cluster.specs[request.id].replicated.replicas = 0
         for task in self.cluster.tasks.values():
             if task.service_id == request.id and not self._task_view(task).node_down:
                 task.desired_state = task.status.state = api.TASK_STATE_SHUTDOWN
+                task.stop.SetInParent()
         return api.StopContainerResponse()
 
     def Plan(self, request: Any, context: Any) -> Any:

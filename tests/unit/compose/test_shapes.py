@@ -366,5 +366,22 @@ def test_ignored_settings_get_a_note(files):
     assert [str(note) for note in stack.notes] == [
         "compose.yml:4: command is empty, so the image's own is used.",
         "compose.yml:5: entrypoint is empty, so the image's own is used.",
-        "compose.yml:8: restart is ignored in depends_on. Restart such services yourself.",
     ]
+
+
+def test_link_restarts_like_a_dependency_that_asks_for_it(files):
+    stack = files.stack(
+        """
+        services:
+          web:
+            image: x
+            links: [db]
+            depends_on:
+              cache: {condition: service_started, restart: true}
+              log: {condition: service_started}
+          db: {image: x}
+          cache: {image: x}
+          log: {image: x}
+        """
+    )
+    assert [one.restart for one in by_name(stack)["web"].depends_on] == [True, False, True]

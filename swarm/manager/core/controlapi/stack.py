@@ -190,6 +190,8 @@ class Deployment:
     configs: dict[str, str] = field(default_factory=dict[str, str])
     # Versions of secrets and configs that this deployment supersedes.
     outdated: list[api.Secret | api.Config] = field(default_factory=list[api.Secret | api.Config])
+    # The names of the services whose own specs have asked for new tasks.
+    recreated: set[str] = field(default_factory=set[str])
 
     def __post_init__(self) -> None:
         self.draft = Draft(self.view)
@@ -372,12 +374,21 @@ class Deployment:
         spec.task.force_update = spec.task.force_update or before.task.force_update
         normal = service.normalize_spec(self.draft, spec, before)
         is_halted = is_paused(old) or is_held_by_failure(self.view, old)
-        if _must_run_again(self.view, old, before, normal):
+        if normal.task != before.task:
+            self.recreated.add(name)
+        if _must_run_again(self.view, old, before, normal) or self._restarts_with_dependency(spec):
             spec.task.force_update += 1
         elif normal == before and not (is_halted or self.has_lost_ports(old)):
             self.record_action(old.id, api.TABLE_SERVICE, name, api.STACK_ACTION_UNCHANGED)
             return
         self._update_service(old, spec)
+
+    def _restarts_with_dependency(self, spec: api.ServiceSpec) -> bool:
+        """Return True if `restart: true` asks for new tasks. Dependencies are deployed first."""
+        followed = (one.service_name for one in spec.depends_on if one.restart)
+        return spec.annotations.name not in self.recreated and not self.recreated.isdisjoint(
+            followed
+        )
 
     def share_files(self, deployed: Collection[str]) -> None:
         """Give the stack's other services the deployed ones' files, if they share their volumes.

@@ -36,9 +36,22 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
+def update_each(manager, request, _context):
+    answer, cluster = api.DeployStackResponse(), manager.cluster
+    for spec in request.services:
+        (row,) = (one for one in cluster.services.values() if one.name == spec.annotations.name)
+        row.task_revision += cluster.specs[row.id].task != spec.task
+        cluster.specs[row.id] = spec
+        cluster.settle(row.id)
+        answer.changes.add(table=api.TABLE_SERVICE, name=row.name)
+    return answer
+
+
 @pytest.fixture
-def shop(cluster, manager, folder):
+def shop(cluster, manager_class, monkeypatch, request, folder):
     """Run a stack with the services web and db, plus one service outside any stack."""
+    monkeypatch.setattr(manager_class, "DeployStack", update_each)
+    request.getfixturevalue("manager")
 
     def place(_cluster, service_id):
         cluster.run_all(service_id)
@@ -187,7 +200,12 @@ def test_services_are_stopped_started_scaled_and_restarted(shop, swarmctl):
     assert swarmctl("compose", "restart", "db").out == "db\n"
     forced = {name: spec.task.force_update for name, spec in _specs(shop).items()}
     assert forced == {"shop_db": 1, "shop_web": 0, "alone": 0}
+    assert swarmctl("compose", "stop", "db").code == 0
+    assert swarmctl("compose", "start", "web").out == "db\nweb\n"
+    assert replicas() == [1, 3, 1]
     done = swarmctl("compose", "-p", "other", "restart")
+    assert (done.code, "Project other has no containers to restart." in done.err) == (0, True)
+    done = swarmctl("compose", "-p", "other", "start")
     assert (done.code, done.err) == (1, "nothing found in stack: other\n")
 
 
@@ -214,8 +232,49 @@ def test_restart_starts_stopped_services(shop, swarmctl):
     swarmctl("compose", "stop", "db")
     Path("compose.yaml").unlink()
     done = swarmctl("compose", "-p", "shop", "restart")
-    assert (done.code, done.out) == (1, "db\nweb\n")
-    assert done.err.startswith("Stopped services were not started: No Compose file")
+    assert (done.code, done.out, done.err) == (0, "db\nweb\n", "")
+    assert _specs(shop)["shop_db"].replicated.replicas == 1
+
+
+@pytest.mark.parametrize(
+    ("restart", "words", "restarted"),
+    [("true", "db", "db web"), ("true", "--no-deps db", "db"), ("false", "db", "db")],
+)
+def test_restart_includes_dependents_that_ask_for_it(shop, swarmctl, restart, words, restarted):
+    Path("not-there.env").touch()
+    dependency = f"{{db: {{condition: service_started, restart: {restart}}}}}"
+    Path("compose.yaml").write_text(SHOP.replace("[db]", dependency))
+    assert swarmctl("compose", "restart", *words.split()).out.split() == restarted.split()
+
+
+@pytest.mark.parametrize("verb", ["stop", "kill", "restart"])
+def test_orphan_is_left_alone_unless_it_is_named(shop, swarmctl, verb):
+    Path("compose.yaml").write_text("name: shop\nservices: {db: {image: db}}")
+    assert swarmctl("compose", verb).out == "db\n"
+    assert swarmctl("compose", verb, "web").out == "web\n"
+
+
+@pytest.mark.parametrize(
+    ("flags", "removed"), [("", "service shop_db"), ("--remove-orphans", "stack")]
+)
+def test_down_removes_orphans_only_on_request(shop, swarmctl, monkeypatch, flags, removed):
+    Path("compose.yaml").write_text("name: shop\nservices: {db: {image: db}}")
+    monkeypatch.setattr(compose_down, "remove_stack", lambda *_, **__: print("Removing stack"))
+    shop.tasks.clear()
+    done = swarmctl("compose", "down", *flags.split())
+    assert (done.code, done.out) == (0, f"Removing {removed}\n")
+    assert ("shop_web, which isn't in the file" in done.err) == (not flags)
+
+
+def test_down_stops_a_dependent_before_it_removes_anything(shop, swarmctl, monkeypatch):
+    _specs(shop)["shop_web"].depends_on.add(service_name="shop_db")
+
+    def print_replicas(*_, **__):
+        print([_specs(shop)[name].replicated.replicas for name in ("shop_db", "shop_web")])
+        shop.tasks.clear()
+
+    monkeypatch.setattr(compose_down, "remove_stack", print_replicas)
+    assert swarmctl("compose", "down").out == "[1, 0]\n"
 
 
 def test_restart_fails_if_it_waits_for_a_failed_service(shop, swarmctl):
@@ -268,9 +327,12 @@ def test_down_removes_volumes_after_tasks_are_gone(
             context.abort(grpc.StatusCode.FAILED_PRECONDITION, in_use)
         return api.RemoveVolumesResponse(removals=[api.VolumeRemoval(name=name, node_id="m1")])
 
+    def remove_stack(*_):
+        monkeypatch.setattr("swarm.client.client.Tasks.list", lambda *_, **__: list_tasks().tasks)
+        return api.RemoveStackResponse()
+
     answers = {
-        "RemoveStack": lambda *_: api.RemoveStackResponse(),
-        "ListTasks": list_tasks,
+        "RemoveStack": remove_stack,
         "ListVolumes": lambda *_: api.ListVolumesResponse(volumes=volumes),
         "RemoveVolumes": remove,
     }
@@ -444,7 +506,7 @@ def test_port_and_version(shop, swarmctl):
         (("--parallel=3", "ps"), "--parallel"),
         (("build", "--push"), "--push"),
         (("logs", "--index=1"), "--index"),
-        (("up", "-V"), "-V"),
+        (("up", "--menu"), "--menu"),
         (("config", "-o", "x"), "-o"),
     ],
 )

@@ -1,5 +1,6 @@
-"""`compose run` changes nothing else in a stack that exists. A real store judges its request."""
+"""What `compose run` and `restart` change in a stack. A real store judges their requests."""
 
+import shutil
 from pathlib import Path
 
 import grpc
@@ -7,8 +8,10 @@ import pytest
 
 from swarm import api
 from swarm.cli.compose import run
-from swarm.client.operations.service_states import ServiceState
+from swarm.client.operations import file_images
+from swarm.compose.sent_files import Listing
 from swarm.manager.core.controlapi import images
+from swarm.model.images.file_trees import TREE_LABEL, hash_tree
 from tests.support.fakes.builder import Builder
 
 SHOP = """\
@@ -21,7 +24,9 @@ services:
     image: app
     environment: {LEVEL: deployed}
     secrets: [key]
-    volumes: ["./conf:/conf:ro"]
+    configs: [note, inline]
+    volumes: ["./conf:/conf:ro", "./extra.conf:/conf/extra:ro", "./empty:/empty:ro", "./site:/site",
+              "./uploads:/uploads"]
     depends_on:
       db: {condition: service_started}
       migrate: {condition: service_completed_successfully}
@@ -29,6 +34,7 @@ services:
   report: {build: web, profiles: [tools]}
   test: {image: app, profiles: [tools], depends_on: [shell]}
 secrets: {key: {file: key}}
+configs: {note: {file: note}, inline: {content: deployed}}
 volumes: {data: }
 """
 
@@ -63,18 +69,32 @@ class Shop(Builder):
     def ListVolumes(self, _request, _context):
         return api.ListVolumesResponse()
 
+    def upload(self, _client, name: str, _path, listing: Listing, _announce) -> str:
+        """Stand in for the upload of a folder's image, and return its id."""
+        tree = hash_tree(listing.entries)
+        image = api.Image(id=f"sha256:{tree[-64:]:0>64}", names=[name], labels={TREE_LABEL: tree})
+        self.cluster.apply([images.register(self.cluster.store, [image], "me")])
+        return image.id
+
+    def spec_of(self, name: str) -> api.ServiceSpec:
+        return next(view.spec for view in self.list_views() if view.service.name == f"shop_{name}")
+
+    def read_files(self, spec: api.ServiceSpec) -> dict[str, str]:
+        """Return the content of each secret and config of a spec, by its target."""
+        get, container = self.cluster.store.get, spec.task.container
+        rows = {one.file.name: get(api.Secret, one.secret_id) for one in container.secrets}
+        rows |= {one.file.name: get(api.Config, one.config_id) for one in container.configs}
+        return {target: row.spec.data.decode() for target, row in rows.items()}
+
     def run_once(self, *words: str) -> api.ServiceSpec:
         """Return the spec of a one-off container, after checking that nothing else has changed."""
         store = self.cluster.store
 
         def list_others() -> list[object]:
-            tables = api.Secret, api.Network, api.Release
-            rows = [row for table in tables for row in store.rows(table)]
-            return [*rows, *self.list_views(), images.resolve(store, "app").id]
+            return [*store.rows(api.Network), *store.rows(api.Release), *self.list_views()]
 
         before, name = list_others(), f"shop_once{store.store_version}"
-        self.result = self.swarmctl("compose", "run", "-d", "--name", name, *words)
-        assert self.result.code == 0, self.result.err
+        self.run("compose", "run", "-d", "--name", name, *words)
         (view,) = (one for one in list_others() if one not in before)
         assert len(list_others()) == len(before) + 1
         return view.spec
@@ -91,13 +111,15 @@ def shop(tmp_path, monkeypatch, manager_class, request) -> Shop:
     request.getfixturevalue("manager")
     monkeypatch.chdir(tmp_path)
 
+    monkeypatch.setattr(file_images, "_upload", made.upload)
+
     def write_files(word: str) -> None:
         Path("compose.yaml").write_text(SHOP.replace("deployed", word))
         Path("web/Dockerfile").write_text("FROM python\nCOPY . /app\n")
-        for path in ("web/main.py", "conf/site", "key"):
+        for path in ("web/main.py", "conf/site", "site/index", "extra.conf", "key", "note"):
             Path(path).write_text(word)
 
-    for folder in ("web", "conf"):
+    for folder in ("web", "conf", "empty", "site", "uploads"):
         Path(folder).mkdir()
     write_files("deployed")
     made.run("stack", "deploy", "--detach", "shop")
@@ -106,14 +128,12 @@ def shop(tmp_path, monkeypatch, manager_class, request) -> Shop:
     return made
 
 
-def test_run_copies_the_deployed_service(shop: Shop) -> None:
-    spec = shop.run_once("web", "ls")
-    web = next(view.spec for view in shop.list_views() if view.service.name == "shop_web")
-    container, deployed = spec.task.container, web.task.container
-    assert (container.env, container.args, shop.built) == (["LEVEL=deployed"], ["ls"], [])
-    assert (container.image, container.secrets) == (deployed.image, deployed.secrets)
-    assert len(container.secrets) == 2
-    assert spec.depends_on == web.depends_on
+def test_run_has_the_files_settings_and_the_built_image(shop: Shop) -> None:
+    spec, web = shop.run_once("web", "ls"), shop.spec_of("web")
+    container = spec.task.container
+    assert (container.env, container.args, shop.built) == (["LEVEL=unfinished"], ["ls"], [])
+    assert {*shop.read_files(spec).values()} == {"unfinished"}
+    assert (container.image, spec.depends_on) == (web.task.container.image, web.depends_on)
 
 
 def test_run_may_use_the_volume_of_a_running_service(shop: Shop) -> None:
@@ -129,37 +149,66 @@ def test_project_with_another_name_is_shown_the_stack(shop: Shop) -> None:
 
 
 def test_volume_flag_replaces_a_sent_folder(shop: Shop) -> None:
-    container = shop.run_once("-v", "data:/conf", "web").task.container
-    assert [one.secret_name for one in container.secrets] == ["shop_key"]
+    assert "/conf/site" not in shop.read_files(shop.run_once("-v", "data:/conf", "web"))
 
 
 def test_build_gives_only_the_command_a_new_image(shop: Shop) -> None:
     image = shop.run_once("--build", "web").task.container.image
-    assert [one.names for one in shop.built] == [["shop-web:run"]]
-    assert image == f"app:latest@{images.resolve(shop.cluster.store, 'shop-web:run').id}"
+    assert image == f"app:latest@{images.resolve(shop.cluster.store, 'app').id}"
+    assert image != shop.spec_of("web").task.container.image
 
 
-def test_service_of_a_profile_gets_the_deployed_image(shop: Shop) -> None:
+def test_service_of_a_profile_builds_only_a_missing_image(shop: Shop) -> None:
     assert shop.run_once("shell").task.container.image == f"app:latest@{shop.image_of('web')}"
-    assert "Add --build" in shop.swarmctl("compose", "run", "report").err
-    assert "compose up -d shell`, or add --no-deps" in shop.swarmctl("compose", "run", "test").err
     assert not shop.run_once("--no-deps", "test").depends_on
     assert not shop.built
+    assert shop.run("compose", "run", "-d", "report") == ["report"]
 
 
-def test_stopped_dependency_stays_stopped(shop: Shop) -> None:
-    Path("compose.yaml").write_text(SHOP.replace("db: {image", "db: {scale: 0, image"))
-    shop.run("stack", "deploy", "--detach", "shop")
-    assert not shop.run_once("shell").depends_on
-    assert "Service db is stopped" in shop.result.err
+def test_run_starts_missing_and_stopped_dependencies(shop: Shop) -> None:
+    shop.run("compose", "up", "--no-start", "--scale", "db=0", "db")
+    shop.run("compose", "run", "-d", "test")
+    assert [shop.spec_of(name).replicated.replicas for name in ("db", "shell")] == [1, 1]
 
 
-def test_unfinished_update_leaves_the_serving_version_to_run() -> None:
-    old, new = (api.ServiceSpec(task={"container": {"image": tag}}) for tag in ("old", "new"))
-    task = api.TaskView(task={"revision": 1, "status": {"state": api.TASK_STATE_RUNNING}}, spec=old)
-    view = api.ServiceView(service={"revision": 2, "stable_revision": 1}, spec=new)
-    assert run._copy_serving_spec(ServiceState(view, [task])) == old
-    assert run._copy_serving_spec(ServiceState(view, [])) == new
+def test_restart_brings_edited_files_and_nothing_else(shop: Shop) -> None:
+    before = shop.spec_of("web").task.container
+    Path("empty/new").write_text("unfinished")
+    Path("data").write_text("unfinished")
+    text = Path("compose.yaml").read_text()
+    Path("compose.yaml").write_text(text.replace('["./conf:', '["./data:/added:ro", "./conf:'))
+    assert shop.run("compose", "restart", "web") == []
+    after, files = shop.spec_of("web").task.container, shop.read_files(shop.spec_of("web"))
+    assert (after.env, after.image) == (before.env, before.image)
+    assert files.pop("/inline") == "deployed"
+    targets = ("key", "/note", "/conf/site", "/conf/extra", "/empty/new", "/.swarm/site/index")
+    assert files == dict.fromkeys(targets, "unfinished")
+    assert shop.read_files(shop.spec_of("db")) == {"key": "deployed"}
+
+
+def test_restart_brings_the_first_file_of_a_writable_folder(shop: Shop) -> None:
+    Path("uploads/first").write_text("new")
+    assert shop.swarmctl("compose", "restart", "web").err.count("keep their") == 0
+    assert shop.read_files(shop.spec_of("web"))["/.swarm/uploads/first"] == "new"
+
+
+@pytest.mark.parametrize(
+    ("missing", "flags", "kept", "warning"),
+    [
+        ("conf", "", "/conf/site", "keep their deployed ./conf, because the path is missing"),
+        ("extra.conf", "", "/conf/extra", "keep their deployed ./extra.conf"),
+        ("site", "", "/.swarm/site/index", "keep their deployed ./site"),
+        ("key", "", "/conf/site", "keep their deployed files. compose.yaml:"),
+        ("compose.yaml", "-p shop", "/conf/site", "keep their deployed files"),
+        ("web", "-p shop", "/conf/site", "add -f"),
+    ],
+)
+def test_restart_without_a_file_keeps_the_deployed_one(shop, missing, flags, kept, warning) -> None:
+    (shutil.rmtree if Path(missing).is_dir() else Path.unlink)(Path(missing))
+    done = shop.swarmctl("compose", *flags.split(), "restart", "web")
+    assert (done.code, warning in done.err) == (0, True), done
+    assert shop.read_files(shop.spec_of("web"))[kept] == "deployed"
+    assert shop.spec_of("web").task.force_update == 1
 
 
 def test_command_gets_no_autoscaling_routes_or_snapshot_commands(shop: Shop) -> None:

@@ -34,6 +34,7 @@ def deployed(tmp_path, cluster, manager_class, monkeypatch, request):
         return api.DeployStackResponse()
 
     monkeypatch.setattr(manager_class, "DeployStack", deploy)
+    monkeypatch.setattr(manager_class, "ListVolumes", lambda *_: api.ListVolumesResponse())
     request.getfixturevalue("manager")
     monkeypatch.chdir(tmp_path)
     Path("compose.yaml").write_text(SHOP)
@@ -66,6 +67,7 @@ def forced(deployment):
         ("", {"shop_db": 0, "shop_web": 0}),
         ("--force-recreate", {"shop_db": 1, "shop_web": 1}),
         ("--force-recreate web", {"shop_db": 0, "shop_web": 1}),
+        ("-V web", {"shop_db": 0, "shop_web": 1}),
         ("--always-recreate-deps web", {"shop_db": 1, "shop_web": 0}),
         ("--no-deps web", {"shop_web": 0}),
     ],
@@ -102,11 +104,34 @@ def test_finished_service_runs_again_if_named_or_a_server(
     assert [forced(one)[f"shop_{service}"] for one in deployed] == [0, count]
 
 
-def test_no_recreate_keeps_a_running_service(deployed, swarmctl):
+@pytest.mark.parametrize("verb", ["ps", "stop"])
+def test_no_recreate_only_starts_and_scales(deployed, swarmctl, verb):
     swarmctl("compose", "up", "-d")
+    swarmctl("compose", verb)
     Path("compose.yaml").write_text(SHOP.replace("image: db", "image: other"))
-    assert swarmctl("compose", "up", "-d", "--no-recreate").code == 0
-    assert deployed[-1].services[0].task.container.image == "db"
+    swarmctl("compose", "up", "-d", "--no-recreate", "--scale", "db=2", "--wait-timeout", "1ms")
+    database = deployed[-1].services[0]
+    assert (database.task.container.image, database.replicated.replicas) == ("db", 2)
+
+
+@pytest.mark.parametrize(
+    ("words", "is_lost", "removed"),
+    [("web", False, "web"), ("", False, "db web"), ("--plan", False, ""), ("", True, "")],
+)
+def test_renewal_deletes_only_own_anonymous_volumes(
+    deployed, swarmctl, monkeypatch, words, is_lost, removed
+):
+    owners = {"db": "shop_db", "web": "shop_web", "named": "", "foreign": "blog_web"}
+    volumes = [api.Volume(name=k, service_name=v, is_lost=is_lost) for k, v in owners.items()]
+    answer, gone = api.ListVolumesResponse(volumes=volumes), []
+    monkeypatch.setattr("swarm.client.client.Volumes.list", lambda _: answer)
+    monkeypatch.setattr(
+        "swarm.client.operations.volumes.remove_once_free", lambda _, found: gone.extend(found)
+    )
+    done = swarmctl("compose", "up", "-d", "-V", *words.split())
+    assert [one.name for one in gone] == removed.split()
+    assert ("can't be renewed" in done.err) == is_lost
+    assert ("The volume db is deleted first" in done.out) == (words == "--plan")
 
 
 def test_services_of_inactive_profiles_are_no_orphans(deployed, swarmctl):

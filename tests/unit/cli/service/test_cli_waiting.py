@@ -344,7 +344,7 @@ def test_scaling_to_the_same_number_resumes_nothing(manager, cluster, swarmctl, 
 
 
 @pytest.mark.parametrize(
-    "words", ["service create -d --wait-timeout 1s x", "compose -p x down --remove-orphans=false"]
+    "words", ["service create -d --wait-timeout 1s x", "compose --compatibility=false -p x down"]
 )
 def test_option_without_effect_says_so(manager, swarmctl, words) -> None:
     assert "has no effect" in swarmctl(*words.split()).err

@@ -338,7 +338,7 @@ FIELDS: Mapping[type[Message], _Fields] = {
     ),
     api.SecretReference: _Fields("secret_name file", "secret_id", _check_secret),
     api.ConfigReference: _Fields("config_name file", "config_id", _check_config),
-    api.ServiceDependency: _Fields("condition", "service_name", _check_dependency),
+    api.ServiceDependency: _Fields("condition restart", "service_name", _check_dependency),
     api.PortConfig: _Fields(
         "name protocol target_port publish_mode host_ip ipv4_only", "published_port", _check_port
     ),

@@ -68,6 +68,17 @@ CREATED, UPDATED = api.STACK_ACTION_CREATED, api.STACK_ACTION_UPDATED
 UNCHANGED, REMOVED = api.STACK_ACTION_UNCHANGED, api.STACK_ACTION_REMOVED
 
 
+@pytest.mark.parametrize(("image", "action"), [("x", UNCHANGED), ("new", UPDATED)])
+def test_dependent_restarts_only_with_its_own_dependency(cluster, image, action):
+    web, proxy = spec("s_web", needs=["s_db"]), spec("s_proxy", needs=["s_web"])
+    web.depends_on[0].restart = proxy.depends_on[0].restart = True
+    others = web, proxy, spec("s_log", needs=["s_db"])
+    cluster.deploy(spec("s_db"), *others)
+    done = dict(cluster.deploy(spec("s_db", image=image), *others))
+    assert done == {"s_db": action, "s_web": action, "s_proxy": UNCHANGED, "s_log": UNCHANGED}
+    assert {*dict(cluster.deploy(spec("s_db", image=image), *others)).values()} == {UNCHANGED}
+
+
 def test_services_use_secrets_of_the_same_deployment(cluster):
     done = cluster.deploy(secret("s_key"), spec("s_web", secrets=["s_key"]))
     assert done == [("s_key", CREATED), ("s_web", CREATED)]
