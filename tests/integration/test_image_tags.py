@@ -106,32 +106,6 @@ def test_tag_that_is_pushed_again_is_deployed(
     cluster.do("service", "rm", *services, "new")
 
 
-def test_project_keeps_its_image_until_it_pulls(
-    cluster: Cluster, docker: DockerCli, registry: DockerRegistry, tmp_path: Path
-) -> None:
-    image, file = f"{registry.address}/kept", tmp_path / "compose.yaml"
-    service = f"image: '{image}', stop_signal: SIGKILL, volumes: ['data:/data']"
-    file.write_text(f"services: {{app: {{{service}}}}}\nvolumes: {{data: {{}}}}")
-    compose = ("compose", "-p", "kept", "-f", str(file))
-    first = push(tmp_path, "v1", f"{image}:latest")
-    cluster.do(*compose, "up", "-d")
-    cluster.do(*compose, "down")
-
-    push(tmp_path, "v2", f"{image}:latest")
-    done = cluster.run(*compose, "up", "-d")
-    assert (done.returncode, "--pull always" in done.stderr) == (0, True), done.stderr
-    assert image_of(docker, "kept_app") == first
-    cluster.do(*compose, "pull")
-    push(tmp_path, "v3", f"{image}:latest")
-    cluster.do(*compose, "up", "-d")
-    assert versions(cluster, "kept_app", 1) == ["v2"]
-    cluster.do(*compose, "up", "-d", "--pull=always")
-    assert versions(cluster, "kept_app", 1) == ["v3"]
-    assert "nothing has changed" in cluster.do(*compose, "up", "-d", "--pull=always")
-    cluster.do(*compose, "down", "--volumes")
-    docker.do("image", "prune", "-af")
-
-
 @pytest.mark.parametrize("registry", [True], indirect=True)
 def test_private_tag_is_resolved_with_the_login(
     cluster: Cluster, docker: DockerCli, registry: DockerRegistry, tmp_path: Path

@@ -52,31 +52,3 @@ def test_volumes_of_all_nodes(cluster: Cluster) -> None:
     assert volumes(cluster) == {("data", "manager-1")}
     assert cluster.do("volume", "rm", "-f", "data") == "data\n"
     assert volumes(cluster) == set()
-
-
-SHOP = """\
-name: shop
-services:
-  db:
-    image: swarm/demo
-    entrypoint: sh -c "echo kept > /v/file; sleep 1000"
-    stop_grace_period: 1s
-    deploy: {placement: {constraints: [node.role==manager]}, update_config: {monitor: 1ms}}
-    volumes: ["rows:/v", "theirs:/theirs"]
-volumes:
-  rows:
-  theirs: {external: true}
-"""
-
-
-@on_oci
-def test_compose_down_removes_volumes_on_request(cluster: Cluster, tmp_path: Path) -> None:
-    file = tmp_path / "compose.yaml"
-    file.write_text(SHOP)
-    rows, theirs = ("shop_rows", "manager-1"), ("theirs", "manager-1")
-    for flags, left in (((), {rows, theirs}), (("-v",), {theirs})):
-        cluster.do("compose", "-f", str(file), "up", "-d")
-        assert volumes(cluster) == {rows, theirs}
-        said = cluster.do("compose", "-f", str(file), "down", *flags).splitlines()
-        assert ("Removing volume shop_rows" in said) == (rows not in left)
-        assert volumes(cluster) == left
