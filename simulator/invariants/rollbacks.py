@@ -11,9 +11,9 @@ from simulator.violation import Violation
 from simulator.world.containers import JOB_IMAGE
 from simulator.world.sites import BROKEN_SITE
 from swarm import api
-from swarm.manager.core.orchestrator.visits import routes_delay_ns
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.messages import copy_with
+from swarm.model.networks.ports import uses_traefik
 from swarm.model.services.modes import replicas_in
 from swarm.model.services.schedules import is_scheduled
 from swarm.model.services.settings import has_schedule
@@ -21,6 +21,8 @@ from swarm.model.services.updates import is_paused
 from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.units import NS_PER_SECOND
 
+# A site is visited only once its proxy has had this time to read its routes.
+_NEW_ROUTES_NS = 7 * NS_PER_SECOND
 _SPARED = "clean-ups spare what a rollback needs"
 _AGREES = "a release's result agrees with what ran"
 _RESTORED = "a rollback gives the earlier release's specs"
@@ -203,8 +205,9 @@ def _has_passed(view: View, entry: api.ReleasedService, now_ns: int) -> bool:
     service, spec = view.service(entry.service_id), view.current_spec(entry.service_id)
     if service is None or service.revision != entry.revision or not replicas_in(spec):
         return False
-    # A site is visited only once its proxy has had time to read its routes.
-    if routes_delay_ns(view, service, now_ns - NS_PER_SECOND):
+    row = view.revision_row(service.id, service.revision)
+    is_new = row is not None and now_ns - row.meta.created_at_ns < _NEW_ROUTES_NS + NS_PER_SECOND
+    if is_new and uses_traefik(spec.annotations.labels):
         return False
     since_ns = now_ns - spec.update.monitor_ns - NS_PER_SECOND
     return not (service.HasField("quarantine") or is_paused(service)) and all(
