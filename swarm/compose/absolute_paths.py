@@ -32,12 +32,15 @@ def adopt_absolute_paths(
     """
     volumes = PathVolumes(stack, cluster.services, cluster.volumes)
     adopted = {path for path in stack.absolute_paths if _is_kept(stack, cluster, volumes, path)}
-    tops, errors = [*_list_undecided(stack, cluster, {*adopted, *imports})], list[ComposeError]()
+    tops = [*_list_undecided(stack, cluster, {*adopted, *imports})]
     found = find_paths(tops) if tops else api.FindPathsResponse()
     absent = [top for top in tops if not found.holders[top].hostnames]
-    for top in tops:
-        if reason := _why_unclear(stack, volumes, top, found):
-            errors.append(ComposeError(stack.absolute_paths[top].place, f"{top} {reason}"))
+    errors = [
+        ComposeError(stack.absolute_paths[top].place, f"{top} {reason}")
+        for top in tops
+        if _list_written(stack, top) - adopted
+        if (reason := _why_unclear(stack, volumes, top, found))
+    ]
     if errors:
         raise PathsError(errors)
     for path, use in stack.absolute_paths.items():
@@ -62,7 +65,7 @@ def _list_undecided(stack: Stack, cluster: ClusterData, decided: Collection[str]
     """
     uses = {path: use for path, use in stack.absolute_paths.items() if path != "/"}
     mounted = {mount.source for spec in stack.services for mount in spec.task.container.mounts}
-    known = {*decided, *cluster.bound_paths, *cluster.hostname_by_folder}
+    known = {*cluster.bound_paths, *cluster.hostname_by_folder}
     for top, use in uses.items():
         group = [path for path in uses if is_inside(path, top)]
         if mounted.isdisjoint(group) or any(is_inside(top, one) for one in uses if one != top):
@@ -72,25 +75,27 @@ def _list_undecided(stack: Stack, cluster: ClusterData, decided: Collection[str]
         if is_system_path(top) or any(uses[path].is_on_node for path in group):
             continue
         # A home or a project has files to send. Any other path is worth a volume only with data.
-        if use.anchor != ON_NODE or (_is_written(stack, top) and not is_scratch_path(top)):
+        if use.anchor != ON_NODE or (_list_written(stack, top) and not is_scratch_path(top)):
             yield top
 
 
-def _is_written(stack: Stack, top: str) -> bool:
-    return any(use.writer for path, use in stack.absolute_paths.items() if is_inside(path, top))
+def _list_written(stack: Stack, top: str) -> set[str]:
+    return {
+        path for path, use in stack.absolute_paths.items() if use.writer and is_inside(path, top)
+    }
 
 
 def _why_unclear(
     stack: Stack, volumes: PathVolumes, path: str, found: api.FindPathsResponse
 ) -> str:
-    """Return the rest of a sentence if a service could start without the path's files, or ""."""
+    """Return the rest of a sentence if a service could start without a path's data, or ""."""
     holders, anchor = found.holders[path], stack.absolute_paths[path].anchor
     if not holders.hostnames and found.missing_nodes:
         return (
             f"may be on {name_all('node', found.missing_nodes)}, which can't be asked. Deploy "
             "again when all nodes are up. To start with an empty volume now, mount a named volume."
         )
-    if not holders.hostnames or holders.is_everywhere or not _is_written(stack, path):
+    if not holders.hostnames or holders.is_everywhere:
         return ""
     first, short = holders.hostnames[0], stack.spell_path(path, anchor)
     to_volume = f"run `swarmctl volume create --from {first}:{path} {volumes.name_after(short)}`"

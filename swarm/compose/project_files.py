@@ -48,6 +48,7 @@ _TOO_MANY_KEYS = (
 _NOT_SENT = "Changes in these paths aren't sent, because they are stored in volumes"
 _ON_ONE_NODE = "Only one node gets these imported paths. Tasks on other nodes find them empty"
 _LEFT_OUT = "These databases aren't copied, because their volumes may have newer ones"
+_NOT_ON_NODE = "These paths are in volumes, so mounts of the folders around them don't show them"
 _EMPTY = "These read-only folders are empty or missing"
 
 # A listing is sent.
@@ -174,12 +175,15 @@ def _note_volumes(
 ) -> Iterator[Note]:
     mounts = stack.list_relative_mounts()
     spread = {paths.find_enclosing(mount.source) for spec, mount in mounts if _must_spread(spec)}
+    on_nodes = stack.absolute_paths.keys() - {*stack.relative_paths, "/"}
     for path, data in paths.by_path.items():
         if isinstance(data, PathVolume):
             if path not in (*paths.new_volumes, *sent) and has_files(disk, path):
                 yield _note(stack, path, _NOT_SENT)
             for name in sent[path].databases if path in sent else ():
                 yield _note(stack, posixpath.normpath(f"{path}/{name}"), _LEFT_OUT)
+            if path in stack.absolute_paths and any(is_inside(path, one) for one in on_nodes):
+                yield _note(stack, path, _NOT_ON_NODE)
             if path in spread and IMPORTED_LABEL in data.labels:
                 yield _note(stack, path, _ON_ONE_NODE)
 

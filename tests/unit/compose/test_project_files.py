@@ -368,6 +368,16 @@ def test_absolute_path_that_no_node_has_is_a_volume(project: Project):
     assert project.resolve(*mounts, db_deploy="{placement: {constraints: [a==b]}}") == wanted
 
 
+def test_later_mount_of_an_outer_folder_shows_data_or_says_no(project: Project):
+    project.resolve("", "/srv/shop/db:/db")
+    project.deploy_and_remove()
+    del project.paths_by_node["n2"]
+    found = project.resolve("/srv/shop:/all:ro", "/srv/shop/db:/db")
+    assert found == ["/all/", "/all/db = shop_host_srv_shop_db:ro"]
+    assert project.resolve("/srv:/all:ro", "/srv/shop/db:/db") == ["/all = /srv:ro"]
+    assert project.notes.endswith("don't show them: /srv/shop/db")
+
+
 @pytest.mark.parametrize(
     ("mount", "deploy"),
     [
