@@ -248,6 +248,7 @@ def test_paths_inside_a_followed_folder_keep_their_roles(project: Project):
         "/www = shop_project/public:ro",
     ]
     assert [one.name for one in project.files.new_volumes.values()] == ["shop_project", "shop_pg"]
+    assert "/n = shop_project/nginx.conf" in project.resolve("./nginx.conf:/n", ".:/app")
 
 
 def test_folder_with_a_database_or_many_files_is_refused(project: Project):
@@ -396,6 +397,16 @@ def test_absolute_path_stays_a_nodes_if_its_lines_say_so(project: Project, mount
     project.paths_by_node = {}
     project.resolve("", mount, db_deploy=deploy)
     assert not project.stack.relative_paths
+
+
+def test_one_mount_that_expects_a_node_path_decides_for_all(project: Project):
+    project.resolve("/srv/a:/a:rshared", "/srv/a:/a")
+    assert not project.stack.relative_paths
+
+
+def test_path_of_an_unselected_service_needs_no_answer(project: Project):
+    project.paths_by_node = {}
+    assert project.resolve("", "/srv/a:/a", services=["web"]) == []
 
 
 def test_absolute_path_stays_if_the_cluster_has_it(project: Project):
