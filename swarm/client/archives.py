@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import tarfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -10,8 +11,8 @@ from swarm.client.client import Client, FilePlace
 
 _CHUNK_BYTES = 1 << 20
 
-# Each pair is a file's header in the archive, and its local path. A socket has no header.
-Members = Iterable[tuple[tarfile.TarInfo | None, Path]]
+# Each pair is a file's header in the archive, and its local path.
+Members = Iterable[tuple[tarfile.TarInfo, Path]]
 
 
 def walk_tree(top: Path) -> Iterator[Path]:
@@ -23,6 +24,15 @@ def walk_tree(top: Path) -> Iterator[Path]:
             pending += path.iterdir()
 
 
+def describe_tree(top: Path, name: str) -> Iterator[tuple[tarfile.TarInfo, Path]]:
+    """Yield the members of an archive that has `top` under this name. Sockets are left out."""
+    # Nothing is written to this archive. It builds the headers, and recognizes hard links.
+    with tarfile.open(fileobj=io.BytesIO(), mode="w") as describer:
+        for path in walk_tree(top):
+            if member := describer.gettarinfo(path, str(name / path.relative_to(top))):
+                yield member, path
+
+
 def send_archive(
     client: Client, place: FilePlace, folder: str, members: Members, *, keep_owner: bool = True
 ) -> None:
@@ -32,7 +42,7 @@ def send_archive(
 
     def read_chunks() -> Iterator[bytes]:
         try:
-            yield from _pack(members)
+            yield from _pack(members, keep_owner=keep_owner)
         except (OSError, EOFError) as error:
             errors.append(error)
 
@@ -43,12 +53,14 @@ def send_archive(
             raise errors[0]
 
 
-def _pack(members: Members) -> Iterator[bytes]:
+def _pack(members: Members, *, keep_owner: bool) -> Iterator[bytes]:
     """Yield a tar archive in chunks."""
     parts, size = list[bytes](), 0
     try:
         for member, path in members:
-            for data in _pack_member(member, path) if member else ():
+            if not keep_owner:
+                member.uid = member.gid = 0
+            for data in _pack_member(member, path):
                 parts.append(data)
                 size += len(data)
                 if size >= _CHUNK_BYTES:

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm import api
-from swarm.client.archives import Members, send_archive, walk_tree
+from swarm.client.archives import describe_tree, send_archive
 from swarm.client.client import Client, FilePlace
 from swarm.client.errors import NotFoundError, SwarmError
 
@@ -43,8 +43,9 @@ def copy_in(
     try:
         target_mode = existing.mode if existing is not None else None
         folder, name = _choose_place(source, os.lstat(local).st_mode, target, target_mode)
-        members = _describe_tree(local, name, keep_owner=keep_owner)
-        send_archive(client, place, folder, members, keep_owner=keep_owner)
+        # "link/" and "link/." name the linked folder, but Path drops these endings.
+        top = Path(local).resolve() if local.endswith(("/", "/.")) else Path(local)
+        send_archive(client, place, folder, describe_tree(top, name), keep_owner=keep_owner)
     except EOFError:
         raise SwarmError(f"cannot copy {source}: a file has shrunk during the copy") from None
     except OSError as error:
@@ -136,18 +137,6 @@ def _choose_place(
         raise SwarmError(f"no such directory: {target}")
     folder, name = posixpath.split(target.rstrip("/"))
     return folder or ".", name
-
-
-def _describe_tree(source: str, name: str, *, keep_owner: bool) -> Members:
-    # "link/" and "link/." name the linked folder, but Path drops these endings.
-    top = Path(source).resolve() if source.endswith(("/", "/.")) else Path(source)
-    # Nothing is written to this archive. It builds the headers, and recognizes hard links.
-    with tarfile.open(fileobj=io.BytesIO(), mode="w") as describer:
-        for path in walk_tree(top):
-            member = describer.gettarinfo(path, str(name / path.relative_to(top)))
-            if member and not keep_owner:
-                member.uid = member.gid = 0
-            yield member, path
 
 
 def _relocate(

@@ -9,16 +9,19 @@ See docs/design/deployments.md.
 from __future__ import annotations
 
 import secrets
+import tarfile
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
+from pathlib import Path
 
 from swarm import api
 from swarm.client import Client, SwarmError
+from swarm.client.archives import send_archive
 from swarm.client.operations.containers import remove_if_exists
 from swarm.client.operations.convergence import wait_for_removal, wait_for_services
 from swarm.client.operations.service_states import follow_states
 from swarm.client.operations.services import services_of
-from swarm.client.operations.tree_archives import send_marker, send_tree
+from swarm.client.operations.tree_archives import send_tree
 from swarm.client.operations.volumes import remove_once_free
 from swarm.compose.file_mounts import mount_volume
 from swarm.compose.persistent_paths import Import
@@ -176,7 +179,7 @@ def _fill(
         on_start(one)
         target = f"{_FOLDER}/{one.volume.name}/{one.volume.subpath}"
         send_tree(client, task_id, one.path, target, only_folders=not one.has_files)
-    send_marker(client, task_id, _MARKER)
+    send_archive(client, task_id, "/", [(tarfile.TarInfo(_MARKER), Path())])
     _await_success(client, service_id, task_id)
     client.services.remove(service_id)
     wait_for_removal(client, [service_id])

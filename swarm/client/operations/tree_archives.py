@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import io
-import os
-import tarfile
 from itertools import islice
 from pathlib import Path
 
 from swarm.client import Client, SwarmError
-from swarm.client.archives import send_archive, walk_tree
+from swarm.client.archives import describe_tree, send_archive, walk_tree
 from swarm.compose.disk import SUDO_HINT
 
 # A node keeps an archive's headers in memory, so a large tree takes several archives.
@@ -26,32 +23,24 @@ def send_tree(
     top = Path(source).resolve()
     if not top.exists():
         return
-    # Nothing is written to this archive. It builds the headers, and recognizes hard links.
-    with tarfile.open(fileobj=io.BytesIO(), mode="w") as describer:
-        try:
-            before = stamp_tree(source)
-            paths = (path for path in walk_tree(top) if not only_folders or path.is_dir())
-            while batch := list(islice(paths, _ARCHIVE_MEMBERS_MAX)):
-                names = (str(Path(target.lstrip("/"), path.relative_to(top))) for path in batch)
-                members = map(describer.gettarinfo, batch, names)
-                send_archive(client, task_id, "/", zip(members, batch, strict=True))
-            has_changed = stamp_tree(source) != before
-        except PermissionError as error:
-            raise SwarmError(f"Can't read {error.filename}. {SUDO_HINT}") from None
-        except (FileNotFoundError, EOFError):
-            has_changed = True
-        except OSError as error:
-            raise SwarmError(f"Can't read {error.filename or top}: {error.strerror}") from None
+    members = describe_tree(top, target.lstrip("/"))
+    wanted = ((member, path) for member, path in members if not only_folders or member.isdir())
+    try:
+        before = stamp_tree(source)
+        while batch := list(islice(wanted, _ARCHIVE_MEMBERS_MAX)):
+            send_archive(client, task_id, "/", batch)
+        has_changed = stamp_tree(source) != before
+    except PermissionError as error:
+        raise SwarmError(f"Can't read {error.filename}. {SUDO_HINT}") from None
+    except (FileNotFoundError, EOFError):
+        has_changed = True
+    except OSError as error:
+        raise SwarmError(f"Can't read {error.filename or top}: {error.strerror}") from None
     if has_changed:
         raise SwarmError(
             f"{source} has changed while it was copied. Stop the program that writes to it, and "
             "run the command again."
         )
-
-
-def send_marker(client: Client, task_id: str, name: str) -> None:
-    """Create an empty file in the container's root folder."""
-    send_archive(client, task_id, "/", [(tarfile.TarInfo(name), Path(os.devnull))])
 
 
 def stamp_tree(source: str) -> str:

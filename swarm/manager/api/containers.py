@@ -11,6 +11,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.container_pb2_grpc import ContainerNodeStub
+from swarm.host.background import prepend
 from swarm.manager.agents import Agents
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.images import ImageMethods
@@ -74,14 +75,8 @@ class ContainerMethods(ImageMethods):
         self, request_iterator: AsyncIterator[api.WriteFilesRequest], context: CallContext
     ) -> api.WriteFilesResponse:
         first = await anext(request_iterator, api.WriteFilesRequest())
-
-        async def requests() -> AsyncIterator[api.WriteFilesRequest]:
-            yield first
-            async for request in request_iterator:
-                yield request
-
         async with await self._find_files(first, context) as agent:
-            upload = Upload(requests())
+            upload = Upload(prepend(first, request_iterator))
             call = agent.WriteFiles(upload)
             with upload.watch_call(call):
                 answer = await call
