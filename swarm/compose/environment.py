@@ -11,7 +11,7 @@ from typing import TypeAlias
 from swarm.compose import dotenv, envfile
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.project import Contents
-from swarm.compose.reading import Files
+from swarm.compose.reading import Files, MissingFileError
 from swarm.compose.references import source_names
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text
 from swarm.model.containers.security_options import seccomp_profile_of
@@ -113,11 +113,7 @@ class Environment:
     def _read_content(self, node: Mapping) -> bytes | None:
         file, named = node.get("file"), node.get("environment")
         if file is not None:
-            path = as_text(file, "file")
-            try:
-                return self._files.read_bytes(path)
-            except OSError as error:
-                raise self._files.read_error(path, error, file.place) from None
+            return self._files.read_bytes(as_text(file, "file"), file.place)
         if isinstance(named, Scalar):
             known = self._values.get((named.place, named.text), self._variables.get(named.text))
             return None if known is None else known.encode()
@@ -145,18 +141,13 @@ class Environment:
         form = item.get("format")
         required = item.get("required")
         optional = isinstance(required, Scalar) and required.text.lower() == "false"
+        place = Place(self._files.short_path(path))
         try:
-            content = self._files.read_bytes(path)
-        except FileNotFoundError:
+            text = self._files.read_text(path, path_node.place)
+        except MissingFileError:
             if optional:
                 return {}
-            raise ComposeError(
-                path_node.place, f"env file {self._files.short_path(path)} not found"
-            ) from None
-        except OSError as error:
-            raise self._files.read_error(path, error, path_node.place) from None
-        text = self._files.decode_text(path, content)
-        place = Place(self._files.short_path(path))
+            raise ComposeError(path_node.place, f"env file {place.file} not found") from None
         if isinstance(form, Scalar) and form.text == "raw":
             try:
                 lines = envfile.parse(text, self._variables)
@@ -164,7 +155,7 @@ class Environment:
                 raise ComposeError(place, str(error)) from None
             split = (line.partition("=") for line in lines)
             return {name: Scalar(value, place) for name, _, value in split}
-        found = dotenv.parse(text, self._files.short_path(path), known, self._unset, earlier)
+        found = dotenv.parse(text, place.file, known, self._unset, earlier)
         values = {n: self._variables.get(n) if v is None else v for n, v in found.items()}
         return {n: Scalar(v, place) for n, v in values.items() if v is not None}
 

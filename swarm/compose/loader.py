@@ -17,7 +17,7 @@ from swarm.compose.merging import SERVICE_PATH, merge, strip_tags, without_repea
 from swarm.compose.mounts import find_mounted_paths
 from swarm.compose.names import project_name_of
 from swarm.compose.project import Note, Project
-from swarm.compose.reading import Files
+from swarm.compose.reading import Files, MissingFileError
 from swarm.compose.references import check_references
 from swarm.compose.selection import Selection, map_enabled, select_services
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text, to_plain
@@ -140,18 +140,13 @@ class Loader:
         found: dict[str, str] = {}
         names = [posixpath.join(self._folder, name) for name in env_files]
         for path in names or [posixpath.join(folder, ".env")]:
-            try:
-                content = self._files.read_bytes(path)
-            except FileNotFoundError:
-                if env_files:
-                    raise ComposeError(
-                        Place(self._files.short_path(path)), "this env file doesn't exist"
-                    ) from None
-                continue
-            except OSError as error:
-                raise self._files.read_error(path, error) from None
-            text = self._files.decode_text(path, content)
             shown = self._files.short_path(path)
+            try:
+                text = self._files.read_text(path)
+            except MissingFileError:
+                if env_files:
+                    raise ComposeError(Place(shown), "this env file doesn't exist") from None
+                continue
             parsed = dotenv.parse(text, shown, self._environment, self._unset, found)
             found |= {name: value for name, value in parsed.items() if value is not None}
         return found | dict(self._environment)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Callable
 
 from swarm.compose import yaml_text
@@ -11,6 +10,10 @@ from swarm.compose.tree import Mapping
 
 # Cap the number of file reads, because nested includes can multiply exponentially.
 _READS_MAX = 500
+
+
+class MissingFileError(ComposeError):
+    """A file doesn't exist."""
 
 
 class Files:
@@ -26,26 +29,32 @@ class Files:
         self._folder = folder
         self._documents: dict[str, list[Mapping]] = {}
 
-    def read_bytes(self, path: str) -> bytes:
-        """Read a file, or raise OSError. Raise ComposeError if the project reads too many files."""
+    def read_bytes(self, path: str, asked: Place | None = None) -> bytes:
+        """Read a file, or raise ComposeError."""
         self._reads += 1
+        shown = self.short_path(path)
         if self._reads > _READS_MAX:
             raise ComposeError(
-                Place(self.short_path(path)),
-                f"more than {_READS_MAX} files are read: include fewer",
+                Place(shown), f"more than {_READS_MAX} files are read: include fewer"
             )
         try:
             return self._read(path)
+        except OSError as error:
+            kind = MissingFileError if isinstance(error, FileNotFoundError) else ComposeError
+            reason = (error.strerror or str(error)).lower()
         except ValueError:
             # Python raises ValueError for impossible paths, such as one with a NUL byte.
-            raise OSError(errno.EINVAL, "invalid file name") from None
+            kind, reason = ComposeError, "invalid file name"
+        raise kind(asked, f"{shown}: {reason}") if asked else kind(Place(shown), reason)
 
     def read_text(self, path: str, asked: Place | None = None) -> str:
         """Read a UTF-8 file, or raise ComposeError."""
+        content = self.read_bytes(path, asked)
         try:
-            return self.decode_text(path, self.read_bytes(path))
-        except OSError as error:
-            raise self.read_error(path, error, asked) from None
+            return content.decode()
+        except UnicodeDecodeError as error:
+            line = content.count(b"\n", 0, error.start) + 1
+            raise ComposeError(Place(self.short_path(path), line), "this is not UTF-8") from None
 
     def read_documents(self, path: str, asked: Place | None = None) -> list[Mapping]:
         """Parse and cache the YAML documents of a file, or raise ComposeError."""
@@ -53,20 +62,6 @@ class Files:
             text = self.read_text(path, asked)
             self._documents[path] = yaml_text.parse(text, self.short_path(path))
         return self._documents[path]
-
-    def decode_text(self, path: str, content: bytes) -> str:
-        """Decode UTF-8, or raise ComposeError with the line of the first invalid byte."""
-        try:
-            return content.decode()
-        except UnicodeDecodeError as error:
-            line = content.count(b"\n", 0, error.start) + 1
-            raise ComposeError(Place(self.short_path(path), line), "this is not UTF-8") from None
-
-    def read_error(self, path: str, error: OSError, asked: Place | None = None) -> ComposeError:
-        reason = (error.strerror or str(error)).lower()
-        if asked is None:
-            return ComposeError(Place(self.short_path(path)), reason)
-        return ComposeError(asked, f"{self.short_path(path)}: {reason}")
 
     def short_path(self, path: str) -> str:
         """Shorten a path for error messages, making it relative if it is under `folder`."""
