@@ -13,7 +13,7 @@ from swarm.compose.errors import ComposeError, Place
 from swarm.compose.project import Contents
 from swarm.compose.reading import Files, MissingFileError
 from swarm.compose.references import source_names
-from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text
+from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text, map_services
 from swarm.model.containers.security_options import seccomp_profile_of
 
 # Values of the environment variables used by included Compose files, keyed by (location, name).
@@ -44,14 +44,7 @@ class Environment:
                 named = node.get("environment") if isinstance(node, Mapping) else None
                 if isinstance(named, Scalar) and named.text in self._variables:
                     self._values[named.place, named.text] = self._variables[named.text]
-        if "services" not in tree.entries:
-            return tree
-        services = as_mapping(tree.get("services"), "services")
-        entries = {
-            name: self._with_variables(service) if isinstance(service, Mapping) else service
-            for name, service in services.entries.items()
-        }
-        return tree.with_key("services", replace(services, entries=entries))
+        return map_services(tree, lambda _, service: self._with_variables(service))
 
     def resolve_service(self, service: Mapping) -> Mapping:
         """Inline a service's `env_file` and `label_file`, and resolve bare variable names.

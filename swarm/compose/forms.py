@@ -87,12 +87,14 @@ def _map_entries(one: _Form) -> _Form:
         is_null = isinstance(value, Scalar) and value.value is None and not value.tag
         return one(Mapping({}, value.place) if is_null else value)
 
-    def form(node: Node) -> Node:
-        if not isinstance(node, Mapping):
-            return node
-        return _apply_forms(node, dict.fromkeys(node.entries, expand_entry))
+    return lambda node: _map_values(node, expand_entry)
 
-    return form
+
+def _map_values(node: Node, one: _Form) -> Node:
+    """Apply a form to each value of a mapping, and keep other nodes."""
+    return (
+        _apply_forms(node, dict.fromkeys(node.entries, one)) if isinstance(node, Mapping) else node
+    )
 
 
 def _map_keys(forms: dict[str, _Form]) -> _Form:
@@ -112,10 +114,8 @@ def _as_pairs(node: Node) -> Node:
 
     A number whose spelling would be lost becomes a string. Docker turns version 1.10 into "1.1".
     """
-    if isinstance(node, Mapping):
-        return _apply_forms(node, dict.fromkeys(node.entries, _keep_spelling))
     if not isinstance(node, Listing):
-        return node
+        return _map_values(node, _keep_spelling)
     entries: dict[str, Node] = {}
     for item in node:
         if not isinstance(item, Scalar):
@@ -156,10 +156,8 @@ def _started_condition(place: Place) -> Node:
 
 def _expand_hosts(node: Node) -> Node:
     """Convert NAME=IP or NAME:IP entries to a mapping from names to lists of addresses."""
-    if isinstance(node, Mapping):
-        return replace(node, entries={k: _as_list(v) for k, v in node.entries.items()})
     if not isinstance(node, Listing):
-        return node
+        return _map_values(node, _as_list)
     entries: dict[str, Node] = {}
     for item in node:
         if not isinstance(item, Scalar):
@@ -231,7 +229,7 @@ def _build_form(paths: _Paths) -> _Form:
         "args": _as_pairs,
         "labels": _as_pairs,
         "additional_contexts": lambda node: _map_entries(paths.build_context)(_as_pairs(node)),
-        "ssh": _ssh_form(paths),
+        "ssh": lambda node: _map_values(_as_pairs(node), paths.ssh_keys),
         "extra_hosts": _expand_hosts,
         "secrets": _expand_sources,
     }
@@ -242,16 +240,6 @@ def _build_form(paths: _Paths) -> _Form:
         if isinstance(node, Mapping) and "context" not in node.entries and not node.tag:
             node = node.with_key("context", Scalar(".", node.place))
         return _map_keys(forms)(node)
-
-    return form
-
-
-def _ssh_form(paths: _Paths) -> _Form:
-    def form(node: Node) -> Node:
-        pairs = _as_pairs(node)
-        if not isinstance(pairs, Mapping):
-            return pairs
-        return _apply_forms(pairs, dict.fromkeys(pairs.entries, paths.ssh_keys))
 
     return form
 

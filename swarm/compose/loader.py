@@ -20,7 +20,16 @@ from swarm.compose.project import Note, Project
 from swarm.compose.reading import Files, MissingFileError
 from swarm.compose.references import check_references
 from swarm.compose.selection import Selection, map_enabled, select_services
-from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text, to_plain
+from swarm.compose.tree import (
+    Mapping,
+    Node,
+    Scalar,
+    as_listing,
+    as_mapping,
+    as_text,
+    map_services,
+    to_plain,
+)
 
 DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 OVERRIDE_FILES = (
@@ -211,14 +220,9 @@ class Loader:
     def _apply_extends(
         self, tree: Mapping, path: str, folder: str, variables: Variables[str, str]
     ) -> Mapping:
-        services = as_mapping(tree.get("services"), "services")
-        entries = dict(services.entries)
-        for name, service in services.entries.items():
-            if isinstance(service, Mapping) and service.get("extends") is not None:
-                entries[name] = self._resolve_extends(tree, path, folder, name, variables, ())
-        if "services" not in tree.entries:
-            return tree
-        return tree.with_key("services", replace(services, entries=entries))
+        return map_services(
+            tree, lambda name, _: self._resolve_extends(tree, path, folder, name, variables, ())
+        )
 
     def _resolve_extends(
         self,

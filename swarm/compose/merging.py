@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from swarm.compose.tree import OVERRIDE, RESET, Listing, Mapping, Node, Scalar
+from swarm.compose.tree import OVERRIDE, RESET, Listing, Mapping, Node, Scalar, map_services
 
 _Path = tuple[str, ...]
 SERVICE_PATH = ("services", "*")
@@ -49,14 +49,7 @@ def merge(base: Mapping, over: Mapping, path: _Path = ()) -> Mapping:
 
 def without_repeats(tree: Mapping) -> Mapping:
     """Deduplicate each service's lists. For duplicate ports and mounts, the last one wins."""
-    services = tree.get("services")
-    if not isinstance(services, Mapping):
-        return tree
-    entries = {
-        name: _deduplicate_lists(service) if isinstance(service, Mapping) else service
-        for name, service in services.entries.items()
-    }
-    return tree.with_key("services", replace(services, entries=entries))
+    return map_services(tree, lambda _, service: _deduplicate_lists(service))
 
 
 def _deduplicate_lists(service: Mapping) -> Mapping:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias
 
@@ -109,6 +109,17 @@ def at_path(node: Node, path: tuple[str, ...]) -> Node | None:
     for step in path:
         found = found.get(step) if isinstance(found, Mapping) else None
     return found
+
+
+def map_services(tree: Mapping, change: Callable[[str, Mapping], Mapping]) -> Mapping:
+    """Return a file with changed services. `change` gets each name and definition."""
+    if not isinstance(services := tree.get("services"), Mapping):
+        return tree
+    entries = {
+        name: change(name, one) if isinstance(one, Mapping) else one
+        for name, one in services.entries.items()
+    }
+    return tree.with_key("services", replace(services, entries=entries))
 
 
 def as_mapping(node: Node | None, what: str) -> Mapping:
