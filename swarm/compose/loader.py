@@ -313,7 +313,7 @@ class Loader:
             # Keep all volumes, because `compose run -v` may name one that no selected service uses.
             **sections | {"volumes": _section_entries(tree, "volumes")},
         )
-        return check_references(project, every)
+        return check_references(project)
 
 
 def _with_version_as_text(tree: Mapping) -> Mapping:

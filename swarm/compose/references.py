@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from swarm.compose.errors import ComposeError, Place
@@ -10,16 +10,12 @@ from swarm.compose.project import Project
 from swarm.compose.tree import Mapping, Scalar, as_listing, as_mapping
 
 
-def check_references(project: Project, all_services: dict[str, Mapping]) -> Project:
+def check_references(project: Project) -> Project:
     """Validate the project's references, and drop optional dependencies that are missing.
 
-    `all_services` also has the services of inactive profiles. Raise ComposeError for an undefined
-    reference or a dependency cycle.
+    Raise ComposeError for an undefined reference or a dependency cycle.
     """
-    services = {
-        name: _check_dependencies(name, service, project.services, all_services)
-        for name, service in project.services.items()
-    }
+    services = {name: _check_dependencies(name, project) for name in project.services}
     dependency_order(services)  # Sorting the services raises an error for a dependency cycle.
     for name, service in services.items():
         _check_named(name, service, project)
@@ -45,35 +41,32 @@ def dependencies_of(service: Mapping) -> dict[str, Place]:
 
 
 def source_names(service: Mapping, section: str) -> set[str]:
-    """Return the names of the volumes, secrets or configs that a service uses."""
-    items = [as_mapping(item, section) for item in as_listing(service.get(section), section)]
-    found = {
-        source.text
-        for item in items
-        if isinstance(source := item.get("source"), Scalar) and not _is_non_volume(section, item)
-    }
-    build = service.get("build")
+    """Return the names of the volumes, secrets or configs that a service or its build uses."""
+    found, build = {name for name, _ in _list_sources(service, section)}, service.get("build")
     return found | (source_names(build, section) if isinstance(build, Mapping) else set())
 
 
-def _is_non_volume(section: str, item: Mapping) -> bool:
-    """Return True if a `volumes` entry is another type of mount, such as a bind mount."""
-    kind = item.get("type")
-    return section == "volumes" and not (isinstance(kind, Scalar) and kind.value == "volume")
+def _list_sources(service: Mapping, section: str) -> Iterator[tuple[str, Place]]:
+    """Yield the name and place of each reference. Other mounts than volumes refer to nothing."""
+    for item in as_listing(service.get(section), section):
+        entry = as_mapping(item, section)
+        kind, source = entry.get("type"), entry.get("source")
+        is_reference = section != "volumes" or (isinstance(kind, Scalar) and kind.value == "volume")
+        if is_reference and isinstance(source, Scalar) and source.value is not None:
+            yield source.text, entry.place
 
 
-def _check_dependencies(
-    name: str, service: Mapping, active: dict[str, Mapping], all_services: dict[str, Mapping]
-) -> Mapping:
+def _check_dependencies(name: str, project: Project) -> Mapping:
+    service = project.services[name]
     node = as_mapping(service.get("depends_on"), "depends_on")
     dropped: list[str] = []
     for other, how in node.entries.items():
-        if other in active:
+        if other in project.services:
             continue
         required = as_mapping(how, "depends_on").get("required")
         if isinstance(required, Scalar) and required.value is False:
             dropped.append(other)
-        elif other in all_services:
+        elif other in project.all_services:
             raise ComposeError(
                 node.place_of(other),
                 f"service {name} depends on {other}, whose profile is not active. Add "
@@ -107,28 +100,15 @@ def dependency_order(services: dict[str, Mapping]) -> list[str]:
 
 
 def _check_named(name: str, service: Mapping, project: Project) -> None:
-    for section, noun, known in (
-        ("volumes", "volume", project.volumes),
-        ("secrets", "secret", project.secrets),
-        ("configs", "config", project.configs),
+    joined = as_mapping(service.get("networks"), "networks")
+    networks = [(key, joined.place_of(key)) for key in joined.entries if key != "default"]
+    for noun, references, known in (
+        ("volume", _list_sources(service, "volumes"), project.volumes),
+        ("secret", _list_sources(service, "secrets"), project.secrets),
+        ("config", _list_sources(service, "configs"), project.configs),
+        ("network", networks, project.networks),
     ):
-        for item in as_listing(service.get(section), section):
-            entry = as_mapping(item, section)
-            source = entry.get("source")
-            if not isinstance(source, Scalar) or source.value is None:
-                continue
-            if _is_non_volume(section, entry):
-                continue
-            if source.text not in known:
-                raise ComposeError(
-                    entry.place,
-                    f"service {name} refers to undefined {noun} {source.text}. Define it "
-                    f"under {section}.",
-                )
-    networks = as_mapping(service.get("networks"), "networks")
-    for network in networks.entries:
-        if network not in project.networks and network != "default":
-            raise ComposeError(
-                networks.place_of(network),
-                f"service {name} refers to undefined network {network}. Define it under networks.",
-            )
+        for key, place in references:
+            if key not in known:
+                text = f"service {name} refers to undefined {noun} {key}. Define it under {noun}s."
+                raise ComposeError(place, text)
