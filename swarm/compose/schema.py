@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from difflib import get_close_matches
 from functools import cache
 from importlib.resources import files
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 from jsonschema import Draft202012Validator
 from jsonschema.exceptions import ValidationError
@@ -33,15 +33,16 @@ _KINDS = {
 
 def check(tree: Mapping) -> None:
     """Raise ComposeError for the first schema violation in the file."""
-    data = to_plain(tree)
-    found: list[tuple[int, ComposeError]] = []
-    for error in _root_causes(_load_validator().iter_errors(data)):
-        path = [*error.absolute_path]
-        for refused in _to_violations(error):
-            place = locate_path(tree, [*path, refused.key] if refused.key else path)
-            found.append((place.line, ComposeError(place, refused.reason)))
+    found: list[ComposeError] = []
+    for error in _root_causes(_load_validator().iter_errors(to_plain(tree))):
+        path, name = [*error.absolute_path], _dotted_path(error)
+        if error.validator in _UNKNOWN and isinstance(error.instance, dict):
+            for key, reason in _describe_unknown_keys(error, name):
+                found.append(ComposeError(locate_path(tree, [*path, key]), reason))
+        else:
+            found.append(ComposeError(locate_path(tree, path), _describe_error(error, name)))
     if found:
-        raise min(found, key=lambda pair: pair[0])[1]
+        raise min(found, key=lambda error: error.place.line)
 
 
 @cache
@@ -74,24 +75,12 @@ def _best_match(error: ValidationError) -> ValidationError:
     return max(fitting, key=lambda inner: len(inner.path)) if fitting else error
 
 
-class _Violation(NamedTuple):
-    reason: str
-    key: str = ""
-
-
-def _to_violations(error: ValidationError) -> list[_Violation]:
-    name = _dotted_path(error)
-    if error.validator in _UNKNOWN and isinstance(error.instance, dict):
-        return _unknown_keys(error, name)
-    return [_Violation(_describe_error(error, name))]
-
-
-def _unknown_keys(error: ValidationError, name: str) -> list[_Violation]:
+def _describe_unknown_keys(error: ValidationError, name: str) -> Iterator[tuple[str, str]]:
+    """Yield each key that the schema doesn't allow, with a text for the user."""
     schema = cast("dict[str, Any]", error.schema)
     known = _known_keys(schema)
     patterns = ["^x-", *schema.get("patternProperties", {})]
     where = f"{name}: " if name else ""
-    refused: list[_Violation] = []
     for key in cast("dict[str, Any]", error.instance):
         if key in known or any(re.search(pattern, key) for pattern in patterns):
             continue
@@ -100,8 +89,7 @@ def _unknown_keys(error: ValidationError, name: str) -> list[_Violation]:
             reason = f"unknown key {key}{f'; did you mean {near[0]}?' if near else ''}"
         else:
             reason = f'"{key}" is not a valid name. Use only letters, digits, ".", "_" and "-".'
-        refused.append(_Violation(where + reason, key))
-    return refused
+        yield key, where + reason
 
 
 def _known_keys(schema: dict[str, Any]) -> set[str]:
