@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 
 from swarm.compose.disk import GIT_FOLDER, Disk, Status, is_in_project
 from swarm.model.containers.key_files import has_private_key, is_key
-from swarm.model.databases import DATABASE_FILE, DATABASE_MARKER, SQLITE_HEADER
 from swarm.model.images.file_trees import IN_SECRET, TOP, Entry, hash_content
 from swarm.model.limits import (
     SECRET_BYTES_END,
@@ -27,6 +26,11 @@ FOLDER_MODE = stat.S_IFDIR | 0o755
 _FILE_MODE, _PROGRAM_MODE = stat.S_IFREG | 0o444, stat.S_IFREG | 0o555
 _SETTINGS_NAME = re.compile(r"[^.]*|.*\.(ya?ml|json|toml|ini|conf|cfg|cnf|properties|xml|txt|php)")
 _PASSWORD = re.compile(rb"(?i)(pass(word|wd)?|secret|token|key)['\"]? *[:=,]|://[^\s/@]{1,200}@")
+_SQLITE_HEADER = b"SQLite format 3\0"
+# These are the files of embedded databases.
+_DATABASE_FILE = re.compile(r".*\.(db3?|sqlite3?|duckdb|bolt|[fmr]db|aof)|.*-(wal|shm|journal)")
+# A database with such a file owns the whole folder.
+_DATABASE_MARKER = re.compile(r"PG_VERSION|ibdata1|WiredTiger|LOCK|(node|write|session)\.lock")
 # Without Git, nothing else tells a folder of settings or code from somebody's photos.
 _UNTRACKED_FILES_MAX, _UNTRACKED_BYTES_MAX = 1_000, 50 << 20
 
@@ -137,7 +141,7 @@ def _walk(
             yield from _read_file(disk, listing, entry, status, folder_mode)
             continue
         names = set(disk.list_names(status.real_path)) - {GIT_FOLDER}
-        if listing.is_copied and any(map(DATABASE_MARKER.fullmatch, names)):
+        if listing.is_copied and any(map(_DATABASE_MARKER.fullmatch, names)):
             listing.databases.append(name)
             continue
         yield entry
@@ -159,8 +163,8 @@ def _read_file(
     is_small = status.size_bytes < SECRET_BYTES_END
     data = disk.read_file(status.real_path) if is_small else b""
     name = posixpath.basename(entry.path)
-    is_named_database = status.size_bytes and DATABASE_FILE.fullmatch(name)
-    if listing.is_copied and (is_named_database or data.startswith(SQLITE_HEADER)):
+    is_named_database = status.size_bytes and _DATABASE_FILE.fullmatch(name)
+    if listing.is_copied and (is_named_database or data.startswith(_SQLITE_HEADER)):
         listing.databases.append(entry.path)
         return
     is_hidden = listing.trusts_modes and folder_mode & ~status.mode & stat.S_IROTH
