@@ -109,11 +109,6 @@ def parse(text: str) -> Reference:
     return Reference(domain, path, tag or "", digest)
 
 
-def full_name(text: str) -> str:
-    """Return an image's name with registry and tag, as in "docker.io/library/nginx:latest"."""
-    return str(parse(text).with_default_tag()).partition("@")[0]
-
-
 def short_name(text: str) -> str:
     """Return an image's name and tag without default prefixes or digest, as in "nginx:latest"."""
     return parse(text).with_default_tag().familiar.partition("@")[0]

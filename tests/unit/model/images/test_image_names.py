@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.model.images.reference import full_name, is_loopback, parse, short_name
+from swarm.model.images.reference import is_loopback, parse, short_name
 
 DIGEST = f"sha256:{'a' * 64}"
 
@@ -27,10 +27,8 @@ DIGEST = f"sha256:{'a' * 64}"
     ],
 )
 def test_names(text: str) -> None:
-    known = parse(text).with_default_tag()
     without_digest = text.partition("@")[0]
     assert short_name(text) == parse(without_digest).with_default_tag().familiar
-    assert full_name(text) == f"{known.name}:{known.tag}"
 
 
 @pytest.mark.parametrize("text", ["Nginx", "org/App", "registry:5000/App", "a b", "", "x@md5:1"])

@@ -273,7 +273,7 @@ def test_unknown_users_and_groups_are_refused(text: str, groups: tuple[str, ...]
     ],
 )
 def test_references(text: str, name: str, tag: str):
-    assert references.full_name(text) == f"{name}:{tag}"
+    assert str(references.parse(text).with_default_tag()) == f"{name}:{tag}"
 
 
 def test_a_reference_with_a_digest_needs_no_tag():
