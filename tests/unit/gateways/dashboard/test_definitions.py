@@ -226,7 +226,8 @@ def test_edit_keeps_hidden_settings_of_its_neighbours(tmp_path):
     assert task.container.privileges.seccomp_mode == "custom"
     with pytest.raises(SwarmError, match="web depends on db, which doesn't exist"):
         cluster.edit("  db:", "  store:")
-    cluster.edit("    depends_on:\n      db:\n        condition: service_started\n", "")
+    linked = "      db:\n        condition: service_started\n        restart: true\n"
+    cluster.edit(f"    depends_on:\n{linked}", "")
     assert cluster.edit("  db:", "  store:") == ["shop_db", "shop_store"]
     assert not cluster.specs()["shop_web"].depends_on
 
