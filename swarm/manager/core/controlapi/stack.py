@@ -418,11 +418,8 @@ class Deployment:
     def remove_services(self, removed: Sequence[api.Service]) -> None:
         """Remove services, and remember their images for a later deployment."""
         for old in removed:
-            self.remove_service(old)
+            self.add_part(objects.remove(self.draft, api.Service, old.id, self.who))
         self.changes += stack_images.remember_images(self.view, removed)
-
-    def remove_service(self, old: api.Service) -> None:
-        self.add_part(objects.remove(self.draft, api.Service, old.id, self.who))
 
     def remove_object(self, row: api.Network | api.Secret | api.Config, gone: set[str]) -> None:
         """Delete a network, secret or config.

@@ -43,11 +43,8 @@ def rollback(
     work = stack.Deployment(view, request.name, ids, who)
     if request.HasField("check_index"):
         work.check_index(request.check_index)
-    for old in view.services_of_stack(request.name):
-        current, wanted = view.spec(old.id, old.revision), specs.get(old.name)
-        # A service's mode can't be updated, so a service with another mode is created again.
-        if not releases.is_one_off(current) and _mode_of(current) != _mode_of(wanted):
-            work.remove_service(old)
+    deployed = view.services_of_stack(request.name)
+    work.remove_services([old for old in deployed if _must_go(view, old, specs.get(old.name))])
     work.prepare_endpoints(list(specs.values()))
     for name, spec in specs.items():
         with stack.prefix_errors(f"service {name}"):
@@ -125,8 +122,11 @@ def _missing_objects(view: View, row: api.ServiceRevision) -> Iterator[str]:
             yield f"network {network.network_name}"
 
 
-def _mode_of(spec: api.ServiceSpec | None) -> str | None:
-    return spec.WhichOneof("mode") if spec is not None else None
+def _must_go(view: View, old: api.Service, wanted: api.ServiceSpec | None) -> bool:
+    """Return True if the release lacks the service, or has another mode, which no update sets."""
+    current = view.current_spec(old.id)
+    is_kept = wanted is not None and wanted.WhichOneof("mode") == current.WhichOneof("mode")
+    return not (is_kept or releases.is_one_off(current))
 
 
 def _restore_service(

@@ -6,7 +6,7 @@ import pytest
 
 from swarm import api
 from swarm.client.operations.stacks import resolve_images
-from swarm.manager.core.controlapi import images, stack
+from swarm.manager.core.controlapi import images, stack, stack_rollback
 from swarm.manager.core.controlapi.stack_images import StackImages
 from tests.support.cores.stacks_with_users import StacksWithUsers
 from tests.support.fakes.compose_files import Files
@@ -98,6 +98,14 @@ def test_image_outlasts_the_stack_while_its_data_does(project):
     assert project.up() == [V1]
     assert project.spec() == before
     assert project.warnings
+
+
+def test_image_outlasts_a_rollback_that_removes_it(project):
+    assert project.up(names="cache", image="cache") == [V1]
+    back = api.RollbackStackRequest(name="pr-1", to=1)
+    project.change(lambda: stack_rollback.rollback(project.store, back, project.ids, 0, "ci")[0])
+    project.digest = V2
+    assert project.up(names="cache", image="cache") == [V1]
 
 
 @pytest.mark.parametrize("is_down", [False, True])
