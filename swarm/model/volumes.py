@@ -26,7 +26,7 @@ _SYSTEM_PATH = re.compile(
     r"|(/dev|/proc|/sys|(/var)?/run|(/usr)?/lib/modules|/usr/share/zoneinfo)(/.*)?"
 )
 # A reboot may empty these folders, so no program keeps data there.
-_SCRATCH_PATH = re.compile(r"(/var)?/(tmp|run)(/.*)?")
+_SCRATCH_PATH = re.compile(r"(/tmp|/run|/var/run)(/.*)?")
 VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
 _ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
 # Such a path can be spelled in a volume's name.

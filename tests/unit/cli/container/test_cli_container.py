@@ -270,7 +270,9 @@ def test_rm_volumes_removes_only_the_containers_own(
     volumes, removed = [own, api.Volume(name="earlier", service_name="one")], []
     monkeypatch.setattr(volume_operations, "list_volumes", lambda _: (volumes, []))
     monkeypatch.setattr(volume_operations, "wait_for_removal", lambda *_: None)
-    monkeypatch.setattr(volume_operations, "remove_volumes", lambda _, found: removed.extend(found))
+    monkeypatch.setattr(
+        volume_operations, "remove_once_free", lambda _, found: removed.extend(found)
+    )
     assert swarmctl("rm", "-fv", "one").out == "one\n"
     assert removed == [own]
     assert not cluster.services

@@ -63,7 +63,7 @@ def test_standby_takes_over_and_the_loss_needs_attention() -> None:
 
 
 def test_scratch_folder_costs_no_standby() -> None:
-    cluster = with_standby(db("g_data:/d", "/tmp/work:/w"), db("/var/tmp/x:/x", name="g_job"))
+    cluster = with_standby(db("g_data:/d", "/tmp/work:/w"), db("/run/x:/x", name="g_job"))
     cluster.lose("a")
     assert (cluster.task().node_id, cluster.rows()) == ("b", ["row"])
     assert cluster.is_running("g_job")
