@@ -153,9 +153,13 @@ def remove_anonymous_volumes(client: Client, service: api.Service, spec: api.Ser
     own = [one for one in list_volumes(client)[0] if is_anonymous_volume_of(one, service, spec)]
     if own:
         wait_for_removal(client, [service.id])
-        specs = (view.spec.task.container for view in client.services.list())
-        mounted = {mount.source for other in specs for mount in other.mounts}
+        mounted = _list_mounted(client)
         remove_once_free(client, [one for one in own if one.name not in mounted])
+
+
+def _list_mounted(client: Client) -> set[str]:
+    containers = (view.spec.task.container for view in client.services.list())
+    return {mount.source for container in containers for mount in container.mounts}
 
 
 def list_anonymous_volumes(client: Client, service_names: Collection[str]) -> list[api.Volume]:
@@ -171,6 +175,11 @@ def renew_volumes(
     if lost := next((one for one in volumes if one.is_lost), None):
         raise SwarmError(f"Volume {lost.name} can't be renewed while node {lost.hostname} is down.")
     owners = client.services.get_existing(sorted({one.service_name for one in volumes}))
+    mounted = _list_mounted(client)
+    if shared := next((one for one in volumes if one.name in mounted), None):
+        raise SwarmError(
+            f"Volume {shared.name} can't be renewed while a service mounts it by name."
+        )
     for view in owners:
         client.services.remove(view.service.id)
     wait_for_removal(client, [view.service.id for view in owners])
