@@ -15,6 +15,8 @@ from swarm.compose.path_volumes import PathVolumes
 from swarm.compose.persistent_paths import ClusterData
 from swarm.compose.project import IN_PROJECT, ON_NODE
 from swarm.compose.stack import Stack
+from swarm.model.stacks.project_files import PATH_LABEL
+from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.units import join_names, name_all
 from swarm.model.volumes import is_inside, is_scratch_path, is_system_path
 
@@ -41,6 +43,7 @@ def adopt_absolute_paths(
         if _list_written(stack, top) - adopted
         if (reason := _why_unclear(stack, volumes, top, found))
     ]
+    errors += _refuse_shared(stack, cluster, adopted)
     if errors:
         raise PathsError(errors)
     for path, use in stack.absolute_paths.items():
@@ -77,6 +80,27 @@ def _list_undecided(stack: Stack, cluster: ClusterData, decided: Collection[str]
         # A home or a project has files to send. Any other path is worth a volume only with data.
         if use.anchor != ON_NODE or (_list_written(stack, top) and not is_scratch_path(top)):
             yield top
+
+
+def _refuse_shared(
+    stack: Stack, cluster: ClusterData, adopted: Collection[str]
+) -> Iterator[ComposeError]:
+    """Yield an error for each new path at which one host would show another stack's files."""
+    name_by_path = {
+        stack.full_path(short): volume.name
+        for volume in cluster.volumes
+        if (short := volume.labels.get(PATH_LABEL, "")).startswith(("/", "~"))
+        if volume.labels.get(STACK_LABEL) != stack.name
+    }
+    for path, use in stack.absolute_paths.items():
+        theirs = (one for one in name_by_path if is_inside(path, one))
+        is_decided = use.is_on_node or path in adopted or path in cluster.bound_paths
+        if (found := next(theirs, "")) and not is_decided:
+            text = (
+                f"{path} is stored in another stack's volume {name_by_path[found]}. To share its "
+                "files, mount that volume with `external: true`. Otherwise choose another path."
+            )
+            yield ComposeError(use.place, text)
 
 
 def _list_written(stack: Stack, top: str) -> set[str]:

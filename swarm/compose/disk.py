@@ -5,7 +5,9 @@ from __future__ import annotations
 import posixpath
 import re
 import stat
+from collections import deque
 from collections.abc import Iterator
+from itertools import islice
 from typing import NamedTuple, Protocol
 
 from swarm.model.volumes import is_inside
@@ -13,6 +15,8 @@ from swarm.model.volumes import is_inside
 # Git can't store an empty folder, so people put one of these files into it.
 _PLACEHOLDERS = (".gitkeep", ".keep", ".gitignore")
 GIT_FOLDER = ".git"
+# A node is asked about each of these files.
+_TOPMOST_MAX = 50
 # Folders are often named like conf.d, so .d doesn't count as a file's suffix.
 _FILE_NAME = re.compile(r".+\.(?!d$)[A-Za-z][A-Za-z0-9]*|\.env|\.htpasswd|[A-Z][a-z]+file")
 # The home has the user's contexts, and so their token.
@@ -93,6 +97,15 @@ def has_files(disk: Disk, path: str) -> bool:
         return True
 
 
+def list_topmost_files(disk: Disk, path: str) -> list[str]:
+    """Return the names of some files at or below a path, as a volume would have them."""
+    status = disk.read_status(path)
+    if status.is_file:
+        return [posixpath.basename(path)]
+    found = islice(_walk_files(disk, status.real_path), _TOPMOST_MAX)
+    return [posixpath.relpath(one, status.real_path) for one in found]
+
+
 def has_folders(disk: Disk, folder: str) -> bool:
     """Return True if a folder without files has other folders."""
     return not set(disk.list_names(folder)) <= set(_PLACEHOLDERS)
@@ -110,11 +123,11 @@ def list_tracked(disk: Disk, folder: str) -> list[str]:
 
 
 def _walk_files(disk: Disk, real_path: str) -> Iterator[str]:
-    pending = [real_path]
+    pending = deque([real_path])
     while pending:
-        status = disk.read_status(path := pending.pop())
+        status = disk.read_status(path := pending.popleft())
         if status.real_path != path or (status.mode and not status.is_folder):
             yield path
         elif status.is_folder:
             names = (name for name in disk.list_names(path) if name not in _PLACEHOLDERS)
-            pending += (posixpath.join(path, name) for name in names)
+            pending += (posixpath.join(path, name) for name in sorted(names))

@@ -20,7 +20,6 @@ from swarm.model.stacks.project_files import (
     PATH_LABEL,
     SENT_LABEL_PREFIX,
     files_image_name,
-    map_copied_images,
     move_path,
     sent_file_name,
 )
@@ -89,9 +88,7 @@ def _send_into_volume(
 ) -> None:
     """Give a service the files of a volume that follows the project, if it mounts that volume."""
     container = spec.task.container
-    mount = next((one for one in container.mounts if one.source == volume.name), None)
-    # A one-off container keeps the version of the deployed service.
-    if mount and volume.name not in map_copied_images(container):
+    if mount := next((one for one in container.mounts if one.source == volume.name), None):
         folder = COPY_FOLDER + clean_path(mount.target)
         container.mounts.append(_mount_image(stack, path, folder))
         top = posixpath.join(folder, volume.subpath) if listing.is_file else folder

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import posixpath
 import stat
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
@@ -17,6 +18,7 @@ from swarm.compose.disk import (
     has_files,
     has_folders,
     is_missing_file,
+    list_topmost_files,
     list_tracked,
 )
 from swarm.compose.path_volumes import PathVolume, PathVolumes
@@ -24,6 +26,7 @@ from swarm.compose.stack import Stack
 from swarm.model.stacks.project_files import (
     FOLLOWS_LABEL,
     IMPORTED_LABEL,
+    RECORD_FOLDER,
     map_sent_targets,
     move_path,
 )
@@ -40,6 +43,8 @@ class ClusterData(NamedTuple):
     services: Sequence[api.ServiceSpec] = ()
     volumes: Sequence[api.Volume] = ()
     hostname_by_folder: Mapping[str, str] = {}
+    # This says whether the named volume has a path, or returns None if its node doesn't tell.
+    has_path: Callable[[str, str], bool | None] = lambda _volume, _path: None
 
     @property
     def sent_paths(self) -> set[str]:
@@ -177,10 +182,25 @@ class PersistentPaths:
         is_written = any(map(self._stack.find_writer, inside))
         if not is_written and (is_following or self._is_still_sent(path, volume)):
             return None
-        # A copy or a restore leaves no labels. What Git tracks is still no data.
-        if is_following or (disk.read_status(path).is_folder and list_tracked(disk, path)):
+        if not is_following and self._may_follow(path, volume):
+            volume = volume._replace(labels={**volume.labels, FOLLOWS_LABEL: "true"})
+        if FOLLOWS_LABEL in volume.labels:
             self.followed.add(path)
         return volume
+
+    def _may_follow(self, path: str, volume: PathVolume) -> bool:
+        """Return True if the files can't harm a volume that started empty, or has lost its labels.
+
+        A run on the user's machine leaves the same files in the path that the volume has too.
+        """
+        has_path = partial(self._cluster.has_path, volume.name)
+        try:
+            if self._disk.read_status(path).is_folder and list_tracked(self._disk, path):
+                return True
+            names = list_topmost_files(self._disk, path)
+        except PermissionError:  # A database keeps other users out of its folder.
+            return False
+        return has_path(RECORD_FOLDER) or all(has_path(name) is False for name in names)
 
     def _is_still_sent(self, path: str, volume: PathVolume) -> bool:
         """Return True if the stack runs with sent files, and a restore has brought the volume."""
@@ -215,7 +235,8 @@ class PersistentPaths:
         # A database's empty folder gets a volume of its own, because its files never follow.
         if outer and (is_filled or outer not in self.followed & self.new_volumes.keys()):
             return None
-        volume = self._add_volume(path, {FOLLOWS_LABEL: "true"}, is_file=status.is_file)
+        labels = {FOLLOWS_LABEL: "true"} if is_filled else {}
+        volume = self._add_volume(path, labels, is_file=status.is_file)
         is_usual = (status.mode, status.uid, status.gid) == _NEW_VOLUME
         if is_filled:
             self.followed.add(path)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 
@@ -45,7 +45,10 @@ _TOO_MANY_KEYS = (
     f"has too many keys and private files, because a stack can send {SENT_SECRETS_MAX} of them "
     f"with {bytes_size(SENT_SECRET_BYTES_MAX)}."
 )
-_NOT_SENT = "Changes in these paths aren't sent, because they are stored in volumes"
+_NOT_SENT = (
+    "Changes in these paths aren't sent, because their volumes have their own data. To send a "
+    "file, use `swarmctl volume cp`"
+)
 _ON_ONE_NODE = "Only one node gets these imported paths. Tasks on other nodes find them empty"
 _LEFT_OUT = "These databases aren't copied, because their volumes may have newer ones"
 _NOT_ON_NODE = "These paths are in volumes, so mounts of the folders around them don't show them"
@@ -89,11 +92,8 @@ def place_files(
             sources[path] = data or _list_path(stack, disk, paths, path)
     listings = {path: one for path, one in sources.items() if isinstance(one, Listing)}
     for path in sorted(paths.followed):
-        is_sent = stack.short_path(path) in cluster.sent_paths
-        # A run on the user's machine may have left data in the path of a volume that started empty.
-        may_skip = not (is_sent or path in paths.new_volumes)
-        with suppress(ValueError, OSError) if may_skip else refusals.catch(path):
-            if listing := _list_followed(stack, disk, paths, path, is_sent=is_sent):
+        with refusals.catch(path):
+            if listing := _list_followed(stack, disk, paths, path):
                 listings[path] = listing
     for path in choose_secrets(listings):
         refusals.add(path, f"{_TOO_MANY_KEYS} {_offer_import(stack, path)}")
@@ -125,25 +125,24 @@ def _list_path(stack: Stack, disk: Disk, paths: PersistentPaths, path: str) -> L
         raise ValueError(f"{error} {_offer_import(stack, path)}") from None
 
 
-def _list_followed(
-    stack: Stack, disk: Disk, paths: PersistentPaths, path: str, *, is_sent: bool
-) -> Listing | None:
+def _list_followed(stack: Stack, disk: Disk, paths: PersistentPaths, path: str) -> Listing | None:
     """Return what a volume gets of the project, if anything.
 
-    Raise ValueError if a path that isn't sent yet may hold data. That must be copied only once.
+    Raise ValueError if a new volume's path may hold data. That must be copied only once.
     """
+    is_new = path in paths.new_volumes
     is_folder = disk.read_status(path).is_folder
     tracked = list_tracked(disk, path) if is_folder else disk.list_tracked(posixpath.dirname(path))
     is_tracked = bool(tracked) if is_folder else posixpath.basename(path) in tracked
     remedy = f"If {stack.find_writer(path)} only reads it, add :ro."
     try:
-        must_be_small = not (is_sent or is_tracked)
+        must_be_small = is_new and not is_tracked
         listing = list_files(disk, path, paths.by_path, is_copied=True, must_be_small=must_be_small)
     except TooLargeError as error:
         raise ValueError(f"{error} {remedy} {_offer_import(stack, path)}") from None
     except ValueError as error:
         raise ValueError(f"{error} {_offer_import(stack, path)}") from None
-    if listing.databases and (path in paths.new_volumes or not (is_sent or is_tracked)):
+    if listing.databases and is_new:
         found = posixpath.normpath(f"{path}/{listing.databases[0]}") if is_folder else path
         mounted = max((one for one in stack.relative_paths if is_inside(found, one)), key=len)
         place = "" if found == path else f" in {stack.short_path(found)}"

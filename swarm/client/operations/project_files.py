@@ -8,10 +8,11 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 from swarm import api
-from swarm.client import Client, RefusedError, SwarmError
+from swarm.client import Client, NotFoundError, RefusedError, SwarmError
 from swarm.client.operations.local_disk import LocalDisk
 from swarm.compose.absolute_paths import adopt_absolute_paths
 from swarm.compose.errors import PathsError
@@ -21,7 +22,7 @@ from swarm.compose.project_files import ProjectFiles, place_files
 from swarm.compose.stack import Stack
 from swarm.model.images.reference import is_loopback
 from swarm.model.services.settings import SHARED_VOLUMES
-from swarm.model.stacks.project_files import FOLLOWS_LABEL, map_sent_targets
+from swarm.model.stacks.project_files import IMPORTED_LABEL, map_sent_targets
 from swarm.model.units import format_count, human_size, join_names
 from swarm.model.volumes import is_folder, is_inside, is_system_path
 
@@ -35,13 +36,14 @@ def resolve_files(
     `pin_file_images` and `import_files` before you send the stack. Raise SwarmError for a bad path.
     """
     paths = [_find_imported(stack, path) for path in imports]
-    if not (stack.list_relative_mounts() or stack.absolute_paths):
+    if not stack.list_relative_mounts() and all(map(is_system_path, stack.absolute_paths)):
         return ProjectFiles({}, {}, {}, {})
     disk = LocalDisk(stack.folder, stack.files)
     cluster = ClusterData(
         [view.spec for view in running],
         client.volumes.list().volumes,
         dict(_list_folders(client)),
+        partial(_has_path, client),
     )
     try:
         adopt_absolute_paths(stack, cluster, paths, client.volumes.find_paths)
@@ -54,6 +56,14 @@ def resolve_files(
     return files
 
 
+def _has_path(client: Client, volume: str, path: str) -> bool | None:
+    try:
+        client.tasks.stat_path(api.VolumePlace(name=volume), path)
+    except SwarmError as error:
+        return False if isinstance(error, NotFoundError) else None
+    return True
+
+
 def describe_files(
     stack: Stack, files: ProjectFiles, deployed: Iterable[api.ServiceSpec]
 ) -> Iterator[str]:
@@ -64,7 +74,7 @@ def describe_files(
     known = {stack.full_path(p) for spec in deployed for p in map_sent_targets(spec).values()}
     listings = files.listing_by_path
     new = {path: one for path, one in listings.items() if one.sizes and path not in known}
-    if sent := {path: one for path, one in new.items() if not one.is_copied}:
+    if sent := {path: one for path, one in new.items() if path not in files.new_volumes}:
         sizes = [size for listing in sent.values() for size in listing.sizes]
         yield (
             f"Sending {join_names([*map(stack.short_path, sent)])} "
@@ -74,11 +84,11 @@ def describe_files(
         stored = [
             f"{stack.short_path(path)} in the volume {volume.name}"
             for path, volume in files.new_volumes.items()
-            if is_absolute == (path in stack.absolute_paths and FOLLOWS_LABEL in volume.labels)
+            if is_absolute == (path in stack.absolute_paths and IMPORTED_LABEL not in volume.labels)
         ]
         if stored:
             yield f"Storing {join_names(stored)}{reason}."
-    if copied := [path for path, one in new.items() if one.is_copied and path in files.new_volumes]:
+    if copied := [path for path in new if path not in sent]:
         writers = sorted({*map(stack.find_writer, copied)})
         yield (
             f"Each deployment copies your edits of {join_names([*map(stack.short_path, copied)])}. "
@@ -122,7 +132,7 @@ def _find_imported(stack: Stack, written: str) -> str:
     """Return the absolute path for a value of `--import`, as the file or a shell writes it."""
     sources = {mount.source for spec in stack.services for mount in spec.task.container.mounts}
     uses = stack.absolute_paths | stack.relative_paths
-    importable = sources & uses.keys()
+    importable = {path for path in sources & uses.keys() if not is_system_path(path)}
     for path in (stack.full_path(written), os.path.normpath(Path.cwd() / written)):
         if written and any(is_inside(mounted, path) for mounted in importable):
             return path

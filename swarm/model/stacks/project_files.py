@@ -28,6 +28,8 @@ FOLLOWS_LABEL = "swarm.path-follows"
 # A node doesn't show the files that are sent to /.swarm/TARGET. It copies them into the volume that
 # the container has at TARGET.
 COPY_FOLDER = "/.swarm"
+# In this folder of the volume, the node records what it has copied.
+RECORD_FOLDER = ".swarm"
 
 # Such a name has at most 64 characters. The suffix of a version may replace the hash's end.
 _STACK_LENGTH_MAX, _HASH_LENGTH = 44, 14

@@ -28,11 +28,11 @@ from typing import Any
 from swarm.images.room import check_room
 from swarm.model.images.file_trees import IN_SECRET, KEY, TOP, Entry, hash_content, parse_entries
 from swarm.model.limits import TREE_ENTRIES_MAX, TREE_INDEX_BYTES_MAX
+from swarm.model.stacks.project_files import RECORD_FOLDER
 from swarm.worker.images.file_trees import Tree, set_metadata
 from swarm.worker.runtime.oci.rootfs import is_empty, sync_file_system
 from swarm.worker.volumes.live_folder import LiveFolder
 
-_OWN_FOLDER = ".swarm"
 _FOLDER_MODE, _PRIVATE_MODE = stat.S_IFDIR | 0o755, stat.S_IFREG | 0o600
 # The record has this content for a file that is about to be written, and may be incomplete.
 _UNFINISHED = "unfinished"
@@ -49,7 +49,7 @@ def copy_changes(root: Path, tree: Tree, data_by_path: Mapping[str, bytes]) -> N
         if stat.S_ISREG(entry.mode) and entry.content in (IN_SECRET, KEY):
             data = data_by_path.get(entry.path, b"")
             sources[entry._replace(size_bytes=len(data), content=hash_content(data))] = data
-        elif entry.path.partition("/")[0] != _OWN_FOLDER:
+        elif entry.path.partition("/")[0] != RECORD_FOLDER:
             sources[entry] = path
     _Volume(LiveFolder(root)).follow(sources)
 
@@ -57,11 +57,11 @@ def copy_changes(root: Path, tree: Tree, data_by_path: Mapping[str, bytes]) -> N
 class _Volume:
     def __init__(self, folder: LiveFolder) -> None:
         self._folder = folder
-        with folder.pin(_OWN_FOLDER) as own:
+        with folder.pin(RECORD_FOLDER) as own:
             record = next((path.name for path in own.glob("sent-*.json")), "") if own else ""
         # A web server may serve the volume, so nobody must guess these names.
-        self._record = f"{_OWN_FOLDER}/{record or f'sent-{secrets.token_hex(8)}.json'}"
-        self._aside = f"{_OWN_FOLDER}/replaced-{secrets.token_hex(8)}"
+        self._record = f"{RECORD_FOLDER}/{record or f'sent-{secrets.token_hex(8)}.json'}"
+        self._aside = f"{RECORD_FOLDER}/replaced-{secrets.token_hex(8)}"
         self._recorded = self._read_record()
         is_untouched = is_empty(folder.root) and self._read_owner(TOP)[0] == os.geteuid()
         # An empty record means that the first copy was interrupted, so no container has run.
@@ -202,7 +202,7 @@ class _Volume:
         if self._folder.is_folder(name):
             return
         self._make_folder(parent := posixpath.dirname(name))
-        if name != _OWN_FOLDER and self._exists(name):
+        if name != RECORD_FOLDER and self._exists(name):
             self._save_aside(name)
         entry = Entry(name, _FOLDER_MODE, *self._read_owner(parent))
         self._write(entry, b"")
@@ -227,7 +227,7 @@ class _Volume:
         return None
 
     def _write_record(self, entries: list[Entry]) -> None:
-        self._make_folder(_OWN_FOLDER)
+        self._make_folder(RECORD_FOLDER)
         fresh = f"{self._record}.new"
         self._create_private(fresh, io.BytesIO(json.dumps(entries).encode()))
         with self._folder.locate(fresh) as path:

@@ -22,7 +22,7 @@ from swarm.manager.core.controlapi.volumes import describe_holders
 from swarm.manager.core.store import Draft, Store
 from swarm.model.images.file_trees import Entry
 from swarm.model.limits import SECRET_BYTES_END, SENT_SECRETS_MAX
-from swarm.model.stacks.project_files import IMPORTING_LABEL, hash_path, list_sent_files
+from swarm.model.stacks.project_files import IMPORTING_LABEL, PATH_LABEL, hash_path, list_sent_files
 from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.needs import needs
 
@@ -210,7 +210,7 @@ def test_writable_folder_is_a_volume_that_follows_the_project(project: Project):
     assert project.resolve("./conf:/conf ./data:/data") == wanted
     assert sorted(project.list_entries("conf")) == [".", "a.ini", "tls", "tls/site.key"]
     assert "may have newer ones: ./conf/app.db, ./conf/pg\n" in project.notes
-    assert project.notes.endswith("stored in volumes: ./data")
+    assert project.notes.endswith("use `swarmctl volume cp`: ./data")
 
 
 @pytest.mark.parametrize(
@@ -273,14 +273,36 @@ def test_files_that_git_doesnt_track_are_marked(project: Project):
     assert untracked == ["uploads", "uploads/.env", "uploads/a.jpg"]
 
 
-def test_volume_that_started_empty_gets_later_files(project: Project):
+@pytest.mark.parametrize(
+    ("in_volume", "is_sent"),
+    [("", True), ("cache", True), (".swarm lib/a.js", True), ("lib/a.js", False), (None, False)],
+    ids=["empty", "other files", "followed before", "run on the laptop", "node is down"],
+)
+def test_volume_that_started_empty_gets_only_new_files(project: Project, in_volume, is_sent):
     project.resolve("./plugins:/plugins")
     project.deploy_and_remove()
-    project.write("plugins/a.js")
-    assert "/.swarm/plugins/a.js <- ./plugins/a.js" in project.resolve("./plugins:/plugins")
-    project.write(*(f"plugins/{number}" for number in range(1001)))
-    assert project.resolve("./plugins:/plugins") == ["/plugins = shop_plugins"]
-    assert "aren't sent" in project.notes
+    has_path = lambda _, path: None if in_volume is None else path in in_volume.split()  # noqa: E731
+    project.cluster = project.cluster._replace(has_path=has_path)
+    project.write("plugins/lib/a.js", "plugins/b.js")
+    assert ("/.swarm/plugins = image" in project.resolve("./plugins:/plugins")) == is_sent
+    assert ("aren't sent" in project.notes) != is_sent
+
+
+def test_edit_is_sent_after_down_although_a_database_appeared(project: Project):
+    project.write("conf/app.yml")
+    project.resolve("./conf:/conf")
+    project.deploy_and_remove()
+    project.write("conf/cache.db")
+    assert "/.swarm/conf/app.yml <- ./conf/app.yml" in project.resolve("./conf:/conf")
+    assert project.notes.endswith("may have newer ones: ./conf/cache.db")
+
+
+def test_restored_file_still_gets_edits(project: Project):
+    project.write("nginx.conf")
+    before = project.resolve("./nginx.conf:/c")
+    volumes = [api.Volume(name=one.name) for one in project.files.new_volumes.values()]
+    project.cluster = ClusterData(volumes=volumes, has_path=lambda *_: True)
+    assert project.resolve("./nginx.conf:/c") == before
 
 
 @needs("git")
@@ -367,6 +389,14 @@ def test_absolute_path_that_no_node_has_is_a_volume(project: Project):
     # From now on, neither the nodes nor a constraint take the data from the service.
     project.paths_by_node = {"n1": {"/srv/shop/db"}}
     assert project.resolve(*mounts, db_deploy="{placement: {constraints: [a==b]}}") == wanted
+
+
+def test_path_in_another_stacks_volume_is_refused(project: Project):
+    labels = {STACK_LABEL: "media", PATH_LABEL: "/srv/films"}
+    project.cluster = ClusterData(volumes=[api.Volume(name="media_host_srv_films", labels=labels)])
+    for mount in ("/srv/films:/f", "/srv/films/new:/f:ro"):
+        assert "another stack's volume media_host_srv_films." in project.refuse(mount)
+    assert project.resolve("", "/srv/films:/f", db_deploy="{mode: global}") == []
 
 
 def test_later_mount_of_an_outer_folder_shows_data_or_says_no(project: Project):

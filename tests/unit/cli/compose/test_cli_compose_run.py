@@ -46,6 +46,7 @@ class Shop(Builder):
         "GetService",
         "ListNetworks",
         "ListVolumes",
+        "ReadFiles",
     )
 
     def list_views(self) -> list[api.ServiceView]:
@@ -68,6 +69,9 @@ class Shop(Builder):
 
     def ListVolumes(self, _request, _context):
         return api.ListVolumesResponse()
+
+    def ReadFiles(self, _request, context):
+        return context.abort(grpc.StatusCode.NOT_FOUND, "the volume is empty")
 
     def upload(self, _client, name: str, _path, listing: Listing, _announce) -> str:
         """Stand in for the upload of a folder's image, and return its id."""
