@@ -191,16 +191,19 @@ class PersistentPaths:
     def _may_follow(self, path: str, volume: PathVolume) -> bool:
         """Return True if the files can't harm a volume that started empty, or has lost its labels.
 
-        A run on the user's machine leaves the same files in the path that the volume has too.
+        A run on the user's machine leaves its own data in the path. Git doesn't track that. Without
+        Git, the sign is that the volume has files with the same names.
         """
-        has_path = partial(self._cluster.has_path, volume.name)
+        disk, has_path = self._disk, partial(self._cluster.has_path, volume.name)
         try:
-            if self._disk.read_status(path).is_folder and list_tracked(self._disk, path):
+            if disk.read_status(path).is_folder and list_tracked(disk, path):
                 return True
-            names = list_topmost_files(self._disk, path)
+            names = list_topmost_files(disk, path)
         except PermissionError:  # A database keeps other users out of its folder.
             return False
-        return has_path(RECORD_FOLDER) or all(has_path(name) is False for name in names)
+        if has_path(RECORD_FOLDER):
+            return True
+        return not disk.is_in_git and all(has_path(name) is False for name in names)
 
     def _is_still_sent(self, path: str, volume: PathVolume) -> bool:
         """Return True if the stack runs with sent files, and a restore has brought the volume."""

@@ -46,8 +46,8 @@ _TOO_MANY_KEYS = (
     f"with {bytes_size(SENT_SECRET_BYTES_MAX)}."
 )
 _NOT_SENT = (
-    "Changes in these paths aren't sent, because their volumes have their own data. To send a "
-    "file, use `swarmctl volume cp`"
+    "Changes in these paths aren't sent, because their volumes may have newer data. To send a "
+    "settings file or code, add it to Git, or use `swarmctl volume cp FILE VOLUME:`"
 )
 _ON_ONE_NODE = "Only one node gets these imported paths. Tasks on other nodes find them empty"
 _LEFT_OUT = "These databases aren't copied, because their volumes may have newer ones"
@@ -178,7 +178,8 @@ def _note_volumes(
     for path, data in paths.by_path.items():
         if isinstance(data, PathVolume):
             if path not in (*paths.new_volumes, *sent) and has_files(disk, path):
-                yield _note(stack, path, _NOT_SENT)
+                item = f"{stack.short_path(path)} in the volume {data.name}"
+                yield Note(_locate(stack, path), _NOT_SENT, item)
             for name in sent[path].databases if path in sent else ():
                 yield _note(stack, posixpath.normpath(f"{path}/{name}"), _LEFT_OUT)
             if path in stack.absolute_paths and any(is_inside(path, one) for one in on_nodes):

@@ -18,7 +18,9 @@ from swarm.client import SwarmError
 from swarm.client.operations.restarts import add_edited_files, build_restart
 from swarm.client.operations.service_states import ServiceState, in_start_order
 from swarm.compose.edited_files import has_files
+from swarm.model.stacks.project_files import list_edited_paths
 from swarm.model.stacks.stacks import short_name
+from swarm.model.units import join_names
 
 
 @docker_command("restart", help="Restart service containers")
@@ -104,6 +106,10 @@ def _start_services(
     if stop_timeout_s is not None:
         end_tasks(client, states, stop_timeout_s)
     changes = client.stacks.deploy(request).changes
+    if edited := sorted(
+        {path for one in changes for path in list_edited_paths(one.before, one.after)}
+    ):
+        click.echo(f"Sent your version of {join_names(edited)}.", err=True)
     changed = [change.name for change in changes if change.table == api.TABLE_SERVICE]
     for name in changed:
         click.echo(short_name(options.name, name))

@@ -16,6 +16,7 @@ from swarm.client.operations.project_files import resolve_files
 from swarm.client.operations.service_states import ServiceState
 from swarm.client.operations.services import services_of
 from swarm.compose.edited_files import adopt_declared_files, adopt_sent_files, is_deployed_mount
+from swarm.compose.project import format_notes
 from swarm.compose.stack import Stack
 from swarm.model.messages import copy_with
 from swarm.model.services.modes import replicas_in, with_replicas
@@ -75,8 +76,8 @@ def add_edited_files(
         container.mounts.extend(one for one in mounts if os.path.lexists(one.source))
     stack = replace(stack, services=sources, secrets=[*stack.secrets])
     running = services_of(client, stack.name)
-    listings = resolve_files(client, stack, running, ()).listing_by_path
-    pin_file_images(client, stack, listings, (view.spec for view in running), on_upload)
+    files = resolve_files(client, stack, running, ())
+    pin_file_images(client, stack, files.listing_by_path, (one.spec for one in running), on_upload)
     kept: set[str] = set()
     for source in stack.services:
         spec = spec_by_name[source.annotations.name]
@@ -92,4 +93,4 @@ def add_edited_files(
         f"The services keep their deployed {join_names(sorted(kept))}, because the path is missing "
         "or its mount has changed. To apply that change, run `swarmctl compose up`."
     )
-    return [warning] if kept else []
+    return [*format_notes(files.notes), *([warning] if kept else ())]

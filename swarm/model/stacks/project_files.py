@@ -64,10 +64,16 @@ def list_files_images(container: api.ContainerSpec) -> list[str]:
     return [mount.source for mount in container.mounts if mount.type == api.MOUNT_TYPE_IMAGE]
 
 
-def has_following_volume(spec: api.ServiceSpec, name: str) -> bool:
-    """Return True if the service mounts this volume, and it gets the files of a project's path."""
-    mounts = spec.task.container.mounts
-    return any(one.source == name and FOLLOWS_LABEL in one.volume_labels for one in mounts)
+def has_path_volume(spec: api.ServiceSpec, name: str) -> bool:
+    """Return True if the service mounts this volume for a project's path that wasn't imported."""
+    labels = (one.volume_labels for one in spec.task.container.mounts if one.source == name)
+    return any(PATH_LABEL in one and IMPORTED_LABEL not in one for one in labels)
+
+
+def list_freed_mounts(old: api.ServiceSpec, new: api.ServiceSpec) -> list[api.Mount]:
+    """Return the old mounts of paths' volumes that an added `ro` replaces with sent files."""
+    sent, mounts = map_sent_targets(new), old.task.container.mounts
+    return [m for m in mounts if clean_path(m.target) in sent and has_path_volume(old, m.source)]
 
 
 def map_copied_images(container: api.ContainerSpec) -> dict[str, api.Mount]:
@@ -143,6 +149,17 @@ def list_sent_files(spec: api.ServiceSpec) -> Iterator[tuple[str, api.SecretRefe
         if above and sent_file_version(secret.secret_name):
             target = max(above, key=len)
             yield move_path(secret.file.name, target, path_by_target[target]), secret
+
+
+def list_edited_paths(old: api.ServiceSpec, new: api.ServiceSpec) -> list[str]:
+    """Return the project's paths of which two stored specs have different versions."""
+
+    def describe(spec: api.ServiceSpec, path: str) -> set[str]:
+        files = (one.secret_name for name, one in list_sent_files(spec) if is_inside(name, path))
+        return {*files, map_sent_images(spec).get(path, "")}
+
+    paths = sorted({*map_sent_targets(new).values()})
+    return [path for path in paths if describe(old, path) != describe(new, path)]
 
 
 def move_path(path: str, old_folder: str, new_folder: str) -> str:

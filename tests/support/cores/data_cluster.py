@@ -24,7 +24,7 @@ from swarm.manager.core.store import Store
 from swarm.manager.core.store.snapshot import StoreImage
 from swarm.manager.core.transfers import steps
 from swarm.model.messages import copy_with
-from swarm.model.stacks.project_files import FOLLOWS_LABEL
+from swarm.model.stacks.project_files import PATH_LABEL
 from swarm.model.volumes import clean_path, has_scratch_volumes, is_folder
 from tests.support.cores.small_cluster import SmallCluster
 from tests.support.users import ROOT
@@ -50,7 +50,7 @@ def db(*mounts: str, name: str = "g_db", replicas: int | None = 1) -> api.Servic
 
 def following(spec: api.ServiceSpec) -> api.ServiceSpec:
     """Let the spec's first volume follow a project's files."""
-    spec.task.container.mounts[0].volume_labels[FOLLOWS_LABEL] = "true"
+    spec.task.container.mounts[0].volume_labels[PATH_LABEL] = "./site"
     return spec
 
 

@@ -110,14 +110,10 @@ class Builder:
         return api.TagImageResponse()
 
     def DeployStack(self, request, _context):
-        self.cluster.apply(
-            [
-                stack.deploy(
-                    self.cluster.store, request, self.cluster.ids, self.cluster.now_ns, "me"
-                )[0]
-            ]
-        )
-        return api.DeployStackResponse()
+        cluster = self.cluster
+        change, done = stack.deploy(cluster.store, request, cluster.ids, cluster.now_ns, "me")
+        cluster.apply([change])
+        return api.DeployStackResponse(changes=done)
 
     def GetCaller(self, _request, _context):
         return api.GetCallerResponse(user=self.user)

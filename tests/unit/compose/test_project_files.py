@@ -210,7 +210,7 @@ def test_writable_folder_is_a_volume_that_follows_the_project(project: Project):
     assert project.resolve("./conf:/conf ./data:/data") == wanted
     assert sorted(project.list_entries("conf")) == [".", "a.ini", "tls", "tls/site.key"]
     assert "may have newer ones: ./conf/app.db, ./conf/pg\n" in project.notes
-    assert project.notes.endswith("use `swarmctl volume cp`: ./data")
+    assert project.notes.endswith("VOLUME:`: ./data in the volume shop_data")
 
 
 @pytest.mark.parametrize(
@@ -286,6 +286,16 @@ def test_volume_that_started_empty_gets_only_new_files(project: Project, in_volu
     project.write("plugins/lib/a.js", "plugins/b.js")
     assert ("/.swarm/plugins = image" in project.resolve("./plugins:/plugins")) == is_sent
     assert ("aren't sent" in project.notes) != is_sent
+
+
+@needs("git")
+def test_empty_volume_gets_no_files_that_git_ignores(project: Project):
+    project.track("README")
+    project.resolve("./store:/store")
+    project.deploy_and_remove()
+    project.cluster = project.cluster._replace(has_path=lambda *_: False)
+    project.write("store/laptop.seg")
+    assert project.resolve("./store:/store") == ["/store = shop_store"]
 
 
 def test_edit_is_sent_after_down_although_a_database_appeared(project: Project):

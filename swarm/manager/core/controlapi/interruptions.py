@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from swarm import api
 from swarm.manager.core.allocator.revision import run_the_same
 from swarm.manager.core.controlapi.visible_data import new_revisions
+from swarm.manager.core.controlapi.writers import SHARING_HINT, exclusive_mounts
 from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.manager.core.orchestrator.order import why_stop_first
 from swarm.manager.core.orchestrator.update_status import config_of
@@ -37,11 +38,20 @@ def warn_of_interruptions(view: View, transaction: api.Transaction) -> Iterator[
         if kept and service and (reason := _why_interrupted(after, service, row.spec)):
             yield f"The update of {service.name} interrupts {min(kept)}, because {reason}."
     services = ((after.service(row.service_id), row.spec) for row in others)
-    if names := [one.name for one, spec in services if one and _why_interrupted(after, one, spec)]:
+    stopped = {
+        one.name: spec for one, spec in services if one and _why_interrupted(after, one, spec)
+    }
+    if stopped:
+        has_writer = any(exclusive_mounts(view, spec) for spec in stopped.values())
+        sharing = (
+            f" That is refused for a service that writes to a volume. {SHARING_HINT}"
+            if has_writer
+            else ""
+        )
         yield (
-            f"An update of {join_names(names)} stops the old container first, so clients see a "
-            "gap. To avoid that for a web server or a proxy, add "
-            "`deploy: {update_config: {order: start-first}}`."
+            f"An update of {join_names([*stopped])} stops the old container first, so clients see "
+            "a gap. To avoid that for a web server or a proxy, add "
+            f"`deploy: {{update_config: {{order: start-first}}}}`.{sharing}"
         )
 
 

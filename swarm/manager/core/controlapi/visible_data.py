@@ -23,7 +23,7 @@ from swarm.model.messages import copy_with
 from swarm.model.services.containers import is_container
 from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.services.updates import is_withheld
-from swarm.model.stacks.project_files import map_sent_targets
+from swarm.model.stacks.project_files import list_freed_mounts, map_sent_targets
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.volumes import (
     clean_path,
@@ -182,7 +182,10 @@ class _Change:
             over = _mount_over(self._old_mounts, self.user.target)
             is_covered = over and _is_at(over, self.user.target) and not is_anonymous_mount(over)
             return [] if is_covered else [self.user.target]
-        mounts = (one for one in self._old_mounts if self._name_of(one) == self.volume.name)
+        # With `ro`, the user has declared that nothing is written there. That only gets a warning.
+        freed = list_freed_mounts(self.old, self.new.spec)
+        kept = (one for one in self._old_mounts if one not in freed)
+        mounts = (one for one in kept if self._name_of(one) == self.volume.name)
         is_shared = self.volume.name in SHARED_VOLUMES.value_in(self.old)
         return [] if is_shared else [clean_path(one.target) for one in mounts]
 

@@ -12,7 +12,7 @@ from swarm.model.networks.networks import HOST, fixed_addresses_of, predefined_n
 from swarm.model.services.settings import MULTI_WRITER
 from swarm.model.services.tasks import slot_key
 from swarm.model.services.updates import is_rolling_back, list_data_mounts
-from swarm.model.stacks.project_files import has_following_volume
+from swarm.model.stacks.project_files import has_path_volume
 from swarm.model.stacks.stacks import COMPOSE_LABEL
 from swarm.model.traefik.short_form import read_domains
 from swarm.model.volumes import clean_path, describe_volume
@@ -65,9 +65,9 @@ def _describe_writing(name: str, old_spec: api.ServiceSpec, spec: api.ServiceSpe
         "holds only files that two tasks can share, and no database, add "
         f"{MULTI_WRITER.label}=true to deploy.labels"
     )
-    if has_following_volume(spec, name):
+    if has_path_volume(spec, name):
         return f"it can write to {volume}. If it only reads there, add :ro. If the volume {remedy}"
-    if has_following_volume(old_spec, name):
+    if has_path_volume(old_spec, name):
         return f"its old version can write to {volume}"
     return f"it writes to {volume}. If that {remedy}"
 

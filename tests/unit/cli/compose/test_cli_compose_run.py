@@ -140,6 +140,15 @@ def test_run_has_the_files_settings_and_the_built_image(shop: Shop) -> None:
     assert (container.image, spec.depends_on) == (web.task.container.image, web.depends_on)
 
 
+def test_run_and_restart_name_the_edits_that_go_live(shop: Shop) -> None:
+    warning = "shop_web also has your version of ./site, because"
+    assert warning in shop.swarmctl("compose", "run", "-d", "web").err
+    sent = "Sent your version of ./conf, ./extra.conf, ./site."
+    assert sent in shop.swarmctl("compose", "restart", "web").err
+    assert "your version" not in shop.swarmctl("compose", "restart", "web").err
+    assert "shop_web also" not in shop.swarmctl("compose", "run", "-d", "web").err
+
+
 def test_run_may_use_the_volume_of_a_running_service(shop: Shop) -> None:
     assert shop.run_once("db").task.container.mounts[0].source == "shop_data"
 

@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.core.controlapi import service
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.services.settings import MULTI_WRITER, SHARED_VOLUMES
-from tests.support.cores.data_cluster import DataCluster, as_job, cluster_with_rows, db
+from tests.support.cores.data_cluster import DataCluster, as_job, cluster_with_rows, db, following
 from tests.support.cores.placement import labelled
 
 
@@ -96,6 +96,15 @@ def test_mount_cannot_be_dropped_between_down_and_up() -> None:
     for _ in range(2):
         cluster.deploy(db())
         cluster.down()
+
+
+def test_added_ro_frees_a_paths_volume_with_a_warning() -> None:
+    cluster, spec = cluster_with_rows("site:/www"), db()
+    cluster.deploy(following(db("site:/www")))
+    spec.annotations.labels["swarm.path./www"] = "./site"
+    assert "wrote there stays in the volume site" in cluster.deploy(spec)
+    cluster.down()
+    cluster.deploy(spec)
 
 
 @pytest.mark.parametrize("is_removed", [False, True])

@@ -186,6 +186,13 @@ def test_service_without_a_domain_gets_the_line_once(name: str) -> None:
     assert project.update(name) == ""
 
 
+def test_line_for_a_writer_names_the_label_that_it_needs() -> None:
+    web = from_file(app("web"))
+    web.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="uploads", target="/u")
+    warning = Project(web, from_file(nginx())).update("web")
+    assert "start-first}}`. That is refused for a service that writes to a volume." in warning
+
+
 def test_service_next_to_a_proxy_without_depends_on_gets_it() -> None:
     project = Project(from_file(app("web")), from_file(nginx()))
     assert "{order: start-first}" in project.update()
