@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from swarm import api
 from swarm.model.messages import copy_with
@@ -64,16 +64,14 @@ def list_files_images(container: api.ContainerSpec) -> list[str]:
     return [mount.source for mount in container.mounts if mount.type == api.MOUNT_TYPE_IMAGE]
 
 
+def is_path_volume(labels: Mapping[str, str]) -> bool:
+    """Return True if a volume with these labels is for a project's path that wasn't imported."""
+    return PATH_LABEL in labels and IMPORTED_LABEL not in labels
+
+
 def has_path_volume(spec: api.ServiceSpec, name: str) -> bool:
-    """Return True if the service mounts this volume for a project's path that wasn't imported."""
-    labels = (one.volume_labels for one in spec.task.container.mounts if one.source == name)
-    return any(PATH_LABEL in one and IMPORTED_LABEL not in one for one in labels)
-
-
-def list_freed_mounts(old: api.ServiceSpec, new: api.ServiceSpec) -> list[api.Mount]:
-    """Return the old mounts of paths' volumes that an added `ro` replaces with sent files."""
-    sent, mounts = map_sent_targets(new), old.task.container.mounts
-    return [m for m in mounts if clean_path(m.target) in sent and has_path_volume(old, m.source)]
+    mounts = spec.task.container.mounts
+    return any(one.source == name and is_path_volume(one.volume_labels) for one in mounts)
 
 
 def map_copied_images(container: api.ContainerSpec) -> dict[str, api.Mount]:

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from swarm import api
 from swarm.manager.core.controlapi.failover_warnings import warn_of_failovers
-from swarm.manager.core.controlapi.visible_data import new_revisions
+from swarm.manager.core.controlapi.visible_data import new_revisions, warn_of_freed
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.policy import (
     is_excluded,
@@ -19,7 +19,7 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_outside_volume, by_user
 from swarm.model.containers.key_files import is_key
 from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
-from swarm.model.stacks.project_files import COPY_FOLDER, list_freed_mounts, sent_file_version
+from swarm.model.stacks.project_files import COPY_FOLDER, sent_file_version
 from swarm.model.stacks.stacks import STACK_LABEL, stack_of
 from swarm.model.units import join_names
 from swarm.model.volumes import clean_path, is_inside, is_local_volume
@@ -31,7 +31,7 @@ def warn_of_data(view: View, transaction: api.Transaction) -> list[str]:
     return [
         *(text for row in revisions for text in _describe_inherited(view, row)),
         *(text for row in revisions for text in _describe_driver_volumes(row.spec)),
-        *(text for row in revisions for text in _describe_freed(view, row)),
+        *(text for row in revisions for text in warn_of_freed(view, row)),
         *_describe_split(view, revisions),
         *warn_of_failovers(view, revisions),
         *_describe_missing_external(view, revisions),
@@ -71,14 +71,6 @@ def _describe_driver_volumes(spec: api.ServiceSpec) -> Iterator[str]:
                 f"The volume at {mount.target} of {spec.annotations.name} has a driver but no "
                 "name, so it is deleted with its container. To keep its data, give it a name."
             )
-
-
-def _describe_freed(view: View, row: api.ServiceRevision) -> Iterator[str]:
-    for mount in list_freed_mounts(view.current_spec(row.service_id), row.spec):
-        yield (
-            f"{row.spec.annotations.name} now has only your files at {mount.target}. Whatever "
-            f"containers wrote there stays in the volume {mount.source}, until you remove it."
-        )
 
 
 def _describe_split(view: View, revisions: Iterable[api.ServiceRevision]) -> Iterator[str]:

@@ -23,7 +23,7 @@ from swarm.model.messages import copy_with
 from swarm.model.services.containers import is_container
 from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.services.updates import is_withheld
-from swarm.model.stacks.project_files import list_freed_mounts, map_sent_targets
+from swarm.model.stacks.project_files import is_path_volume, map_sent_targets
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.volumes import (
     clean_path,
@@ -74,6 +74,17 @@ def judge_rename(view: View, old: api.Service, spec: api.ServiceSpec) -> str:
     """Return an error if a renamed service would lack the data of its unnamed volumes, or ""."""
     changes = _list_changes(view, api.ServiceRevision(service_id=old.id, spec=spec), old.name)
     return _describe_refusal(change for change in changes if change.volume.is_unnamed)
+
+
+def warn_of_freed(view: View, row: api.ServiceRevision) -> Iterator[str]:
+    """Yield a warning for each volume that a service gives up by adding `ro` to its path."""
+    name = row.spec.annotations.name
+    for change in _list_changes(view, row, name):
+        if change.is_freed and not change.user.has_left:
+            yield (
+                f"{name} now has only your files at {change.user.target}. Whatever containers "
+                f"wrote there stays in the volume {change.volume.name}, until you remove it."
+            )
 
 
 def new_revisions(transaction: api.Transaction) -> list[api.ServiceRevision]:
@@ -159,8 +170,14 @@ class _Change:
         is_own = self.user.is_container or self.volume.name == own_name
         return self.volume.is_unnamed and is_own and not is_named
 
+    @property
+    def is_freed(self) -> bool:
+        """True if an added `ro` declares that nothing is written to the volume's path."""
+        is_sent = self.user.target in map_sent_targets(self.new.spec)
+        return is_sent and is_path_volume(self.volume.labels)
+
     def list_errors(self) -> Iterator[str]:
-        for path in self._find_paths():
+        for path in () if self.is_freed else self._find_paths():
             if self._stays_at(path):
                 source = f"{self.dataset.hostname}:FOLDER"
                 inner = self._find_new_inside(path)
@@ -182,10 +199,7 @@ class _Change:
             over = _mount_over(self._old_mounts, self.user.target)
             is_covered = over and _is_at(over, self.user.target) and not is_anonymous_mount(over)
             return [] if is_covered else [self.user.target]
-        # With `ro`, the user has declared that nothing is written there. That only gets a warning.
-        freed = list_freed_mounts(self.old, self.new.spec)
-        kept = (one for one in self._old_mounts if one not in freed)
-        mounts = (one for one in kept if self._name_of(one) == self.volume.name)
+        mounts = (one for one in self._old_mounts if self._name_of(one) == self.volume.name)
         is_shared = self.volume.name in SHARED_VOLUMES.value_in(self.old)
         return [] if is_shared else [clean_path(one.target) for one in mounts]
 

@@ -19,6 +19,7 @@ from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.scheduler import volume_affinity
 from swarm.manager.core.scheduler.destinations import wants_pool
 from swarm.manager.core.store import StoreChange, StoreObject, View
+from swarm.manager.core.store.kinds import by_user
 from swarm.model.limits import IMAGE_VOLUMES_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
 from swarm.model.services.tasks import data_of, is_desired_running, is_terminal, slot_key
@@ -44,19 +45,19 @@ class Recorder(Controller):
         unconfirmed = (row for row in view.rows(api.Dataset) if not is_confirmed(view, row))
         self._dataset_ids = dict.fromkeys(row.id for row in unconfirmed)
 
-    def load_row(self, row: StoreObject, _view: View, _now: float) -> None:
+    def load_row(self, row: StoreObject, view: View, _now: float) -> None:
         if isinstance(row, api.Task):
-            self._queue_task(row)
+            self._queue_task(row, view)
 
-    def _queue_task(self, task: api.Task) -> None:
+    def _queue_task(self, task: api.Task, view: View) -> None:
         """Queue a stored task, unless it is history. Its volumes may have been removed since."""
-        if _has_report(task) and (is_desired_running(task) or not is_terminal(task)):
+        if _concerns_data(view, task) and (is_desired_running(task) or not is_terminal(task)):
             self._task_by_id[task.id] = task
 
     def ingest_change(self, change: StoreChange, view: View, _now: float) -> None:
         old, new = change.old, change.new
         if isinstance(new, api.Task):
-            if _has_report(new) and isinstance(old, api.Task) and old.status != new.status:
+            if isinstance(old, api.Task) and old.status != new.status and _concerns_data(view, new):
                 self._task_by_id[new.id] = new
         elif isinstance(new, api.ServiceRevision) and new.spec.task.container.mounts:
             self._changed_service_ids[new.service_id] = None
@@ -70,9 +71,9 @@ class Recorder(Controller):
         if isinstance(row, api.Dataset):
             self._dataset_ids[row.id] = None
             for task in view.tasks_of_node(row.node_id):
-                self._queue_task(task)
+                self._queue_task(task, view)
         elif isinstance(row, api.Task):
-            self._queue_task(row)
+            self._queue_task(row, view)
         elif isinstance(row, api.Node) and view.incarnation:
             self._dataset_ids |= {one.id: None for one in rows.on_node(view, row.id)}
         elif isinstance(row, api.Service) and bind_sources.list_paths(view.current_spec(row.id)):
@@ -88,7 +89,7 @@ class Recorder(Controller):
         waiting, self._waiting_ids = self._waiting_ids, {}
         again = [task for key in services for task in draft.tasks_of_service(key)]
         for task in (*again, *filter(None, map(draft.task, waiting))):
-            self._queue_task(task)
+            self._queue_task(task, draft)
         for task in self._task_by_id.values():
             with ctx.guard_service(task.service_id):
                 if not _add_reported(ctx, draft.task(task.id) or task):
@@ -106,8 +107,10 @@ class Recorder(Controller):
         return list(islice(self._dataset_ids, _CONFIRMED_PER_PASS))
 
 
-def _has_report(task: api.Task) -> bool:
-    return bool(data_of(task) or task.status.found_paths or task.status.declared_paths)
+def _concerns_data(view: View, task: api.Task) -> bool:
+    """Return True if a task reports data, or if its service has had some and may now leave it."""
+    has_report = data_of(task) or task.status.found_paths or task.status.declared_paths
+    return bool(has_report or view.find(api.Dataset, by_user, task.service_name))
 
 
 def _add_reported(ctx: PassContext, task: api.Task) -> bool:

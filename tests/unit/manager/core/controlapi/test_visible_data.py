@@ -98,13 +98,18 @@ def test_mount_cannot_be_dropped_between_down_and_up() -> None:
         cluster.down()
 
 
-def test_added_ro_frees_a_paths_volume_with_a_warning() -> None:
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_added_ro_frees_a_paths_volume_with_one_warning(is_removed: bool) -> None:
     cluster, spec = cluster_with_rows("site:/www"), db()
     cluster.deploy(following(db("site:/www")))
+    if is_removed:
+        cluster.down()
     spec.annotations.labels["swarm.path./www"] = "./site"
     assert "wrote there stays in the volume site" in cluster.deploy(spec)
     cluster.down()
-    cluster.deploy(spec)
+    assert cluster.deploy(spec) == ""
+    cluster.down()
+    cluster.deploy(db())
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
