@@ -23,6 +23,7 @@ from swarm.manager.core.controlapi import backup_targets, objects, resolve, serv
 from swarm.manager.core.datasets.rows import is_per_node_dataset
 from swarm.manager.core.store import Ids, View
 from swarm.model.messages import copy_with
+from swarm.model.nodes.conditions import is_shutting_down
 from swarm.model.services.modes import with_replicas
 from swarm.model.services.settings import BACKUP
 from swarm.model.stacks.stacks import STACK_LABEL
@@ -225,6 +226,7 @@ def _is_undisturbed(view: View, dataset: api.Dataset) -> bool:
         view.incarnation == 1
         and view.node(dataset.node_id) is not None
         and all(node.status.state == api.NODE_STATE_READY for node in view.nodes())
+        and not any(map(is_shutting_down, view.nodes()))
         and not any(row.HasField("quarantine") for row in view.services())
     )
 
