@@ -7,8 +7,8 @@ import grpc
 import pytest
 
 from swarm import api
-from swarm.cli.compose import run
-from swarm.client.operations import file_images
+from swarm.cli.compose import run, start
+from swarm.client.operations import deployments, file_images
 from swarm.compose.sent_files import Listing
 from swarm.manager.core.controlapi import images
 from swarm.model.images.file_trees import TREE_LABEL, hash_tree
@@ -112,6 +112,7 @@ def shop(tmp_path, monkeypatch, manager_class, request) -> Shop:
         monkeypatch.setattr(manager_class, name, getattr(made, name))
     for name in ("wait_for_dependencies", "await_start"):
         monkeypatch.setattr(run, name, lambda *_: None)
+    monkeypatch.setattr(start, "wait_until_started", lambda *_, **__: None)
     request.getfixturevalue("manager")
     monkeypatch.chdir(tmp_path)
 
@@ -182,6 +183,14 @@ def test_run_starts_missing_and_stopped_dependencies(shop: Shop) -> None:
     shop.run("compose", "up", "--no-start", "--scale", "db=0", "db")
     shop.run("compose", "run", "-d", "test")
     assert [shop.spec_of(name).replicated.replicas for name in ("db", "shell")] == [1, 1]
+
+
+def test_volume_that_others_mount_isnt_renewed(shop: Shop, monkeypatch) -> None:
+    volume = api.Volume(name="shop_data", service_name="shop_web")
+    monkeypatch.setattr(deployments, "list_anonymous_volumes", lambda *_: [volume])
+    before = shop.list_views()
+    assert "can't be renewed while" in shop.swarmctl("compose", "up", "-d", "-V", "web").err
+    assert shop.list_views() == before
 
 
 def test_restart_brings_edited_files_and_nothing_else(shop: Shop) -> None:
