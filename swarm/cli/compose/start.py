@@ -106,10 +106,8 @@ def _start_services(
     if stop_timeout_s is not None:
         end_tasks(client, states, stop_timeout_s)
     changes = client.stacks.deploy(request).changes
-    if edited := sorted(
-        {path for one in changes for path in list_edited_paths(one.before, one.after)}
-    ):
-        click.echo(f"Sent your version of {join_names(edited)}.", err=True)
+    if edited := {path for one in changes for path in list_edited_paths(one.before, one.after)}:
+        click.echo(f"Sent your version of {join_names(sorted(edited))}.", err=True)
     changed = [change.name for change in changes if change.table == api.TABLE_SERVICE]
     for name in changed:
         click.echo(short_name(options.name, name))

@@ -20,6 +20,7 @@ from swarm.model.stacks.stacks import COMPOSE_LABEL, stack_of
 from swarm.model.traefik.short_form import read_domains
 from swarm.model.units import join_names
 
+_WRITER_HINT = f" That is refused for a service that writes to a volume. {SHARING_HINT}"
 _NO_ROOM = (
     "no node has room for a second task. To avoid that, lower its reservations, or allow more "
     "replicas per node"
@@ -38,20 +39,13 @@ def warn_of_interruptions(view: View, transaction: api.Transaction) -> Iterator[
         if kept and service and (reason := _why_interrupted(after, service, row.spec)):
             yield f"The update of {service.name} interrupts {min(kept)}, because {reason}."
     services = ((after.service(row.service_id), row.spec) for row in others)
-    stopped = {
-        one.name: spec for one, spec in services if one and _why_interrupted(after, one, spec)
-    }
-    if stopped:
-        has_writer = any(exclusive_mounts(view, spec) for spec in stopped.values())
-        sharing = (
-            f" That is refused for a service that writes to a volume. {SHARING_HINT}"
-            if has_writer
-            else ""
-        )
+    if stopped := [spec for one, spec in services if one and _why_interrupted(after, one, spec)]:
+        names = join_names([spec.annotations.name for spec in stopped])
+        has_writer = any(exclusive_mounts(view, spec) for spec in stopped)
         yield (
-            f"An update of {join_names([*stopped])} stops the old container first, so clients see "
-            "a gap. To avoid that for a web server or a proxy, add "
-            f"`deploy: {{update_config: {{order: start-first}}}}`.{sharing}"
+            f"An update of {names} stops the old container first, so clients see a gap. To avoid "
+            "that for a web server or a proxy, add `deploy: {update_config: {order: start-first}}`."
+            + (_WRITER_HINT if has_writer else "")
         )
 
 
