@@ -145,6 +145,16 @@ def test_rollback_recreates_and_removes_services(shop):
     assert "dump" in volumes.referenced_names(shop.store)
 
 
+def test_rollback_brings_back_a_services_mode(shop):
+    everywhere = spec("web")
+    everywhere.global_service.SetInParent()
+    shop.deploy(spec("db"), spec("web"))
+    shop.deploy(spec("db"), prune=True)
+    shop.deploy(spec("db"), everywhere)
+    shop.rollback(to=1)
+    assert shop.store.current_spec(shop.store.service_by_name("web").id).HasField("replicated")
+
+
 def test_second_rollback_to_a_release_changes_nothing(shop):
     shop.deploy(spec("web"))
     shop.deploy(spec("web", "bad"))
