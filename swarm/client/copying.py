@@ -36,10 +36,10 @@ def copy_in(
     belong to root in a container. In a volume, they get the owners that it already has.
     """
     local = os.path.realpath(source) if follow_link else source
-    existing = _find_path(client, place, target)
+    existing = find_path(client, place, target)
     if existing is not None and existing.link_target:
         target = existing.link_target
-        existing = _find_path(client, place, target)
+        existing = find_path(client, place, target)
     try:
         target_mode = existing.mode if existing is not None else None
         folder, name = _choose_place(source, os.lstat(local).st_mode, target, target_mode)
@@ -113,7 +113,8 @@ def _describe_first(archive: tarfile.TarFile) -> api.PathStat:
     return api.PathStat(name=name, mode=stat.S_IFDIR if first.isdir() else stat.S_IFREG)
 
 
-def _find_path(client: Client, place: FilePlace, path: str) -> api.PathStat | None:
+def find_path(client: Client, place: FilePlace, path: str) -> api.PathStat | None:
+    """Return the metadata of a path, or None if it is missing."""
     try:
         return client.tasks.stat_path(place, path)
     except NotFoundError:

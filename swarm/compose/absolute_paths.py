@@ -15,7 +15,7 @@ from swarm.compose.path_volumes import PathVolumes
 from swarm.compose.persistent_paths import ClusterData
 from swarm.compose.project import IN_PROJECT, ON_NODE
 from swarm.compose.stack import Stack
-from swarm.model.stacks.project_files import PATH_LABEL
+from swarm.model.stacks.project_files import PATH_LABEL, list_sent_paths
 from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.units import join_names, name_all
 from swarm.model.volumes import is_inside, is_scratch_path, is_system_path
@@ -57,7 +57,7 @@ def _is_kept(stack: Stack, cluster: ClusterData, volumes: PathVolumes, path: str
     tops = [stack.spell_path(str(one), anchor) for one in (path, *PurePosixPath(path).parents)]
     if any(map(volumes.is_imported, tops)):
         return True
-    is_known = any(map(volumes.has, tops)) or tops[0] in cluster.sent_paths
+    is_known = any(map(volumes.has, tops)) or tops[0] in list_sent_paths(cluster.services)
     return is_known and path not in cluster.bound_paths
 
 

@@ -27,7 +27,7 @@ from swarm.model.stacks.project_files import (
     FOLLOWS_LABEL,
     IMPORTED_LABEL,
     RECORD_FOLDER,
-    map_sent_targets,
+    list_sent_paths,
     move_path,
 )
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL
@@ -45,11 +45,6 @@ class ClusterData(NamedTuple):
     hostname_by_folder: Mapping[str, str] = {}
     # This says whether the named volume has a path, or returns None if its node doesn't tell.
     has_path: Callable[[str, str], bool | None] = lambda _volume, _path: None
-
-    @property
-    def sent_paths(self) -> set[str]:
-        """The short paths whose files the deployed services get."""
-        return {path for spec in self.services for path in map_sent_targets(spec).values()}
 
     @property
     def bound_paths(self) -> set[str]:
@@ -207,8 +202,8 @@ class PersistentPaths:
 
     def _is_still_sent(self, path: str, volume: PathVolume) -> bool:
         """Return True if the stack runs with sent files, and a restore has brought the volume."""
-        sent = map(self._stack.full_path, self._cluster.sent_paths)
         specs = self._cluster.services
+        sent = map(self._stack.full_path, list_sent_paths(specs))
         mounted = (mount.source for spec in specs for mount in spec.task.container.mounts)
         return volume.name not in mounted and any(is_inside(one, path) for one in sent)
 

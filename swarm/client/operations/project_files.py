@@ -12,7 +12,8 @@ from functools import partial
 from pathlib import Path
 
 from swarm import api
-from swarm.client import Client, NotFoundError, RefusedError, SwarmError
+from swarm.client import Client, RefusedError, SwarmError
+from swarm.client.copying import find_path
 from swarm.client.operations.local_disk import LocalDisk
 from swarm.compose.absolute_paths import adopt_absolute_paths
 from swarm.compose.errors import PathsError
@@ -22,7 +23,7 @@ from swarm.compose.project_files import ProjectFiles, place_files
 from swarm.compose.stack import Stack
 from swarm.model.images.reference import is_loopback
 from swarm.model.services.settings import SHARED_VOLUMES
-from swarm.model.stacks.project_files import IMPORTED_LABEL, map_sent_targets
+from swarm.model.stacks.project_files import is_path_volume, list_sent_paths
 from swarm.model.units import format_count, human_size, join_names
 from swarm.model.volumes import is_folder, is_inside, is_system_path
 
@@ -58,10 +59,9 @@ def resolve_files(
 
 def _has_path(client: Client, volume: str, path: str) -> bool | None:
     try:
-        client.tasks.stat_path(api.VolumePlace(name=volume), path)
-    except SwarmError as error:
-        return False if isinstance(error, NotFoundError) else None
-    return True
+        return find_path(client, api.VolumePlace(name=volume), path) is not None
+    except SwarmError:
+        return None
 
 
 def describe_files(
@@ -71,7 +71,7 @@ def describe_files(
 
     `deployed` are the stack's services before the deployment.
     """
-    known = {stack.full_path(p) for spec in deployed for p in map_sent_targets(spec).values()}
+    known = {stack.full_path(path) for path in list_sent_paths(deployed)}
     listings = files.listing_by_path
     new = {path: one for path, one in listings.items() if one.sizes and path not in known}
     if sent := {path: one for path, one in new.items() if path not in files.new_volumes}:
@@ -84,7 +84,7 @@ def describe_files(
         stored = [
             f"{stack.short_path(path)} in the volume {volume.name}"
             for path, volume in files.new_volumes.items()
-            if is_absolute == (path in stack.absolute_paths and IMPORTED_LABEL not in volume.labels)
+            if is_absolute == (path in stack.absolute_paths and is_path_volume(volume.labels))
         ]
         if stored:
             yield f"Storing {join_names(stored)}{reason}."

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from swarm import api
 from swarm.model.messages import copy_with
@@ -133,6 +133,11 @@ def map_sent_targets(spec: api.ServiceSpec) -> dict[str, str]:
     }
 
 
+def list_sent_paths(specs: Iterable[api.ServiceSpec]) -> set[str]:
+    """Return the paths in the project whose files these services get."""
+    return {path for spec in specs for path in map_sent_targets(spec).values()}
+
+
 def map_sent_images(spec: api.ServiceSpec) -> dict[str, str]:
     """Map the path in the project of each file or folder that has an image to that image."""
     images, paths = list_files_images(spec.task.container), map_sent_targets(spec).values()
@@ -156,7 +161,7 @@ def list_edited_paths(old: api.ServiceSpec, new: api.ServiceSpec) -> list[str]:
         files = (one.secret_name for name, one in list_sent_files(spec) if is_inside(name, path))
         return {*files, map_sent_images(spec).get(path, "")}
 
-    paths = sorted({*map_sent_targets(new).values()})
+    paths = sorted(list_sent_paths([new]))
     return [path for path in paths if describe(old, path) != describe(new, path)]
 
 

@@ -103,7 +103,7 @@ class Side:
         )
 
     def perform(self, words: list[str], mark: str) -> Sight:
-        """Perform a step, and return what it has left."""
+        """Perform a step, and return what the containers see afterwards."""
         sight: Sight = {}
         if words[0] == "crash":
             self._crash(words[1])

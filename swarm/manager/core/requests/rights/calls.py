@@ -245,7 +245,7 @@ def _find_read(view: View, request: Message) -> Iterator[tuple[str, StoreObject]
 
 
 def _pin_references(view: View, request: Message) -> None:
-    """Replace the references that have been checked with ids and full names."""
+    """Put ids and full names into a checked request, so that it acts on what was checked."""
     ids = [row.id for _, row in _find_read(view, request)]
     match request:
         case api.ServiceLogsRequest():
