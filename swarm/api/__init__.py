@@ -15,6 +15,7 @@ from swarm.api.v1.daemon_pb2 import *
 from swarm.api.v1.dataset_pb2 import *
 from swarm.api.v1.disk_pb2 import *
 from swarm.api.v1.dispatcher_pb2 import *
+from swarm.api.v1.domain_pb2 import *
 from swarm.api.v1.drill_pb2 import *
 from swarm.api.v1.image_pb2 import *
 from swarm.api.v1.join_pb2 import *

@@ -23,9 +23,8 @@ from swarm.model.cluster.ca import root_by_id
 from swarm.model.cluster.users import describe_rights, format_ports, role_name
 from swarm.model.docker.json_values import Json
 from swarm.model.limits import FORMER_ROOTS_MAX
+from swarm.model.networks.domains import ANY_DOMAIN, normalize_name
 from swarm.model.time.times import fixed_nano
-from swarm.model.traefik.domains import PUBLIC_NETWORK
-from swarm.model.traefik.rules import ANY_HOST, normalize_host
 from swarm.model.units import NS_PER_SECOND
 
 _Item = TypeVar("_Item")
@@ -69,7 +68,7 @@ def _parse_ports(text: str) -> api.PortRange:
 
 _ROLE = flags.Value("role", _parse_role)
 _PORTS = flags.Value("ports", _parse_ports)
-_DOMAIN = flags.Value("domain", normalize_host)
+_DOMAIN = flags.Value("domain", normalize_name)
 _token_options = flags.option_group(
     click.option(
         "--description", type=flags.STRING, default="", help="Say what the token is used for"
@@ -116,7 +115,7 @@ def create(
         stacks=stack,
         networks=network,
         ports=publish,
-        domains=domain or ([ANY_HOST] if PUBLIC_NETWORK in network else []),
+        domains=domain,
         host_access=host_access,
     )
     users = session.client.users
@@ -274,15 +273,10 @@ def _find_warnings(client: Client, spec: api.UserSpec) -> list[str]:
     existing = {network.spec.annotations.name for network in networks}
     warnings = [f"There is no network {n} yet." for n in spec.networks if n not in existing]
     name = spec.annotations.name
-    if ANY_HOST in spec.domains:
+    if ANY_DOMAIN in spec.domains:
         warnings.append(
             f"{name} may take any domain that nobody has. To limit that, run "
             f"`swarmctl user update --domain-rm '*' --domain-add DOMAIN {name}`."
-        )
-    if spec.domains and not spec.networks:
-        warnings.append(
-            "A domain needs the proxy's network. Run "
-            f"`swarmctl user update --network-add {PUBLIC_NETWORK} {name}`."
         )
     if spec.host_access:
         warnings.append(

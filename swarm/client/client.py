@@ -172,6 +172,11 @@ class Services(Collection[api.ServiceView]):
         short_specs = self._connection.short_specs
         return self._call("ListServices", deadline_s, short_specs=short_specs).services
 
+    def list_domains(self) -> Sequence[api.ServedDomain]:
+        """List all domains as the proxy must serve them. Only admins may do this."""
+        request = api.ListDomainsRequest()
+        return self._connection.call(lambda s: s.control.ListDomains, request).domains
+
     def get_existing(self, references: Sequence[str]) -> Sequence[api.ServiceView]:
         """Get several services in one call. Those that don't exist are left out."""
         return self._call("ListServices", references=references).services if references else ()

@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, TypeAlias, TypeVar, cast
 
 from swarm import api
+from swarm.compose.domains import DOMAINS_KEY, write_domain
 from swarm.compose.service_spec import CONDITIONS
-from swarm.compose.traefik import DOMAINS_KEY, split_domains
 from swarm.compose.yaml_text import dump_plain
 from swarm.model.containers.security_options import format_security_options
 from swarm.model.docker import enum_names
@@ -62,14 +62,13 @@ class _Writer:
         }
 
     def write_service(self, spec: api.ServiceSpec) -> _Section:
-        spec, domains = split_domains(spec)
         container = spec.task.container
         secrets = [(one.secret_name, one.file) for one in container.secrets]
         configs = [(one.config_name, one.file) for one in container.configs]
         keys = _section(
             container_name=spec.annotations.labels.get(CONTAINER_NAME_LABEL),
             ports=list(map(_write_port, spec.endpoint.ports)),
-            **{DOMAINS_KEY: domains},
+            **{DOMAINS_KEY: list(map(write_domain, spec.domains))},
             **self._write_networks(spec),
             volumes=list(map(self._write_mount, container.mounts)),
             secrets=[self._write_file("secrets", *one) for one in secrets],

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from swarm import api
 from swarm.compose import unsupported, workflow
 from swarm.compose.deploy import apply_default_restart
+from swarm.compose.domains import apply_domains, check_unique_domains, recommend_lbswarm
 from swarm.compose.errors import Place
 from swarm.compose.fields import Fields
 from swarm.compose.forms import SERVICE_CONTEXT
@@ -19,7 +20,6 @@ from swarm.compose.project import IN_HOME, IN_PROJECT, MountedPath, Note, Projec
 from swarm.compose.references import dependency_order
 from swarm.compose.secrets_configs import build_secrets, owned_specs
 from swarm.compose.service_spec import image_of, service_spec
-from swarm.compose.traefik import apply_domains, check_unique_domains, recommend_lbswarm
 from swarm.compose.tree import Mapping, Scalar, as_mapping
 from swarm.compose.workflow import Workflow
 from swarm.model.images.reference import IMAGE_CONTEXT
@@ -183,7 +183,7 @@ def stack_of(project: Project, name: str) -> Stack:
         # `volumes_from` implies a dependency, so the other services are already converted.
         apply_volumes_from(spec.task.container, fields, container_by_service, notes)
         container_by_service[key] = spec.task.container
-    check_unique_domains(services, domains)
+    check_unique_domains(domains)
     secrets = owned_specs(api.SecretSpec, project, names, notes)
     configs = owned_specs(api.ConfigSpec, project, names, notes)
     networks = parse_networks(services, project, names, notes)

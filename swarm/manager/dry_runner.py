@@ -10,7 +10,9 @@ from typing import TypeVar
 from swarm import api
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Ids, RandomIds, Store
+from swarm.manager.core.store.domains import list_services_with_domains
 from swarm.manager.manager import Manager
+from swarm.manager.resolver import resolve_domains
 
 _Answer = TypeVar("_Answer")
 # Returns False once nobody waits for the answer.
@@ -42,8 +44,12 @@ class DryRunner:
         self, request: api.DrillRequest, copy_ages_ns: Mapping[str, int]
     ) -> AsyncIterator[api.DrillResponse]:
         """Yield the drill's overview, and then each loss. Other jobs can run between two losses."""
+        services = list_services_with_domains(self._manager.store)
+        addresses = await resolve_domains([name for row in services for name in row.domain_names])
         drill = await self.run_on_copy(
-            lambda store, is_awaited: Drill(store, request, self.ids, time.time_ns(), is_awaited)
+            lambda store, is_awaited: Drill(
+                store, request, self.ids, time.time_ns(), is_awaited, addresses
+            )
         )
         yield drill.overview
         for loss in drill.losses:

@@ -134,8 +134,9 @@ SPECS_BYTES_PER_NODE_MAX = 256 << 10
 SPEC_UNIT_BYTES = 4 << 10
 # This equals DOMAINS_MAX of the certificate service, whose image lacks this module.
 CERTIFICATES_MAX = 300
-# Traefik builds all routes again after each change. An ordinary site has about five entries.
-PROXY_ENTRIES_MAX = 10_000
+DOMAINS_PER_SERVICE_MAX = 50
+# A domain has at most this many passwords, allowed subnets and middlewares each.
+DOMAIN_RULES_MAX = 100
 # The cluster chooses published ports from Docker's range.
 CHOSEN_PORTS = range(30_000, 32_768)
 # One call for the usage history asks at most this many nodes.
@@ -389,8 +390,7 @@ CHANNELS_MAX = 16
 CHANNEL_URL_LENGTH_MAX = 4 << 10
 # A list of problems, and a channel's row, hold at most this many.
 PROBLEMS_MAX = 1_000
-# A visit tries at most this many domains of a service, and waits this long for their answers.
-SITES_PER_SERVICE_MAX = 50
+# A visit waits this long for the answers of a service's domains.
 VISIT_TIMEOUT_S = 10.0
 COMMIT_SUBJECT_LENGTH_MAX = 200
 

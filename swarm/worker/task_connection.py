@@ -11,8 +11,7 @@ from pathlib import Path
 
 from swarm.host.sockets.relay import connect_socket, reset
 from swarm.model.limits import VISIT_TIMEOUT_S
-from swarm.model.services.sites import Page
-from swarm.model.traefik.domains import VISIT_USER_AGENT
+from swarm.model.services.sites import VISIT_USER_AGENT, Page
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.facts import DOCKER_DNS_ADDRESS
 from swarm.worker.network.kernel.namespace import Namespace
@@ -61,7 +60,7 @@ async def check_ports(effect: effects.CheckPorts) -> events.PortsChecked:
     status_by_port: dict[int, int] = {}
     for port in effect.ports:
         for address in effect.addresses:
-            with suppress(OSError, OverflowError):  # A label can name a port above 65535.
+            with suppress(OSError):
                 sock = _create_socket(f"/proc/{effect.pid}/ns/net", address)
                 with await connect_socket(sock, address, port, _CHECK_TIMEOUT_S):
                     accepting.append(port)
@@ -76,7 +75,7 @@ async def check_ports(effect: effects.CheckPorts) -> events.PortsChecked:
 
 
 async def request_status(sock: socket.socket, page: Page) -> int:
-    """Ask for a page as Traefik would. Return the HTTP status, or 0 if none arrives in time."""
+    """Ask for a page as the proxy would. Return the HTTP status, or 0 if none arrives in time."""
     request = (
         f"GET {page.path} HTTP/1.1\r\nHost: {page.host}\r\nUser-Agent: {VISIT_USER_AGENT}\r\n"
         "Accept: */*\r\nX-Forwarded-Proto: https\r\nConnection: close\r\n\r\n"

@@ -179,7 +179,7 @@ class ServiceView(_message.Message):
     constraints_unmet: _builtins.bool
     """True if `no_node` is set and no node meets the service's constraints."""
     runs_only_old: _builtins.bool
-    """True during an update of a service behind Traefik, until a task with the new spec runs."""
+    """Only 0.4.0 sets these two fields."""
     @_builtins.property
     def service(self) -> _service_pb2.Service: ...
     @_builtins.property
@@ -201,9 +201,7 @@ class ServiceView(_message.Message):
         """Names the nodes that can't listen on the service's ports, and why."""
 
     @_builtins.property
-    def stable_domain_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """During such an update, the ports of the domains of the stable revision."""
-
+    def stable_domain_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,

@@ -10,6 +10,7 @@ from swarm.api.v1 import cluster_pb2 as swarm_dot_api_dot_v1_dot_cluster__pb2
 from swarm.api.v1 import container_pb2 as swarm_dot_api_dot_v1_dot_container__pb2
 from swarm.api.v1 import control_pb2 as swarm_dot_api_dot_v1_dot_control__pb2
 from swarm.api.v1 import disk_pb2 as swarm_dot_api_dot_v1_dot_disk__pb2
+from swarm.api.v1 import domain_pb2 as swarm_dot_api_dot_v1_dot_domain__pb2
 from swarm.api.v1 import drill_pb2 as swarm_dot_api_dot_v1_dot_drill__pb2
 from swarm.api.v1 import image_pb2 as swarm_dot_api_dot_v1_dot_image__pb2
 from swarm.api.v1 import problem_pb2 as swarm_dot_api_dot_v1_dot_problem__pb2
@@ -166,6 +167,11 @@ class ControlStub:
                 '/swarm.api.v1.Control/ListServices',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ListServicesRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ListServicesResponse.FromString,
+                _registered_method=True)
+        self.ListDomains = channel.unary_unary(
+                '/swarm.api.v1.Control/ListDomains',
+                request_serializer=swarm_dot_api_dot_v1_dot_domain__pb2.ListDomainsRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_domain__pb2.ListDomainsResponse.FromString,
                 _registered_method=True)
         self.UpdateService = channel.unary_unary(
                 '/swarm.api.v1.Control/UpdateService',
@@ -771,6 +777,12 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListServices(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListDomains(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1458,6 +1470,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ListServices,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ListServicesRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ListServicesResponse.SerializeToString,
+            ),
+            'ListDomains': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListDomains,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_domain__pb2.ListDomainsRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_domain__pb2.ListDomainsResponse.SerializeToString,
             ),
             'UpdateService': grpc.unary_unary_rpc_method_handler(
                     servicer.UpdateService,
@@ -2563,6 +2580,33 @@ class Control:
             '/swarm.api.v1.Control/ListServices',
             swarm_dot_api_dot_v1_dot_control__pb2.ListServicesRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.ListServicesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListDomains(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/ListDomains',
+            swarm_dot_api_dot_v1_dot_domain__pb2.ListDomainsRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_domain__pb2.ListDomainsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -14,6 +14,7 @@ from swarm.api.v1 import cluster_pb2 as _cluster_pb2
 from swarm.api.v1 import container_pb2 as _container_pb2
 from swarm.api.v1 import control_pb2 as _control_pb2
 from swarm.api.v1 import disk_pb2 as _disk_pb2
+from swarm.api.v1 import domain_pb2 as _domain_pb2
 from swarm.api.v1 import drill_pb2 as _drill_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import problem_pb2 as _problem_pb2
@@ -75,6 +76,7 @@ class ControlStub:
     CreateService: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateServiceRequest, _control_pb2.CreateServiceResponse]
     GetService: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetServiceRequest, _control_pb2.GetServiceResponse]
     ListServices: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListServicesRequest, _control_pb2.ListServicesResponse]
+    ListDomains: _grpc.UnaryUnaryMultiCallable[_domain_pb2.ListDomainsRequest, _domain_pb2.ListDomainsResponse]
     UpdateService: _grpc.UnaryUnaryMultiCallable[_control_pb2.UpdateServiceRequest, _control_pb2.UpdateServiceResponse]
     RunService: _grpc.UnaryUnaryMultiCallable[_control_pb2.RunServiceRequest, _control_pb2.RunServiceResponse]
     RemoveService: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveServiceRequest, _control_pb2.RemoveServiceResponse]
@@ -214,6 +216,7 @@ class ControlAsyncStub(ControlStub):
     CreateService: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateServiceRequest, _control_pb2.CreateServiceResponse]  # type: ignore[assignment]
     GetService: _aio.UnaryUnaryMultiCallable[_control_pb2.GetServiceRequest, _control_pb2.GetServiceResponse]  # type: ignore[assignment]
     ListServices: _aio.UnaryUnaryMultiCallable[_control_pb2.ListServicesRequest, _control_pb2.ListServicesResponse]  # type: ignore[assignment]
+    ListDomains: _aio.UnaryUnaryMultiCallable[_domain_pb2.ListDomainsRequest, _domain_pb2.ListDomainsResponse]  # type: ignore[assignment]
     UpdateService: _aio.UnaryUnaryMultiCallable[_control_pb2.UpdateServiceRequest, _control_pb2.UpdateServiceResponse]  # type: ignore[assignment]
     RunService: _aio.UnaryUnaryMultiCallable[_control_pb2.RunServiceRequest, _control_pb2.RunServiceResponse]  # type: ignore[assignment]
     RemoveService: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveServiceRequest, _control_pb2.RemoveServiceResponse]  # type: ignore[assignment]
@@ -494,6 +497,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.ListServicesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.ListServicesResponse, _abc.Awaitable[_control_pb2.ListServicesResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def ListDomains(
+        self,
+        request: _domain_pb2.ListDomainsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_domain_pb2.ListDomainsResponse, _abc.Awaitable[_domain_pb2.ListDomainsResponse]]: ...
 
     @_abc_1.abstractmethod
     def UpdateService(

@@ -371,6 +371,8 @@ class IngressService(_message.Message):
     CONFINED_FIELD_NUMBER: _builtins.int
     PREFERS_SAME_NODE_FIELD_NUMBER: _builtins.int
     USES_PROXY_PROTOCOL_FIELD_NUMBER: _builtins.int
+    DOMAIN_ADDRESS_FIELD_NUMBER: _builtins.int
+    DOMAIN_PORTS_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service_name: _builtins.str
     each_task: _builtins.bool
@@ -399,6 +401,14 @@ class IngressService(_message.Message):
     def public_aliases(self) -> _containers.RepeatedCompositeFieldContainer[Global___PublicAlias]:
         """Other stacks get only these aliases."""
 
+    @_builtins.property
+    def domain_address(self) -> _network_pb2.NetworkAddress:
+        """If the service has a domain, this is its virtual address on the network of the cluster's proxy.
+        It leads to the tasks' primary addresses, but only on the TCP ports in `domain_ports`.
+        """
+
+    @_builtins.property
+    def domain_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
@@ -413,10 +423,12 @@ class IngressService(_message.Message):
         confined: _builtins.bool = ...,
         prefers_same_node: _builtins.bool = ...,
         uses_proxy_protocol: _builtins.bool = ...,
+        domain_address: _network_pb2.NetworkAddress | None = ...,
+        domain_ports: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["domain_address", b"domain_address"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "confined", b"confined", "each_task", b"each_task", "networks", b"networks", "ports", b"ports", "prefers_same_node", b"prefers_same_node", "public_aliases", b"public_aliases", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack", "uses_proxy_protocol", b"uses_proxy_protocol"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "confined", b"confined", "domain_address", b"domain_address", "domain_ports", b"domain_ports", "each_task", b"each_task", "networks", b"networks", "ports", b"ports", "prefers_same_node", b"prefers_same_node", "public_aliases", b"public_aliases", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack", "uses_proxy_protocol", b"uses_proxy_protocol"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from swarm.api.v1 import domain_pb2 as _domain_pb2
 from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import site_pb2 as _site_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
@@ -1245,6 +1246,7 @@ class ServiceSpec(_message.Message):
     UPDATE_FIELD_NUMBER: _builtins.int
     ROLLBACK_FIELD_NUMBER: _builtins.int
     ENDPOINT_FIELD_NUMBER: _builtins.int
+    DOMAINS_FIELD_NUMBER: _builtins.int
     DEPENDS_ON_FIELD_NUMBER: _builtins.int
     ALIASES_FIELD_NUMBER: _builtins.int
     REMOVE_AFTER_NS_FIELD_NUMBER: _builtins.int
@@ -1282,6 +1284,10 @@ class ServiceSpec(_message.Message):
     @_builtins.property
     def endpoint(self) -> Global___EndpointSpec: ...
     @_builtins.property
+    def domains(self) -> _containers.RepeatedCompositeFieldContainer[_domain_pb2.Domain]:
+        """The proxy serves the service under these names. They open their ports to nobody else."""
+
+    @_builtins.property
     def depends_on(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceDependency]:
         """Dependencies are awaited before the service starts, and before an update replaces its tasks."""
 
@@ -1307,6 +1313,7 @@ class ServiceSpec(_message.Message):
         update: Global___UpdateConfig | None = ...,
         rollback: Global___UpdateConfig | None = ...,
         endpoint: Global___EndpointSpec | None = ...,
+        domains: _abc.Iterable[_domain_pb2.Domain] | None = ...,
         depends_on: _abc.Iterable[Global___ServiceDependency] | None = ...,
         aliases: _abc.Iterable[_builtins.str] | None = ...,
         remove_after_ns: _builtins.int | None = ...,
@@ -1316,7 +1323,7 @@ class ServiceSpec(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "annotations", b"annotations", "endpoint", b"endpoint", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "aliases", b"aliases", "annotations", b"annotations", "confined", b"confined", "depends_on", b"depends_on", "endpoint", b"endpoint", "explicit_defaults", b"explicit_defaults", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "unstarted", b"unstarted", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "aliases", b"aliases", "annotations", b"annotations", "confined", b"confined", "depends_on", b"depends_on", "domains", b"domains", "endpoint", b"endpoint", "explicit_defaults", b"explicit_defaults", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "unstarted", b"unstarted", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__remove_after_ns: _TypeAlias = _typing.Literal["remove_after_ns"]  # noqa: Y015
     _WhichOneofArgType__remove_after_ns: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns"]  # noqa: Y015
@@ -1362,8 +1369,8 @@ class ServiceRevision(_message.Message):
     def spec(self) -> Global___ServiceSpec: ...
     @_builtins.property
     def added_proxy_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The domains and Traefik's names that this revision adds. The store rejects the revision if
-        another one has added any of them after the store had the version `checked_at_version`.
+        """Only 0.4.0 wrote these two fields. The store rejects the revision if another one has added any
+        of the names after the store had the version `checked_at_version`.
         """
 
     def __init__(
@@ -1691,6 +1698,7 @@ class Service(_message.Message):
     RUN_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
+    DOMAIN_NAMES_FIELD_NUMBER: _builtins.int
     RESERVED_ADDRESSES_FIELD_NUMBER: _builtins.int
     CONNECTIONS_FIELD_NUMBER: _builtins.int
     TRANSITION_FIELD_NUMBER: _builtins.int
@@ -1783,7 +1791,13 @@ class Service(_message.Message):
 
     @_builtins.property
     def addresses(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.NetworkAddress]:
-        """One virtual address on each network that its tasks join. There are none in endpoint mode dnsrr."""
+        """One virtual address on each network that its tasks join, except in endpoint mode dnsrr. A
+        service with a domain also has one on the proxy's network.
+        """
+
+    @_builtins.property
+    def domain_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the current spec's domains. The store keeps them unique."""
 
     @_builtins.property
     def reserved_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1831,6 +1845,7 @@ class Service(_message.Message):
         run: Global___Run | None = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
         addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
+        domain_names: _abc.Iterable[_builtins.str] | None = ...,
         reserved_addresses: _abc.Iterable[_builtins.str] | None = ...,
         connections: _abc.Iterable[_network_pb2.NetworkReference] | None = ...,
         transition: Global___Transition.ValueType = ...,
@@ -1844,7 +1859,7 @@ class Service(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "port_change", b"port_change", "quarantine", b"quarantine", "run", b"run", "schedule", b"schedule", "site_failure", b"site_failure", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "connections", b"connections", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "image_keeper_ids", b"image_keeper_ids", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "pending", b"pending", "port_change", b"port_change", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "site_failure", b"site_failure", "stable_replicas", b"stable_replicas", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "connections", b"connections", "domain_names", b"domain_names", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "image_keeper_ids", b"image_keeper_ids", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "pending", b"pending", "port_change", b"port_change", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "site_failure", b"site_failure", "stable_replicas", b"stable_replicas", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

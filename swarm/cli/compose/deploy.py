@@ -33,11 +33,10 @@ from swarm.client.operations.progress import Convergence, describe_problem, desc
 from swarm.client.registry_logins import registry_auth
 from swarm.compose.project import Note
 from swarm.compose.stack import Stack
+from swarm.model.networks.domains import list_sites
 from swarm.model.services.health import Phase
 from swarm.model.services.tasks import is_terminal
 from swarm.model.stacks.releases import describe_serving, name_release
-from swarm.model.traefik.addresses import list_sites
-from swarm.model.traefik.short_form import read_domains
 from swarm.model.units import join_names, name_all
 
 _VERB_BY_ACTION = {
@@ -220,8 +219,8 @@ class DeploymentDisplay(Observer):
                 f"`swarmctl stack abort {self._stack}`."
             )
         # We know that a site serves only if the managers have visited it.
-        visited = (spec for spec in specs if list_sites(spec))
-        urls = sorted({f"https://{domain}" for spec in visited for domain in read_domains(spec)})
+        visited = (domain for spec in specs if list_sites(spec) for domain in spec.domains)
+        urls = sorted(f"https://{domain.name}" for domain in visited if domain.port)
         text = f"{subject} serves {join_names(urls, 3)}" if urls else f"{subject} runs"
         if not self._has_changes:
             return f"nothing has changed, and {text}"

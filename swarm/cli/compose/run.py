@@ -46,6 +46,7 @@ from swarm.compose.names import Names
 from swarm.compose.project import MountedPath, Project
 from swarm.compose.stack import Stack
 from swarm.model.containers.detach_keys import DETACH_KEYS, DetachKeys
+from swarm.model.networks import proxy
 from swarm.model.services.containers import REMOVE_AFTER_NS
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.settings import CANARY, SCHEDULE, SNAPSHOT_AFTER, SNAPSHOT_BEFORE
@@ -56,7 +57,6 @@ from swarm.model.stacks.stacks import (
     RUN_LABEL,
     short_name,
 )
-from swarm.model.traefik.labels import PROXY_PREFIXES
 from swarm.model.units import join_names
 
 # A generated name is the service name plus "-run-" and 8 random characters. The service name is
@@ -64,7 +64,7 @@ from swarm.model.units import join_names
 _NAME_START_MAX = 50
 # Labels that begin like these suit only the service's own program.
 _DROPPED_LABELS = (
-    *PROXY_PREFIXES,
+    *proxy.LABEL_PREFIXES,
     CONTAINER_NAME_LABEL,
     SCHEDULE.label,
     CANARY.label,
@@ -216,7 +216,7 @@ def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.Servi
     """Derive the spec of a one-off container from a service's spec.
 
     The container is never restarted. It gets the service's published ports and network aliases only
-    if the flags ask for them. It never gets the service's routes in Traefik.
+    if the flags ask for them. It never gets the service's domains or labels for a proxy.
     """
     spec = api.ServiceSpec(
         annotations=original.annotations, task=original.task, depends_on=original.depends_on

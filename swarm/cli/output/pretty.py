@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Iterable, Mapping
 from datetime import datetime
-from typing import Any
+from typing import Any, cast
 
 from swarm.model import units
 
@@ -28,8 +28,19 @@ def service_text(service: Json, now_ns: int) -> str:
         lines.append(f"Networks: {' '.join(joined['Target'] for joined in task['Networks'])}")
     lines.append(f"Endpoint Mode:\t{spec.get('EndpointSpec', {}).get('Mode', '')}")
     lines += _port_lines(service["Endpoint"].get("Ports", []))
+    lines += _domain_lines(spec.get("Domains", {}))
     lines += _health_lines(task["ContainerSpec"].get("Healthcheck"))
     return "\n".join(lines) + "\n\n"
+
+
+def _domain_lines(domains: Json) -> list[str]:
+    lines = ["Domains:"] if domains else []
+    for name, fields in domains.items():
+        lines.append(f" {name}")
+        for key, value in fields.items():
+            text = " ".join(cast("list[str]", value)) if isinstance(value, list) else value
+            lines.append(f"  {key} = {text}")
+    return lines
 
 
 def _mode_lines(mode: Json) -> list[str]:

@@ -42,7 +42,7 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
     flags["env"] = read_env_flags(flags, session.environment)
     flags["name"] = flags["name"] or random_name()
     spec = create_spec(flags, image, command)
-    if domains := dict(flags["domain"]):
+    if domains := [domain.name for domain in spec.domains]:
         require_https(session.client, "--domain")
     auth = registry_auth(session.environment, image) if flags["with_registry_auth"] else ""
     if not flags["no_resolve_image"]:

@@ -36,9 +36,9 @@ from swarm.model.containers.devices import parse_device
 from swarm.model.docker import enum_names
 from swarm.model.docker.mounts import parse_tmpfs
 from swarm.model.docker.restart import parse_restart
+from swarm.model.networks.domains import parse_domain
 from swarm.model.nodes.generic_resources import parse_reservation
 from swarm.model.services import defaults
-from swarm.model.traefik.short_form import parse_entry
 from swarm.model.units import NS_PER_SECOND, format_duration
 
 # Bit masks that say which commands accept a flag.
@@ -110,7 +110,7 @@ CAPABILITY = Value("list", values.parse_capability)
 _CHECK_TIME = Value("duration", values.parse_positive_duration)
 _COMMAND = Value("command", values.parse_command)
 _COUNT = values.int_between(0, 2**32 - 1)
-_DOMAIN = Value("domain", parse_entry)
+_DOMAIN = Value("domain", parse_domain)
 _HOST = Value("list", values.parse_host)
 _LABEL = Value("list", values.parse_label)
 _NAMESPACE = Value("string", values.parse_namespace_mode)

@@ -7,7 +7,7 @@ empty tuple if it is repeatable. Invalid values and combinations raise CliError.
 from __future__ import annotations
 
 import copy
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
@@ -21,15 +21,9 @@ from swarm.client.operations.services import scale_to
 from swarm.model.containers.security_options import parse_security_options
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import ApiError
+from swarm.model.networks.domains import check_domains, choose_port
 from swarm.model.networks.ports import format_port_range, group_ports
 from swarm.model.services import defaults
-from swarm.model.traefik.short_form import (
-    Target,
-    choose_port,
-    read_domains,
-    read_entries,
-    replace_domains,
-)
 
 Flags = Mapping[str, Any]
 _NO_REPLICAS = "replicas can only be used with replicated or replicated-job mode"
@@ -46,7 +40,7 @@ def create_spec(flags: Flags, image: str, command: Sequence[str]) -> api.Service
     spec = api.ServiceSpec(annotations=api.Annotations(), task=task, endpoint=api.EndpointSpec())
     _set_mode(spec, flags["mode"], flags["replicas"], flags["max_concurrent"])
     apply_flags(spec, flags, CREATE)
-    _change_domains(spec, dict(flags["domain"]), ())
+    _change_domains(spec, flags["domain"], ())
     return spec
 
 
@@ -61,7 +55,7 @@ def update_spec(spec: api.ServiceSpec, flags: Flags) -> api.ServiceSpec:
     if flags["force"]:
         new.task.force_update += 1
     apply_flags(new, flags, UPDATE)
-    _change_domains(new, dict(flags["domain_add"]), dict(flags["domain_rm"]))
+    _change_domains(new, flags["domain_add"], flags["domain_rm"])
     return new
 
 
@@ -92,8 +86,8 @@ def apply_flags(spec: api.ServiceSpec, flags: Flags, command: int) -> None:
 
 def removals_without_effect(spec: api.ServiceSpec, flags: Flags) -> list[str]:
     """Return the removal flags that match nothing in `spec`, such as "--env-rm A"."""
-    domains = read_entries(spec)
-    unmatched = [f"--domain-rm {name}" for name, _ in flags["domain_rm"] if name not in domains]
+    absent = {one.name for one in flags["domain_rm"]} - {one.name for one in spec.domains}
+    unmatched = [f"--domain-rm {name}" for name in sorted(absent)]
     for flag in FLAGS:
         # Skip generic resources, because removing an unknown one already raises an error.
         if isinstance(flag, ListFlag) and flag.commands & UPDATE and flag.key != "generic_resource":
@@ -127,17 +121,25 @@ def suggest_port_removals(spec: api.ServiceSpec, flags: Flags) -> Iterator[str]:
 
 
 def _change_domains(
-    spec: api.ServiceSpec, added: Mapping[str, Target], removed: Collection[str]
+    spec: api.ServiceSpec, added: Sequence[api.Domain], removed: Sequence[api.Domain]
 ) -> None:
-    """Add and remove domains. `added` maps each one to its target, or to 0 if it has none."""
+    """Add and remove domains. A domain keeps its protections if it gets another target."""
     if not (added or removed):
         return
-    old = read_domains(spec)
-    new = {domain: target for domain, target in read_entries(spec).items() if domain not in removed}
+    old_by_name = {one.name: copy.deepcopy(one) for one in spec.domains}
+    ports = [one.port for one in spec.domains if one.port]
+    domain_by_name = {k: v for k, v in old_by_name.items() if all(k != r.name for r in removed)}
     try:
-        for domain, target in added.items():
-            new[domain] = target or old.get(domain) or choose_port(spec, domain, old.values())
-        replace_domains(spec, new)
+        for new in added:
+            domain = domain_by_name[new.name] = old_by_name.get(new.name, api.Domain(name=new.name))
+            domain.redirect = new.redirect
+            if new.redirect or new.port:
+                domain.port = new.port
+            elif not domain.port:
+                domain.port = choose_port(spec, new.name, ports)
+        del spec.domains[:]
+        spec.domains.extend(domain_by_name[name] for name in sorted(domain_by_name))
+        check_domains(spec)
     except ValueError as error:
         raise CliError(str(error)) from None
 

@@ -47,7 +47,7 @@ def update(session: Session, service: str, **flags: Any) -> int | None:
             raise CliError("other flags may not be combined with --rollback")
         return _roll_back(session, service, flags)
     flags["env_add"] = resolve_env(flags["env_add"], session.environment)
-    if domains := dict(flags["domain_add"]):
+    if domains := [domain.name for domain in flags["domain_add"]]:
         require_https(session.client, "--domain-add")
     login = partial(registry_auth, session.environment) if flags["with_registry_auth"] else None
     warnings: list[str] = []

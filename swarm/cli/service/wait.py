@@ -19,10 +19,10 @@ from swarm.client.operations.deployment_monitor import describe_halted_update
 from swarm.client.operations.domains import wait_for_certificates
 from swarm.client.operations.health import wait_until_working
 from swarm.client.operations.progress import Convergence
+from swarm.model.networks.domains import list_sites
+from swarm.model.networks.proxy import CERTIFICATE_SERVICE
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.updates import has_canary, is_rolling_back
-from swarm.model.traefik.addresses import list_sites
-from swarm.model.traefik.short_form import list_certified
 
 
 def report_change(
@@ -47,8 +47,7 @@ def report_change(
         if list_sites(view.spec) and not (scaling or has_canary(view.service)):
             request = api.CheckHealthRequest(service=view.service.id)
             wait_until_working(client, request, wait_limit_s(timeout_ns) or math.inf)
-        awaited = [domain for domain in list_certified(view.spec) if domain in domains]
-        show_certificates(client, awaited, quiet=quiet, timeout_ns=timeout_ns)
+        show_certificates(client, domains, quiet=quiet, timeout_ns=timeout_ns)
     elif scaling:
         print_warnings(describe_halted_update(view.service))
 
@@ -90,7 +89,7 @@ def show_certificates(
         if not quiet:
             click.echo(text)
 
-    with explain_interrupt("service logs traefik_certificates"):
+    with explain_interrupt(f"service logs {CERTIFICATE_SERVICE}"):
         for domain, end in wait_for_certificates(
             client, domains, wait_limit_s(timeout_ns), print_line
         ):

@@ -10,25 +10,25 @@ from datetime import UTC, datetime
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.runs import limit_time
-from swarm.model.docker.certificate_configs import RETRY_LABEL
-from swarm.model.traefik.addresses import describe_certificate, is_of_certificates
-from swarm.model.traefik.domains import CERTIFICATES_NETWORK, PUBLIC_NETWORK
+from swarm.model.docker.certificate_configs import (
+    RETRY_LABEL,
+    describe_certificate,
+    is_of_certificates,
+)
+from swarm.model.networks.proxy import CERTIFICATE_SERVICE, NEEDS_ADDON, PROXY_NETWORK
 from swarm.model.units import NS_PER_SECOND, blank_unprintable, join_names
 
 # The certificate service makes three attempts in this time.
 _CERTIFICATE_TIMEOUT_S = 120.0
-# Traefik asks for certificates every three seconds, and may delay a change by two more.
-_TRAEFIK_DELAY_S = 5.0
+# The certificate service reuses its list for two seconds, and Traefik asks for it every second.
+_TRAEFIK_DELAY_S = 3.5
 
 
 def require_https(client: Client, subject: str, created: Iterable[api.NetworkSpec] = ()) -> None:
-    """Raise SwarmError unless the networks of the add-on https exist, or are in `created`."""
+    """Raise SwarmError unless the proxy's network exists, or is in `created`."""
     specs = (*created, *(network.spec for network in client.networks.list()))
-    if not {PUBLIC_NETWORK, CERTIFICATES_NETWORK} <= {spec.annotations.name for spec in specs}:
-        raise SwarmError(
-            f"{subject} needs the add-on https, which this cluster doesn't have. Run `swarmctl "
-            "addon enable https` as an admin."
-        )
+    if all(spec.annotations.name != PROXY_NETWORK for spec in specs):
+        raise SwarmError(f"{subject} {NEEDS_ADDON}")
 
 
 def wait_for_certificates(
@@ -75,7 +75,7 @@ def wait_for_certificates(
         ]
         advice = (
             "Nothing was rolled back. Deploy again when you have fixed the cause. An admin finds "
-            "more in `swarmctl service logs traefik_certificates`."
+            f"more in `swarmctl service logs {CERTIFICATE_SERVICE}`."
         )
         raise SwarmError("\n".join([*lines, advice]))
     # The caller's next step may be a request to the site.

@@ -16,7 +16,7 @@ from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 HIDDEN = "(hidden)"
 # Docker's JSON has these keys for commands, and for the options of volume and log drivers.
 _COMMAND_KEYS = ("Command", "Args", "Test")
-_MAP_KEYS = ("Env", "Labels", "Options")
+_MAP_KEYS = ("Env", "Labels", "Options", "Passwords")
 _FREE_TEXT_LABELS = (ORIGINAL_SETTINGS_LABEL, SNAPSHOT_BEFORE.label, SNAPSHOT_AFTER.label)
 # Traefik's middlewares are left out, because they hold password hashes and headers.
 _PUBLIC_LABEL = re.compile(

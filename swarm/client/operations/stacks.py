@@ -21,7 +21,6 @@ from swarm.compose.project import Project
 from swarm.compose.stack import Stack, stack_of
 from swarm.model.images.reference import image_key, is_demo, short_name
 from swarm.model.stacks.stacks import IMAGE_LABEL, STACK_NAME
-from swarm.model.traefik.short_form import list_certified
 from swarm.model.units import name_all
 
 # The loader is imported on first use, because its libraries for YAML and schemas load slowly.
@@ -47,9 +46,8 @@ def check_domains(client: Client, stack: Stack) -> None:
 
 
 def list_awaited_domains(stack: Stack) -> list[str]:
-    """Return the domains in `x-domains` that get a certificate."""
-    certified = {domain for spec in stack.services for domain in list_certified(spec)}
-    return sorted(certified.intersection(domain for _, domain, _ in stack.list_domains()))
+    """Return the domains whose certificates a deployment waits for."""
+    return sorted(domain for _, domain, _ in stack.list_domains())
 
 
 def deploy_request(

@@ -1,4 +1,5 @@
-"""The service that orders HTTPS certificates by ACME and gives them to every Traefik.
+"""The service behind every Traefik. It runs as two replicas in deploy/traefik.yml.
 
-It runs as two replicas in deploy/traefik.yml. Start at replica.py. See docs/design/networks.md.
+traefik.py renders the domains' routes. replica.py orders their certificates by ACME. failover.py
+withdraws the addresses of dead nodes from DNS. See docs/design/domains.md.
 """

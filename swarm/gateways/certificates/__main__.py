@@ -11,8 +11,10 @@ import signal
 import socket
 import sys
 import time
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import TypeVar
 
 import aiodocker
 import aiohttp
@@ -20,19 +22,22 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from swarm.gateways.certificates.authority import AcmeAuthority
+from swarm.gateways.certificates.failover import DnsFailover
 from swarm.gateways.certificates.keys import Keys
 from swarm.gateways.certificates.pem import read_own
 from swarm.gateways.certificates.replica import Replica
 from swarm.gateways.certificates.served import Certificate
 from swarm.gateways.certificates.server import create_app
 from swarm.gateways.certificates.store import ConfigStore
+from swarm.gateways.certificates.traefik import PORT
 from swarm.gateways.certificates.watcher import DomainWatcher, retry_failed, watch_records
 from swarm.gateways.certificates.zones import ProviderZones
 
-_PORT = 8095
+_T = TypeVar("_T")
+
 _SECRETS = Path("/run/secrets")
 _SECRET = _SECRETS / "certificates-key"
-# Traefik waits 5 s for the certificates, and should get our error before that.
+# Traefik waits 5 s for its configuration, and should get our error before that.
 _DOCKER_TIMEOUT = aiohttp.ClientTimeout(total=4)
 
 
@@ -45,6 +50,17 @@ class _SystemClock:
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
+
+    async def tick_during(
+        self, work: Awaitable[_T], interval_s: float, tick: Callable[[], Awaitable[object]]
+    ) -> _T:
+        task = asyncio.ensure_future(work)
+        try:
+            while not (await asyncio.wait([task], timeout=interval_s))[0]:
+                await tick()
+            return task.result()
+        finally:
+            task.cancel()
 
 
 def _is_our_fault(record: logging.LogRecord) -> bool:
@@ -66,23 +82,34 @@ def _read_own_certificates() -> list[Certificate]:
 
 def _open_zones() -> ProviderZones | None:
     if not (provider := os.environ.get("DNS_PROVIDER")):
+        if _may_withdraw():
+            sys.exit("DNS_FAILOVER needs DNS_PROVIDER.")
         return None
     try:
         options = json.loads((_SECRETS / "DNS_CREDENTIALS").read_bytes())
     except (OSError, ValueError):
         sys.exit("DNS_PROVIDER needs the secret DNS_CREDENTIALS, with its options as JSON.")
-    resolvers = os.environ.get("DNS_RESOLVERS", "").replace(",", " ").split()
-    return ProviderZones(provider, options, resolvers)
+    return ProviderZones(provider, options, _read_list("DNS_RESOLVERS"))
+
+
+def _may_withdraw() -> bool:
+    return os.environ.get("DNS_FAILOVER") == "true"
+
+
+def _read_list(variable: str) -> list[str]:
+    return os.environ.get(variable, "").replace(",", " ").split()
 
 
 async def _work(
-    replica: Replica, store: ConfigStore, zones: ProviderZones | None, thumbprint: str
+    name: str, replica: Replica, store: ConfigStore, zones: ProviderZones | None, thumbprint: str
 ) -> None:
     async with asyncio.TaskGroup() as tasks:
         if zones:
             # The user may have just added the provider, or corrected its credentials.
             await retry_failed(store)
             tasks.create_task(watch_records(store, zones))
+            failover = DnsFailover(name, store, zones, _SystemClock(), may_withdraw=_may_withdraw())
+            tasks.create_task(failover.run())
         tasks.create_task(DomainWatcher(store, thumbprint).run())
         tasks.create_task(replica.run())
 
@@ -94,14 +121,15 @@ async def _serve(keys: Keys, docker_host: str, directory: str, email: str) -> No
         docker_host, timeout=_DOCKER_TIMEOUT, api_version="v1.41"
     ) as docker:
         store = ConfigStore(docker, keys.cipher)
-        app = create_app(store, directory, keys.token, authority.thumbprint, own)
+        trusted = _read_list("TRUSTED_PROXIES")
+        app = create_app(store, directory, keys.token, authority.thumbprint, own, trusted)
         logging.getLogger("aiohttp.server").addFilter(_is_our_fault)
         runner = web.AppRunner(app, access_log=None, auto_decompress=False)
         await runner.setup()
-        await web.TCPSite(runner, port=_PORT).start()
+        await web.TCPSite(runner, port=PORT).start()
         name = f"{socket.gethostname()}-{secrets.token_hex(4)}"
         replica = Replica(name, store, authority, _SystemClock(), zones, own)
-        working = asyncio.create_task(_work(replica, store, zones, authority.thumbprint))
+        working = asyncio.create_task(_work(name, replica, store, zones, authority.thumbprint))
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, working.cancel)
         with suppress(asyncio.CancelledError):
             await working

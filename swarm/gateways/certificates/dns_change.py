@@ -1,8 +1,8 @@
-"""Add or remove one TXT record at a DNS provider. This file runs as a process of its own.
+"""Add or remove one record at a DNS provider, or list addresses. This runs as its own process.
 
-It reads a request as JSON from stdin. After a failure, it prints the reason and exits with 1.
-Lexicon's requests have no timeouts, and its log can quote passwords. So zones.py kills this process
-if it hangs, and drops its stderr.
+It reads a request as JSON from stdin, and prints JSON. After a failure, it prints the reason and
+exits with 1. Lexicon's requests have no timeouts, and its log can quote passwords. So zones.py
+kills this process if it hangs, and drops its stderr.
 """
 
 from __future__ import annotations
@@ -10,9 +10,12 @@ from __future__ import annotations
 import json
 import socket
 import sys
+from contextlib import AbstractContextManager, nullcontext
+from ipaddress import ip_address
 from typing import Any
 from urllib.parse import quote, quote_plus, urlsplit
 
+import dns.message
 import dns.query
 import dns.rcode
 import dns.resolver
@@ -26,25 +29,48 @@ _TIMEOUT_S = 10
 _TTL_S = 60
 
 
-def _send_update(request: dict[str, Any]) -> None:
-    """Send a signed update (RFC 2136). Lexicon's version ignores the server's refusal."""
-    options = request["options"]
-    algorithm = options.get("key_algorithm", "hmac-sha256")
-    key = dns.tsig.Key(options["key_name"], options["key_secret"], algorithm)
-    update = dns.update.UpdateMessage(request["zone"], keyring=key)
-    if request["adds"]:
-        update.add(request["name"], _TTL_S, "TXT", request["value"])
-    else:
-        update.delete(request["name"], "TXT", request["value"])
-    server = urlsplit(f"//{options['server']}")
-    with socket.create_connection((server.hostname, server.port or 53), _TIMEOUT_S) as connection:
-        connection.settimeout(0)
-        code = dns.query.tcp(update, "", _TIMEOUT_S, sock=connection).rcode()
-    if code != dns.rcode.NOERROR:
-        raise ValueError(f"the server answered {dns.rcode.to_text(code)}")
+class _SignedUpdates:
+    """Has the methods of Lexicon's zones for RFC 2136. Lexicon's own version ignores a refusal."""
+
+    def __init__(self, request: dict[str, Any]) -> None:
+        options = request["options"]
+        algorithm = options.get("key_algorithm", "hmac-sha256")
+        self._key = dns.tsig.Key(options["key_name"], options["key_secret"], algorithm)
+        self._server = urlsplit(f"//{options['server']}")
+        self._zone, self._ttl = request["zone"], request.get("ttl", _TTL_S)
+
+    def create_record(self, rtype: str, name: str, content: str) -> None:
+        update = dns.update.UpdateMessage(self._zone, keyring=self._key)
+        update.add(name, self._ttl, rtype, content)
+        self._send(update)
+
+    def delete_record(self, rtype: str, name: str, content: str) -> None:
+        update = dns.update.UpdateMessage(self._zone, keyring=self._key)
+        update.delete(name, rtype, content)
+        self._send(update)
+
+    def list_records(self, rtype: str, name: str) -> list[dict[str, Any]]:
+        # A query would also find a wildcard's records. This empty update tests the name itself.
+        update = dns.update.UpdateMessage(self._zone, keyring=self._key)
+        update.present(name, rtype)
+        if self._send(update, dns.rcode.NXRRSET).rcode() == dns.rcode.NXRRSET:
+            return []
+        sets: list[Any] = self._send(dns.message.make_query(name, rtype)).answer
+        return [{"name": name, "content": str(one), "ttl": rrs.ttl} for rrs in sets for one in rrs]
+
+    def _send(self, message: dns.message.Message, *allowed: int) -> dns.message.Message:
+        address = self._server.hostname, self._server.port or 53
+        with socket.create_connection(address, _TIMEOUT_S) as connection:
+            connection.settimeout(0)
+            answer = dns.query.tcp(message, "", _TIMEOUT_S, sock=connection)
+        if answer.rcode() not in (dns.rcode.NOERROR, *allowed):
+            raise ValueError(f"the server answered {dns.rcode.to_text(answer.rcode())}")
+        return answer
 
 
-def _call_lexicon(request: dict[str, Any]) -> None:
+def _open_zone(request: dict[str, Any]) -> AbstractContextManager[Any]:
+    if request["provider"] == "rfc2136":
+        return nullcontext(_SignedUpdates(request))
     if request["resolvers"]:
         dns.resolver.get_default_resolver().nameservers = request["resolvers"]
     settings = {
@@ -54,10 +80,37 @@ def _call_lexicon(request: dict[str, Any]) -> None:
         # Otherwise Lexicon downloads the list of public suffixes, and guesses the zone.
         "resolve_zone_name": True,
     }
-    with Client(ConfigResolver().with_dict(settings)) as zone:
-        change = zone.create_record if request["adds"] else zone.delete_record
-        if change(rtype="TXT", name=request["name"], content=request["value"]) is False:
-            raise ValueError("it has refused the change")
+    ttl = {"ttl": request["ttl"]} if "ttl" in request else {}
+    return Client(ConfigResolver().with_dict(settings | ttl))
+
+
+def _list_addresses(zone: Any, name: str, *kinds: str) -> list[tuple[str, str, int]]:
+    """Return the name, the address and the TTL of each record. Some providers list other names."""
+    return [
+        (name, str(ip_address(one["content"])), int(one.get("ttl") or _TTL_S))
+        for kind in kinds
+        for one in zone.list_records(rtype=kind, name=name)
+        if one["name"].lower().removesuffix(".") == name.removesuffix(".")
+    ]
+
+
+def _perform(zone: Any, request: dict[str, Any]) -> object:
+    if request["action"] == "list":
+        listings = (_list_addresses(zone, name, "A", "AAAA") for name in request["names"])
+        return next(filter(None, listings), ())
+    name, kind, value = request["name"], request["kind"], request["value"]
+    before = _list_addresses(zone, name, kind) if kind != "TXT" else []
+    others = {address for _, address, _ in before} - {value}
+    if request["action"] == "remove" and kind != "TXT" and not others:
+        raise ValueError("the name has no other address")
+    change = zone.create_record if request["action"] == "add" else zone.delete_record
+    if change(rtype=kind, name=name, content=value) is False:
+        raise ValueError("it has refused the change")
+    # Some providers can only replace or delete all records of a name.
+    after = _list_addresses(zone, name, kind) if others else []
+    for address in sorted(others - {address for _, address, _ in after}):
+        zone.create_record(rtype=kind, name=name, content=address)
+    return None
 
 
 def _describe(error: Exception, options: dict[str, str]) -> str:
@@ -78,11 +131,13 @@ def main() -> None:
     # Some providers print what they send.
     output, sys.stdout = sys.stdout, sys.stderr
     try:
-        (_send_update if request["provider"] == "rfc2136" else _call_lexicon)(request)
+        with _open_zone(request) as zone:
+            answer = _perform(zone, request)
     # Each provider raises its own kinds of exceptions.
     except Exception as error:
         output.write(_describe(error, request["options"]))
         sys.exit(1)
+    json.dump(answer, output)
 
 
 if __name__ == "__main__":

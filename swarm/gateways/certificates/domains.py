@@ -1,4 +1,4 @@
-"""Find the domains that need a certificate in the Traefik labels of services.
+"""Find the names that need a certificate, in the domains and in hand-written Traefik labels.
 
 Source: Traefik's reference, "Rules & Priority" and "ACME, Domain Definition".
 """
@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 
 # A domain needs three configs during a renewal, and docker-certificates.sock allows 1,000.
 DOMAINS_MAX = 300
@@ -25,6 +26,21 @@ _DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _DOMAIN = re.compile(rf"(?=.{{,253}}\Z)(?:{_DNS_LABEL}\.)+(?=[a-z]){_DNS_LABEL}")
 
 
+@dataclass(frozen=True)
+class Domain:
+    """A domain of a service, as protos/swarm/api/v1/domain.proto describes it."""
+
+    name: str
+    # The service's virtual address.
+    address: str = ""
+    port: int = 0
+    redirect: str = ""
+    protocol: str = "http"
+    passwords: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
+    allow: Sequence[str] = ()
+    middlewares: Sequence[str] = ()
+
+
 @dataclass
 class Wanted:
     """The domains that need a certificate, and warnings about names that can't get one."""
@@ -33,9 +49,12 @@ class Wanted:
     warnings: set[str] = field(default_factory=set[str])
 
 
-def find_domains(labels_by_service: Mapping[str, Mapping[str, str]]) -> Wanted:
-    """Return the domains of all routers with TLS. At DOMAINS_MAX, earlier services win."""
+def find_domains(
+    labels_by_service: Mapping[str, Mapping[str, str]], declared: Iterable[str] = ()
+) -> Wanted:
+    """Return the declared names, and those of all routers with TLS. At DOMAINS_MAX, earlier win."""
     wanted = Wanted()
+    wanted.warnings.update(islice(_add_names(wanted.domains, declared), WARNINGS_MAX))
     for service, labels in labels_by_service.items():
         for router, options in _tls_routers(labels):
             for problem in _add_domains(wanted.domains, options):
@@ -77,6 +96,10 @@ def _add_domains(domains: set[str], options: Mapping[str, str]) -> Iterator[str]
             f"the rule {rule[:200]!r} doesn't name all its domains, so they get no certificate. "
             "Use Host(`DOMAIN`), or list them in the label tls.domains[0].sans."
         )
+    yield from _add_names(domains, names)
+
+
+def _add_names(domains: set[str], names: Iterable[str]) -> Iterator[str]:
     for name in names:
         domain = name.removesuffix(".")
         if not is_certifiable(domain):

@@ -1,42 +1,55 @@
-"""The HTTP server that gives Traefik the certificates and answers the authority's challenges."""
+"""The HTTP server that gives Traefik its configuration and answers the authority's challenges."""
 
 from __future__ import annotations
 
 import hmac
-from collections.abc import Collection
+import math
+import time
+from collections.abc import Collection, Sequence
 
 from aiohttp import web
 
-from swarm.gateways.certificates.replica import Store, StoreError
+from swarm.gateways.certificates.replica import StoreError
 from swarm.gateways.certificates.served import Certificate, Served
+from swarm.gateways.certificates.store import ConfigStore
+from swarm.gateways.certificates.traefik import CHALLENGE_PATH, render_configuration
 
-_CHALLENGE_PATH = "/.well-known/acme-challenge/{token:[A-Za-z0-9_-]{1,256}}"
-# Traefik's health check uses this middleware, so it fails until Traefik has the certificates.
-_LOADED = {"http": {"middlewares": {"certificates-loaded": {"retry": {"attempts": 1}}}}}
+# Each Traefik asks every second, and the list of certificates is much longer than that of domains.
+_CERTIFICATES_AGE_MAX_S = 2.0
 
 
 def create_app(
-    store: Store, authority: str, token: str, thumbprint: str, own: Collection[Certificate] = ()
+    store: ConfigStore,
+    authority: str,
+    token: str,
+    thumbprint: str,
+    own: Collection[Certificate] = (),
+    trusted: Sequence[str] = (),
 ) -> web.Application:
-    """Return the server for Traefik's bearer `token` and the ACME account with `thumbprint`."""
+    """Return the server for Traefik's bearer `token` and the ACME account with `thumbprint`.
 
-    async def list_certificates(request: web.Request) -> web.Response:
+    `own` are the user's certificates, and `trusted` the subnets of CDNs and balancers.
+    """
+    files, read_at = list[tuple[str, str]](), -math.inf
+
+    async def configure_traefik(request: web.Request) -> web.Response:
+        nonlocal files, read_at
         sent = request.headers.get("Authorization", "")
         if not (sent.isascii() and hmac.compare_digest(sent, f"Bearer {token}")):
             raise web.HTTPForbidden(text="The bearer token is missing or wrong.\n")
         try:
-            stored = await store.read()
+            if (now := time.monotonic()) - read_at >= _CERTIFICATES_AGE_MAX_S:
+                served = Served(authority, (await store.read()).certificates, own)
+                files, read_at = served.list_files(), now
+            domains = await store.read_domains()
         except StoreError as error:
-            # After an error, Traefik keeps its certificates. An empty list would delete them.
+            # After an error, Traefik keeps its configuration. An empty one would end all routes.
             response = web.Response(status=503, text=f"{error}\n")
             # Close the connection, so that Traefik's next request can reach the other replica of
             # this service, whose manager may still work.
             response.force_close()
             return response
-        served = Served(authority, stored.certificates, own)
-        files = [{"certFile": chain, "keyFile": key} for chain, key in served.list_files()]
-        # Traefik rejects a section that is empty.
-        return web.json_response(_LOADED | ({"tls": {"certificates": files}} if files else {}))
+        return web.json_response(render_configuration(domains, files, trusted))
 
     async def answer_challenge(request: web.Request) -> web.Response:
         # The answer is useful only to our own account (RFC 8555, section 8.3). So each replica
@@ -44,6 +57,6 @@ def create_app(
         return web.Response(text=f"{request.match_info['token']}.{thumbprint}")
 
     app = web.Application()
-    app.router.add_get("/traefik", list_certificates)
-    app.router.add_get(_CHALLENGE_PATH, answer_challenge)
+    app.router.add_get("/traefik", configure_traefik)
+    app.router.add_get(CHALLENGE_PATH + "{token:[A-Za-z0-9_-]{1,256}}", answer_challenge)
     return app

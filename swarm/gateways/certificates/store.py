@@ -1,6 +1,7 @@
 """Keep the replicas' shared state in configs of the cluster, through Docker's Engine API.
 
     certificates.lease          the lease, in its labels
+    certificates.addresses      the records that were withdrawn from DNS, and their own lease
     certificates.DOMAIN         a domain's progress in its labels, with a status for users
     certificates.DOMAIN_HASH    a certificate and its key, encrypted
 
@@ -19,13 +20,15 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from http import HTTPStatus
+from ipaddress import ip_address
 from typing import Any
 
 import aiodocker
 import aiohttp
 from cryptography.fernet import Fernet, InvalidToken
 
-from swarm.gateways.certificates.domains import Wanted, find_domains
+from swarm.gateways.certificates.domains import Domain, Wanted, find_domains
+from swarm.gateways.certificates.failover import AddressRecord, NodeState, Withdrawn
 from swarm.gateways.certificates.lease import Lease
 from swarm.gateways.certificates.orders import NO_PROVIDER, Order, Progress, Record
 from swarm.gateways.certificates.replica import Stored, StoreError
@@ -37,6 +40,10 @@ log = logging.getLogger(__name__)
 _LABEL = "swarm.certificate"
 _PREFIX = "certificates."
 _LEASE = f"{_PREFIX}lease"
+_ADDRESSES = f"{_PREFIX}addresses"
+# swarm/model/nodes/addresses.py reads this label of a node in the same way.
+_PUBLIC_ADDRESS_LABEL = "swarm.public-address"
+_STATE_BY_NAME = {"ready": NodeState.READY, "down": NodeState.DOWN}
 _NAME_LENGTH_MAX = 64
 _HASH_LENGTH = 12
 
@@ -44,12 +51,14 @@ _Config = Mapping[str, Any]
 
 
 class ConfigStore:
-    """Implements replica.Store."""
+    """Implements replica.Store and failover.Store."""
 
     def __init__(self, docker: aiodocker.Docker, cipher: Fernet) -> None:
         # The library's return types are incomplete.
         self._configs: Any = docker.configs
         self._services: Any = docker.services
+        self._nodes: Any = docker.nodes
+        self._docker = docker
         self._cipher = cipher
         # Each config is decrypted only once. The value is None if that has failed.
         self._certificate_by_id: dict[str, Certificate | None] = {}
@@ -58,7 +67,44 @@ class ConfigStore:
         with _store_errors("list the services"):
             services: list[_Config] = await self._services.list()
         specs = (service["Spec"] for service in sorted(services, key=lambda s: s["CreatedAt"]))
-        return find_domains({spec["Name"]: spec.get("Labels") or {} for spec in specs})
+        declared = [domain.name for domain in await self.read_domains()]
+        return find_domains({spec["Name"]: spec.get("Labels") or {} for spec in specs}, declared)
+
+    async def read_domains(self) -> list[Domain]:
+        # Docker has no such route, so its library has no method for it.
+        url = f"{self._docker.docker_host}/domains"
+        with _store_errors("list the domains"):
+            async with self._docker.session.get(url, raise_for_status=True) as response:
+                return list(map(_to_domain, await response.json()))
+
+    async def read_node_states(self) -> dict[str, NodeState]:
+        with _store_errors("list the nodes"):
+            nodes: list[_Config] = await self._nodes.list()
+        state_by_address: dict[str, NodeState] = {}
+        for node in nodes:
+            state = _STATE_BY_NAME.get(node["Status"]["State"], NodeState.UNKNOWN)
+            # A machine that was installed again is a new node, and its old node stays down.
+            for address in _list_addresses(node):
+                other = state_by_address.get(address, NodeState.DOWN)
+                if state is NodeState.READY or other is NodeState.DOWN:
+                    state_by_address[address] = state
+        return state_by_address
+
+    async def read_withdrawn(self) -> Withdrawn:
+        with _store_errors(f"read the config {_ADDRESSES}", ignored=HTTPStatus.NOT_FOUND):
+            config = await self._configs.inspect(_ADDRESSES)
+            labels = config["Spec"]["Labels"]
+            records = frozenset(AddressRecord(*one) for one in json.loads(labels["records"]))
+            lease = Lease(labels["holder"], config["Version"]["Index"])
+            return Withdrawn(lease, records, labels.get("error", ""))
+        return Withdrawn()
+
+    async def write_withdrawn(self, withdrawn: Withdrawn) -> Withdrawn:
+        lease, records = withdrawn.lease, json.dumps(sorted(withdrawn.records))
+        labels = {_LABEL: "addresses", "holder": lease.holder, "records": records}
+        labels |= {"error": withdrawn.error} if withdrawn.error else {}
+        version = await self._write_labels(_ADDRESSES, labels, lease.version)
+        return replace(withdrawn, lease=replace(lease, version=version))
 
     async def read(self) -> Stored:
         lease = Lease()
@@ -69,6 +115,8 @@ class ConfigStore:
                 name, labels = config["Spec"]["Name"], config["Spec"]["Labels"]
                 if name == _LEASE:
                     lease = Lease(labels.get("holder", ""), config["Version"]["Index"])
+                elif name == _ADDRESSES:
+                    continue
                 elif name == _progress_name(labels[_LABEL]):
                     progress_by_domain[labels[_LABEL]] = self._to_progress(config)
                 else:
@@ -156,6 +204,21 @@ def _store_errors(action: str, ignored: HTTPStatus | None = None) -> Generator[N
             raise StoreError(f"Can't {action}: {error.message.rstrip('.')}.") from error
     except (aiohttp.ClientError, OSError) as error:
         raise StoreError(f"Can't {action}: {str(error) or 'no manager answered'}.") from error
+
+
+def _to_domain(fields: _Config) -> Domain:
+    """Read a domain from the JSON of protobuf. A newer cluster may send more fields."""
+    known = {key: value for key, value in fields.items() if key in Domain.__dataclass_fields__}
+    protocol = fields["protocol"].removeprefix("DOMAIN_PROTOCOL_").lower()
+    return replace(Domain(**known), protocol=protocol)
+
+
+def _list_addresses(node: _Config) -> Generator[str]:
+    labels: Mapping[str, str] = node["Spec"].get("Labels") or {}
+    public = labels.get(_PUBLIC_ADDRESS_LABEL, "").replace(",", " ").split()
+    for text in (node["Status"].get("Addr", ""), *public):
+        with suppress(ValueError):
+            yield str(ip_address(text))
 
 
 def _progress_name(domain: str) -> str:

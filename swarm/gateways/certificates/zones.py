@@ -1,4 +1,4 @@
-"""Put the TXT records of DNS challenges into the user's zones, and see when they have arrived."""
+"""Look into the user's zones, and change the TXT records of challenges and the nodes' addresses."""
 
 from __future__ import annotations
 
@@ -9,12 +9,14 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
+from typing import Any
 
 import dns.asyncquery
 import dns.asyncresolver
 import dns.message
 from dns.exception import DNSException
 
+from swarm.gateways.certificates.failover import AddressRecord
 from swarm.gateways.certificates.orders import DnsError, Record
 from swarm.gateways.certificates.served import is_wildcard, to_wildcard
 
@@ -28,7 +30,7 @@ _REASON_LENGTH_MAX = 150
 
 
 class ProviderZones:
-    """Implements replica.Zones. Without `resolvers`, it asks the container's own resolver."""
+    """Implements replica.Zones and failover.Zones. The default resolver is the container's."""
 
     def __init__(self, provider: str, options: Mapping[str, str], resolvers: Sequence[str]) -> None:
         self._provider = provider
@@ -51,19 +53,51 @@ class ProviderZones:
         # usually comes from a wildcard, and then ends when the record exists.
         if target != name and not await self._has_address(target):
             name = target
+        return Record(await self._find_zone(name), name, value)
+
+    async def add_record(self, record: Record) -> None:
+        await self._call("add", record.zone, name=record.name, kind="TXT", value=record.value)
+
+    async def remove_record(self, record: Record) -> None:
+        await self._call("remove", record.zone, name=record.name, kind="TXT", value=record.value)
+
+    async def resolve(self, names: Sequence[str]) -> list[tuple[str, set[str]]]:
+        return await asyncio.gather(*map(self._resolve_name, names))
+
+    async def _resolve_name(self, name: str) -> tuple[str, set[str]]:
+        try:
+            answers = await self._resolver.resolve_name(f"{name}.", lifetime=2 * _QUERY_TIMEOUT_S)
+        except DNSException:
+            return name, set()
+        target = answers.canonical_name().to_text(omit_final_dot=True).lower()
+        return target, set(answers.addresses())
+
+    async def list_addresses(self, name: str) -> list[AddressRecord]:
+        zone, parts = await self._find_zone(f"{name}."), name.split(".")
+        parents = (parts[start:] for start in range(1, len(parts) - zone.count(".")))
+        names = dict.fromkeys([name, *(".".join(["*", *parent]) for parent in parents)])
+        listed = await self._call("list", zone, names=[f"{one}." for one in names])
+        return [AddressRecord(zone, one.removesuffix("."), *rest) for one, *rest in listed]
+
+    async def add_address(self, record: AddressRecord) -> None:
+        await self._change_address("add", record)
+
+    async def remove_address(self, record: AddressRecord) -> None:
+        await self._change_address("remove", record)
+
+    async def _change_address(self, action: str, record: AddressRecord) -> None:
+        zone, name, address, ttl = record
+        await self._call(action, zone, name=f"{name}.", kind=record.kind, value=address, ttl=ttl)
+
+    async def _find_zone(self, name: str) -> str:
         try:
             zone = await dns.asyncresolver.zone_for_name(
                 name, resolver=self._resolver, lifetime=3 * _QUERY_TIMEOUT_S
             )
         except DNSException as error:
+            domain = name.removeprefix("_acme-challenge.").removesuffix(".")
             raise DnsError(f"Can't find the DNS zone of {domain}. Check DNS_RESOLVERS.") from error
-        return Record(zone.to_text(omit_final_dot=True), name, value)
-
-    async def add_record(self, record: Record) -> None:
-        await self._change(record, adds=True)
-
-    async def remove_record(self, record: Record) -> None:
-        await self._change(record, adds=False)
+        return zone.to_text(omit_final_dot=True).lower()
 
     async def is_visible(self, record: Record) -> bool | None:
         """Return True if the zone's name servers have the record, or None if none answers.
@@ -95,8 +129,9 @@ class ProviderZones:
             return []
         return [record.to_text() for record in answer]
 
-    async def _change(self, record: Record, *, adds: bool) -> None:
-        request = {"adds": adds, "zone": record.zone, "name": record.name, "value": record.value}
+    async def _call(self, action: str, zone: str, **arguments: object) -> Any:
+        """Run dns_change.py, and return its answer."""
+        request = {"action": action, "zone": zone, **arguments}
         program = Path(__file__).with_name("dns_change.py")
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-P", program, stdin=PIPE, stdout=PIPE, stderr=DEVNULL
@@ -112,6 +147,7 @@ class ProviderZones:
         if code := await process.wait():
             reason = output.decode(errors="replace")[:_REASON_LENGTH_MAX] or f"exit code {code}"
             raise DnsError(
-                f"The provider {self._provider} can't change the zone {record.zone}: "
+                f"The provider {self._provider} can't change the zone {zone}: "
                 f"{reason.rstrip('.')}. Check DNS_CREDENTIALS."
             )
+        return json.loads(output)

@@ -13,6 +13,7 @@ from swarm import api
 from swarm.client.operations.history import describe_result, describe_role, find_differences
 from swarm.client.operations.plans import VERB_BY_ACTION
 from swarm.model.cluster.users import describe_rights, role_name
+from swarm.model.docker.certificate_configs import describe_certificate, is_of_certificates
 from swarm.model.docker.enum_names import (
     AVAILABILITY,
     NODE_ROLE,
@@ -25,7 +26,9 @@ from swarm.model.docker.enum_names import (
 from swarm.model.docker.image import size_of
 from swarm.model.docker.json_values import Json
 from swarm.model.images.reference import display_image
+from swarm.model.networks.domains import is_domain
 from swarm.model.networks.ports import group_ports
+from swarm.model.networks.proxy import list_labelled_hosts
 from swarm.model.nodes.conditions import conditions_of, describe_condition, is_blocked, list_kinds
 from swarm.model.services.autoscaling import describe_autoscaling
 from swarm.model.services.containers import is_container
@@ -45,11 +48,11 @@ from swarm.model.services.updates import (
 )
 from swarm.model.stacks.releases import name_commit
 from swarm.model.stacks.stacks import SERVICE_LABEL, stack_of, stack_of_annotations, stack_of_name
-from swarm.model.traefik.addresses import describe_certificate, find_urls, is_of_certificates
-from swarm.model.traefik.labels import merge_labels
 from swarm.model.units import NS_PER_MS, ellipsis
 from swarm.model.volumes import is_named_volume, short_volume_name
 
+# The page has no room for more, and a label can name thousands.
+_URLS_MAX = 20
 WATCHED_TABLES = (
     api.TABLE_NODE,
     api.TABLE_SERVICE,
@@ -359,11 +362,12 @@ def _job_row(service: api.Service) -> Json:
 
 def _revision_row(revision: api.ServiceRevision) -> Json:
     spec, container = revision.spec, revision.spec.task.container
+    hosts = dict.fromkeys([*(domain.name for domain in spec.domains), *list_labelled_hosts(spec)])
     return {
         "stack": stack_of(spec.annotations.labels),
         "image": display_image(container.image),
         "digest": container.image.partition("@")[2],
-        "urls": find_urls(merge_labels(spec)),
+        "urls": [f"https://{host}" for host in hosts if is_domain(host)][:_URLS_MAX],
         "awaits": sorted(awaited_to_complete([spec])),
         # The ids of its networks, secrets and configs, and the names of its volumes.
         "uses": [

@@ -8,13 +8,14 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 
+from google.protobuf.json_format import MessageToDict
+
 from swarm import api
 from swarm.client import AmbiguousError, NotFoundError
 from swarm.client.operations.filters import matcher
 from swarm.gateways.engine_api.logs import stream_events
 from swarm.gateways.engine_api.protocol import Handler, Request, Response, Route
 from swarm.gateways.engine_api.recent import use_recent_lists
-from swarm.gateways.engine_api.services import list_services
 from swarm.gateways.engine_api.tasks import list_tasks
 from swarm.model.docker import certificate_configs, codec
 from swarm.model.docker.access import Access
@@ -29,10 +30,6 @@ _creating = threading.Lock()
 _PATHS_WITH_PATTERNS = ("/containers/json", "/networks")
 # These limits allow a filter such as "^/?(web|db)_.*", and keep a match within milliseconds.
 _OPERATORS_MAX, _ALTERNATIVES_MAX, _PATTERN_LENGTH_MAX = 3, 8, 200
-_PROXY_HANDLER_BY_PATH: dict[str, Handler] = {
-    "/services": partial(list_services, is_for_proxy=True),
-    "/tasks": partial(list_tasks, is_for_proxy=True),
-}
 
 
 def limit_routes(routes: Iterable[Route], access: Access) -> list[Route]:
@@ -44,15 +41,14 @@ def limit_routes(routes: Iterable[Route], access: Access) -> list[Route]:
     return [
         *(Route("GET", path, handler) for path, handler in handler_by_path.items()),
         Route("GET", "/events", partial(stream_events, select=select_events)),
-        *(_CONFIG_ROUTES if access is Access.CERTIFICATES else ()),
+        *(_CERTIFICATE_ROUTES if access is Access.CERTIFICATES else ()),
     ]
 
 
 def _hide_fields(route: Route, access: Access) -> Handler:
     fields = FIELDS_BY_PATH[route.path]
-    # The full socket must show the true labels, because its clients send them back in updates.
-    for_proxy = _PROXY_HANDLER_BY_PATH.get(route.path) if access is Access.READ else None
-    handler = for_proxy or route.handler
+    is_for_proxy = route.path == "/tasks" and access is Access.READ
+    handler = partial(list_tasks, is_for_proxy=True) if is_for_proxy else route.handler
 
     def handle(request: Request) -> object:
         if route.path in _PATHS_WITH_PATTERNS:
@@ -79,6 +75,15 @@ def _check_patterns(patterns: Iterable[str]) -> None:
             f"{_PATTERN_LENGTH_MAX} characters, {_ALTERNATIVES_MAX} alternatives and "
             f"{_OPERATORS_MAX} of the operators *+?{{(. Don't repeat a group, as in (ab)+."
         )
+
+
+def _list_domains(request: Request) -> list[Json]:
+    """Return all domains, with their passwords' hashes. Docker has no such route."""
+    return [
+        MessageToDict(one.domain, always_print_fields_with_no_presence=True)
+        | {"address": one.address}
+        for one in request.client.services.list_domains()
+    ]
 
 
 def _list_configs(request: Request) -> list[Json]:
@@ -127,7 +132,8 @@ def _remove_config(request: Request) -> Response:
     return Response(204)
 
 
-_CONFIG_ROUTES = (
+_CERTIFICATE_ROUTES = (
+    Route("GET", "/domains", _list_domains),
     Route("GET", "/configs", _list_configs),
     Route("POST", "/configs/create", _create_config),
     Route("GET", "/configs/{id}", _inspect_config),

@@ -20,20 +20,13 @@ from swarm.model.services.autoscaling import warn_of_ignored_count
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import drop_inapplicable_settings
 from swarm.model.stacks.stacks import DEFAULT_NETWORK, stack_of
-from swarm.model.traefik.served_labels import derive_served_labels
-from swarm.model.traefik.serving_port import keep_serving_port
 
 
-def list_services(request: Request, *, is_for_proxy: bool = False) -> list[Json]:
+def _list_services(request: Request) -> list[Json]:
     passes = matcher(request.client, "service", request.filters)
-    services = request.client.services.list()
-    if is_for_proxy:
-        for view in services:
-            keep_serving_port(view)
-        derive_served_labels([view.spec for view in services])
     return [
         _service_for_clients(request, view)
-        for view in services
+        for view in request.client.services.list()
         if not is_container(view.spec) and passes(view)
     ]
 
@@ -144,7 +137,7 @@ def _remove_service(request: Request) -> None:
 
 
 ROUTES: tuple[Route, ...] = (
-    Route("GET", "/services", list_services),
+    Route("GET", "/services", _list_services),
     Route("POST", "/services/create", _create_service),
     Route("GET", "/services/{id}", _inspect_service),
     Route("POST", "/services/{id}/update", _update_service),

@@ -13,7 +13,7 @@ from swarm import api
 from swarm.host.uninterrupted import uninterrupted
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.forwarding import Forwarding, Request, Response
-from swarm.manager.core.controlapi import certificates, objects, resolve
+from swarm.manager.core.controlapi import certificates, domains, objects, resolve
 from swarm.manager.core.controlapi.data_warnings import warn_of_data
 from swarm.manager.core.controlapi.interruptions import warn_of_interruptions
 from swarm.manager.core.errors import InvalidRequest
@@ -107,6 +107,7 @@ class ControlRequests:
             transaction = build()
             warnings[:] = warn_of_data(self.store, transaction)
             warnings.extend(warn_of_interruptions(self.store, transaction))
+            warnings.extend(domains.warn_of_changes(self.store, transaction))
             return transaction
 
         await self.commit(caller, request_id, build_and_warn)

@@ -9,13 +9,14 @@ from swarm.host.background import cooperative_iter
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, index_of, on_leader
 from swarm.manager.api.views import service_view
-from swarm.manager.core.controlapi import objects, resolve, service, stack_images
+from swarm.manager.core.controlapi import domains, objects, resolve, service, stack_images
 from swarm.manager.core.controlapi.logins import attach_login
 from swarm.manager.core.controlapi.node_support import why_no_network
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.requests.requests import RequestIds
 from swarm.manager.core.scheduler.demand import demand_with_image
 from swarm.manager.core.scheduler.explain import describe_port_faults, why_no_node
+from swarm.manager.core.store.domains import list_services_with_domains
 from swarm.manager.core.store.kinds import by_port_fault
 from swarm.model.limits import UNSHORTENED_SPEC_BYTES_MAX
 from swarm.model.services.autoscaling import warn_of_ignored_count
@@ -94,6 +95,15 @@ class ServiceMethods(ControlRequests):
                 if spec is not None and spec.ByteSize() > UNSHORTENED_SPEC_BYTES_MAX:
                     await asyncio.sleep(0)  # Thousands of labels take milliseconds.
         return answer
+
+    async def ListDomains(
+        self, request: api.ListDomainsRequest, context: CallContext
+    ) -> api.ListDomainsResponse:
+        await self.read(context)
+        # The loop doesn't yield, so that it misses no domain that moves to another service.
+        rows = list_services_with_domains(self.store)
+        served = (one for row in rows for one in domains.list_served(self.store, row))
+        return api.ListDomainsResponse(domains=served)
 
     async def _find_services(self, references: Sequence[str]) -> list[api.ServiceView]:
         view_by_id: dict[str, api.ServiceView] = {}

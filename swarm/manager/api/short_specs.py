@@ -10,7 +10,6 @@ from collections.abc import Mapping
 from swarm import api
 from swarm.model.docker.original_settings import ORIGINAL_SETTINGS_LABEL
 from swarm.model.limits import UNSHORTENED_SPEC_BYTES_MAX
-from swarm.model.traefik.labels import merge_labels
 
 # A network or a port takes about this much room in a list.
 _ENTRY_BYTES = 128
@@ -42,7 +41,7 @@ def shorten_spec(spec: api.ServiceSpec, room_bytes: int) -> api.ServiceSpec:
     if mode := spec.WhichOneof("mode"):
         getattr(short, mode).CopyFrom(getattr(spec, mode))
     short.annotations.name = spec.annotations.name
-    short.annotations.labels.update(_fit_labels(merge_labels(spec), room_bytes))
+    short.annotations.labels.update(_fit_labels(spec.annotations.labels, room_bytes))
     short.task.container.image = spec.task.container.image[:small_bytes]
     short.task.container.labels.update(_fit_labels(spec.task.container.labels, room_bytes))
     short.task.restart.CopyFrom(spec.task.restart)

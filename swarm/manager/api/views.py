@@ -10,11 +10,9 @@ from swarm.manager.core.store import Store, View, redacted
 from swarm.manager.core.transfers.drains import find_unmoved, is_leaving, is_movable
 from swarm.manager.manager import Manager
 from swarm.model.limits import LISTED_LABELS_BYTES_MAX
-from swarm.model.networks.ports import uses_traefik
 from swarm.model.services.modes import desired_tasks, is_job
 from swarm.model.services.schedules import is_idle, is_scheduled
-from swarm.model.services.tasks import is_desired_running, runs_as_desired
-from swarm.model.traefik.short_form import list_awaited_ports
+from swarm.model.services.tasks import is_desired_running
 
 
 def node_view(node: api.Node, manager: Manager) -> api.NodeView:
@@ -60,11 +58,6 @@ def service_view(service: api.Service, store: Store, *, short: bool = False) -> 
         previous = store.spec(service.id, service.previous_revision)
         if previous is not None and (not short or is_small(previous)):
             answer.previous_spec.CopyFrom(previous)
-    if service.stable_revision and count.running and uses_traefik(answer.spec.annotations.labels):
-        running = filter(runs_as_desired, store.tasks_of_service(service.id))
-        answer.runs_only_old = all(task.revision != service.task_revision for task in running)
-        stable = store.spec(service.id, service.stable_revision) or api.ServiceSpec()
-        answer.stable_domain_ports.extend(list_awaited_ports(stable))
     row = store.revision_row(service.id, service.revision)
     answer.spec_created_at_ns = row.meta.created_at_ns if row is not None else 0
     if is_job(answer.spec) or is_migration(store, service):

@@ -12,7 +12,7 @@ class Access(StrEnum):
     FULL = "docker"
     # Clients can read the fields that `public_fields.py` lists.
     READ = "docker-read"
-    # Clients can also manage the configs that `certificate_configs.py` describes.
+    # Clients can also list the domains, and manage the configs of `certificate_configs.py`.
     CERTIFICATES = "docker-certificates"
 
     @property

@@ -3,8 +3,11 @@
 See docs/design/containers.md.
 """
 
+import re
+from datetime import datetime
+
 from swarm import api
-from swarm.model.docker.json_values import ForbiddenError
+from swarm.model.docker.json_values import ForbiddenError, Json
 
 LABEL = "swarm.certificate"
 # The prefix keeps a client from taking a name that one of the user's services is going to mount.
@@ -18,6 +21,11 @@ WARN_AT_LABEL = "warn-at"
 # chain and its key needs about 8 KiB.
 COUNT_MAX = 1_000
 BYTES_MAX = 64 << 10
+# The config `certificates.addresses` has this label while a domain's records can't be changed.
+ERROR_LABEL = "error"
+
+# The certificate service writes this text (swarm/gateways/certificates/store.py).
+_STATUS = re.compile(r"(?:Valid until ([-\d]{10} [:\d]{8}) UTC\. ?)?(.*)", re.DOTALL)
 
 
 def is_certificate_config(spec: api.ConfigSpec) -> bool:
@@ -44,3 +52,23 @@ def check_create(spec: api.ConfigSpec, count: int) -> None:
             f"The cluster already has {COUNT_MAX} configs with the label {LABEL}. List them with "
             f"`swarmctl config ls --filter label={LABEL}`, and remove some."
         )
+
+
+def is_of_certificates(annotations: api.Annotations) -> bool:
+    """Return True for a config that the certificate service keeps for itself."""
+    # Only admins can create other configs with this prefix.
+    has_prefix = annotations.name.startswith(NAME_PREFIX)
+    return has_prefix and LABEL in annotations.labels
+
+
+def describe_certificate(annotations: api.Annotations) -> Json | None:
+    """Return the status in a config of the certificate service, or None if it holds none."""
+    found = _STATUS.fullmatch(annotations.labels.get("status", ""))
+    if not (found and found[0]):
+        return None
+    try:
+        until_s = datetime.fromisoformat(f"{found[1]}Z").timestamp()
+    except ValueError:
+        until_s = 0
+    domain = annotations.labels[LABEL]
+    return {"domain": domain, "validUntil": round(until_s * 1000), "remark": found[2]}

@@ -44,6 +44,7 @@ class EnumNames(Generic[Member]):
 
 
 AVAILABILITY = EnumNames(api.NodeAvailability)
+DOMAIN_PROTOCOL = EnumNames(api.DomainProtocol)
 ENDPOINT_MODE = EnumNames(api.EndpointMode)
 FAILURE_ACTION = EnumNames(api.UpdateFailureAction)
 LOCAL_NODE_STATE = EnumNames(api.LocalNodeState)

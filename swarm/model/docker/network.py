@@ -189,7 +189,7 @@ def _find_address(addresses: Iterable[api.NetworkAddress], network_id: str) -> a
 
 
 def attachments_to_json(view: api.TaskView) -> list[Json]:
-    """Return a task's `NetworksAttachments`, which proxies like Traefik use to find its IPs."""
+    """Return a task's `NetworksAttachments`, which proxies use to find its IPs."""
     return [
         {
             "Network": {

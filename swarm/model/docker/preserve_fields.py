@@ -34,6 +34,7 @@ def preserve_service_fields(spec: api.ServiceSpec, current: api.ServiceSpec) -> 
         # The client only echoed the empty EndpointSpec that we add to responses, so ignore it.
         spec.ClearField("endpoint")
     spec.confined = current.confined
+    spec.domains.extend(current.domains)
     spec.aliases.extend(current.aliases)
     spec.depends_on.extend(current.depends_on)
     _copy_unset(spec, current, ("remove_after_ns",))

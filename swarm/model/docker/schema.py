@@ -166,6 +166,7 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
 # Docker has no equivalent of these fields, so the codec neither writes nor reads them.
 HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
     api.ServiceSpec: (
+        "domains",
         "depends_on",
         "aliases",
         "remove_after_ns",

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from swarm import api
 from swarm.model.docker.codec import from_json, to_json
-from swarm.model.docker.enum_names import UPDATE_STATE
+from swarm.model.docker.enum_names import DOMAIN_PROTOCOL, UPDATE_STATE
 from swarm.model.docker.json_values import (
     ApiError,
     Json,
@@ -21,7 +21,6 @@ from swarm.model.services import defaults
 from swarm.model.services.modes import is_job
 from swarm.model.services.schedules import is_scheduled
 from swarm.model.services.updates import awaits_promotion
-from swarm.model.traefik.short_form import read_domains
 
 _MODES = ("replicated", "global", "replicatedjob", "globaljob")
 
@@ -31,7 +30,7 @@ def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json
     service = view.service
     shown: Json = {"ID": service.id} | meta_to_json(service.meta)
     shown["Spec"] = service_spec_to_json(view.spec)
-    # Always include EndpointSpec, because Traefik reads the endpoint mode from it.
+    # Always include EndpointSpec, because proxies read the endpoint mode from it.
     shown["Spec"].setdefault("EndpointSpec", to_json(view.spec.endpoint))
     if view.HasField("previous_spec"):
         shown["PreviousSpec"] = service_spec_to_json(view.previous_spec)
@@ -103,9 +102,25 @@ def service_spec_to_json(spec: api.ServiceSpec) -> Json:
     shown = to_json(spec)
     shown.setdefault("Mode", {"Replicated": to_json(spec.replicated)})
     for key, config in (("UpdateConfig", spec.update), ("RollbackConfig", spec.rollback)):
-        if key in shown and not config.HasField("order") and read_domains(spec):
+        if key in shown and not config.HasField("order") and spec.domains:
             del shown[key]["Order"]  # A client would send Docker's default back as its own choice.
+    if spec.domains:
+        shown["Domains"] = {domain.name: _domain_to_json(domain) for domain in spec.domains}
     return shown
+
+
+def _domain_to_json(domain: api.Domain) -> Json:
+    """Return a domain without its passwords. Docker has no such field, so clients can't set it."""
+    return without_empty(
+        {
+            "Port": domain.port,
+            "Redirect": domain.redirect,
+            "Protocol": DOMAIN_PROTOCOL.name_of(domain.protocol) if domain.protocol else "",
+            "Users": sorted(domain.passwords),
+            "Allow": list(domain.allow),
+            "Middlewares": list(domain.middlewares),
+        }
+    )
 
 
 def readable_spec_to_json(spec: api.ServiceSpec) -> Json:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
 from swarm import api
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.limits import PORT_MAX
 from swarm.model.messages import copy_with
+from swarm.model.networks import proxy
 from swarm.model.networks.networks import format_host_port, parse_host_ip
 
 EVERY_IPV4_ADDRESS = "0.0.0.0"  # noqa: S104 - it only names the address
@@ -110,9 +111,4 @@ def _extends_run(run: list[api.PortConfig], port: api.PortConfig) -> bool:
 
 def is_server(spec: api.ServiceSpec) -> bool:
     """Return True if clients outside the cluster have an address for the service."""
-    return bool(spec.endpoint.ports) or uses_traefik(spec.annotations.labels)
-
-
-def uses_traefik(labels: Mapping[str, str]) -> bool:
-    values = (value for key, value in labels.items() if key.lower() == "traefik.enable")
-    return any(value.lower() in ("1", "t", "true") for value in values)
+    return bool(spec.endpoint.ports or spec.domains) or proxy.is_enabled(spec.annotations.labels)

@@ -8,10 +8,16 @@ from swarm.model.units import NS_PER_SECOND, join_names
 
 # An application may answer with errors until its database accepts clients.
 _ERRORS_TOLERATED_NS = 15 * NS_PER_SECOND
-# Behind a user's own labels, a program without a health check runs long before it listens.
+# A task that has stopped waiting for its domain's port may still begin to listen.
 SILENCE_TOLERATED_NS = 60 * NS_PER_SECOND
 # If a task has stopped waiting for its domain's port, its status has this text and the reason.
 STARTED_WITHOUT_PORT = "started, although "
+# The proxy's own 404 looks like an application's. So if a request with this user agent matches no
+# route, the proxy answers it with this header (swarm/gateways/certificates/traefik.py).
+VISIT_USER_AGENT = "swarm-site-check"
+NO_ROUTE_HEADER = "Swarm-No-Route"
+# Every gRPC server answers this call with the HTTP status 200, even if it lacks the method.
+GRPC_CHECK_PATH = "/grpc.health.v1.Health/Check"
 _FIRST_SERVER_ERROR = 500
 # A proxy answers with one of these if it can't reach the application.
 _OF_PROXY = (502, 503, 504)
@@ -62,7 +68,8 @@ def tolerated_ns(failure: api.SiteFailure) -> int:
 def describe_answers(answers: Sequence[api.SiteAnswer]) -> str:
     """Return a text such as "https://shop.example.com answers 500". The first answer decides."""
     first = answers[0]
-    urls = [one.url.removesuffix("/") for one in answers if one.status == first.status]
+    alike = (one for one in answers if one.status == first.status)
+    urls = [one.url.removesuffix(GRPC_CHECK_PATH).removesuffix("/") for one in alike]
     if first.status:
         return f"{join_names(urls)} {'answers' if len(urls) == 1 else 'answer'} {first.status}"
     verb = "doesn't" if len(urls) == 1 else "don't"

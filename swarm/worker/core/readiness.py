@@ -9,13 +9,12 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 
 from swarm import api
+from swarm.model.networks.domains import find_awaited_pages
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.settings import NO_SITE_CHECK, SITE_CHECK
 from swarm.model.services.sites import Page, is_working
 from swarm.model.services.updates import list_data_mounts
-from swarm.model.traefik.domains import PUBLIC_NETWORK
-from swarm.model.traefik.short_form import find_awaited_pages, read_domains
 from swarm.model.units import join_names
 from swarm.model.volumes import clean_path, has_scratch_volumes, is_inside, is_system_path
 from swarm.worker.core import effects, events
@@ -98,7 +97,7 @@ class PortWait:
         self.obstacle = ""
 
     def set_spec(self, spec: api.ServiceSpec) -> None:
-        self._has_domain = bool(read_domains(spec))
+        self._has_domain = bool(spec.domains)
         self._page_by_port = find_awaited_pages(spec)
         self._has_replicas = is_per_node(spec) or most_replicas(spec) > 1
         starts_first = api.UPDATE_ORDER_START_FIRST in (spec.update.order, spec.rollback.order)
@@ -129,10 +128,10 @@ class PortWait:
         if self._is_checking or self.next_check_at is not None:
             return []
         self._is_checking, self._began = True, min(self._began, now)
-        # All networks reach the hostname's address (`format_task_rules`).
+        # Requests go to the primary address, and also reach the hostname's (`format_task_rules`).
+        primary = (strip_prefix(one.address) for one in networks if one.primary)
         first = started.hostname_address or strip_prefix(networks[0].address)
-        public = (strip_prefix(one.address) for one in networks if one.name == PUBLIC_NETWORK)
-        addresses = tuple(dict.fromkeys((first, *public)))
+        addresses = tuple(dict.fromkeys((first, *primary)))
         return [effects.CheckPorts(self._task.id, started.pid, addresses, self.ports, self._pages)]
 
     def record_check(self, found: events.PortsChecked, now: float) -> bool:

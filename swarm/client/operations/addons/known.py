@@ -5,11 +5,13 @@ from __future__ import annotations
 import re
 from ipaddress import IPv4Address, ip_network
 
+from swarm.client import Client, SwarmError
 from swarm.client.operations.addons import floating_ip
 from swarm.client.operations.addons.addon import Addon, SecretFile, Values, Variable
 from swarm.client.operations.addons.dns_credentials import PROVIDERS, read_credentials
 from swarm.client.operations.addons.own_certificate import read_certificate
 from swarm.model.limits import PORT_MAX
+from swarm.model.networks.proxy import CERTIFICATE_SERVICE
 
 # deploy/traefik.yml has the same default.
 _LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
@@ -21,6 +23,13 @@ def _describe_authority(values: Values) -> str:
     if authority == _LETS_ENCRYPT:
         authority = "Let's Encrypt (https://letsencrypt.org/repository/)"
     return f"To get certificates, you must accept the terms of {authority}."
+
+
+def _check_failover(_client: Client, values: Values) -> None:
+    if values.get("DNS_FAILOVER") == "true" and "DNS_PROVIDER" not in values:
+        raise SwarmError(
+            "DNS_FAILOVER needs your DNS provider. Add DNS_PROVIDER=NAME DNS_CREDENTIALS=FILE."
+        )
 
 
 def _are_networks(text: str) -> bool:
@@ -51,6 +60,7 @@ HTTPS = Addon(
         "ACME_ROOT": Variable.matching(
             'only certificates in PEM format, as in ACME_ROOT="$(cat root.crt)"', _CERTIFICATES
         ),
+        "DNS_FAILOVER": Variable.matching("true or false", "true|false"),
         "DNS_PROVIDER": Variable(f"one of {', '.join(PROVIDERS)}", PROVIDERS.__contains__),
         "DNS_RESOLVERS": Variable(
             "IPv4 addresses, such as 1.1.1.1,9.9.9.9",
@@ -59,6 +69,12 @@ HTTPS = Addon(
         "DOMAIN_EMAIL": Variable.matching(
             "an address such as you@example.com", r"[\w.%+'-]+@[\w.-]+(,[\w.%+'-]+@[\w.-]+)*"
         ),
+        "MEMORY_MB": Variable.matching("a number of at least 200", "[2-9][0-9]{2}|[1-9][0-9]{3,5}"),
+        "READ_TIMEOUT": Variable.matching("a time such as 30m or 4h", "[1-9][0-9]{0,4}[smh]"),
+        "TRAEFIK_VERSION": Variable.matching(
+            "a version from v3.7 on, such as v3.7.9",
+            r"v3\.([7-9]|[1-9][0-9])(\.[0-9]{1,3})?(@sha256:[0-9a-f]{64})?",
+        ),
         "TRUSTED_PROXIES": Variable(
             "the IP addresses or subnets of your CDN or load balancers, such as "
             "192.168.1.5,2001:db8::/32",
@@ -66,11 +82,12 @@ HTTPS = Addon(
         ),
     },
     secret_files=(
-        SecretFile("CERTIFICATE", "traefik_certificates", read_certificate),
-        SecretFile("DNS_CREDENTIALS", "traefik_certificates", read_credentials, "DNS_PROVIDER"),
+        SecretFile("CERTIFICATE", CERTIFICATE_SERVICE, read_certificate),
+        SecretFile("DNS_CREDENTIALS", CERTIFICATE_SERVICE, read_credentials, "DNS_PROVIDER"),
     ),
     secret="certificates-key",  # noqa: S106
     describe_terms=_describe_authority,
+    check_before=_check_failover,
     next_step="Give a service a domain with `x-domains: [shop.example.com:8000]`.",
 )
 FLOATING_IP = Addon(

@@ -29,7 +29,7 @@ from swarm.manager.core.transfers.drains import find_unmoved
 from swarm.manager.core.transfers.failovers import judge_standby
 from swarm.model.cluster import features
 from swarm.model.cluster.ca import is_rotating
-from swarm.model.docker.certificate_configs import LABEL, WARN_AT_LABEL
+from swarm.model.docker.certificate_configs import ERROR_LABEL, LABEL, WARN_AT_LABEL
 from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
 from swarm.model.networks.ports import is_server
 from swarm.model.nodes.conditions import conditions_of, describe_condition, was_shut_down
@@ -262,6 +262,8 @@ def _examine_certificates(view: View, now_ns: int) -> Iterator[api.Problem]:
                 f"{ellipsis(labels.get('status', ''), 3 * _ERROR_WIDTH_MAX)}"
             )
             yield _warning(f"certificate-{domain}", text)
+        if ERROR_LABEL in labels:
+            yield _warning("dns", ellipsis(labels[ERROR_LABEL], 4 * _ERROR_WIDTH_MAX))
 
 
 def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[api.Problem]:

@@ -21,6 +21,7 @@ from swarm.model.networks.networks import (
     overlay_networks_of,
     parse_subnet,
 )
+from swarm.model.networks.proxy import NEEDS_ADDON, PROXY_NETWORK
 from swarm.model.services.containers import has_virtual_addresses
 
 
@@ -31,12 +32,19 @@ class AddressUnavailable(FailedPrecondition):
 def pick_service_addresses(
     view: View, service: api.Service, spec: api.ServiceSpec, *, publishes: bool
 ) -> list[api.NetworkAddress]:
-    """Return the service's virtual IP on each network that its tasks join. Reuse existing ones."""
+    """Return the service's virtual IP on each network that its tasks join. Reuse existing ones.
+
+    A service with a domain also gets one on the proxy's network, which its tasks don't join.
+    """
     networks = _require_networks(view, overlay_networks_of(spec.task))
     if publishes:
         networks = _with_ingress(view, networks)
     if not has_virtual_addresses(spec):
-        return []
+        networks = []
+    if spec.domains:
+        if (network := view.get_by_name(api.Network, PROXY_NETWORK)) is None:
+            raise AddressUnavailable(f"A domain {NEEDS_ADDON}")
+        networks.append(network)
     fixed = fixed_addresses_of(spec.task.networks)
     kept = {each.network_id: each for each in service.addresses if ip_of(each) not in fixed}
     return [kept.get(row.id) or pick_address(view, row, service.id, fixed) for row in networks]

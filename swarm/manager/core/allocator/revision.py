@@ -11,6 +11,7 @@ from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.retention import prunable_revisions
 from swarm.model.messages import copy_with
+from swarm.model.networks.domains import find_awaited_pages, list_awaited_ports, needs_ingress
 from swarm.model.networks.networks import ingress_ports, predefined_network_of
 from swarm.model.networks.ports import address_of
 from swarm.model.services.autoscaling import policy_of
@@ -26,7 +27,6 @@ from swarm.model.services.settings import (
 )
 from swarm.model.services.tasks import is_desired_running
 from swarm.model.services.updates import has_canary, is_frozen, is_paused
-from swarm.model.traefik.short_form import find_awaited_pages, list_awaited_ports
 
 
 def next_revision(
@@ -251,6 +251,7 @@ def with_endpoints(view: View, current: api.Service, spec: api.ServiceSpec) -> a
     filled = ports.allocate_ports(view, wanted, start, current)
     del service.ports[:]
     service.ports.extend(filled)
+    service.domain_names[:] = sorted(domain.name for domain in spec.domains)
     service.ClearField("addresses")
     service.ClearField("reserved_addresses")
     if may_run:
@@ -321,6 +322,7 @@ def _run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
         one.task == ordered.task
         and one.endpoint.mode == other.endpoint.mode
         and _task_ports(one) == _task_ports(other)
+        and needs_ingress(one) == needs_ingress(other)
         and not _replaces_domain_port(one, other)
     )
 

@@ -17,7 +17,6 @@ from swarm.model.networks.ports import is_server
 from swarm.model.services.modes import is_job, is_scaled_to_zero
 from swarm.model.services.tasks import data_of
 from swarm.model.stacks.stacks import COMPOSE_LABEL, stack_of
-from swarm.model.traefik.short_form import read_domains
 from swarm.model.units import join_names
 
 _WRITER_HINT = f" That is refused for a service that writes to a volume. {SHARING_HINT}"
@@ -30,11 +29,12 @@ _NO_ROOM = (
 def warn_of_interruptions(view: View, transaction: api.Transaction) -> Iterator[str]:
     """Yield the warnings for a transaction that hasn't been applied yet."""
     updates = [row for row in new_revisions(transaction) if view.service(row.service_id)]
-    sites = [row for row in updates if read_domains(row.spec)]
+    sites = [row for row in updates if row.spec.domains]
     others = [row for row in updates if _may_need_order(view, row)]
     after = _apply_to_services(view, transaction) if sites or others else view
     for row in sites:
-        kept = read_domains(row.spec).keys() & read_domains(view.current_spec(row.service_id))
+        old = {domain.name for domain in view.current_spec(row.service_id).domains}
+        kept = [domain.name for domain in row.spec.domains if domain.port and domain.name in old]
         service = after.service(row.service_id)
         if kept and service and (reason := _why_interrupted(after, service, row.spec)):
             yield f"The update of {service.name} interrupts {min(kept)}, because {reason}."
@@ -58,7 +58,7 @@ def _may_need_order(view: View, row: api.ServiceRevision) -> bool:
     labels = spec.annotations.labels
     if not service or COMPOSE_LABEL not in labels or is_job(spec) or is_migration(view, service):
         return False
-    if spec.update.HasField("order") or read_domains(spec):
+    if spec.update.HasField("order") or spec.domains:
         return False
     started_first = any(task.starts_first for task in view.running_tasks(service.id))
     if service.task_revision > 1 and not started_first:

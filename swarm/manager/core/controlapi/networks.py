@@ -73,10 +73,10 @@ def remove(view: View, network_id: str, who: str, *, prune: bool = False) -> api
         raise FailedPrecondition(f"{network_id} is a pre-defined network and cannot be removed")
     if objects.require(view, api.Network, network_id).spec.ingress:
         for service in view.services():
-            if networks.ingress_ports(reserved_ports(service)):
+            if networks.ingress_ports(reserved_ports(service)) or service.domain_names:
                 raise FailedPrecondition(
                     f"ingress network cannot be removed because service {service.name} depends "
-                    "on it. Remove all published ports first."
+                    "on it. Remove all published ports and domains first."
                 )
     for service in view.services():
         if any(one.network_id == network_id for one in service.connections):

@@ -14,6 +14,7 @@ from swarm.manager.core.allocator.revision import (
     with_endpoints,
 )
 from swarm.manager.core.controlapi import (
+    domains,
     images,
     networks,
     node_support,
@@ -27,7 +28,6 @@ from swarm.manager.core.controlapi import (
 from swarm.manager.core.controlapi.backup_targets import warn_of_idle_labels
 from swarm.manager.core.controlapi.certificates import warn_of_wildcards
 from swarm.manager.core.controlapi.docker_socket import warn_of_worker_socket
-from swarm.manager.core.controlapi.proxy_warnings import warn_of_unserved_labels
 from swarm.manager.core.controlapi.shared_names import warn_of_shared_names
 from swarm.manager.core.errors import (
     ChangedSincePlan,
@@ -230,7 +230,7 @@ def _list_own_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
         *warn_of_idle_labels(view, spec),
         *one_machine.warn_of_host_gateway(view, spec),
         *warn_of_worker_socket(view, spec),
-        *warn_of_unserved_labels(view, spec),
+        *domains.warn_of_unserved_labels(view, spec),
         *warn_of_wildcards(view, spec),
     ]
 
@@ -265,6 +265,7 @@ def normalize_spec(
     networks.resolve_references(view, spec)
     volumes.apply_definitions(view, spec.task.container)
     service_spec.check(spec)
+    domains.check_spec(view, spec, old_spec)
     if (policy := policy_of(spec)) is not None:
         # The count that a client sends must neither reset the scaled one nor count as a change.
         spec.replicated.replicas = policy.replicas_min

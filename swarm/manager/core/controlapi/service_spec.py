@@ -19,7 +19,6 @@ from swarm.model.services.autoscaling import policy_of
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job, is_per_node
 from swarm.model.time.cron import ever_matches
-from swarm.model.traefik.short_form import check_endpoint_mode
 from swarm.model.units import format_duration
 
 # A replica count above this limit is most likely a typo.
@@ -52,7 +51,6 @@ def check(spec: api.ServiceSpec) -> None:
     if spec.rollback.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK:
         raise InvalidRequest("rollback-failure-action must be pause or continue")
     _check_endpoint(spec.endpoint)
-    apply_rule(check_endpoint_mode, spec)
 
 
 def warnings_about(spec: api.ServiceSpec) -> list[str]:

@@ -19,6 +19,7 @@ from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequ
 from swarm.manager.core.store import Ids, View
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import HOST, NONE
+from swarm.model.networks.proxy import LABEL_PREFIXES, PUBLIC_NETWORK
 from swarm.model.services import settings
 from swarm.model.stacks.project_files import hash_path
 from swarm.model.stacks.stacks import (
@@ -29,7 +30,6 @@ from swarm.model.stacks.stacks import (
     VERSION_OF_LABEL,
     stack_of,
 )
-from swarm.model.traefik.domains import PUBLIC_NETWORK
 from swarm.model.volumes import (
     is_folder,
     is_local_volume,
@@ -38,7 +38,7 @@ from swarm.model.volumes import (
     name_in_copy,
 )
 
-_DROPPED_LABELS = ("traefik.", settings.BACKUP.label, CONTAINER_NAME_LABEL)
+_DROPPED_LABELS = (*LABEL_PREFIXES, settings.BACKUP.label, CONTAINER_NAME_LABEL)
 _SERVICE_NAME = re.compile(r"\{\{ *\.Service\.Name *\}\}")
 
 
@@ -109,6 +109,7 @@ class _Copy:
         spec, name = copy_with(original), original.annotations.name
         spec.annotations.name = self._rename(name)
         spec.endpoint.ClearField("ports")
+        spec.ClearField("domains")
         for dependency in spec.depends_on:
             dependency.service_name = self._rename(dependency.service_name)
         self._relabel(spec.annotations.labels)

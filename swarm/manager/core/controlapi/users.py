@@ -16,8 +16,7 @@ from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.kinds import by_token
 from swarm.model.limits import PORT_MAX, TOKENS_PER_USER_MAX, USERS_MAX, time_after
 from swarm.model.messages import copy_with
-from swarm.model.traefik.domains import is_domain
-from swarm.model.traefik.rules import ANY_HOST
+from swarm.model.networks.domains import ANY_DOMAIN, is_domain
 from swarm.model.units import NS_PER_HOUR
 
 TOKEN_LIFETIME_NS = 365 * 24 * NS_PER_HOUR
@@ -145,7 +144,7 @@ def _check_spec(spec: api.UserSpec) -> None:
     if not all(1 <= ports.first <= ports.last <= PORT_MAX for ports in spec.ports):
         raise InvalidRequest(f"Ports must be between 1 and {PORT_MAX}, with the lower one first.")
     for domain in spec.domains:
-        if domain != ANY_HOST and not is_domain(re.sub(r"^\*\.", "any.", domain)):
+        if domain != ANY_DOMAIN and not is_domain(re.sub(r"^\*\.", "any.", domain)):
             raise InvalidRequest(
                 f"A user can't have the domain '{domain}'. Write it like shop.example.com, or "
                 "like *.example.com for all domains below that."

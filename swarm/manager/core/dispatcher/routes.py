@@ -1,7 +1,8 @@
 """The routing table, which tells agents how to reach nodes, networks, services and tasks.
 
 Nodes, networks, and the services and tasks with a published port go to every agent. The others go
-to the nodes that have a task on one of their networks.
+to the nodes that have a task on one of their networks. For a service with a domain, that includes
+the proxy's network.
 
 The table is updated after every log entry, and depends only on the store. So it is the same on all
 managers at the same store version, and an agent can continue with any of them.
@@ -29,6 +30,7 @@ from swarm.model.networks.networks import (
     overlay_networks_of,
     parse_subnet,
 )
+from swarm.model.networks.proxy import PROXY_NETWORK
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.containers import compose_container_name, has_virtual_addresses
 from swarm.model.services.settings import PORTS_PREFER_SAME_NODE, PORTS_PROXY_PROTOCOL
@@ -186,18 +188,33 @@ class RouteTable:
     def _update_service(self, service_id: str) -> None:
         key, service = (api.TABLE_SERVICE, service_id), self._view.service(service_id)
         spec = self._spec_of(service)
-        if service is None or not (ingress_ports(service.ports) or _list_networks(service, spec)):
+        if service is None:
             self._delete_row(key)
             return
         row = _describe_service(service, spec)
-        topics = _TO_EVERYONE if row.ports else tuple(each.network_id for each in row.networks)
-        self._put_row(key, api.Routes(services=[row]), topics)
+        topics = [each.network_id for each in row.networks]
+        for address in self._find_domain_address(service):
+            # The old tasks of an unfinished update may listen on another port.
+            stable = self._view.spec(service.id, service.stable_revision) or spec
+            ports = {domain.port for domain in (*spec.domains, *stable.domains)}
+            row.domain_ports.extend(sorted(ports - {0}))
+            row.domain_address.CopyFrom(address)
+            topics.append(address.network_id)
+        self._put_row(key, api.Routes(services=[row]), _TO_EVERYONE if row.ports else (*topics,))
+
+    def _find_domain_address(self, service: api.Service | None) -> list[api.NetworkAddress]:
+        """Return the service's address on the proxy's network, or nothing if it has no domain."""
+        if service is None or not service.domain_names:
+            return []
+        network = self._view.get_by_name(api.Network, PROXY_NETWORK) or api.Network()
+        return [each for each in service.addresses if each.network_id == network.id]
 
     def _task_inputs_of(self, service: object) -> object:
         """Return the parts of a service that its tasks' rows depend on."""
         if not isinstance(service, api.Service):
             return None
-        return bool(ingress_ports(service.ports)), compose_container_name(self._spec_of(service), 1)
+        alias = compose_container_name(self._spec_of(service), 1)
+        return bool(ingress_ports(service.ports)), alias, self._find_domain_address(service)
 
     def _update_tasks(self, tasks: Collection[api.Task]) -> None:
         for task in tasks:
@@ -243,7 +260,10 @@ class RouteTable:
             ports = spec.endpoint.ports
         if ingress_ports(ports):
             return _TO_EVERYONE
-        return tuple(link.network_id for link in addresses_held_by(task))
+        links = addresses_held_by(task)
+        # An old task may be on the proxy's network, which the service has left since.
+        links = [*links, *self._find_domain_address(service)] if links else []
+        return tuple(dict.fromkeys(link.network_id for link in links))
 
     def _describe_task(self, task: api.Task) -> api.IngressBackend | None:
         """Return a task's row, or None if no traffic can be for the task."""

@@ -37,6 +37,7 @@ from swarm.manager.core.transfers.steps import assignments_of_node
 from swarm.model.cluster.ca import trusted_root_ids, trusted_roots
 from swarm.model.cluster.scale import Scale
 from swarm.model.limits import TASKS_PER_NODE_MAX
+from swarm.model.messages import copy_with
 from swarm.model.nodes.clones import is_displaced
 from swarm.model.services.tasks import is_terminal
 from swarm.model.time.timers import Wakeups
@@ -534,8 +535,17 @@ def _unsent_revisions(
             row = view.revision_row(*key)
             if row is not None:
                 session.sent_revisions.add(key)
-                rows.append(row)
+                rows.append(_without_passwords(row))
     return rows
+
+
+def _without_passwords(row: api.ServiceRevision) -> api.ServiceRevision:
+    """Return a revision that an agent may write to its disk."""
+    if any(domain.passwords for domain in row.spec.domains):
+        row = copy_with(row)
+        for domain in row.spec.domains:
+            domain.passwords.clear()
+    return row
 
 
 def _is_behind(session: _Session, view: View) -> bool:

@@ -13,7 +13,6 @@ from swarm.manager.core.orchestrator.visits import plan_visit, routes_delay_ns
 from swarm.manager.core.store import StoreChange, StoreObject, View
 from swarm.manager.core.store.reverse_index import ReverseIndex
 from swarm.model.messages import copy_with
-from swarm.model.networks.ports import uses_traefik
 from swarm.model.services.sites import SILENCE_TOLERATED_NS, Visit, list_failed
 from swarm.model.services.tasks import runs_as_desired
 from swarm.model.stacks.stacks import project_of
@@ -32,7 +31,7 @@ class SiteChecker(Controller):
     """The caller performs `pop_visits`, and passes each result to `record_answers`."""
 
     def __init__(self) -> None:
-        # Maps each service that has Traefik's labels to its stack, or else to its own id.
+        # Maps each service that has a domain to its stack, or else to its own id.
         self._stacks = ReverseIndex[str]()
         self._due = Wakeups[str, float]()
         self._visits: list[Visit] = []
@@ -46,7 +45,7 @@ class SiteChecker(Controller):
     def load_row(self, row: StoreObject, view: View, now: float) -> None:
         if isinstance(row, api.Service):
             spec = view.current_spec(row.id)
-            if uses_traefik(spec.annotations.labels) or row.HasField("site_failure"):
+            if spec.domains or row.HasField("site_failure"):
                 self._stacks.set_values(row.id, [project_of(spec) or row.id])
                 self._due.set_if_earlier(row.id, now + _AFTER_CHANGE_S)
 
@@ -105,7 +104,7 @@ class SiteChecker(Controller):
     def _begin_visit(self, ctx: PassContext, service_id: str) -> None:
         view = ctx.draft.base
         service = view.service(service_id)
-        if service is not None and uses_traefik(view.current_spec(service_id).annotations.labels):
+        if service is not None and service.domain_names:
             # All sites are due together, so that those with one cause go down together.
             self._due.set(service_id, (ctx.now // _PERIOD_S + 1) * _PERIOD_S)
         else:

@@ -14,7 +14,6 @@ from swarm.model.services.tasks import slot_key
 from swarm.model.services.updates import is_rolling_back, list_data_mounts
 from swarm.model.stacks.project_files import has_path_volume
 from swarm.model.stacks.stacks import COMPOSE_LABEL
-from swarm.model.traefik.short_form import read_domains
 from swarm.model.volumes import clean_path, describe_volume
 
 
@@ -30,7 +29,7 @@ def why_stop_first(view: View, service: api.Service, old: api.Task, found: api.T
     # Two versions that must not meet in an update must not meet in its rollback either.
     if any(_names_stop_first(one) for one in (config, spec.update)):
         return "its order is stop-first. To avoid that, remove the order"
-    if not read_domains(spec):
+    if not spec.domains:
         return "it has no domain"
     old_spec = view.spec(service.id, old.revision) or spec
     if reason := _why_exclusive(spec) or _why_exclusive(old_spec):
@@ -49,7 +48,7 @@ def must_be_ready(view: View, task: api.Task) -> bool:
     A service that has neither a Compose file nor a domain starts as in Swarm.
     """
     spec = view.current_spec(task.service_id)
-    if not (COMPOSE_LABEL in spec.annotations.labels or read_domains(spec)):
+    if not (COMPOSE_LABEL in spec.annotations.labels or spec.domains):
         return False
     of_slot = view.tasks_of_slot(*slot_key(task))
     rolls_back = task.by_update and spec.update.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK

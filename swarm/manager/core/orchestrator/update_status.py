@@ -11,12 +11,11 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable
 from swarm.manager.core.allocator.ports import PortUnavailable
-from swarm.manager.core.allocator.proxy_routes import ProxyRoutes
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.datasets.departures import find_switched_path
-from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.depends_on import is_migration
+from swarm.manager.core.store.domains import find_domain_conflict
 from swarm.model.messages import copy_with
 from swarm.model.services import defaults
 from swarm.model.services.tasks import (
@@ -216,9 +215,10 @@ def _roll_back(
         return f". It isn't rolled back, because a replica has written to its new volume at {path}"
     try:
         restored, row = next_revision(ctx.draft, service, previous, "reconciler", is_rollback=True)
-        ProxyRoutes(ctx.draft, [row]).admit_revision(row)
-    except (PortUnavailable, AddressUnavailable, FailedPrecondition) as error:
+    except (PortUnavailable, AddressUnavailable) as error:
         return f". It can't be rolled back: {error}"
+    if conflict := find_domain_conflict(ctx.draft, restored):
+        return f". It can't be rolled back: {conflict}"
     restored.previous_revision, row.undoes_update = 0, True
     status.state = api.UPDATE_STATE_ROLLBACK_STARTED
     status.message = message

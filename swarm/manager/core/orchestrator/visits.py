@@ -5,15 +5,14 @@ from __future__ import annotations
 from swarm import api
 from swarm.manager.core.orchestrator.health_criteria import is_on_down_node
 from swarm.manager.core.store import View
+from swarm.model.networks.domains import list_sites
 from swarm.model.services.modes import is_job, is_scaled_to_zero
 from swarm.model.services.sites import Visit
-from swarm.model.traefik.addresses import list_sites
-from swarm.model.traefik.labels import definitions_of
-from swarm.model.traefik.short_form import read_domains
 from swarm.model.units import NS_PER_SECOND
 
-# Traefik reads the labels every five seconds, and may delay a change by two more.
-_ROUTES_DELAY_NS = 7 * NS_PER_SECOND
+# The proxy asks for the domains every second, and needs a moment to apply them.
+_ROUTES_DELAY_NS = 2 * NS_PER_SECOND
+_HTTPS_PORT = 443
 # The timeouts of more nodes would outlast a client's call.
 _NODES_MAX = 2
 
@@ -24,14 +23,9 @@ def plan_visit(view: View, service: api.Service) -> Visit | None:
     is_off = is_scaled_to_zero(spec) or is_job(spec) or service.run_skipped
     if is_off or not (urls := list_sites(spec)):
         return None
-    number = 443 if any(url.startswith("https:") for url in urls) else 80
     request = api.VisitRequest(urls=urls)
-    found = _find_proxy(view, number)
-    # Many Compose files have labels for a Traefik that this cluster doesn't run.
-    if not (read_domains(spec) or (found and _is_traefik(view, found[0]))):
-        return None
-    if found is None:
-        return Visit(service.id, request, (), f"no service publishes port {number}")
+    if (found := _find_proxy(view, _HTTPS_PORT)) is None:
+        return Visit(service.id, request, (), f"no service publishes port {_HTTPS_PORT}")
     proxy, port = found
     request.address = port.host_ip or "127.0.0.1"
     tasks = (task for task in view.running_tasks(proxy.id) if not is_on_down_node(view, task))
@@ -51,17 +45,12 @@ def _find_proxy(view: View, number: int) -> tuple[api.Service, api.PortConfig] |
     return None
 
 
-def _is_traefik(view: View, service: api.Service) -> bool:
-    image = view.current_spec(service.id).task.container.image
-    return "traefik" in service.name or "traefik" in image
-
-
 def routes_delay_ns(view: View, service: api.Service, now_ns: int) -> int:
     """Return how much longer the proxy may use the service's old routes."""
     row = view.revision_row(service.id, service.revision)
     if row is None or not 0 <= now_ns - row.meta.created_at_ns < _ROUTES_DELAY_NS:
         return 0
     old = view.spec(service.id, service.revision - 1)
-    if old is not None and definitions_of(old) == definitions_of(row.spec):
+    if old is not None and old.domains == row.spec.domains:
         return 0
     return row.meta.created_at_ns + _ROUTES_DELAY_NS - now_ns

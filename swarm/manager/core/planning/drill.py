@@ -14,6 +14,7 @@ from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.datasets.coverage import judge_volumes
 from swarm.manager.core.datasets.rows import on_node, unique_name
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.planning.dns_records import DnsRecords
 from swarm.manager.core.planning.dry_run import DryRun
 from swarm.manager.core.planning.findings import Aftermath, running_tasks
 from swarm.manager.core.scheduler.constraint import label_key, value_of
@@ -51,15 +52,18 @@ class Drill:
         ids: Ids,
         now_ns: int,
         is_awaited: Callable[[], bool] = lambda: True,
+        addresses_by_domain: Mapping[str, Collection[str]] | None = None,
     ) -> None:
         self._store, self._ids, self._started_at_ns = store, ids, now_ns
         self.losses = _choose_losses(store, request)
         self._now_ns = _run_to_rest(store, ids, now_ns, is_awaited)
         self._image = store.snapshot(store.applied_index, 0, api.ConfState())
         self.losses.sort(key=lambda loss: (-len(self._tasks_on(loss.node_ids)), loss.name))
+        self._records = DnsRecords(store, addresses_by_domain or {})
+        limits = [*_describe_limits(store, request), *self._records.describe_limits()]
         self.overview = api.DrillResponse(
             losses_planned=len(self.losses),
-            notes=[*_describe_backups(store, now_ns), *_describe_limits(store, request)],
+            notes=[*_describe_backups(store, now_ns), *limits],
             started_at_ns=now_ns,
             has_down_nodes=any(map(is_down, store.nodes())),
         )
@@ -82,6 +86,7 @@ class Drill:
         lost_ids = frozenset(loss.node_ids)
         aftermath = Aftermath(self._store, after, lost_ids, self._started_at_ns, copy_ages_ns or {})
         findings = aftermath.list_findings({task.service_id for task in tasks})
+        findings += self._records.list_findings(lost_ids)
         findings.sort(key=lambda finding: (-_rank_finding(finding), finding.service_name))
         tried = copy_with(loss, result=_counted_result(findings[0]) if findings else 0)
         tried.findings.extend(findings)

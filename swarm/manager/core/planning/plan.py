@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.manager.core.controlapi import (
     canaries,
+    domains,
     node,
     resolve,
     service,
@@ -207,6 +208,7 @@ def _apply_change(
     _record_old_spec(store, objects, service_id, node_id)
     objects.warnings += warn_of_data(store, transaction)
     objects.warnings += warn_of_interruptions(store, transaction)
+    objects.warnings += domains.warn_of_changes(store, transaction)
     _commit_or_raise(dry_run, user, transaction)
     found = store.service(service_id)
     if found is not None:

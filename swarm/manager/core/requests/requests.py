@@ -10,8 +10,7 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.manager.core.allocator.proxy_routes import ProxyRoutes
-from swarm.manager.core.controlapi import visible_data, writers
+from swarm.manager.core.controlapi import domains, visible_data, writers
 from swarm.manager.core.controlapi.releases import preserve_results
 from swarm.manager.core.errors import ErrorCode, InvalidRequest, rejection_error, result_of
 from swarm.manager.core.requests import audit, rights
@@ -79,10 +78,7 @@ def check_transaction(store: Store, user: api.User, transaction: api.Transaction
     rights.check_shares(store, user, transaction)
     writers.check_transaction(store, transaction)
     visible_data.check_transaction(store, transaction)
-    revisions = list(visible_data.new_revisions(transaction))
-    routes = ProxyRoutes(store, revisions)
-    for row in revisions:
-        routes.admit_revision(row)
+    domains.check_transaction(store, transaction)
 
 
 def earlier_success(store: Store, request_id: str) -> api.Result | None:

@@ -14,6 +14,7 @@ from swarm.model.containers.isolation import confines_nothing, find_container_ne
 from swarm.model.docker.access import find_socket
 from swarm.model.images.architectures import go_architecture
 from swarm.model.images.manifests import platforms_of_image
+from swarm.model.networks.domains import needs_ingress
 from swarm.model.networks.networks import ingress_ports, overlay_networks_of, predefined_network_of
 from swarm.model.nodes.host_access import missing_access, needed_access
 from swarm.model.volumes import is_local_volume, writable_sources
@@ -54,6 +55,8 @@ class Demand:
     networks: tuple[api.NetworkReference, ...] = field(default=(), hash=False)
     # True if the task's ports are published over an overlay network. Placement isn't affected.
     publishes: bool = field(default=False, compare=False)
+    # True if the cluster's proxy must reach the task, which needs a router.
+    has_domain: bool = False
     # False if the task is on the network "host" or "none", which every node can provide.
     needs_link: bool = False
     # The part of the task that needs a container runtime, such as "commands".
@@ -82,6 +85,8 @@ class Demand:
         for network in self.networks:
             if reason := _why_not_joinable(network, node):
                 return f"can't join network {network.network_name or network.network_id}: {reason}"
+        if self.has_domain and (reason := why_no_networks(node)):
+            return f"can't serve a domain: {reason}"
         path = node.description.data_path
         if self.needs_link and path.lacks and path.fallback == api.NETWORK_FALLBACK_NONE:
             return f"can't give containers a network: {path.lacks}"
@@ -154,6 +159,7 @@ def demand_of(spec: api.ServiceSpec | None) -> Demand:
         return NO_DEMAND
     reserved, placement = spec.task.resources.reservations, spec.task.placement
     mounts = spec.task.container.mounts
+    publishes = bool(ingress_ports(spec.endpoint.ports)) or needs_ingress(spec)
     return Demand(
         nano_cpus=reserved.nano_cpus,
         memory_bytes=reserved.memory_bytes,
@@ -167,7 +173,8 @@ def demand_of(spec: api.ServiceSpec | None) -> Demand:
             key for p in placement.preferences if (key := label_key(p.spread_descriptor))
         ),
         networks=tuple(overlay_networks_of(spec.task)),
-        publishes=bool(ingress_ports(spec.endpoint.ports)) and not predefined_network_of(spec.task),
+        publishes=publishes and not predefined_network_of(spec.task),
+        has_domain=bool(spec.domains),
         needs_link=not predefined_network_of(spec.task),
         is_confined=spec.confined,
         docker_socket=find_socket(spec),

@@ -20,7 +20,6 @@ from swarm.model.services.modes import is_job, is_per_node
 from swarm.model.services.schedules import is_run_active
 from swarm.model.services.updates import in_progress, reserved_ports
 from swarm.model.stacks.stacks import stack_of_annotations, stack_of_name
-from swarm.model.traefik.labels import definitions_of
 
 SpecLookup = Callable[[str, int], api.ServiceSpec | None]
 
@@ -34,7 +33,6 @@ class Resource(StrEnum):
     ADDRESSES = "addresses"
     PORTS = "automatically chosen ports"
     CERTIFICATES = "certificates"
-    ROUTES = "entries in the proxy"
     NETWORKS = "networks"
     SUBNETS = "addresses of the pool for subnets"
     VOLUMES = "created volumes"
@@ -102,7 +100,7 @@ def claim_of_service(service: api.Service, spec_of: SpecLookup, running: Iterabl
         spec = spec_of(service.id, revision) or current
         size = _round_size(spec)
         amounts |= Counter({Pool(Resource.SPECS): size, Pool(Resource.STORE): size})
-        amounts |= _measure_routes(spec)
+        amounts |= Counter({Pool(Resource.CERTIFICATES): len(spec.domains)})
         amounts |= _measure_tasks(service, spec, spec.task)
     # An update can stall forever, and the old tasks then keep their reservations and addresses.
     for revision in (service.stable_revision, *running):
@@ -140,16 +138,6 @@ def _measure_tasks(
         amounts[Pool(Resource.ADDRESSES, joined.network_id, per_node)] = running
     amounts.update(Pool(Resource.ADDRESSES, each.network_id) for each in service.addresses)
     return amounts
-
-
-def _measure_routes(spec: api.ServiceSpec) -> Counter[Pool]:
-    """Count the certificates, and each definition, reference, match and 100 characters."""
-    entries, certified = 0, set[str]()
-    for one in definitions_of(spec):
-        entries += 1 + len(one.references) + len(one.matches) + len(repr(one.written)) // 100
-        if one.has_tls:
-            certified.update(one.hosts)
-    return Counter({Pool(Resource.ROUTES): entries, Pool(Resource.CERTIFICATES): len(certified)})
 
 
 def _round_size(spec: api.ServiceSpec | api.NetworkSpec) -> int:

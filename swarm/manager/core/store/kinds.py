@@ -19,11 +19,11 @@ from swarm.model.images.reference import image_key
 from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.model.networks.names import list_public_names
 from swarm.model.networks.networks import overlay_networks_of, parse_subnet
+from swarm.model.networks.proxy import list_labelled_hosts
 from swarm.model.services.tasks import slot_key_of
 from swarm.model.services.updates import awaited_to_complete, reserved_ports
 from swarm.model.stacks.project_files import list_files_images
 from swarm.model.stacks.stacks import stack_of
-from swarm.model.traefik.labels import definitions_of, owner_of
 from swarm.model.volumes import is_local_volume
 
 StoreObject = (
@@ -180,6 +180,11 @@ def by_port(service: api.Service) -> list[tuple[int, int, int]]:
     return list(dict.fromkeys((p.publish_mode, p.protocol, p.published_port) for p in ports))
 
 
+def by_domain(service: api.Service) -> list[str]:
+    """Index a service under the names of its domains. The key "" finds all that have one."""
+    return [*service.domain_names, ""] if service.domain_names else []
+
+
 def by_image_keeper(service: api.Service) -> Sequence[str]:
     return service.image_keeper_ids
 
@@ -222,11 +227,10 @@ def by_public_name(revision: api.ServiceRevision) -> list[tuple[str, str]]:
     ]
 
 
-def by_proxy_name(revision: api.ServiceRevision) -> list[Hashable]:
-    """Index a revision with proxy labels under their hosts and names, (owner,) and None."""
-    definitions = definitions_of(revision.spec)
-    names = (name for one in definitions for name in (*one.hosts, *one.global_names))
-    return [*dict.fromkeys(names), (owner_of(revision.spec),), None] if definitions else []
+def by_host(revision: api.ServiceRevision) -> list[str]:
+    """Index a revision under its domains, and under the hosts in its labels for the proxy."""
+    names = (domain.name for domain in revision.spec.domains)
+    return sorted({*names, *list_labelled_hosts(revision.spec)})
 
 
 def by_added_proxy_name(revision: api.ServiceRevision) -> Sequence[str]:
@@ -327,7 +331,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.Service,
         api.TABLE_SERVICE,
-        indexes=[by_port, by_image_keeper],
+        indexes=[by_port, by_domain, by_image_keeper],
         names=lambda service: [service.name],
         name_taken="service {name} already exists. Choose another name, or update that service.",
     ),
@@ -340,7 +344,7 @@ KINDS: Sequence[Kind[Any]] = (
             by_awaited_service,
             by_mounted_volume,
             by_public_name,
-            by_proxy_name,
+            by_host,
             by_added_proxy_name,
             by_stack_label,
         ],

@@ -13,6 +13,7 @@ from swarm.manager.core.store import objects
 from swarm.manager.core.store.address_index import network_conflict
 from swarm.manager.core.store.audit import AuditLog, StoredRecord
 from swarm.manager.core.store.changes import Applied, RecentChanges, StoreChange
+from swarm.manager.core.store.domains import find_domain_conflict
 from swarm.manager.core.store.kinds import (
     KINDS,
     TABLES,
@@ -187,20 +188,21 @@ class Store(Tables):
                 self._delete_row(change.delete, change.expected_version, at_ns, done)
             else:
                 raise objects.unknown_or_malformed(change, "an operation")
-        self._check_ports(done)
+        self._check_endpoints(done)
         if self.addresses.duplicates > duplicates:
             raise _Rejected(api.RESULT_ADDRESS_TAKEN, _ADDRESS_TAKEN)
         self._delete_tasks(deleted_tasks, at_ns, done)
 
-    def _check_ports(self, done: Iterable[StoreChange]) -> None:
-        """Reject a transaction that would leave two services with conflicting ports."""
+    def _check_endpoints(self, done: Iterable[StoreChange]) -> None:
+        """Reject a transaction that would leave two services with one port or one domain."""
         for change in done:
             if change.table != api.TABLE_SERVICE or change.new is None:
                 continue
-            row = self._services.get(change.new.id)
-            if row is not None and (
-                conflict := find_port_conflict(self, reserved_ports(row), row.id)
-            ):
+            if (row := self._services.get(change.new.id)) is None:
+                continue
+            if conflict := find_port_conflict(self, reserved_ports(row), row.id):
+                raise _Rejected(api.RESULT_PORT_TAKEN, conflict)
+            if conflict := find_domain_conflict(self, row):
                 raise _Rejected(api.RESULT_PORT_TAKEN, conflict)
 
     def _commit_changes(self, done: list[StoreChange], changes: list[StoreChange]) -> None:
@@ -224,7 +226,7 @@ class Store(Tables):
         self._put_row(table, None, new, at_ns, done)
 
     def _check_proxy_names(self, row: api.ServiceRevision) -> None:
-        """Reject a revision if another transaction has added one of its names since its check."""
+        """Reject the log entries of 0.4.0 that its managers have rejected too."""
         for name in row.added_proxy_names:
             for other in self.find(api.ServiceRevision, by_added_proxy_name, name):
                 if row.checked_at_version < other.meta.version <= self._version:

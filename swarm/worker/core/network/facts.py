@@ -22,7 +22,7 @@ LAN = "vxl"  # This device carries traffic to other nodes on the same host.
 WIREGUARD = "wg"
 LINK_PREFIX = "t-"  # The router's end of each task's veth pair is named with this prefix.
 
-# Routers reach each other at these addresses. deploy/traefik.yml trusts the lower half.
+# Routers reach each other at these addresses. The add-on https trusts the lower half.
 _INNER_PREFIX = "198.19"
 INNER_SUBNET = f"{_INNER_PREFIX}.0.0/16"
 DNS_ADDRESS = "198.18.0.1"  # Every router's DNS server has the same address.
@@ -136,6 +136,9 @@ Fact = Port | Chain | Peer | Neighbour | Forward | Rule | Route | Element
 # Kernel entries are added in this order, because later types can depend on earlier ones.
 _KINDS = (Port, Chain, Peer, Neighbour, Forward, Rule, Route, Element)
 
+# Elements belong to the same virtual address or port if their keys have this many fields in common.
+_SHARED_FIELDS_BY_MAP = {"vips": 1, "domain_ports": 1, "slots": 1, "ports": 2, "port_slots": 2}
+
 # These nftables sets live in the host's network namespace instead of the router's.
 HOST_SETS = frozenset(
     {"published", "published_at", "machines", "machines6", "subnets", "grpc_ports"}
@@ -226,7 +229,7 @@ def _batch_elements(elements: list[Element]) -> Iterator[list[Element]]:
     """Split nftables elements into batches, keeping each virtual IP or port with its backends."""
     groups: dict[Fields, list[Element]] = {(): []}
     for element in elements:
-        shared_fields = {"vips": 1, "slots": 1, "ports": 2, "port_slots": 2}.get(element.map, 0)
+        shared_fields = _SHARED_FIELDS_BY_MAP.get(element.map, 0)
         groups.setdefault(element.key[:shared_fields], []).append(element)
     batch: list[Element] = []
     for group in groups.values():

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from swarm import api
 from swarm.model.limits import CONNECTIONS_PER_ADDRESS, DNS_QUERY_BYTES_MAX, ROUTER_PACKETS_PER_TASK
 from swarm.model.networks.networks import wireguard_port
+from swarm.model.networks.proxy import PROXY_NETWORK
 from swarm.worker.core.network.facts import (
     INNER_SUBNET,
     LINK_PREFIX,
@@ -37,6 +38,8 @@ ENCRYPTED_VXLAN_PORT = 4789
 HALF_CLOSED_TIMEOUT_S = 5 * 24 * 3600
 
 _UDP_HEADER_BYTES = 8
+# TCP gets a reset, because the kernel limits the rate of ICMP errors.
+_REJECT = ("meta l4proto tcp reject with tcp reset", "reject with icmp type admin-prohibited")
 
 _SENDER_LIMITS = f"""
 table ip swarm {{
@@ -60,6 +63,8 @@ _ROUTING = """
 table ip swarm {
   # Each virtual address leads to the chain for its number of tasks: 10.0.1.2 : goto of_3
   map vips { type ipv4_addr : verdict; }
+  # An address on the network of the cluster's proxy has only its domains' ports: 10.0.2.7 . 8000
+  map domain_ports { type ipv4_addr . inet_service : verdict; }
   # The tasks behind a virtual address are numbered from 0: 10.0.1.2 . 0 : 10.0.1.31
   map slots { type ipv4_addr . mark : ipv4_addr; }
   # Each published port leads to the chain for its number of tasks: tcp . 8080 : goto port_of_3
@@ -126,6 +131,7 @@ table ip swarm {
     iifname "up" tcp dport vmap @tcp_ranges
     iifname "up" udp dport vmap @udp_ranges
     iifname "t-*" meta mark 0 ip daddr vmap @vips
+    iifname "t-*" meta mark 0 ip daddr . tcp dport vmap @domain_ports
     # Tasks also reach the DNS server at Docker's address for it.
     iifname "t-*" ip daddr 127.0.0.11 dnat to 198.18.0.1
   }
@@ -398,6 +404,8 @@ class Access(NamedTuple):
 def name_network_chain(network: api.Network) -> str:
     """Return an nftables chain name that encodes the network's subnet and access policy."""
     kind = "ingress" if network.spec.ingress else "internal" if network.spec.internal else "open"
+    if network.spec.annotations.name == PROXY_NETWORK:
+        kind = "proxy"
     return f"net_{network.subnet.replace('/', '_')}_{kind}"
 
 
@@ -428,14 +436,15 @@ def chain_rules(name: str) -> list[str]:
             return [f"{choose} {count} offset {first}", f"dnat to {slot} map @range_slots"]
         case ["home", address, length]:
             return [f"ip daddr != {address}/{length} meta mark set {OUTSIDE_MARK}"]
+        case ["net", _, _, "proxy"]:
+            # Only `domain_ports` leads out of this network. Another node's router has checked that.
+            return ["ct status dnat accept", 'iifname "vx*" oifname "t-*" accept', *_REJECT]
         case ["net", _, _, _]:
             access = parse_network_chain(name)
             return [
                 *([f"ip daddr {access.subnet} accept"] if access.each_other else []),
                 *(['oifname "up" accept'] if access.outside else []),
-                # Reject TCP with a reset, because the kernel rate-limits ICMP errors.
-                "meta l4proto tcp reject with tcp reset",
-                "reject with icmp type admin-prohibited",
+                *_REJECT,
             ]
         case _:
             return []

@@ -159,17 +159,16 @@ class Topology:
                 self._list_starting_namesakes(service), network_id
             )
             yield from _plan_virtual_address(ip_of(virtual), targets)
+        ready = self.ready_by_service.list_tasks(service_id)
+        if service.domain_ports:
+            reachable = self._choose_backends(one for one in ready if self._list_entrances([one]))
+            address, targets = ip_of(service.domain_address), self._list_entrances(reachable)
+            yield from _plan_virtual_address(address, targets, service.domain_ports)
         if not service.ports:
             return
-        ready = self.ready_by_service.list_tasks(service_id)
         preferred = list_preferred_tasks(service, ready, self.node_id)
         backends = self._choose_backends(preferred) or self._choose_backends(ready)
-        targets = [
-            link.ip
-            for backend in backends
-            for link in backend.links
-            if self._has_route(backend, link) and self._carries_ports(link)
-        ]
+        targets = self._list_entrances(backends)
         # Let the kernel balance the load if it can reach every task. Otherwise use the proxy.
         if targets and len(targets) == len(backends):
             ports = (port for port in service.ports if Published.of(port) not in self.machine_ports)
@@ -249,8 +248,15 @@ class Topology:
         task = self.tasks.get(backend.task_id, LocalTask(()))
         return link.network_id in self.networks and link in map(Link.of, task.addresses)
 
-    def _carries_ports(self, link: Link) -> bool:
-        return link.primary and not self.networks[link.network_id].spec.encrypted
+    def _list_entrances(self, backends: Iterable[TaskRoute]) -> list[str]:
+        """Return the addresses at which these tasks get the clients of their ports and domains."""
+        return [
+            link.ip
+            for backend in backends
+            for link in backend.links
+            if link.primary and self._has_route(backend, link)
+            if not self.networks[link.network_id].spec.encrypted
+        ]
 
     def _choose_link_device(self, backend: TaskRoute, link: Link) -> str | None:
         network = self.networks.get(link.network_id)
@@ -344,11 +350,17 @@ def _plan_range(run: list[api.PortConfig], targets: list[str]) -> Iterator[Fact]
         yield Element("range_slots", (protocol, slot), (target,))
 
 
-def _plan_virtual_address(address: str, targets: list[str]) -> Iterator[Fact]:
+def _plan_virtual_address(
+    address: str, targets: list[str], ports: Sequence[int] = ()
+) -> Iterator[Fact]:
+    """Yield the entries that balance an address. With `ports`, only these TCP ports are open."""
     if not targets:
         return
-    yield Chain(f"of_{len(targets)}")
-    yield Element("vips", (address,), (f"goto of_{len(targets)}",))
+    chain = f"of_{len(targets)}"
+    yield Chain(chain)
+    yield from (Element("domain_ports", (address, port), (f"goto {chain}",)) for port in ports)
+    if not ports:
+        yield Element("vips", (address,), (f"goto {chain}",))
     # Sort the backends so that their indexes are stable across agent restarts and leader changes.
     for slot, target in enumerate(sorted(targets)):
         yield Element("slots", (address, slot), (target,))

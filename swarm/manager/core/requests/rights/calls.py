@@ -62,7 +62,7 @@ _METHODS_BY_ROLE = {
     """,
     api.USER_ROLE_ADMIN: """
         UpdateCluster JoinTokens UnlockKey Backup UpdateNode RemoveNode Drill
-        RotateRoot RemoveStolenNode ConnectNetwork
+        RotateRoot RemoveStolenNode ConnectNetwork ListDomains
         CreateUser GetUser ListUsers UpdateUser RemoveUser CreateToken
         CreateChannel GetChannel ListChannels RemoveChannel TestChannel
         CreateBackupTarget UpdateBackupTarget RemoveBackupTarget PruneBackups

@@ -129,7 +129,7 @@ def _check_service(subject: Subject, spec: api.ServiceSpec) -> Iterator[Violatio
     for mount in spec.task.container.mounts:
         if mount.type == api.MOUNT_TYPE_VOLUME and mount.source:
             yield from _check_volume_name(subject, mount, spec.annotations.name)
-    if not spec.task.networks and not user.spec.host_access:
+    if not (spec.task.networks or spec.domains or user.spec.host_access):
         # A task without a network can reach all such tasks on its node.
         yield Violation(
             f"run {subject.name} without a network",
@@ -300,9 +300,11 @@ FIELDS: Mapping[type[Message], _Fields] = {
     api.ServiceSpec: _Fields(
         "replicated global_service replicated_job global_job update rollback endpoint depends_on "
         "aliases remove_after_ns unstarted explicit_defaults confined",
-        "annotations task",
+        "annotations task domains",
         _check_service,
     ),
+    # `domains.py` checks these, because a service may keep those that an admin gave it.
+    api.Domain: _Fields("port redirect protocol passwords allow", "name middlewares"),
     # `transactions.py` checks the name, because an object may keep the one that an admin gave it.
     api.Annotations: _Fields("", "name labels", _check_annotations),
     api.TaskSpec: _Fields(

@@ -4,7 +4,6 @@ import re
 from collections.abc import Mapping
 
 from swarm import api
-from swarm.manager.core.allocator.proxy_routes import ProxyRoutes
 from swarm.manager.core.controlapi import images
 from swarm.manager.core.controlapi.ownership import (
     RowChange,
@@ -23,7 +22,7 @@ from swarm.manager.core.controlapi.stack_versions import versions_by_name
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.requests.rights import sent_files
 from swarm.manager.core.requests.rights.callers import is_admin
-from swarm.manager.core.requests.rights.proxy_labels import find_proxy_violation
+from swarm.manager.core.requests.rights.domains import find_domain_violations
 from swarm.manager.core.requests.rights.refusals import (
     ask_for,
     example_stack,
@@ -39,6 +38,7 @@ from swarm.manager.core.store.kinds import by_image
 from swarm.manager.core.store.objects import replacement_of
 from swarm.model.images.reference import image_key
 from swarm.model.messages import copy_with
+from swarm.model.networks.proxy import ADDON_NETWORKS
 from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 from swarm.model.services.tasks import is_terminal
 from swarm.model.stacks.stacks import (
@@ -47,7 +47,6 @@ from swarm.model.stacks.stacks import (
     stack_of_annotations,
     stack_of_name,
 )
-from swarm.model.traefik.domains import CERTIFICATES_NETWORK, PUBLIC_NETWORK
 from swarm.model.transfers import ARCHIVE_SOURCE, is_move
 from swarm.model.units import truncate_id
 from swarm.model.volumes import describe_owner, describe_volume, is_anonymous_name, is_folder
@@ -75,8 +74,6 @@ def check_transaction(view: View, user: api.User, transaction: api.Transaction) 
     revisions = [row for row in created.values() if isinstance(row, api.ServiceRevision)]
     for row in () if user.spec.host_access else revisions:
         row.spec.confined = True
-    if violation := find_proxy_violation(ProxyRoutes(view), user, revisions):
-        raise refuse(user, *violation)
 
 
 def _check_change(
@@ -169,6 +166,8 @@ def _check_revision(subject: Subject, row: api.ServiceRevision) -> None:
     service = view.service(row.service_id)
     old = view.spec(service.id, service.revision) if service is not None else None
     _check_spec(subject, old.annotations if old is not None else None, row.spec)
+    for violation in find_domain_violations(view, subject.user, old or api.ServiceSpec(), row.spec):
+        raise refuse(subject.user, *violation)
     if SNAPSHOT_BEFORE.label in labels or SNAPSHOT_AFTER.label in labels:
         # These commands run in any of the service's tasks, which may have an admin's older spec.
         tasks = view.tasks_of_service(row.service_id)
@@ -203,7 +202,7 @@ def _may_have_name(view: View, stack: str, spec: _NamedSpec) -> bool:
     if isinstance(spec, api.NetworkSpec):
         # Other stacks join these networks by name.
         granted = (one for user in view.rows(api.User) for one in user.spec.networks)
-        return name not in (PUBLIC_NETWORK, CERTIFICATES_NETWORK, *granted)
+        return name not in (*ADDON_NETWORKS, *granted)
     if isinstance(spec, api.SecretSpec | api.ConfigSpec):
         # Add-ons trust secrets by name. So this must be the next version of one from an admin.
         row_type = api.Secret if isinstance(spec, api.SecretSpec) else api.Config

@@ -62,14 +62,15 @@ PUBLIC_TYPES: frozenset[type[Message]] = frozenset({
 PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.Annotations: "name labels",
     api.ServiceSpec: "annotations task replicated global_service replicated_job global_job update "
-    "rollback endpoint depends_on remove_after_ns unstarted confined",
+    "rollback endpoint domains depends_on remove_after_ns unstarted confined",
+    api.Domain: "name port redirect protocol",
     api.TaskSpec: "container resources restart placement force_update networks",
     api.ContainerSpec: "image labels",
     api.NetworkReference: "network_id network_name aliases implicit encrypted internal",
     api.ServiceRevision: "id meta service_id revision spec image_of_swarm",
     api.Service: "id meta name revision task_revision previous_revision stable_revision ports "
     "update held canary run_skipped schedule run addresses transition scaled_replicas "
-    "stable_replicas connections",
+    "stable_replicas connections domain_names",
     api.UpdateStatus: "state started_at_ns completed_at_ns slots failures",
     api.Schedule: "expression timezone suspended due_ns next_ns previous_run failed_run",
     api.Run: "number state due_ns started_at_ns ended_at_ns",

@@ -1,0 +1,116 @@
+"""Check and describe the changes of domains, and list them for the proxy.
+
+See docs/design/domains.md.
+"""
+
+from collections.abc import Iterator
+
+from swarm import api
+from swarm.manager.core.controlapi.visible_data import new_revisions
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, apply_rule
+from swarm.manager.core.store import View
+from swarm.manager.core.store.domains import list_services_with_domains
+from swarm.model.cluster.features import DOMAINS_LEVEL, advise_upgrade, level_of_cluster
+from swarm.model.networks import proxy
+from swarm.model.networks.domains import check_domains, list_awaited_ports
+from swarm.model.networks.networks import ip_of
+from swarm.model.services.tasks import runs_as_desired
+from swarm.model.services.updates import is_paused, writes_data
+from swarm.model.units import join_names
+
+
+def check_spec(view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | None) -> None:
+    """Raise InvalidRequest if the cluster can't serve the spec's domains, or protect them."""
+    apply_rule(check_domains, spec)
+    old = old_spec or api.ServiceSpec()
+    if spec.domains or proxy.list_proxy_labels(spec) != proxy.list_proxy_labels(old):
+        apply_rule(proxy.check_labels, spec)
+    if spec.domains and any(one.network_name == proxy.PROXY_NETWORK for one in spec.task.networks):
+        raise InvalidRequest(
+            f"A service on the network {proxy.PROXY_NETWORK} is a proxy, and can't have a domain. "
+            "Remove that network."
+        )
+    if spec.domains and level_of_cluster(view.cluster()) < DOMAINS_LEVEL:
+        advice = advise_upgrade(view.nodes())
+        raise FailedPrecondition(f"Domains need the new version on all nodes. {advice}")
+
+
+def check_transaction(view: View, transaction: api.Transaction) -> None:
+    """Raise FailedPrecondition if the transaction takes the proxy's network from a domain."""
+    network = view.get_by_name(api.Network, proxy.PROXY_NETWORK)
+    deleted = {change.delete.id for change in transaction.changes if change.HasField("delete")}
+    if network is None or network.id not in deleted:
+        return
+    if names := [row.name for row in list_services_with_domains(view) if row.id not in deleted]:
+        raise FailedPrecondition(
+            f"The domains of {join_names(names)} need the network {proxy.PROXY_NETWORK}. Remove "
+            "them first."
+        )
+
+
+def warn_of_changes(view: View, transaction: api.Transaction) -> Iterator[str]:
+    """Describe the domains and protections that a transaction is about to remove."""
+    rows = list(new_revisions(transaction))
+    deleted = [c.delete.id for c in transaction.changes if c.delete.table == api.TABLE_SERVICE]
+    changed = filter(view.service, (*deleted, *(row.service_id for row in rows)))
+    old_by_name = {one.name: one for key in changed for one in view.current_spec(key).domains}
+    new_by_name = {one.name: one for row in rows for one in row.spec.domains}
+    if gone := sorted(old_by_name.keys() - new_by_name.keys()):
+        yield f"The cluster no longer serves {join_names(gone)}."
+    for name in sorted(old_by_name.keys() & new_by_name.keys()):
+        if lost := _list_protections(old_by_name[name]) - _list_protections(new_by_name[name]):
+            yield f"{name} no longer has {join_names(sorted(lost))}."
+    for spec in (row.spec for row in rows):
+        if any(old_by_name.get(one.name) != one for one in spec.domains):
+            yield from _warn_of_open_domains(spec)
+
+
+def _list_protections(domain: api.Domain) -> set[str]:
+    used = {"a password": domain.passwords, "a list of allowed addresses": domain.allow}
+    named = (f"the middleware {name}" for name in domain.middlewares)
+    return {*filter(used.get, used), *named}
+
+
+def _warn_of_open_domains(spec: api.ServiceSpec) -> Iterator[str]:
+    closed_by_port = {one.port: one.name for one in spec.domains if one.passwords or one.allow}
+    for one in spec.domains:
+        if one.port and one.port in closed_by_port and not (one.passwords or one.allow):
+            yield (
+                f"{one.name} is open to everybody, and leads to the same port as the protected "
+                f"{closed_by_port[one.port]}. If that is a mistake, protect or redirect it too."
+            )
+
+
+def warn_of_unserved_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
+    steps = list(proxy.list_missing_steps(spec))
+    if steps and view.get_by_name(api.Network, proxy.PROXY_NETWORK):
+        remedy = "Remove them" if spec.domains else "Replace them with `x-domains: [DOMAIN:PORT]`"
+        yield (
+            f"The add-on https won't serve the routers in these labels. {remedy}, or "
+            f"{', and '.join(steps)}."
+        )
+
+
+def list_served(view: View, service: api.Service) -> list[api.ServedDomain]:
+    """Return a service's domains as the proxy must serve them now."""
+    network = view.get_by_name(api.Network, proxy.PROXY_NETWORK) or api.Network()
+    address = next((ip_of(one) for one in service.addresses if one.network_id == network.id), "")
+    spec = view.current_spec(service.id)
+    served = [api.ServedDomain(domain=one, address=address) for one in spec.domains]
+    # Only a replaced port is kept. Another stack may have taken an old name since.
+    stable = view.spec(service.id, service.stable_revision)
+    if stable is not None and _serves_old_version(view, service):
+        old, new = set(list_awaited_ports(stable)), set(list_awaited_ports(spec))
+        if len(old - new) == len(new - old) == 1:
+            for domain in (one.domain for one in served if one.domain.port in new - old):
+                domain.port = min(old - new)
+                domain.protocol = next(d.protocol for d in stable.domains if d.port == domain.port)
+    return served
+
+
+def _serves_old_version(view: View, service: api.Service) -> bool:
+    # After a pause, a replica with data keeps the new version.
+    if service.held or (is_paused(service) and not writes_data(view.current_spec(service.id))):
+        return True
+    running = [task for task in view.tasks_of_service(service.id) if runs_as_desired(task)]
+    return bool(running) and all(task.revision != service.task_revision for task in running)

@@ -1,0 +1,23 @@
+"""Find the services that have domains, and keep each domain with one of them."""
+
+from swarm import api
+from swarm.manager.core.store.kinds import by_domain
+from swarm.manager.core.store.view import View
+
+
+def find_domain_conflict(view: View, service: api.Service) -> str | None:
+    """Return an error message if another service has one of this service's domains, or None."""
+    for name in service.domain_names:
+        for other in view.find(api.Service, by_domain, name):
+            if other.id != service.id:
+                return (
+                    f"service {service.name} can't have the domain {name}, because {other.name} "
+                    "has it. Choose another domain, or remove it there first."
+                )
+    return None
+
+
+def list_services_with_domains(view: View) -> list[api.Service]:
+    """Return the services that have a domain, oldest first."""
+    found = view.find(api.Service, by_domain, "")
+    return sorted(found, key=lambda service: (service.meta.created_at_ns, service.id))

@@ -1,0 +1,128 @@
+"""What the cluster knows about Traefik, the proxy of the add-on https.
+
+Traefik reads hand-written labels by itself. We look at them only to find their hosts, and to notice
+a protection that would be lost. Source: Traefik's reference, "Routing Configuration, Swarm".
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+
+from swarm import api
+
+# Only the proxy joins this network. Each service with a domain has a virtual address on it.
+PROXY_NETWORK = "swarm-proxy"
+# Services with hand-written labels join this network.
+PUBLIC_NETWORK = "traefik-public"
+ADDON_NETWORKS = (PROXY_NETWORK, PUBLIC_NETWORK, "traefik-certificates")
+CERTIFICATE_SERVICE = "traefik_certificates"
+NEEDS_ADDON = (
+    "needs the add-on https of this version. Run `swarmctl addon enable https` as an admin."
+)
+# The labels with these prefixes configure Traefik, or another proxy that an admin may run.
+LABEL_PREFIXES = ("traefik.", "caddy")
+
+_ROUTERS, _SERVICES = "traefik.http.routers.", "traefik.http.services."
+_PORT = "loadbalancer.server.port"
+_HOST = re.compile(r"host(?:sni)?\(\s*[`\"]([-*.a-z0-9]{1,253})[`\"]")
+# These labels may ask for a password or check an address, in Traefik 3, Traefik 1 or Caddy.
+_PROTECTION = re.compile(
+    r"traefik\.http\.routers\.[^.]+\.(middlewares|tls\.options)"
+    r"|traefik\.([^.]+\.)?frontend\.(auth|whitelist)|caddy.*[._](basic_?auth|forward_auth)"
+)
+# Version 0.4.0 turned each domain into a router and a service with a name such as shop_web-8000.
+_GENERATED_NAME = re.compile(r"[^@]+_[^@]+-[0-9]+(@swarm)?")
+
+
+def list_proxy_labels(spec: api.ServiceSpec) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the labels for proxies on the service, and those on its container."""
+    return _select_labels(spec.annotations.labels), _select_labels(spec.task.container.labels)
+
+
+def _select_labels(labels: Mapping[str, str]) -> dict[str, str]:
+    return {key: labels[key] for key in sorted(labels) if key.lower().startswith(LABEL_PREFIXES)}
+
+
+def _lower_labels(labels: Mapping[str, str]) -> dict[str, str]:
+    return {key.lower(): value.lower() for key, value in _select_labels(labels).items()}
+
+
+def is_enabled(labels: Mapping[str, str]) -> bool:
+    """Return True if the labels ask Traefik to read them."""
+    return _lower_labels(labels).get("traefik.enable") in ("1", "t", "true")
+
+
+def list_labelled_hosts(spec: api.ServiceSpec) -> list[str]:
+    """Return the hosts in the rules of the service's hand-written routers."""
+    labels = _lower_labels(spec.annotations.labels) if is_enabled(spec.annotations.labels) else {}
+    rules = (value for key, value in labels.items() if key.endswith(".rule"))
+    return sorted({host.removesuffix(".") for rule in rules for host in _HOST.findall(rule)})
+
+
+def list_missing_steps(spec: api.ServiceSpec) -> Iterator[str]:
+    """Yield what a user must do before the add-on serves the service's hand-written routers."""
+    own, of_container = map(_lower_labels, list_proxy_labels(spec))
+    labels = own if is_enabled(own) else of_container | own
+    if not any(key.startswith(_ROUTERS) for key in labels):
+        return
+    if not is_enabled(own):
+        yield "put them under deploy.labels with traefik.enable=true"
+    if not any(_is_of_addon(network) for network in spec.task.networks):
+        yield f"join the network {PUBLIC_NETWORK}"
+    if not any(key.startswith(_SERVICES) and ".server." in key for key in labels):
+        yield f"add {_SERVICES}NAME.{_PORT}"
+    points = ",".join(value for key, value in labels.items() if key.endswith(".entrypoints"))
+    if {"web", "websecure"} & set(_split_list(points)):
+        yield "rename the entry points web and websecure to http and https"
+
+
+def _is_of_addon(network: api.NetworkReference) -> bool:
+    return (network.network_name or network.network_id) in ADDON_NETWORKS
+
+
+def check_labels(spec: api.ServiceSpec) -> None:
+    """Raise ValueError if a label seems to protect or change a domain, but wouldn't.
+
+    Traefik drops a router with a mistake. The domain's own route would then serve everybody.
+    """
+    own, of_container = map(_lower_labels, list_proxy_labels(spec))
+    name = re.escape(spec.annotations.name.lower().replace(".", "-"))
+    of_domain = re.compile(rf"traefik\.http\.(routers|services)\.{name}(-redirect)?-[0-9]+\.")
+    is_served = is_enabled(own) and not any(list_missing_steps(spec))
+    for key, value in (*own.items(), *of_container.items()):
+        is_about_domain = spec.domains and (_PROTECTION.match(key) or of_domain.match(key))
+        uses_domain = key.endswith(".service") and _GENERATED_NAME.fullmatch(value)
+        if (is_about_domain or uses_domain) and not (
+            is_served and own.get(key) == value and _has_whole_router(own, key)
+        ):
+            raise ValueError(
+                f"The label {key[:200]} of {spec.annotations.name} would have no effect, because "
+                "labels don't apply to domains. Use `passwords`, `allow` or `middlewares` in "
+                "x-domains, or write a whole router (docs/how-to/traefik-labels.md)."
+            )
+
+
+def _has_whole_router(labels: Mapping[str, str], key: str) -> bool:
+    """Return True if the router that a label names has a rule, and everything that it refers to."""
+    if not key.startswith((_ROUTERS, _SERVICES)):
+        return False
+    router = _ROUTERS + key.split(".")[3]
+    services = _list_names(labels, _SERVICES)
+    service = labels.get(f"{router}.service", min(services) if len(services) == 1 else "")
+    defined = {*_list_names(labels, "traefik.http.middlewares."), "https-redirect"}
+    middlewares = _split_list(labels.get(f"{router}.middlewares", ""))
+    return (
+        f"{router}.rule" in labels
+        and (service.removesuffix("@swarm") in services or service.endswith("@internal"))
+        # We can't see another service's definitions, so its middleware needs the provider's name.
+        and all(one in defined or one.endswith(("@swarm", "@file")) for one in middlewares)
+    )
+
+
+def _list_names(labels: Mapping[str, str], prefix: str) -> set[str]:
+    return {key.split(".")[3] for key in labels if key.startswith(prefix)}
+
+
+def _split_list(text: str) -> list[str]:
+    return text.replace(",", " ").split()

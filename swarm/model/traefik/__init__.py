@@ -1,1 +1,0 @@
-"""The labels with which services ask Traefik for routes and certificates."""
