@@ -21,7 +21,12 @@ services:
             pollInterval: 1s
             headers: {Authorization: Bearer $${token%% *}}
           # This provider reads hand-written labels.
-          swarm: {exposedByDefault: false, network: traefik-public, refreshSeconds: 5s}
+          swarm:
+            exposedByDefault: false
+            network: traefik-public
+            refreshSeconds: 5s
+            # This matches nothing. Traefik's own default would serve a service without its password.
+            defaultRule: Path("/") && !Path("/")
           providersThrottleDuration: 200ms
         entryPoints:
           http:

@@ -52,7 +52,7 @@ SHORT_WAIT = "40s"
 # Maps a fault or workload to the workload that it needs.
 _NEEDS = {
     **dict.fromkeys(FAILOVER_FAULTS, "failovers"),
-    **dict.fromkeys(("failovers", *_ROUTER_FAULTS), "networks"),
+    **dict.fromkeys(("failovers", "sites", "domains", *_ROUTER_FAULTS), "networks"),
 }
 # With this drift, the fastest clock is just under 10 % faster than the slowest, as leases allow.
 _LEASE_DRIFT = 0.047
@@ -129,6 +129,7 @@ WORKLOADS = {
     "releases": 2,
     "canaries": 2,
     "sites": 2,
+    "domains": 2,
     "volumes": 4,
     "databases": 3,
     "transfers": 4,

@@ -16,6 +16,7 @@ from simulator.invariants import CheckedCluster, files, ingress
 from simulator.invariants.access import check_audit_log
 from simulator.invariants.convergence import why_not_converged
 from simulator.invariants.refusals import check_indexes
+from simulator.invariants.routers import check_domains
 from simulator.patching import patched
 from simulator.scenario import FAILOVER_FAULTS, Scenario
 from simulator.trace import Trace
@@ -23,6 +24,7 @@ from simulator.violation import Violation
 from simulator.workloads.canaries import CanaryUser
 from simulator.workloads.client import Client
 from simulator.workloads.databases import DatabaseUser, follow_advice
+from simulator.workloads.domains import DomainUser, ProxyAdmin
 from simulator.workloads.drills import check_drill
 from simulator.workloads.failovers import FailoverUser
 from simulator.workloads.goal_clients import CLIENT_WORKLOADS, GoalClient
@@ -128,15 +130,22 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         "releases": ReleaseUser(cluster),
         "canaries": CanaryUser(cluster),
         "sites": SiteUser(cluster),
+        "domains": DomainUser(cluster),
         "databases": DatabaseUser(cluster),
         "transfers": transfer_user,
         "failovers": failover_user,
     }
-    users = [user for name, user in user_by_workload.items() if name in scenario.workloads]
+    admin = ProxyAdmin(cluster)
+    runs = [
+        admin.prepare(name, user.run(scenario.fault_period_s))
+        for name, user in user_by_workload.items()
+        if name in scenario.workloads
+    ]
     goal_clients = [
         GoalClient(cluster, name) for name in CLIENT_WORKLOADS if name in scenario.workloads
     ]
-    awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in (*users, *goal_clients)]
+    runs += [client.run(scenario.fault_period_s) for client in goal_clients]
+    awaited = [spawn(loop, run) for run in runs]
     spawn(loop, ingress.watch_backends(cluster))
     spawn(loop, files.watch_usage(cluster))
     if scenario.has_pools:
@@ -157,6 +166,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         _await_last_move(cluster)
     _stay_quiet(cluster)
     if scenario.has_networks:
+        check_domains(cluster)
         _restart_idle_agent(cluster)
     _remove_poisoned(cluster)
     if "failovers" in scenario.workloads:

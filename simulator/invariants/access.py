@@ -16,7 +16,6 @@ from swarm.model.stacks.stacks import STACK_LABEL
 # The ids of the team's requests are TEAM.USER.NUMBER, and its services have this label.
 TEAM = "team"
 STACKS = ("shop", "pr-1", "bank")
-DOMAIN_RULE = "Host(`team.example`)"
 
 
 class AccessInvariants:
@@ -62,7 +61,7 @@ class AccessInvariants:
             self._check_share(user, row.spec)
         if isinstance(row := change.new, api.ServiceRevision) and not user.host_access:
             self._confined.add((row.service_id, row.revision))
-            if needs_host_access(row.spec.task):
+            if needs_host_access(row.spec):
                 raise Violation("a deployer gets no host access", f"{name} writes {row.id}")
         if isinstance(row := change.new, api.ServiceRevision) and not may_write(user, row.spec):
             raise Violation("a forbidden request is refused", f"{name} writes {row.id}")
@@ -86,16 +85,17 @@ class AccessInvariants:
             case _:
                 return "no stack"
 
-    def _check_domain(self) -> None:
-        specs = map(self._mirror.spec_of, self._mirror.services.values())
-        label_sets = (spec.annotations.labels for spec in specs)
-        stacks = {labels[STACK_LABEL] for labels in label_sets if DOMAIN_RULE in labels.values()}
-        if len(stacks) > 1:
-            raise Violation("a domain belongs to one stack", f"{sorted(stacks)} serve it")
+    def _check_domains(self) -> None:
+        owner_by_domain: dict[str, str] = {}
+        for service in self._mirror.services.values():
+            for name in (domain.name for domain in self._mirror.spec_of(service).domains):
+                if (owner := owner_by_domain.setdefault(name, service.name)) != service.name:
+                    detail = f"{owner} and {service.name} have {name}"
+                    raise Violation("a domain belongs to one service", detail)
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
         if any(isinstance(change.new, api.ServiceRevision) for change in changes):
-            self._check_domain()
+            self._check_domains()
         for task in (change.new for change in changes if isinstance(change.new, api.Task)):
             nodes = self._mirror.nodes.get(task.node_id, ())
             is_bare = nodes and all(n.description.engine.runtime == PROCESS_RUNTIME for n in nodes)

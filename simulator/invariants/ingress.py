@@ -12,6 +12,7 @@ from swarm import api
 from swarm.manager.core.store import Store
 from swarm.model.cluster.scale import Scale
 from swarm.model.networks.networks import addresses_of, ingress_ports, overlay_networks_of
+from swarm.model.networks.proxy import PROXY_NETWORK
 from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.worker.core.network.routes import TaskRoute
 
@@ -82,7 +83,9 @@ def table_problem(cluster: Cluster, name: str, store: Store) -> str | None:
         if is_desired_running(task) or not is_terminal(task)
         for link in addresses_of(task)
     }
-    expected = {row.id for row in store.services() if _is_reached(row, joined, store)}
+    has_proxy = (store.get_by_name(api.Network, PROXY_NETWORK) or api.Network()).id in joined
+    proxied = {row.id for row in store.services() if has_proxy and row.domain_names}
+    expected = proxied | {row.id for row in store.services() if _is_reached(row, joined, store)}
     if routes.services.keys() != expected:
         return f"{name} knows {len(routes.services)} services, {len(expected)} are within its reach"
     published = {row.id for row in store.services() if ingress_ports(row.ports)}
@@ -93,7 +96,9 @@ def table_problem(cluster: Cluster, name: str, store: Store) -> str | None:
         ]
         for task in store.tasks()
         if _is_serving(task, store)
-        if task.service_id in published or any(a.network_id in joined for a in addresses_of(task))
+        if task.service_id in published
+        or any(link.network_id in joined for link in addresses_of(task))
+        or (task.service_id in proxied and addresses_of(task))
     }
     found = {
         task.task_id: [(each.host, each.port) for each in task.forwarders]

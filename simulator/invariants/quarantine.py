@@ -12,13 +12,15 @@ from swarm import api
 from swarm.manager.core.store import Store, StoreChange
 
 SCHEDULER, UPDATER, RESTART_POLICY = "scheduler", "updater", "restart policy"
+# This service stands for the proxy of the add-on https.
+PROXY = "https_proxy"
 # The fraction of service revisions for which the reconciler hits an injected exception.
 _POISONED_SHARE = 0.1
 
 
 def is_poisoned(scenario: Scenario, place: str, service_name: str, revision: int) -> bool:
-    if service_name in (releases.MIGRATION, transfers.MIGRATION):
-        return False  # Its stack would wait forever, and the cluster would never be at rest.
+    if service_name in (releases.MIGRATION, transfers.MIGRATION, PROXY):
+        return False  # Other services would wait forever, and the cluster would never be at rest.
     number = crc32(f"{scenario.seed}/{place}/{service_name}/{revision}".encode())
     return POISON in scenario.faults and number < _POISONED_SHARE * (1 << 32)
 

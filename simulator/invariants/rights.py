@@ -28,8 +28,8 @@ def stack_of(annotations: api.Annotations) -> str:
     return annotations.labels.get(STACK_LABEL) or prefix_of(annotations.name)
 
 
-def needs_host_access(task: api.TaskSpec) -> bool:
-    container = task.container
+def needs_host_access(spec: api.ServiceSpec) -> bool:
+    task, container = spec.task, spec.task.container
     return bool(
         list_host_access(container)
         or set(container.capability_add) - {"CHOWN", "CAP_CHOWN"}
@@ -40,19 +40,20 @@ def needs_host_access(task: api.TaskSpec) -> bool:
         or any(m.type == api.MOUNT_TYPE_BIND or m.volume_options for m in container.mounts)
         or task.log_driver.name not in ("", "json-file", "local", "none")
         or "path" in task.log_driver.options
-        or [network.network_id for network in task.networks] in ([], [HOST])
+        or [network.network_id for network in task.networks] == [HOST]
+        or not (task.networks or spec.domains)
     )
 
 
 def may_write(user: api.UserSpec, spec: api.ServiceSpec) -> bool:
-    """Return True if the spec uses only what the user has. The proxy's labels aren't judged."""
+    """Return True if the spec uses only what the user has."""
     return all(_judge_settings(user, spec))
 
 
 def _judge_settings(user: api.UserSpec, spec: api.ServiceSpec) -> Iterator[bool]:
     container = spec.task.container
     yield may_change(user, stack_of(spec.annotations))
-    yield user.host_access or not needs_host_access(spec.task)
+    yield user.host_access or not needs_host_access(spec)
     used = [
         *(secret.secret_name for secret in container.secrets),
         *(config.config_name for config in container.configs),
@@ -67,6 +68,12 @@ def _judge_settings(user: api.UserSpec, spec: api.ServiceSpec) -> Iterator[bool]
     ):
         yield not any(key.startswith("com.docker.swarm.") for key in labels)
         yield all(owns(user, labels[key]) for key in (STACK_LABEL, PROJECT_LABEL) if key in labels)
+    yield not any(
+        key.startswith("traefik.") for key in (*spec.annotations.labels, *container.labels)
+    )
+    for domain in spec.domains:
+        yield any(fnmatchcase(domain.name, granted) for granted in user.domains)
+        yield not domain.middlewares
     for number in filter(None, (port.published_port for port in spec.endpoint.ports)):
         yield any(granted.first <= number <= granted.last for granted in user.ports)
     for network in spec.task.networks:

@@ -13,7 +13,6 @@ from simulator.world.sites import BROKEN_SITE
 from swarm import api
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.messages import copy_with
-from swarm.model.networks.ports import uses_traefik
 from swarm.model.services.modes import replicas_in
 from swarm.model.services.schedules import is_scheduled
 from swarm.model.services.settings import has_schedule
@@ -22,7 +21,7 @@ from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.units import NS_PER_SECOND
 
 # A site is visited only once its proxy has had this time to read its routes.
-_NEW_ROUTES_NS = 7 * NS_PER_SECOND
+_NEW_ROUTES_NS = 2 * NS_PER_SECOND
 _SPARED = "clean-ups spare what a rollback needs"
 _AGREES = "a release's result agrees with what ran"
 _RESTORED = "a rollback gives the earlier release's specs"
@@ -191,8 +190,10 @@ def list_targets(kept: Mapping[int, api.Release]) -> list[int]:
 
 def release_problem(view: View, now_ns: int) -> str | None:
     """Describe a release without a result although its tasks have passed, or a site's failure."""
-    for service in (row for row in view.services() if row.HasField("site_failure")):
-        return f"the site of {service.name} still counts as down"
+    for service in view.services():
+        # A service in quarantine may have no task that could answer.
+        if service.HasField("site_failure") and not service.HasField("quarantine"):
+            return f"the site of {service.name} still counts as down"
     for release in view.rows(api.Release):
         has_passed = all(_has_passed(view, entry, now_ns) for entry in release.services)
         if has_passed and not release.HasField("result"):
@@ -207,7 +208,7 @@ def _has_passed(view: View, entry: api.ReleasedService, now_ns: int) -> bool:
         return False
     row = view.revision_row(service.id, service.revision)
     is_new = row is not None and now_ns - row.meta.created_at_ns < _NEW_ROUTES_NS + NS_PER_SECOND
-    if is_new and uses_traefik(spec.annotations.labels):
+    if is_new and spec.domains:
         return False
     since_ns = now_ns - spec.update.monitor_ns - NS_PER_SECOND
     return not (service.HasField("quarantine") or is_paused(service)) and all(

@@ -29,12 +29,18 @@ from swarm.model.networks.networks import (
     addresses_of,
     ip_of,
 )
+from swarm.model.networks.proxy import PROXY_NETWORK
 from swarm.model.services.settings import PORTS_PREFER_SAME_NODE
 from swarm.model.services.tasks import is_terminal
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Element, Route, link_device, strip_prefix
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.runtime.driver import TaskRun
+
+PROXY_REACHES = "the proxy reaches the tasks that serve a domain"
+ONE_PORT = "a domain opens only its port, and only to the proxy"
+# Simulated users give some of these ports to domains. The walk takes 0 for all other packets.
+_TRIED_PORTS = (0, 80, 81, 82)
 
 
 def check_start(router: Router, run: TaskRun, lost_node_ids: Collection[str]) -> None:
@@ -90,7 +96,7 @@ def _list_links(cluster: Cluster, *, with_unstarted: bool = False) -> list[_Link
 
 def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
     """Yield a message for each routing error that remains after the cluster has converged."""
-    routers: dict[str, RouterFacts] = {}
+    routers = _index_routers(cluster)
     links = _list_links(cluster)
     for name, machine in cluster.machines.items():
         for task in filter(None, map(store.task, machine.containers.running_ids())):
@@ -112,10 +118,6 @@ def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
         for fact in sorted(router.facts ^ set(core.network.plan.facts), key=repr):
             if not (isinstance(fact, facts.Port | Route) and fact.device in future_devices):
                 yield f"the plan and the kernel of {name} differ in {fact}"
-        node = api.PeerNode(
-            node_id=name, hostname=name, number=router.node_number, data_path=router.data_path
-        )
-        routers[name] = RouterFacts(node, router.facts | router.list_leased(), router.machine_ports)
     yield from _find_leftovers(routers, _list_links(cluster, with_unstarted=True), store)
     for link in links:
         yield from _walk_to_tasks(routers, link, links, store)
@@ -123,6 +125,50 @@ def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
     for service in store.services():
         backends = _list_backends(cluster, service, links, store)
         yield from _walk_to_service(routers, service, backends, links, store, limit)
+
+
+def _index_routers(cluster: Cluster) -> Routers:
+    routers: dict[str, RouterFacts] = {}
+    for name, machine in cluster.machines.items():
+        router = machine.router
+        node = api.PeerNode(
+            node_id=name, hostname=name, number=router.node_number, data_path=router.data_path
+        )
+        routers[name] = RouterFacts(node, router.facts | router.list_leased(), router.machine_ports)
+    return routers
+
+
+def check_domains(cluster: Cluster) -> None:
+    """Check what each task reaches at each domain's address, after the cluster has converged."""
+    leader = cluster.leader()
+    assert leader is not None, "the cluster is at rest"
+    store, routers, links = leader.store, _index_routers(cluster), _list_links(cluster)
+    network = store.get_by_name(api.Network, PROXY_NETWORK) or api.Network()
+    for service in store.services():
+        if not (ports := {domain.port for domain in store.current_spec(service.id).domains}):
+            continue
+        (address,) = (ip_of(one) for one in service.addresses if one.network_id == network.id)
+        # After an unfinished update, the old tasks may listen on another port.
+        stable = store.spec(service.id, service.stable_revision) or api.ServiceSpec()
+        ports |= {domain.port for domain in stable.domains}
+        backends = _list_backends(cluster, service, links, store)
+        tasks = [link.arrival for link in backends if _is_entrance(link, store)]
+        for source, port in product(links, _TRIED_PORTS):
+            found = walk_from_task(routers, source.node_id, source.address, address, port)
+            detail = f"packets from {source} to port {port} of {service.name} end as {found}"
+            arrived = [one for one in found if one.device.startswith(facts.LINK_PREFIX)]
+            if not (tasks and source.network_id == network.id and port in ports):
+                if arrived:
+                    raise Violation(ONE_PORT, detail)
+            elif not _is_balanced(found, tasks, cluster.scenario.scale.balanced_tasks_max):
+                raise Violation(PROXY_REACHES, detail)
+
+
+def _is_entrance(link: _Link, store: Store) -> bool:
+    """Return True if the proxy must reach the interface. A task may be older than the domain."""
+    task, network = store.task(link.task_id) or api.Task(), store.get(api.Network, link.network_id)
+    spec = store.spec(task.service_id, task.revision) or api.ServiceSpec()
+    return link.primary and bool(spec.domains or (network and not network.spec.encrypted))
 
 
 def _list_backends(
@@ -166,7 +212,7 @@ def _find_leftovers(routers: Routers, links: list[_Link], store: Store) -> Itera
             match fact:
                 case Route(destination):
                     is_needed = destination in subnets or strip_prefix(destination) in addresses
-                case Element("vips" | "selves" | "homes" | "builds", key):
+                case Element("vips" | "domain_ports" | "selves" | "homes" | "builds", key):
                     is_needed = key[0] in addresses
                 case Element("published" | "published_at", key):
                     is_needed = key[1] in ports
@@ -183,8 +229,9 @@ def _walk_to_tasks(
 ) -> Iterator[str]:
     """Check that a task can reach exactly the destinations that it is allowed to reach."""
     network = store.get(api.Network, source.network_id) or facts.LOCAL_NETWORK
+    is_closed = network.spec.ingress or network.spec.annotations.name == PROXY_NETWORK
     for target in links:
-        is_allowed = target.network_id == network.id and not network.spec.ingress
+        is_allowed = target.network_id == network.id and not is_closed
         if network is facts.LOCAL_NETWORK and target.node_id != source.node_id:
             is_allowed = False
         outcomes = walk_from_task(routers, source.node_id, source.address, target.address)
@@ -212,7 +259,10 @@ def _walk_to_service(
     """Report virtual IPs and published ports whose backends differ from the expected ones."""
     for virtual in service.addresses:
         expected = sorted(b.arrival for b in backends if b.network_id == virtual.network_id)
-        if (store.get(api.Network, virtual.network_id) or api.Network()).spec.ingress:
+        network = store.get(api.Network, virtual.network_id) or api.Network()
+        if service.domain_names and network.spec.annotations.name == PROXY_NETWORK:
+            continue  # See check_domains.
+        if network.spec.ingress:
             expected = []
         for source in links:
             if source.network_id == virtual.network_id:

@@ -87,7 +87,12 @@ def is_excused(task: api.Task) -> bool:
 
 def run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
     """Return True if a container of one spec is also a container of the other."""
-    return one is other or _describe_container(one) == _describe_container(other)
+    if one is other:
+        return True
+    # If a domain's port is replaced, new tasks must show that they listen on it.
+    first, second = ({domain.port for domain in spec.domains} for spec in (one, other))
+    keeps_ports = first <= second or second <= first
+    return keeps_ports and _describe_container(one) == _describe_container(other)
 
 
 def _describe_container(spec: api.ServiceSpec) -> object:
@@ -100,4 +105,7 @@ def _describe_container(spec: api.ServiceSpec) -> object:
         (p.target_port, p.host_ip, p.publish_mode == api.PUBLISH_MODE_HOST and p.published_port)
         for p in spec.endpoint.ports
     }
-    return task, spec.endpoint.mode, ports
+    # The proxy reaches a task in clear text. It prefers a network with a way out.
+    preferred = [network for network in task.networks if not network.internal] or task.networks
+    joins_ingress = bool(spec.domains) and all(network.encrypted for network in preferred)
+    return task, spec.endpoint.mode, ports, joins_ingress

@@ -81,8 +81,13 @@ class RouterFacts:
 Routers = Mapping[str, RouterFacts]
 
 
-def walk_from_task(routers: Routers, node_id: str, source: str, destination: str) -> list[Outcome]:
-    """Trace a packet that a task on node `node_id` sends from `source` to `destination`."""
+def walk_from_task(
+    routers: Routers, node_id: str, source: str, destination: str, port: int = 0
+) -> list[Outcome]:
+    """Trace a packet that a task on node `node_id` sends from `source` to `destination`.
+
+    Only a domain's address cares about the TCP `port`. For that, the return path is checked too.
+    """
     router = routers[node_id]
     if router.find_value("own", router.find_route(source).device, source) is None:
         return [router.stop_packet(destination, f"no link may send from {source}")]
@@ -92,8 +97,14 @@ def walk_from_task(routers: Routers, node_id: str, source: str, destination: str
         if fault := _filter_packet(router, source, destination, facts.UPLINK):
             return [router.stop_packet(destination, fault)]
         return [Outcome(node_id, facts.UPLINK, destination)]
-    targets = _list_targets(router, "vips", "slots", (destination,)) or [destination]
-    return [_deliver_packet(routers, router, source, target) for target in targets]
+    key = (destination,)
+    if targets := _list_targets(router, router.find_value("vips", *key), "slots", key):
+        return [_deliver_packet(routers, router, source, one, is_balanced=True) for one in targets]
+    if targets := _list_targets(
+        router, router.find_value("domain_ports", *key, port), "slots", key
+    ):
+        return [_deliver_and_answer(routers, router, source, target) for target in targets]
+    return [_deliver_packet(routers, router, source, destination)]
 
 
 def walk_from_outside(
@@ -107,31 +118,42 @@ def walk_from_outside(
     everywhere = router.find_value("published", protocol, port)
     if everywhere is None and router.find_value("published_at", protocol, port, address) is None:
         return []
-    outcomes: list[Outcome] = []
-    for target in _list_targets(router, "ports", "port_slots", (protocol, port)) or [""]:
-        outcome = _deliver_packet(routers, router, OUTSIDE_ADDRESS, target)
-        last = routers[outcome.node_id]
-        if not outcome.fault and last is not router and not _has_way_back(last, router):
-            outcome = last.stop_packet(target, f"answers have no route to {router.node.hostname}")
-        outcomes.append(outcome)
-    return outcomes
+    key = (protocol, port)
+    targets = _list_targets(router, router.find_value("ports", *key), "port_slots", key) or [""]
+    return [_deliver_and_answer(routers, router, OUTSIDE_ADDRESS, target) for target in targets]
 
 
-def _list_targets(router: RouterFacts, chains: str, slots: str, key: Fields) -> list[str]:
+def _deliver_and_answer(routers: Routers, router: RouterFacts, source: str, target: str) -> Outcome:
+    """Trace a balanced packet from outside the target's network, and check the return path."""
+    outcome = _deliver_packet(routers, router, source, target, is_balanced=True)
+    last = routers[outcome.node_id]
+    if not outcome.fault and last is not router and not _has_way_back(last, router):
+        return last.stop_packet(target, f"answers have no route to {router.node.hostname}")
+    return outcome
+
+
+def _list_targets(
+    router: RouterFacts, verdict: Fields | None, slots: str, key: Fields
+) -> list[str]:
     """Return the backend IPs of a virtual IP or published port, with "" for missing entries."""
-    verdict = router.find_value(chains, *key)
     count = int(str(verdict[0]).rpartition("_")[2]) if verdict else 0
     return [str((router.find_value(slots, *key, slot) or [""])[0]) for slot in range(count)]
 
 
-def _deliver_packet(routers: Routers, router: RouterFacts, source: str, target: str) -> Outcome:
+def _deliver_packet(
+    routers: Routers, router: RouterFacts, source: str, target: str, *, is_balanced: bool = False
+) -> Outcome:
     if not target:
         return router.stop_packet(target, "a task is missing from the load balancer's map")
     visited: set[str] = set()
     while router.node.node_id not in visited:
         visited.add(router.node.node_id)
         route = router.find_route(target)
-        if fault := _filter_packet(router, source, target, route.device):
+        # The proxy's chain trusts its own load balancer, and the router that a packet comes from.
+        is_trusted = (
+            is_balanced if len(visited) == 1 else route.device.startswith(facts.LINK_PREFIX)
+        )
+        if fault := _filter_packet(router, source, target, route.device, is_trusted=is_trusted):
             return router.stop_packet(target, fault)
         if route.device not in _TUNNELS:
             return Outcome(router.node.node_id, route.device, target)
@@ -144,7 +166,9 @@ def _deliver_packet(routers: Routers, router: RouterFacts, source: str, target: 
     return router.stop_packet(target, f"the routes to {target} form a loop")
 
 
-def _filter_packet(router: RouterFacts, source: str, target: str, device: str) -> str:
+def _filter_packet(
+    router: RouterFacts, source: str, target: str, device: str, *, is_trusted: bool = False
+) -> str:
     """Return the reason why the router drops a new connection, or "" if it is forwarded."""
     is_here = device not in (*_TUNNELS, facts.UPLINK)
     if is_here and router.find_value("leaving", target) is not None:
@@ -164,6 +188,8 @@ def _filter_packet(router: RouterFacts, source: str, target: str, device: str) -
         return f"{source} is on no known network"
     _, address, length, kind = str(verdict[0]).split("_")  # Such as "jump net_10.0.1.0_24_open".
     subnet = f"{address}/{length}"
+    if kind == "proxy":
+        return "" if is_trusted else f"the proxy may not connect to {target}"
     if kind != "ingress" and subnet in _list_prefixes(target):
         return ""
     if kind != "internal" and device == facts.UPLINK:

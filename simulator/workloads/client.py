@@ -9,10 +9,11 @@ from copy import deepcopy
 from simulator.invariants import CheckedCluster
 from simulator.invariants.access import TEAM
 from simulator.invariants.history import WRITER, IntendedWrite, writer_of
+from simulator.invariants.quarantine import PROXY
 from simulator.invariants.releases import release_of
 from simulator.invariants.volumes import ORDERS
 from simulator.scenario import FLAPPING_HEALTH, HOST_ACCESS
-from simulator.workloads import canaries, overlays, sites, specs, volumes
+from simulator.workloads import canaries, domains, overlays, sites, specs, volumes
 from simulator.workloads.doomed import draw_doomed
 from simulator.workloads.files import ClientFiles
 from simulator.workloads.inspections import inspect_cluster
@@ -532,7 +533,7 @@ def _is_shared(spec: api.ServiceSpec) -> bool:
 def is_own(spec: api.ServiceSpec) -> bool:
     """Return False for the services and containers that other simulated users look after."""
     if (
-        spec.annotations.name in (canaries.SERVICE, *sites.SERVICES)
+        spec.annotations.name in (canaries.SERVICE, PROXY, *sites.SERVICES, *domains.SERVICES)
         or TEAM in spec.annotations.labels
     ):
         return False

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator
-from fnmatch import fnmatchcase
 from functools import partial
 
 from google.protobuf import text_format
@@ -24,6 +23,7 @@ from simulator.invariants.rights import (
 )
 from simulator.violation import Violation
 from simulator.workloads import specs
+from simulator.world.agent_checks import PASSWORD_HASH, PRIVATE_TEXT
 from swarm import api
 from swarm.manager.core.controlapi import (
     networks,
@@ -41,14 +41,14 @@ from swarm.model.networks.networks import NONE
 from swarm.model.nodes.runtimes import PROCESS_RUNTIME
 from swarm.model.stacks.stacks import PROJECT_LABEL, STACK_LABEL
 
-# The team puts this into variables and configs.
-PRIVATE_TEXT = "hunter2"
 ADMIN = api.User(spec=api.UserSpec(role=api.USER_ROLE_ADMIN))
 # Services that aren't jobs have fewer replicas than this in total.
 _REPLICAS_MAX = 100
 _BIND_OPTIONS = "{key: 'device' value: '/'}, {key: 'type' value: 'none'}, {key: 'o' value: 'bind'}"
+_PROXY_LABEL = "labels {key: 'traefik.enable' value: 'true'}"
 # These are parts of specs on both sides of each rule. A random stack replaces each $.
 _CONTAINER_SETTINGS = (
+    _PROXY_LABEL,
     *("privileged: true", "host_pid: true", "host_ipc: true", "devices {source: '/dev/fuse'}"),
     *("capability_add: 'SYS_ADMIN'", "capability_add: 'CAP_CHOWN'"),
     *("oom_score_adj: -1", "oom_score_adj: 1", "ulimits {name: 'nice'}", "ulimits {name: 'core'}"),
@@ -67,6 +67,10 @@ _CONTAINER_SETTINGS = (
         )
     ),
 )
+_DOMAIN_SETTINGS = (
+    *("middlewares: '$_login'", "allow: '192.0.2.0/24'"),
+    f"passwords {{key: 'anna' value: '{PASSWORD_HASH}'}}",
+)
 _SETTINGS = (
     *(f"task {{container {{{setting}}}}}" for setting in _CONTAINER_SETTINGS),
     *(f"task {{log_driver {{name: '{name}'}}}}" for name in ("syslog", "local")),
@@ -79,24 +83,12 @@ _SETTINGS = (
         for number in (0, 8999, 9000, 9001, 9002)
     ),
     "depends_on {service_name: '$_db'}",
+    *(f"domains {{name: '{name}' port: 80}}" for name in ("a.example", "*.example", "a.test")),
+    *(f"domains {{name: 'a.example' port: 80 {setting}}}" for setting in _DOMAIN_SETTINGS),
+    f"annotations {{{_PROXY_LABEL}}}",
     f"annotations {{labels {{key: '{STACK_LABEL}' value: '$'}}}}",
     *(f"replicated_job {{total_completions: {count}}}" for count in (1000, 3000, 5000)),
 )
-# Maps a label of the proxy to whether a deployer may add it to its router. $ is its own stack.
-_IS_FREE_BY_LABEL = {
-    "http.routers.$_new.middlewares=https-redirect": True,
-    "http.routers.$_new.middlewares=$_login": True,
-    "http.routers.$_new.middlewares=login": True,
-    "http.routers.$_new.middlewares=other_web-80": False,
-    "http.routers.$_new.rule=PathPrefix(`/`)": False,
-    "http.middlewares.$_new.retry.attempts=10": True,
-    "http.middlewares.$_new.retry.attempts=11": False,
-    "http.middlewares.other_web-80.retry.attempts=1": False,
-    "http.middlewares.traefik-new.retry.attempts=1": False,
-    "http.middlewares.$_new.redirectregex.regex=a+": True,
-    "http.middlewares.$_new.redirectregex.regex=a{9}": False,
-    "tcp.routers.$_new.rule=HostSNI(`*`)": False,
-}
 
 # A method, its request, and whether the user may call it.
 _Call = tuple[str, Message, bool]
@@ -115,8 +107,6 @@ class Probes:
         own = [name for name in STACKS if owns(self._grants, name)]
         for setting in _SETTINGS:
             self._try_setting(self._rng.choice(own), setting)
-        for label in _IS_FREE_BY_LABEL:
-            self._try_proxy_label(self._rng.choice(own), label)
         self._try_objects()
         self._try_lists()
         self._try_audit_log()
@@ -160,17 +150,9 @@ class Probes:
         text_format.Merge(setting.replace("$", self._rng.choice([stack, *STACKS])), spec)
         self._try_spec(spec, stack_of(spec.annotations) == stack)
 
-    def _try_proxy_label(self, stack: str, label: str) -> None:
-        spec, domain = specs.new_spec(f"{stack}_new"), self._rng.choice(("a.example", "a.test"))
-        key, _, value = label.replace("$", stack).partition("=")
-        spec.annotations.labels[f"traefik.http.routers.{stack}_new.rule"] = f"Host(`{domain}`)"
-        spec.annotations.labels[f"traefik.{key}"] = value
-        is_granted = any(fnmatchcase(domain, pattern) for pattern in self._grants.domains)
-        self._try_spec(spec, is_granted and _IS_FREE_BY_LABEL[label])
-
     def _try_spec(self, spec: api.ServiceSpec, is_allowed: bool) -> None:
         store = self._store
-        if not spec.task.networks:
+        if not (spec.task.networks or spec.domains):
             spec.task.networks.add(network_id=NONE)
         others = (store.current_spec(row.id) for row in store.services())
         spare = count_spare(self._grants, (spec, *others), len(store.nodes()))

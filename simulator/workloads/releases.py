@@ -24,7 +24,6 @@ from swarm.manager.core.store import Ids, View
 from swarm.model.units import NS_PER_SECOND
 
 _WEB, _WORKER = f"{STACK}_web", f"{STACK}_worker"
-_SITE_RULE = "Host(`releases.example`)"
 
 
 class ReleaseUser(StackUser):
@@ -34,7 +33,7 @@ class ReleaseUser(StackUser):
         super().__init__(cluster, STACK)
         self._is_job = self._rng.random() < 0.5
         self._site_rng = cluster.streams.of("sites")
-        self._has_site = self._site_rng.random() < 0.5
+        self._has_site = cluster.scenario.has_networks
         self._releases: list[list[api.ServiceSpec]] = []
 
     def run(self, until: float) -> control.Steps:
@@ -120,13 +119,7 @@ class ReleaseUser(StackUser):
         return self._releases[-1]
 
     def _add_site(self, web: api.ServiceSpec, failure_rate: float) -> None:
-        """Give the service a domain, for which it is its own proxy."""
-        labels, name = web.annotations.labels, f"{_WEB}-80"
-        labels["traefik.enable"] = "true"
-        labels[f"traefik.http.routers.{name}.rule"] = _SITE_RULE
-        labels[f"traefik.http.routers.{name}.service"] = name
-        labels[f"traefik.http.services.{name}.loadbalancer.server.port"] = "80"
-        web.endpoint.ports.add(published_port=80, target_port=80)
+        web.domains.add(name="releases.test", port=80)
         if self._site_rng.random() < 2 * failure_rate:
             web.task.container.labels[BROKEN_SITE] = ""
 

@@ -63,7 +63,7 @@ class SiteUser(StackUser):
             web.task.container.mounts[0].volume_labels[PATH_LABEL] = "./data"
             kind, target = api.MOUNT_TYPE_IMAGE, f"{COPY_FOLDER}/data"
             web.task.container.mounts.add(type=kind, source=image, target=target, read_only=True)
-        web.annotations.labels[f"traefik.http.routers.{_WEB}-80.rule"] = "Host(`web.example.com`)"
+        web.domains.add(name="web.sites.test", port=80)
         if self._volume == "uploads":
             web.annotations.labels[MULTI_WRITER.label] = "true"
         web.task.container.health_check.test[:] = ("CMD", "true")

@@ -1,5 +1,7 @@
 """The base of the simulated users who each deploy one stack."""
 
+from collections.abc import Sequence
+
 from simulator.invariants.rollbacks import check_deployment
 from simulator.workloads.goal_steps import must_succeed
 from simulator.world import control
@@ -20,8 +22,12 @@ class StackUser:
         self._caller = control.Caller(cluster, stack_name, self._rng, _TIMEOUT_S)
         self._requests = 0
 
-    def _deploy(self, services: list[api.ServiceSpec], *words: str) -> control.Steps:
-        request = api.DeployStackRequest(name=self._name, services=services, prune=True)
+    def _deploy(
+        self, services: list[api.ServiceSpec], *words: str, networks: Sequence[api.NetworkSpec] = ()
+    ) -> control.Steps:
+        request = api.DeployStackRequest(
+            name=self._name, services=services, networks=networks, prune=True
+        )
         for used in (one for spec in services for one in spec.task.container.secrets):
             secret = request.secrets.add(data=SECRET_MARK + used.file.name.encode())
             secret.annotations.name = used.secret_name

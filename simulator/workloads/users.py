@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from simulator.invariants.access import DOMAIN_RULE, STACKS, TEAM
+from simulator.invariants.access import STACKS, TEAM
 from simulator.workloads import specs
 from simulator.workloads.goal_steps import next_steps
-from simulator.workloads.probes import PRIVATE_TEXT, Probes
+from simulator.workloads.probes import Probes
 from simulator.world import control
-from simulator.world.agent_checks import SECRET_MARK
+from simulator.world.agent_checks import PASSWORD_HASH, PRIVATE_TEXT, SECRET_MARK
 from simulator.world.cluster import Cluster
 from simulator.world.loop import Wait, spawn
 from swarm import api
@@ -152,7 +152,8 @@ class Team:
         if rng.random() < 0.3:
             rng.choice(_WAYS_OUT)(spec)
         if wants_domain or rng.random() < 0.2:
-            spec.annotations.labels[f"traefik.http.routers.{name}.rule"] = DOMAIN_RULE
+            spec.task.ClearField("networks")
+            spec.domains.add(name="team.example", port=80, passwords={"anna": PASSWORD_HASH})
         request = api.DeployStackRequest(name=stack_name, services=[spec])
 
         def key(view: View) -> str:

@@ -16,6 +16,9 @@ from swarm.worker.runtime.driver import TaskFile, TaskRun
 # Each secret or config holds a mark and its own name, so leaked or swapped data is easy to detect.
 SECRET_MARK = b"the secret bytes of "
 CONFIG_MARK = b"the bytes of "
+# The team puts this into variables and configs.
+PRIVATE_TEXT = "hunter2"
+PASSWORD_HASH = f"{{SHA}}{PRIVATE_TEXT:A<27}="
 _TO_PREPARE = (Phase.PREPARE_QUEUED, Phase.PREPARE_SAVING)
 
 
@@ -79,6 +82,11 @@ def check_task_files(task_id: str, laid: Iterable[TaskFile]) -> None:
         mark = SECRET_MARK if file.target.startswith("/run/secrets/") else CONFIG_MARK
         if file.data != mark + file.target.rpartition("/")[2].encode():
             raise Violation("a task is given its own files", f"{task_id}: {file.target}")
+
+
+def check_message(node: str, message: api.ManagerMessage) -> None:
+    if PASSWORD_HASH.encode() in message.SerializeToString():
+        raise Violation("no agent gets a domain's password", f"{node} gets its hash")
 
 
 def check_row(node: str, kind: str, value: bytes) -> None:

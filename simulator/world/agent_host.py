@@ -11,6 +11,7 @@ from simulator.world.agent_checks import (
     check_allowed,
     check_given,
     check_held,
+    check_message,
     check_not_complete,
     check_row,
     check_stop,
@@ -293,6 +294,8 @@ class AgentHost(Restartable):
         self.cluster.note(self.name, "agent >", event)
         if isinstance(event, events.Loaded | events.Described):
             self._allowed = event.description.engine.allowed
+        elif isinstance(event, events.Received):
+            check_message(self.name, event.message)
         try:
             requested = core.handle(event, clock.monotonic(loop.now), clock.unix_ns(loop.now))
         except Violation:
@@ -301,7 +304,7 @@ class AgentHost(Restartable):
             raise Violation("core does not fail", f"agent {self.name}: {error!r}") from error
         check_held(self.name, core)
         check_given(self.name, core, self.cluster.is_service_removed)
-        self._note_leaving_tasks(core)
+        self._note_leaving_tasks(core, requested)
         for effect in requested:
             self.cluster.note(self.name, "  agent <", effect)
             self._perform_effect(effect)
@@ -485,13 +488,16 @@ class AgentHost(Restartable):
             or self._ports_rng.randrange(40_000, 60_000)
         )
 
-    def _note_leaving_tasks(self, core: AgentCore) -> None:
+    def _note_leaving_tasks(self, core: AgentCore, requested: Sequence[effects.Effect]) -> None:
         """Record when traffic to each stopping task ends and its grace period begins."""
-        known = core.network.plan.topology
+        known, now = core.network.plan.topology, self.machine.clock.monotonic(self.cluster.loop.now)
         for task_id, task in known.tasks.items():
             if not known.leaving_addresses.isdisjoint(map(ip_of, task.addresses)):
-                now = self.machine.clock.monotonic(self.cluster.loop.now)
                 self._closed_at.setdefault(task_id, now)
+        # An orphaned task has already lost its addresses.
+        for effect in requested:
+            if isinstance(effect, effects.WaitUntilQuiet):
+                self._closed_at.setdefault(effect.task_id, now)
 
     def _check_grace(self, task_id: str, grace_s: float) -> None:
         assert self.core is not None, "it asks for this"

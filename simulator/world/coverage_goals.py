@@ -18,6 +18,7 @@ STEPS_BY_WORKLOAD = {
     "releases": ("deployed", "failed", "rolled back"),
     "canaries": ("canary ran", "promoted", "aborted"),
     "sites": ("updated",),
+    "domains": ("ran",),
     "volumes": ("kept its data", "inherited", "removed"),
     "databases": ("ran", "kept its data", "abandoned"),
     "transfers": ("backed up", "restored", "returned", "moved", "imported"),

@@ -118,7 +118,10 @@ def _hash_password(name: str, user: str, password: str) -> str:
     if password.startswith(_HASH_PREFIXES):
         raise ValueError(f"The hash of {user} is damaged or too costly. Write each $ as $$.")
     if not 0 < len(password.encode()) <= _BCRYPT_BYTES_MAX:
-        raise ValueError(f"The password of {user} must have 1 to {_BCRYPT_BYTES_MAX} bytes.")
+        # Without a space after its colon, the user's name contains the password.
+        raise ValueError(
+            f"A password must have 1 to {_BCRYPT_BYTES_MAX} bytes. Write it as `USER: PASSWORD`."
+        )
     # With a random salt, each deployment would change the service. The 22nd character of a salt
     # holds only two bits, which a dot sets to 0.
     digest = hashlib.sha256(f"{name}\0{user}".encode()).digest()

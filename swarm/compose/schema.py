@@ -85,7 +85,9 @@ def _describe_unknown_keys(error: ValidationError, name: str) -> Iterator[tuple[
         if key in known or any(re.search(pattern, key) for pattern in patterns):
             continue
         if known:
-            near = get_close_matches(key, known, 1)
+            # The schema lacks a service's x-domains, and would suggest domainname for it.
+            own = ["x-domains"] if "domainname" in known else []
+            near = get_close_matches(key, [*known, *own], 1)
             reason = f"unknown key {key}{f'; did you mean {near[0]}?' if near else ''}"
         else:
             reason = f'"{key}" is not a valid name. Use only letters, digits, ".", "_" and "-".'

@@ -46,8 +46,7 @@ async def test_domain_needs_the_addon_and_a_certificate(swarmctl, monkeypatch) -
         for line in (*COMMANDS, "service create --domain a.org:80 swarm/demo"):
             assert "`swarmctl addon enable https`" in swarmctl(line)[1]
         assert "compose.yaml:5: The domain a.org" in swarmctl(f"{COMMANDS[0]} --plan")[1]
-        for name in ("traefik-public", "traefik-certificates"):
-            swarmctl(f"network create {name}")
+        swarmctl("network create swarm-proxy")
 
         write_status(client, "a.org", valid_until=1, error="No A record.")
         with monkeypatch.context() as patch:
@@ -79,9 +78,8 @@ async def test_domain_needs_the_addon_and_a_certificate(swarmctl, monkeypatch) -
 
 async def test_refused_domain_is_reported_with_its_line(swarmctl, monkeypatch) -> None:
     def run() -> None:
-        for name in ("traefik-public", "traefik-certificates"):
-            swarmctl(f"network create {name}")
-        rights = "--role deployer --stack My.shop --stack blog --network traefik-public"
+        swarmctl("network create swarm-proxy")
+        rights = "--role deployer --stack My.shop --stack blog"
         stranger = swarmctl(f"user create eve {rights} --domain b.org")[1].split()[0]
         owner = swarmctl(f"user create ci {rights} --domain a.org")[1].split()[0]
         monkeypatch.setenv("SWARM_TOKEN", stranger)
@@ -115,9 +113,8 @@ async def test_deployer_asks_only_for_its_own_certificates(swarmctl, monkeypatch
         return [one["swarm.certificate"] for one in labels if one["retry"] == "requested"]
 
     def run() -> None:
-        for name in ("traefik-public", "traefik-certificates"):
-            swarmctl(f"network create {name}")
-        rights = "--role deployer --stack shop --network traefik-public --domain a.org"
+        swarmctl("network create swarm-proxy")
+        rights = "--role deployer --stack shop --domain a.org"
         monkeypatch.setenv("SWARM_TOKEN", swarmctl(f"user create ci {rights}")[1].split()[0])
         swarmctl("stack deploy -d shop")
         write_status(client, "b.org", **FAILED)
@@ -136,9 +133,8 @@ async def test_deployer_asks_only_for_its_own_certificates(swarmctl, monkeypatch
 async def test_wildcard_without_provider_fails_immediately(swarmctl) -> None:
     def run() -> None:
         swarmctl("service create -d --name traefik_certificates --replicas 0 swarm/demo")
-        labels = "-l traefik.enable=true -l traefik.http.routers.a.rule=Host(`a.org`)"
-        labels += " -l traefik.http.routers.a.tls.domains[0].sans=*.a.org"
-        said = swarmctl(f"service create -d --replicas 0 {labels} swarm/demo")[1]
+        swarmctl("network create swarm-proxy")
+        said = swarmctl("service create -d --replicas 0 --domain *.a.org:80 swarm/demo")[1]
         assert "*.a.org gets no certificate without your DNS provider" in said
         write_status(client, "a.org", note=NO_PROVIDER)
         with pytest.raises(SwarmError, match="DNS_PROVIDER=NAME") as raised:
@@ -159,3 +155,27 @@ async def test_certificate_near_its_end_is_a_problem(swarmctl) -> None:
 
     with Client.from_env() as client:
         await asyncio.to_thread(run)
+
+
+async def test_password_is_hidden_and_its_loss_is_reported(swarmctl, tmp_path) -> None:
+    def run() -> None:
+        swarmctl("network create swarm-proxy")
+        locked = FILE.replace("a.org:80", "{name: a.org, port: 80, passwords: {ann: hunter2}}")
+        (tmp_path / "locked.yaml").write_text(locked)
+        (tmp_path / "plain.yaml").write_text(FILE.replace("a.org:80", ""))
+        swarmctl("stack deploy -d shop")
+        for line in (
+            "stack deploy --plan -c locked.yaml shop",
+            "stack deploy -d -c locked.yaml shop",
+            "service inspect shop_web",
+            "service inspect --pretty shop_web",
+        ):
+            text = swarmctl(line)[1]
+            assert "$2b$" not in text
+            assert "ann" in text or " -d " in line
+        assert "$2b$" in swarmctl("stack deploy --plan --show-values shop")[1]
+        for flag in ("--plan", "-d"):
+            assert "a.org no longer has a password" in swarmctl(f"stack deploy {flag} shop")[1]
+        assert "no longer serves a.org" in swarmctl("stack deploy -d -c plain.yaml shop")[1]
+
+    await asyncio.to_thread(run)

@@ -2,28 +2,40 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import json
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
+from ipaddress import ip_address
 from typing import Any
 from urllib.parse import quote
 
+import aiodocker
 import pytest
 
+from swarm import api
+from swarm.client import Client
+from swarm.gateways.certificates.domains import Domain
+from swarm.gateways.certificates.failover import AddressRecord, NodeState, Withdrawn
+from swarm.gateways.certificates.keys import Keys
+from swarm.gateways.certificates.lease import Lease
+from swarm.gateways.certificates.replica import StoreError
+from swarm.gateways.certificates.store import ConfigStore
 from swarm.gateways.engine_api.server import ROUTES
 from swarm.host.sockets.unix_path import docker_socket_of
 from swarm.model.docker.access import Access
 from tests.support.docker.cli import DockerCli
-from tests.support.loopback.daemons import Daemons
+from tests.support.loopback.daemons import Daemon, Daemons
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.xdist_group("limited-sockets")
 
 
 PASSWORD = "hunter2"
+HASH = f"$apr1${PASSWORD}${'a' * 22}"
 READABLE = {
     *("/version", "/info", "/events", "/containers/json", "/containers/{id}/json"),
     *(f"/{noun}s{end}" for noun in ("node", "service", "task", "network") for end in ("", "/{id}")),
@@ -57,9 +69,30 @@ def manager() -> Iterator[Manager]:
     try:
         [daemon] = daemons.cluster(1)
         clients = {access: DockerCli(docker_socket_of(daemon.socket, access)) for access in Access}
+        create_site(daemon)
         yield Manager(clients, create_objects(clients[Access.FULL]))
     finally:
         daemons.close()
+
+
+@pytest.fixture
+async def store(manager: Manager) -> AsyncIterator[ConfigStore]:
+    """Return the certificate service's view of the cluster."""
+    path = manager.docker_by_access[Access.CERTIFICATES].path
+    async with aiodocker.Docker(f"unix://{path}", api_version="v1.41") as docker:
+        yield ConfigStore(docker, Keys(b"k" * 32).cipher)
+
+
+def create_site(daemon: Daemon) -> None:
+    spec = api.ServiceSpec(annotations={"name": "site"}, replicated={"replicas": 0})
+    spec.task.container.image = "swarm/demo"
+    spec.domains.add(
+        name="a.org", port=80, protocol=api.DOMAIN_PROTOCOL_GRPC, passwords={"a": HASH}
+    )
+    spec.domains.add(name="b.org", redirect="a.org", allow=["::1/128"])
+    with Client.from_env({"SWARM_HOST": f"unix://{daemon.socket}"}) as client:
+        client.networks.create(api.NetworkSpec(annotations={"name": "swarm-proxy"}))
+        client.services.create(spec)
 
 
 def create_objects(docker: DockerCli) -> dict[str, str]:
@@ -99,6 +132,7 @@ def test_all_other_routes_and_methods_are_forbidden(manager: Manager, access: Ac
     allowed = {("GET", path) for path in READABLE}
     if access is Access.CERTIFICATES:
         allowed |= {(r.method, r.path) for r in ROUTES if r.path.startswith("/configs")}
+        allowed.add(("GET", "/domains"))
     # These paths also match a route with a placeholder, which looks for an object with that name.
     allowed |= {
         (method, re.sub(r"{id}$", name, path))
@@ -106,7 +140,7 @@ def test_all_other_routes_and_methods_are_forbidden(manager: Manager, access: Ac
         for name in ("create", "prune")
     }
     allowed.add(("GET", "/containers/buildx_buildkit_{builder}/json"))
-    for path in {route.path for route in ROUTES}:
+    for path in {"/domains", *(route.path for route in ROUTES)}:
         for method in ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"):
             for version in ("", "/v1.44") if (method, path) not in allowed else ():
                 url = version + re.sub("{.*}", "web", path)
@@ -191,6 +225,36 @@ def test_certificate_config_is_created_updated_and_removed(manager: Manager) -> 
     assert "out of sequence" in call("POST", update, spec)[1]
     assert call("DELETE", "/certificates.lease")[0] == 204
     assert call("GET", "") == (200, "[]\n")
+
+
+async def test_certificate_service_reads_whole_domains(store: ConfigStore) -> None:
+    site, redirect = await store.read_domains()
+    assert ip_address(site.address).is_private
+    assert site == Domain("a.org", site.address, 80, "", "grpc", {"a": HASH}, [], [])
+    assert redirect == Domain("b.org", site.address, 0, "a.org", "http", {}, ["::1/128"], [])
+    assert (await store.read_wanted()).domains == {"a.org", "b.org"}
+
+
+async def test_certificate_service_reads_public_addresses(manager: Manager, store) -> None:
+    label = "--label-add=swarm.public-address=203.0.113.1, 2001:DB8:0::1 typo"
+    manager.docker_by_access[Access.FULL].do("node", "update", label, manager.id_by_noun["nodes"])
+    await asyncio.to_thread(until, lambda: "typo" in manager.read(Access.CERTIFICATES, "/nodes"))
+    states = await store.read_node_states()
+    assert set(states.values()) == {NodeState.READY}
+    assert (len(states), states.keys() > {"203.0.113.1", "2001:db8::1"}) == (3, True)
+
+
+async def test_withdrawn_records_need_the_stored_lease(manager: Manager, store) -> None:
+    assert await store.read_withdrawn() == Withdrawn()
+    first = await store.write_withdrawn(Withdrawn(Lease("a"), error="No answer."))
+    records = frozenset([AddressRecord("a.org", "www.a.org", "203.0.113.1", 60)])
+    second = await store.write_withdrawn(Withdrawn(first.lease, records))
+    for stale in (first, Withdrawn(Lease("b"))):
+        with pytest.raises(StoreError):
+            await store.write_withdrawn(stale)
+    assert await store.read_withdrawn() == second
+    assert not (await store.read()).certificates
+    assert manager.call(Access.CERTIFICATES, "DELETE", "/configs/certificates.addresses")[0] == 204
 
 
 def test_other_configs_appear_to_be_missing(manager: Manager) -> None:

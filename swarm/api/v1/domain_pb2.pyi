@@ -122,8 +122,11 @@ class ServedDomain(_message.Message):
 
     DOMAIN_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
+    HAS_LABELS_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """The service's virtual address on the proxy's network."""
+    has_labels: _builtins.bool
+    """True if a hand-written rule for the proxy names this domain, or a name below this wildcard."""
     @_builtins.property
     def domain(self) -> Global___Domain: ...
     def __init__(
@@ -131,10 +134,11 @@ class ServedDomain(_message.Message):
         *,
         domain: Global___Domain | None = ...,
         address: _builtins.str = ...,
+        has_labels: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["domain", b"domain"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "domain", b"domain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "domain", b"domain", "has_labels", b"has_labels"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

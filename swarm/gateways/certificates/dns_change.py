@@ -27,6 +27,7 @@ from lexicon.config import ConfigResolver
 
 _TIMEOUT_S = 10
 _TTL_S = 60
+_KINDS = ("A", "AAAA")
 
 
 class _SignedUpdates:
@@ -84,33 +85,52 @@ def _open_zone(request: dict[str, Any]) -> AbstractContextManager[Any]:
     return Client(ConfigResolver().with_dict(settings | ttl))
 
 
-def _list_addresses(zone: Any, name: str, *kinds: str) -> list[tuple[str, str, int]]:
-    """Return the name, the address and the TTL of each record. Some providers list other names."""
-    return [
-        (name, str(ip_address(one["content"])), int(one.get("ttl") or _TTL_S))
+def _list_addresses(zone: Any, name: str, *kinds: str) -> dict[str, int]:
+    """Map each of a name's addresses to its TTL. Some providers list other names too."""
+    return {
+        str(ip_address(one["content"])): int(one.get("ttl") or _TTL_S)
         for kind in kinds
         for one in zone.list_records(rtype=kind, name=name)
         if one["name"].lower().removesuffix(".") == name.removesuffix(".")
-    ]
+    }
 
 
-def _perform(zone: Any, request: dict[str, Any]) -> object:
-    if request["action"] == "list":
-        listings = (_list_addresses(zone, name, "A", "AAAA") for name in request["names"])
-        return next(filter(None, listings), ())
-    name, kind, value = request["name"], request["kind"], request["value"]
-    before = _list_addresses(zone, name, kind) if kind != "TXT" else []
-    others = {address for _, address, _ in before} - {value}
-    if request["action"] == "remove" and kind != "TXT" and not others:
-        raise ValueError("the name has no other address")
+def _spell_name(zone: Any, request: dict[str, Any], name: str) -> str:
+    """Return the provider's spelling. Some know the zone's own name only as @.example.com."""
+    is_apex = name == f"{request['zone']}."
+    return f"@.{name}" if is_apex and _list_addresses(zone, f"@.{name}", *_KINDS) else name
+
+
+def _change_record(zone: Any, request: dict[str, Any], name: str) -> None:
     change = zone.create_record if request["action"] == "add" else zone.delete_record
-    if change(rtype=kind, name=name, content=value) is False:
+    if change(rtype=request["kind"], name=name, content=request["value"]) is False:
         raise ValueError("it has refused the change")
-    # Some providers can only replace or delete all records of a name.
-    after = _list_addresses(zone, name, kind) if others else []
-    for address in sorted(others - {address for _, address, _ in after}):
-        zone.create_record(rtype=kind, name=name, content=address)
-    return None
+
+
+def _change_address(zone: Any, request: dict[str, Any]) -> None:
+    name, kind = _spell_name(zone, request, request["name"]), request["kind"]
+    others = _list_addresses(zone, name, kind).keys() - {request["value"]}
+    if request["action"] == "remove" and not others:
+        raise ValueError("the name has no other address")
+    _change_record(zone, request, name)
+    # We can't test most providers, and one may delete all records of a name.
+    if lost := sorted(others - _list_addresses(zone, name, kind).keys()):
+        for address in lost:
+            zone.create_record(rtype=kind, name=name, content=address)
+        raise ValueError(f"it has also deleted {', '.join(lost)}, so look at your records")
+
+
+def _perform(zone: Any, request: dict[str, Any]) -> list[tuple[str, str, int]]:
+    """Do what is requested. For a list, return the records of the first name that has any."""
+    if request["action"] == "list":
+        for name in request["names"]:
+            if found := _list_addresses(zone, _spell_name(zone, request, name), *_KINDS):
+                return [(name, address, ttl) for address, ttl in found.items()]
+    elif request["kind"] in _KINDS:
+        _change_address(zone, request)
+    else:
+        _change_record(zone, request, request["name"])
+    return []
 
 
 def _describe(error: Exception, options: dict[str, str]) -> str:

@@ -39,6 +39,7 @@ class Domain:
     passwords: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
     allow: Sequence[str] = ()
     middlewares: Sequence[str] = ()
+    has_labels: bool = False
 
 
 @dataclass

@@ -32,6 +32,7 @@ BACK_S = 14.0
 RECHECK_S = 30.0
 # A record stays stored this long after its node's return, because a deletion may arrive late.
 KEEP_S = 300.0
+_RENEWAL_S = DURATION_S / 4
 
 
 class NodeState(Enum):
@@ -64,6 +65,8 @@ class Withdrawn:
     records: frozenset[AddressRecord] = frozenset()
     # This says for users why the last pass has left work undone.
     error: str = ""
+    # The provider hasn't confirmed a deletion for these addresses, so it may still happen.
+    unconfirmed: frozenset[str] = frozenset()
 
 
 class Store(Protocol):
@@ -116,6 +119,8 @@ class DnsFailover:
         self._stored = Withdrawn()
         # Maps an address to its state, and to the monotonic time since which we have seen that.
         self._seen_by_address: dict[str, tuple[NodeState, float]] = {}
+        # Until this monotonic time, we can't have missed another replica's deletion.
+        self._informed_at = -math.inf
         self._last_pass: tuple[object, float] = (None, -math.inf)
 
     async def run(self) -> None:
@@ -145,7 +150,9 @@ class DnsFailover:
     async def _observe_nodes(self) -> None:
         gone = dict.fromkeys((one.address for one in self._stored.records), NodeState.GONE)
         states, now = {**gone, **await self._store.read_node_states()}, self._clock.monotonic()
-        old = self._seen_by_address
+        # A node may have left and returned while this replica was frozen.
+        old = self._seen_by_address if now < self._informed_at + DOWN_S else {}
+        self._informed_at = now
         self._seen_by_address = {
             address: old[address] if address in old and old[address][0] is state else (state, now)
             for address, state in states.items()
@@ -183,16 +190,21 @@ class DnsFailover:
 
     async def _withdraw(self, name: str) -> None:
         await self._write(self._stored)
-        records = await self._wait(self._zones.list_addresses(name))
+        if not (records := await self._wait(self._zones.list_addresses(name))):
+            raise DnsError("The provider lists no A or AAAA record for it.")
         for record in records:
             await self._observe_nodes()
             if record.address not in self._list_dead():
                 continue
             others = {one.address for one in records if one.kind == record.kind}
-            if not others & self._list(NodeState.READY):
+            if not (living := others & self._list(NodeState.READY)):
                 raise DnsError(f"It has no {record.kind} record for a living node. Add one.")
-            await self._write(replace(self._stored, records=self._stored.records | {record}))
+            if living <= (unconfirmed := self._stored.unconfirmed):
+                raise DnsError("An earlier request may still delete its other records. Wait.")
+            stored = replace(self._stored, records=self._stored.records | {record})
+            await self._write(replace(stored, unconfirmed=unconfirmed | {record.address}))
             await self._wait(self._zones.remove_address(record))
+            await self._write(replace(self._stored, unconfirmed=unconfirmed))
             log.info("%s: withdrew %s, because its node is down", record.name, record.address)
 
     async def _restore(self, record: AddressRecord) -> None:
@@ -204,11 +216,10 @@ class DnsFailover:
         await self._write(self._stored)
         [(target, public)] = await self._wait(self._zones.resolve([record.name]))
         records = await self._wait(self._zones.list_addresses(record.name))
-        listed = {one.address for one in records if one.name == record.name}
-        # The user may have replaced the records meanwhile, or have put a CDN in front.
-        is_replaced = target != record.name or (records and not listed)
+        listed = {r.address for r in records if (r.name, r.kind) == (record.name, record.kind)}
+        # The user may have replaced or removed the records meanwhile, or have put a CDN in front.
         ours = self._seen_by_address
-        if is_replaced or any(found and found.isdisjoint(ours) for found in (public, listed)):
+        if target != record.name or listed.isdisjoint(ours) or (public and public.isdisjoint(ours)):
             await self._forget(record, "the name no longer leads to the cluster's nodes")
         elif record.address not in listed:
             await self._write(self._stored)
@@ -218,16 +229,18 @@ class DnsFailover:
             await self._forget(record, "it is back")
 
     async def _forget(self, record: AddressRecord, reason: str) -> None:
-        await self._write(replace(self._stored, records=self._stored.records - {record}))
+        records = self._stored.records - {record}
+        unconfirmed = self._stored.unconfirmed & {one.address for one in records}
+        await self._write(replace(self._stored, records=records, unconfirmed=unconfirmed))
         log.info("%s: no longer watching %s, because %s", record.name, record.address, reason)
 
     async def _wait(self, work: Awaitable[_T]) -> _T:
         """Renew the lease while a provider works. End the work if the lease is lost."""
-        return await self._clock.tick_during(
-            work, DURATION_S / 4, lambda: self._write(self._stored)
-        )
+        return await self._clock.tick_during(work, _RENEWAL_S, lambda: self._write(self._stored))
 
     async def _write(self, withdrawn: Withdrawn, holder: str | None = None) -> None:
         """Store a change, and take or renew the lease. Raise StoreError if it has been taken."""
         lease = replace(withdrawn.lease, holder=self._name if holder is None else holder)
+        sent_at = self._clock.monotonic()
         self._stored = await self._store.write_withdrawn(replace(withdrawn, lease=lease))
+        self._informed_at = sent_at

@@ -96,13 +96,18 @@ class ConfigStore:
             labels = config["Spec"]["Labels"]
             records = frozenset(AddressRecord(*one) for one in json.loads(labels["records"]))
             lease = Lease(labels["holder"], config["Version"]["Index"])
-            return Withdrawn(lease, records, labels.get("error", ""))
+            unconfirmed = frozenset(labels.get("unconfirmed", "").split())
+            return Withdrawn(lease, records, labels.get("error", ""), unconfirmed)
         return Withdrawn()
 
     async def write_withdrawn(self, withdrawn: Withdrawn) -> Withdrawn:
         lease, records = withdrawn.lease, json.dumps(sorted(withdrawn.records))
         labels = {_LABEL: "addresses", "holder": lease.holder, "records": records}
-        labels |= {"error": withdrawn.error} if withdrawn.error else {}
+        optional = {
+            "error": withdrawn.error,
+            "unconfirmed": " ".join(sorted(withdrawn.unconfirmed)),
+        }
+        labels |= {key: value for key, value in optional.items() if value}
         version = await self._write_labels(_ADDRESSES, labels, lease.version)
         return replace(withdrawn, lease=replace(lease, version=version))
 

@@ -150,7 +150,9 @@ def _render_routers(domain: Domain, name: str, rule: str, own: Sequence[str]) ->
     # Both stay below a hand-written router for the same host, which may ask for a password.
     priority = _WILDCARD_PRIORITY if is_wildcard(domain.name) else len(f"Host(`{domain.name}`)") - 2
     service = _name(domain) if domain.port else "noop@internal"
-    router: Json = {"entryPoints": _BOTH, "rule": rule, "priority": priority, "service": service}
+    # Such a router usually has only port 443, so a request to port 80 would get around it.
+    points = ["https"] if domain.has_labels else _BOTH
+    router: Json = {"entryPoints": points, "rule": rule, "priority": priority, "service": service}
     if own or named:
         router["middlewares"] = [*own, *named]
     repeating = {

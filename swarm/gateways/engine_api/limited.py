@@ -81,7 +81,7 @@ def _list_domains(request: Request) -> list[Json]:
     """Return all domains, with their passwords' hashes. Docker has no such route."""
     return [
         MessageToDict(one.domain, always_print_fields_with_no_presence=True)
-        | {"address": one.address}
+        | {"address": one.address, "has_labels": one.has_labels}
         for one in request.client.services.list_domains()
     ]
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator
 from ipaddress import ip_network
 
 from swarm import api
@@ -13,6 +13,7 @@ from swarm.model.networks.ports import parse_port_range
 from swarm.model.services.modes import is_job
 from swarm.model.services.settings import NO_SITE_CHECK, SITE_CHECK
 from swarm.model.services.sites import GRPC_CHECK_PATH, Page
+from swarm.model.units import join_names
 
 # A user with this grant may have any domain that is free.
 ANY_DOMAIN = "*"
@@ -27,7 +28,8 @@ PASSWORD_HASH = re.compile(
 _DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 # A domain's last part must start with a letter, which excludes IP addresses.
 _DOMAIN = re.compile(rf"(?=.{{,253}}\Z)(?:{_DNS_LABEL}\.)+(?=[a-z]){_DNS_LABEL}")
-_USER = re.compile(r"[\w.@+-]{1,100}")
+# The proxy reads its configuration as YAML, which can't decode all of JSON's escapes.
+_USER = re.compile(r"[\w.@+-]{1,100}", re.ASCII)
 _MIDDLEWARE = re.compile(r"[\w-]{1,100}(@[a-z]{1,20})?", re.ASCII)
 
 
@@ -125,7 +127,7 @@ def _check_protections(domain: api.Domain) -> None:
             f"{name} can have at most {DOMAIN_RULES_MAX} passwords, addresses and middlewares each."
         )
     if not all(map(_USER.fullmatch, domain.passwords)):
-        raise ValueError(f"{name} has an invalid user name. Use letters, digits and '.@+-_'.")
+        raise ValueError(f"{name} has an invalid user name. Use a-z, digits and '.@+-_'.")
     if not all(map(PASSWORD_HASH.fullmatch, domain.passwords.values())):
         raise ValueError(f"{name} has a password that is no hash from `htpasswd`.")
     for subnet in domain.allow:
@@ -144,6 +146,23 @@ def normalize_subnet(text: str) -> str:
         raise ValueError(
             f"'{text[:100]}' is no address. Write 192.0.2.7, 192.0.2.0/24 or 2001:db8::/32."
         ) from None
+
+
+def list_lost_protections(
+    old: Iterable[api.Domain], new: Iterable[api.Domain]
+) -> Iterator[tuple[str, str]]:
+    """Yield each domain that stays but loses a protection, with a text such as "a password"."""
+    old_by_name = {domain.name: domain for domain in old}
+    for domain in new:
+        before = old_by_name.get(domain.name, domain)
+        if lost := _list_protections(before) - _list_protections(domain):
+            yield domain.name, join_names(sorted(lost))
+
+
+def _list_protections(domain: api.Domain) -> set[str]:
+    used = {"a password": domain.passwords, "a list of allowed addresses": domain.allow}
+    named = (f"the middleware {name}" for name in domain.middlewares)
+    return {*filter(used.get, used), *named}
 
 
 def needs_ingress(spec: api.ServiceSpec) -> bool:

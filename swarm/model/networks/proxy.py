@@ -26,6 +26,8 @@ LABEL_PREFIXES = ("traefik.", "caddy")
 _ROUTERS, _SERVICES = "traefik.http.routers.", "traefik.http.services."
 _PORT = "loadbalancer.server.port"
 _HOST = re.compile(r"host(?:sni)?\(\s*[`\"]([-*.a-z0-9]{1,253})[`\"]")
+# Traefik 3 refuses a list of names in one Host.
+_WILDCARD_OR_LIST = re.compile(r"host\([^()]*[*,]")
 # These labels may ask for a password or check an address, in Traefik 3, Traefik 1 or Caddy.
 _PROTECTION = re.compile(
     r"traefik\.http\.routers\.[^.]+\.(middlewares|tls\.options)"
@@ -72,6 +74,8 @@ def list_missing_steps(spec: api.ServiceSpec) -> Iterator[str]:
         yield f"join the network {PUBLIC_NETWORK}"
     if not any(key.startswith(_SERVICES) and ".server." in key for key in labels):
         yield f"add {_SERVICES}NAME.{_PORT}"
+    if all(any(key.startswith(f"traefik.{p}.") for key in labels) for p in ("docker", "swarm")):
+        yield "rename the labels traefik.docker.* to traefik.swarm.*"
     points = ",".join(value for key, value in labels.items() if key.endswith(".entrypoints"))
     if {"web", "websecure"} & set(_split_list(points)):
         yield "rename the entry points web and websecure to http and https"
@@ -79,6 +83,12 @@ def list_missing_steps(spec: api.ServiceSpec) -> Iterator[str]:
 
 def _is_of_addon(network: api.NetworkReference) -> bool:
     return (network.network_name or network.network_id) in ADDON_NETWORKS
+
+
+def list_protections(spec: api.ServiceSpec) -> set[str]:
+    """Return the keys of the labels that may ask for a password or check an address."""
+    keys = (key.lower() for labels in list_proxy_labels(spec) for key in labels)
+    return set(filter(_PROTECTION.match, keys))
 
 
 def check_labels(spec: api.ServiceSpec) -> None:
@@ -99,12 +109,12 @@ def check_labels(spec: api.ServiceSpec) -> None:
             raise ValueError(
                 f"The label {key[:200]} of {spec.annotations.name} would have no effect, because "
                 "labels don't apply to domains. Use `passwords`, `allow` or `middlewares` in "
-                "x-domains, or write a whole router (docs/how-to/traefik-labels.md)."
+                "x-domains, or write a whole router (docs/reference/traefik-labels.md)."
             )
 
 
 def _has_whole_router(labels: Mapping[str, str], key: str) -> bool:
-    """Return True if the router that a label names has a rule, and everything that it refers to."""
+    """Return True if the router that a label names beats a domain, and has all that it uses."""
     if not key.startswith((_ROUTERS, _SERVICES)):
         return False
     router = _ROUTERS + key.split(".")[3]
@@ -112,11 +122,15 @@ def _has_whole_router(labels: Mapping[str, str], key: str) -> bool:
     service = labels.get(f"{router}.service", min(services) if len(services) == 1 else "")
     defined = {*_list_names(labels, "traefik.http.middlewares."), "https-redirect"}
     middlewares = _split_list(labels.get(f"{router}.middlewares", ""))
+    rule, priority = labels.get(f"{router}.rule", ""), labels.get(f"{router}.priority", "")
     return (
-        f"{router}.rule" in labels
+        # Only a rule with a full name is sure to be longer than a domain's, and to rank above it.
+        bool(_HOST.search(rule) and not _WILDCARD_OR_LIST.search(rule))
+        and (not priority or (priority.isdecimal() and float(priority) >= len(rule)))
+        and "https" in _split_list(labels.get(f"{router}.entrypoints", "https"))
         and (service.removesuffix("@swarm") in services or service.endswith("@internal"))
         # We can't see another service's definitions, so its middleware needs the provider's name.
-        and all(one in defined or one.endswith(("@swarm", "@file")) for one in middlewares)
+        and all(one in defined or one.endswith("@swarm") for one in middlewares)
     )
 
 

@@ -8,6 +8,8 @@ import socket
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 
+import pytest
+
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from tests.support.networks.callers import REQUEST
 from tests.support.networks.lab import Lab, Node
@@ -34,6 +36,42 @@ def test_tasks_cannot_reach_each_other_through_ingress(lab: Lab) -> None:
 
     for caller, task in itertools.permutations(lab.wait_for_tasks("web", 6), 2):
         assert_refused(caller, task.address_by_network["ingress"])
+
+
+@pytest.mark.usefixtures("refusing_machines")
+def test_domain_opens_one_port_and_only_to_the_proxy(lab: Lab) -> None:
+    """Any task on the network swarm-proxy counts as the proxy. The servers also have port 7."""
+    for network in ("--internal swarm-proxy", "--internal back", "--opt encrypted vault"):
+        lab.swarmctl(f"network create -d overlay {network}")
+    for network in ("public", "front"):
+        lab.swarmctl(f"network create -d overlay {network}")
+    on_managers = "--mode global --constraint node.role==manager --network public"
+    lab.create_service("proxy", f"{on_managers} --network swarm-proxy")
+    lab.create_service("stranger", f"{on_managers} -p 8080:80")
+    flags_by_name = {
+        "plain": "",
+        "internal": "--network back",
+        "encrypted": "--network vault",
+        "dnsrr": "--network front --endpoint-mode dnsrr",
+    }
+    for name, flags in flags_by_name.items():
+        lab.create_service(name, f"--constraint node.hostname==n2 --domain {name}.test:80 {flags}")
+    proxies, strangers = (lab.wait_for_tasks(name, 3) for name in ("proxy", "stranger"))
+    task_by_name = {name: lab.wait_for_tasks(name, 1)[0] for name in flags_by_name}
+
+    for name, task in task_by_name.items():
+        virtual, own = lab.find_virtual_address(name, "swarm-proxy"), task.address_by_network
+        wait_until_balanced([Target(proxy, virtual) for proxy in proxies], [task])
+        others = [*strangers, *(other for other in task_by_name.values() if other != task)]
+        for caller in (*proxies, *others):
+            for address, port in itertools.product((virtual, *own.values()), (80, 7)):
+                if (address, port) != (virtual, 80) or caller in others:
+                    assert_refused(caller, address, port)
+        for proxy in proxies:
+            assert_refused(task, proxy.address_by_network["swarm-proxy"])
+    assert proxies[0].try_asking(virtual, udp=True) is None
+    assert_refused(task_by_name["internal"], lab.outside.address)
+    assert task_by_name["plain"].ask(lab.outside.address).task_id == "outside"
 
 
 def test_encrypted_network_never_sends_clear_text(lab: Lab) -> None:

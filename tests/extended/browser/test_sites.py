@@ -40,7 +40,7 @@ class Shop:
         self.site, self.lab, self.webhook = site, site.lab, webhook
 
     def deploy(
-        self, status=200, port=8000, migration="true", labels=(), order=""
+        self, status=200, port=8000, migration="true", labels=(), order="", **domain_keys
     ) -> tuple[int, str]:
         """Return the command's exit code and output."""
         common = {"image": IMAGE, "volumes": ["/usr:/usr:ro"], "stop_signal": "SIGKILL"}
@@ -48,12 +48,13 @@ class Shop:
         after_migration = {"migrate": {"condition": "service_completed_successfully"}}
         app = common | {"environment": {"STATUS": status, "TASK_ID": migration}}
         app |= {"depends_on": after_migration}
+        domain = {"name": DOMAIN, "port": port, **domain_keys}
         services = {
             "db": common | {"deploy": {"placement": {"constraints": ["node.hostname==n4"]}}},
             "migrate": common | {"command": ["sh", "-c", migration]},
             "worker": app,
             "web": app
-            | {"command": ["/usr/bin/python3", "-c", PROGRAM], "x-domains": [f"{DOMAIN}:{port}"]}
+            | {"command": ["/usr/bin/python3", "-c", PROGRAM], "x-domains": [domain]}
             | {
                 "deploy": {
                     "labels": [*labels],
@@ -157,7 +158,7 @@ def test_failed_migration_is_one_problem(shop, look):
     ("change", "reason"),
     [
         ({"port": 8001}, "port is 8001, but the program listens on 8000"),
-        ({"labels": ["traefik.http.routers.shop_web-8000.entrypoints=websecure"]}, "has no route"),
+        ({"middlewares": ["missing"]}, "has no route"),
     ],
 )
 def test_domain_that_misses_its_program_fails(shop, change, reason):

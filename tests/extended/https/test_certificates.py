@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import ssl
 import sys
@@ -16,6 +17,7 @@ import pytest
 
 from swarm.client import Client, NotFoundError
 from swarm.gateways.certificates.keys import Keys
+from tests.support.docker.cli import DockerCli
 from tests.support.https.images import load_images
 from tests.support.https.programs import DIRECTORY_URL, PEBBLE_URL
 from tests.support.https.site import DOMAIN, HttpsSite, start_site
@@ -141,7 +143,7 @@ def wait_for_status(lab: Lab, domain: str, pattern: str) -> str:
 
 
 def add_domain(site: HttpsSite, domain: str) -> None:
-    """Deploy a router without tasks. The domain leads to a worker."""
+    """Deploy a domain without tasks. The domain leads to a worker."""
     with site.lab.outside.path("/etc/hosts").open("a") as hosts:
         hosts.write(f"{site.lab.nodes[-1].address} {domain}\n")
     site.deploy_application(domain.partition(".")[0], domain, replicas=0)
@@ -176,6 +178,21 @@ def test_domain_too_long_for_a_config_name_works(site: HttpsSite) -> None:
     add_domain(site, domain)
     wait_for_serial(site, domain)
     site.lab.client.services.remove("long_web")
+
+
+def test_hand_written_labels_work_and_get_a_certificate(site: HttpsSite) -> None:
+    lab, domain = site.lab, "labels.example.com"
+    site.point_domain(domain)
+    file = site.application_file("labels", domain, 1, has_labels=True)
+    lab.swarmctl(f"stack deploy -c {file} labels")
+    wait_for_serial(site, domain)
+    wait_until_balanced(list_verified(site, domain), lab.wait_for_tasks("labels_web", 1))
+
+    with DockerCli(lab.managers[0].path("/run/swarm/docker-read.sock")).get("/services") as answer:
+        [read] = [one["Spec"] for one in json.load(answer) if one["Spec"]["Name"] == "labels_web"]
+    written = json.loads(file.read_text())["services"]["web"]["deploy"]["labels"]
+    assert {f"{k}={v}" for k, v in read["Labels"].items() if "traefik" in k} == set(written)
+    lab.client.services.remove("labels_web")
 
 
 def test_new_authority_is_down_and_then_renews_in_time(site: HttpsSite) -> None:

@@ -10,6 +10,7 @@ import pytest
 from lexicon._private.discovery import find_providers
 
 from swarm.client.operations.addons.dns_credentials import PROVIDERS
+from swarm.gateways.certificates.failover import AddressRecord
 from swarm.gateways.certificates.orders import DnsError
 from swarm.gateways.certificates.zones import ProviderZones
 from tests.support.https.name_server import NameServer
@@ -29,6 +30,8 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NameServer]:
     server.add_zone("a.test", "* CNAME site.b.test", "shop A 192.0.2.1")
     server.add_zone("b.test", "site A 192.0.2.1")
     server.add_zone("foreign.test", "_acme-challenge.shop CNAME shop.b.test", key_name="other")
+    nodes = [f"{name} A 90 192.0.2.{number}" for name in ("shop", "*") for number in (1, 2)]
+    server.add_zone("c.test", *nodes, "shop AAAA 90 2001:db8::1", "www CNAME shop.c.test")
     with subprocess.Popen(command.split()) as process:
         try:
             server.wait_until_ready()
@@ -53,6 +56,27 @@ async def test_name_and_its_wildcard_share_a_record(server: NameServer, provider
     assert [await zones.is_visible(record) for record in records] == [False, True]
     await zones.remove_record(records[1])
     assert server.list_txt_names("b.test") == []
+
+
+@each_provider
+@pytest.mark.parametrize(
+    ("domain", "name"), [("www.c.test", "shop.c.test"), ("a.b.c.test", "*.c.test")]
+)
+async def test_address_is_withdrawn_and_brought_back(
+    server: NameServer, provider: str, domain: str, name: str
+) -> None:
+    zones = open_zones(server, provider)
+    [(target, addresses)] = await zones.resolve([domain])
+    records = sorted(await zones.list_addresses(target))
+    first, second = (AddressRecord("c.test", name, f"192.0.2.{n}", 90) for n in (1, 2))
+    assert records[:2] == [first, second]
+    assert addresses == {record.address for record in records}
+    await zones.remove_address(first)
+    assert server.list_addresses("c.test", name) == addresses - {first.address}
+    with pytest.raises(DnsError, match="no other address"):
+        await zones.remove_address(second)
+    await zones.add_address(first)
+    assert sorted(await zones.list_addresses(target)) == records
 
 
 async def test_alias_is_followed_unless_it_leads_to_a_site(server: NameServer) -> None:

@@ -85,17 +85,18 @@ def test_service_with_a_domain_reaches_its_database(site: SshSite) -> None:
     site.run("swarmctl exec shop_web.1 wget -qO- http://db:8000/")
 
 
-def test_each_port_has_a_router_that_takes_middlewares(site: SshSite) -> None:
+def test_each_domain_has_its_own_port_and_middlewares(site: SshSite) -> None:
     for machine in (site.others["outside"], site.laptop):
         machine.shell(f"echo {site['n1'].address} one.example.com two.example.com >>/etc/hosts")
     site.laptop.path("/home/anna/stack.yaml").write_text("""services:
   web:
     image: swarm/demo
-    x-domains: [one.example.com:8000, two.example.com:9000]
+    x-domains: [{name: one.example.com, port: 8000, middlewares: [Blog_mark]}, two.example.com:9000]
     deploy:
       labels:
+        traefik.enable: "true"
         traefik.http.middlewares.Blog_mark.headers.customResponseHeaders.Mark: marked
-        traefik.http.routers.Blog_web-8000.middlewares: Blog_mark
+        traefik.http.services.Blog_mark.loadbalancer.server.port: "8000"
         swarm.site.check: "off"
 """)
     site.run(f"{DEPLOY} Blog")
@@ -120,8 +121,8 @@ def test_second_enable_replaces_no_task(site: SshSite) -> None:
         ("10.77.0.1", "", "IP address"),
         ("a`b.example.com", "", "full domain name"),
         ("a.example.com", "network_mode: host", "host"),
-        ("a.example.com", "deploy: {endpoint_mode: dnsrr}", "dnsrr"),
-        (DOMAIN, "", "shop_web already serves"),
+        ("a.example.com", "deploy: {mode: replicated-job}", "job"),
+        (DOMAIN, "", "because shop_web has it"),
     ],
 )
 def test_wrong_domain_changes_nothing(site: SshSite, domain: str, setting: str, error: str) -> None:

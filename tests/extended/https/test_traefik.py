@@ -65,7 +65,9 @@ def site() -> Iterator[HttpsSite]:
         dockerfile = ROOT / "deploy/certificates/Dockerfile"
         started.lab.swarmctl(f"build -f {dockerfile} -t swarm-certificates {ROOT}")
         docker.do(*deploy, "-c", str(STACK_FILE), "traefik")
-        docker.do(*deploy, "-c", str(started.application_file("shop", DOMAIN, 3)), "shop")
+        docker.do(
+            *deploy, "-c", str(started.application_file("shop", DOMAIN, 3, has_labels=True)), "shop"
+        )
         started.lab.wait_for_tasks("traefik_traefik", 3)
         yield started
 

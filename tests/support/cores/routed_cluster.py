@@ -4,6 +4,7 @@ from swarm import api
 from swarm.manager.core.controlapi import networks, service, stack
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.model.cluster.scale import Scale
+from swarm.model.networks.proxy import PROXY_NETWORK
 
 DNSRR = api.EndpointSpec(mode=api.ENDPOINT_MODE_DNSRR)
 PUBLISHED = api.EndpointSpec(ports=[api.PortConfig(target_port=80)])
@@ -27,6 +28,16 @@ def network_spec(name, **fields):
 def create_network(cluster, name, **fields):
     commit(cluster, networks.create(cluster.store, network_spec(name, **fields), cluster.ids, ""))
     return cluster.store.get_by_name(api.Network, name)
+
+
+def allow_domains(cluster):
+    """Give each node a router, and create the proxy's network, as the add-on https does."""
+    for node in list(cluster.store.nodes()):
+        if not node.description.data_path.address:
+            report_path(cluster, node.id)
+    if cluster.store.ingress_network() is None:
+        create_network(cluster, "ingress", ingress=True)
+    return create_network(cluster, PROXY_NETWORK, internal=True)
 
 
 def service_spec(cluster, name, on, replicas=1, endpoint=None, **reference):

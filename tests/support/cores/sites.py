@@ -1,13 +1,11 @@
 """A small cluster with a proxy, whose sites answer the leader's visits."""
 
-import yaml
-
 from swarm import api
 from swarm.manager.core.leader.reconciler import ReconcilerOutput
 from swarm.manager.core.planning.health_check import HealthCheck
 from swarm.model.services.sites import Visit
 from tests.support.cores.releases import ReleaseCluster, spec
-from tests.support.paths import ROOT
+from tests.support.cores.routed_cluster import allow_domains
 
 
 class SiteCluster(ReleaseCluster):
@@ -21,6 +19,7 @@ class SiteCluster(ReleaseCluster):
         self.holds_visits = False
         self._open_visits: list[Visit] = []
         super().__init__()
+        allow_domains(self)
         port = api.PortConfig(published_port=443, target_port=443)
         self.create_service("proxy", spec("proxy"), ports=[port])
 
@@ -56,22 +55,8 @@ class SiteCluster(ReleaseCluster):
 
 
 def site(
-    name, image="v1", replicas=1, *, domain="shop.example.com", port=80, router="", check=None
+    name, image="v1", replicas=1, *, domain="shop.example.com", port=80, check=None
 ) -> api.ServiceSpec:
-    """Return a spec with a domain. Without `router`, it has the labels of `x-domains`."""
-    made, router = spec(name, image, replicas), router or f"{name}-{port}"
-    made.annotations.labels.update(
-        {
-            "traefik.enable": "true",
-            f"traefik.http.routers.{router}.rule": f"Host(`{domain}`)",
-            f"traefik.http.routers.{router}.tls": "true",
-        }
-        | ({"swarm.site.check": check} if check else {})
-    )
+    made = spec(name, image, replicas, domains=[api.Domain(name=domain, port=port)])
+    made.annotations.labels.update({"swarm.site.check": check} if check else {})
     return made
-
-
-def read_addon_labels() -> dict[str, str]:
-    """Return the labels of the proxy in the add-on https."""
-    stack = yaml.safe_load((ROOT / "deploy/traefik.yml").read_text())
-    return dict(one.split("=", 1) for one in stack["services"]["traefik"]["deploy"]["labels"])

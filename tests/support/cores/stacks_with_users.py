@@ -11,10 +11,13 @@ from swarm.manager.core.controlapi import images, networks, objects, stack, user
 from swarm.manager.core.requests import requests, rights
 from swarm.manager.core.store import StoreObject
 from swarm.model.messages import copy_with
+from swarm.model.networks.domains import parse_domain
+from tests.support.cores.routed_cluster import allow_domains
 from tests.support.cores.small_cluster import SmallCluster
 from tests.support.users import ROOT
 
 MARKER = "hunter2"
+PASSWORD_HASH = "{SHA}" + "a" * 27 + "="
 
 
 def named(name: str, **labels: str) -> api.Annotations:
@@ -28,6 +31,18 @@ def spec_of(name: str, text: str = "") -> api.ServiceSpec:
     Merge(text, spec)
     if not spec.task.networks:
         spec.task.networks.add(network_id=f"{name.partition('_')[0]}_net")
+    return spec
+
+
+def site_of(
+    name: str, entries: str, labels: dict[str, str] | None = None, **protections
+) -> api.ServiceSpec:
+    """Return a spec with these entries of x-domains. The first one gets the protections."""
+    spec = spec_of(name)
+    spec.annotations.labels.update(labels or {})
+    spec.domains.extend(map(parse_domain, entries.split()))
+    if protections:
+        spec.domains[0].MergeFrom(api.Domain(**protections))
     return spec
 
 
@@ -100,3 +115,12 @@ class StacksWithUsers(SmallCluster):
         shown = copy_with(answer)
         list(rights.hide_fields(self.store, self.user_of(caller), shown))
         return shown
+
+
+class StacksWithDomains(StacksWithUsers):
+    """The cluster also has the proxy's network, and bank_web serves bank.test."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.proxy_network = allow_domains(self)
+        self.deploy(ROOT, "bank", site_of("bank_web", "bank.test:80"))

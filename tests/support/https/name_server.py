@@ -54,5 +54,9 @@ class NameServer:
         lines = self._manage(f"list-zone {zone}").splitlines()
         return [line.split()[0] for line in lines if "TXT" in line.split()]
 
+    def list_addresses(self, zone: str, name: str) -> set[str]:
+        rows = map(str.split, self._manage(f"list-zone {zone}").splitlines())
+        return {row[-1] for row in rows if row[0] == name and row[-2] in ("A", "AAAA")}
+
     def _manage(self, arguments: str) -> str:
         return self.shell(f"{find_program('pdnsutil')} --config-dir={self.folder} {arguments}")

@@ -43,40 +43,45 @@ class HttpsSite:
         path.write_text(json.dumps({"version": "3.8", **sections}))
         return path
 
-    def deploy_traefik(self) -> None:
+    def deploy_traefik(self, values: str = "") -> None:
         """Enable the add-on. It trusts the authority only if that has been started before."""
         root = f'"$(cat {self.authority.root})"' if self.authority.root.exists() else ""
-        self.lab.swarmctl(f"addon enable https -y ACME_DIRECTORY={DIRECTORY_URL} ACME_ROOT={root}")
+        authority = f"ACME_DIRECTORY={DIRECTORY_URL} ACME_ROOT={root}"
+        self.lab.swarmctl(f"addon enable https -y {authority} {values}")
 
-    def application_file(self, name: str, domain: str, replicas: int) -> Path:
+    def application_file(
+        self, name: str, domain: str, replicas: int, *, has_labels: bool = False
+    ) -> Path:
         """Write a stack whose service `web` runs the test server.
 
-        It has the `certresolver` label that users bring from Docker Swarm.
+        With `has_labels`, it has the labels that users bring from Docker Swarm, and no x-domains.
         """
+        deploy: dict[str, Any] = {"replicas": replicas, "restart_policy": {"delay": "100ms"}}
         web = {
             "image": IMAGE,
             "volumes": ["/usr:/usr:ro"],
             "environment": {"TASK_ID": "{{.Task.ID}}"},
-            "networks": ["traefik-public"],
             "healthcheck": {
                 "test": "busybox nc 127.0.0.1 80 </dev/null",
                 "interval": "2s",
                 "start_period": "2m",
             },
-            "deploy": {
-                "replicas": replicas,
-                "restart_policy": {"delay": "100ms"},
-                "labels": [
-                    "traefik.enable=true",
-                    "traefik.swarm.lbswarm=true",
-                    f"traefik.http.routers.{name}.rule=Host(`{domain}`)",
-                    f"traefik.http.routers.{name}.tls.certresolver=le",
-                    f"traefik.http.services.{name}.loadbalancer.server.port=80",
-                ],
-            },
+            "deploy": deploy,
         }
+        if not has_labels:
+            return self.write_compose_file(
+                name, services={"web": web | {"x-domains": [f"{domain}:80"]}}
+            )
+        deploy["labels"] = [
+            "traefik.enable=true",
+            "traefik.swarm.lbswarm=true",
+            f"traefik.http.routers.{name}.rule=Host(`{domain}`)",
+            f"traefik.http.routers.{name}.tls.certresolver=le",
+            f"traefik.http.services.{name}.loadbalancer.server.port=80",
+        ]
+        services = {"web": web | {"networks": ["traefik-public"]}}
         networks = {"traefik-public": {"external": True}}
-        return self.write_compose_file(name, services={"web": web}, networks=networks)
+        return self.write_compose_file(name, services=services, networks=networks)
 
     def deploy_application(
         self, name: str = "shop", domain: str = DOMAIN, replicas: int = 3

@@ -1,7 +1,9 @@
 """A web program for long requests. It listens on its hostname, as Next.js does."""
 
 import http.server
+import os
 import socket
+import ssl
 import sys
 import time
 
@@ -14,6 +16,8 @@ class Page(http.server.BaseHTTPRequestHandler):
             self.send_header("Upgrade", "websocket")
             self.end_headers()
             self.wfile.write(self.rfile.readline())
+        elif self.headers["Content-Length"]:
+            self.do_PUT()
         else:
             self.answer(self.headers["X-Forwarded-For"])
 
@@ -29,4 +33,10 @@ class Page(http.server.BaseHTTPRequestHandler):
 
 
 if __name__ == "__main__":
-    http.server.ThreadingHTTPServer((socket.gethostname(), 3000), Page).serve_forever()
+    address = (socket.gethostname(), int(os.environ.get("PORT", "3000")))
+    server = http.server.ThreadingHTTPServer(address, Page)
+    if "CERTIFICATE" in os.environ:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(os.environ["CERTIFICATE"])
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
+    server.serve_forever()

@@ -46,9 +46,10 @@ def lab(shared_lab: Lab) -> Iterator[Lab]:
 
 @pytest.fixture
 def refusing_machines(lab: Lab) -> Iterator[None]:
-    """Let the machines refuse connections to the first subnets, which would otherwise time out."""
+    """Let the machines refuse connections to overlay subnets, which would otherwise time out."""
     machines = {node.machine.name: node for node in lab.nodes}.values()
-    rule = "type filter hook prerouting priority 0; ip daddr 10.0.0.0/16 reject with tcp reset;"
+    subnets = "{ 10.0.0.0/16, 10.255.0.0/16 }"
+    rule = f"type filter hook prerouting priority 0; ip daddr {subnets} reject with tcp reset;"
     for node in machines:
         node.run(f"nft 'table ip refuse {{ chain in {{ {rule} }}; }}'")
     yield

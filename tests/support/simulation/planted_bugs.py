@@ -86,6 +86,14 @@ BUGS = {
     "damage-cut-off": Bug("a lost or damaged log is refused", *LOST, recipe="damaged_log"),
     "database-starts-first": Bug("a volume has one writer", recipe="sites"),
     "deleted-then-refused": Bug(*NO_TRACES, recipe="refusals secrets"),
+    "agent-gets-passwords": Bug("no agent gets a domain's password", recipe="domains"),
+    "domain-opens-all-ports": Bug(
+        "a domain opens only its port, and only to the proxy", recipe="domains"
+    ),
+    "domain-taken-twice": Bug("a domain belongs to one service", recipe="users"),
+    "domain-without-ingress": Bug(
+        "the proxy reaches the tasks that serve a domain", recipe="domains"
+    ),
     "double-slot": Bug("one task per slot and revision is active"),
     "dropped-snapshot-chunk": Bug("equal tables at an equal index", recipe="join_manager scaling"),
     "due-time-only-in-memory": Bug(
@@ -104,7 +112,9 @@ BUGS = {
     "lost-disk-comes-back": Bug("a lost or damaged log is refused", *LOST, recipe="lost_disk"),
     "machine-port-taken": Bug(CONVERGES, recipe="machine_ports ports"),
     "monitor-from-begin": Bug("an update is watched after its last task runs", recipe="updates"),
-    "release-needs-no-visit": Bug("a release's result agrees with what ran", recipe="releases"),
+    "release-needs-no-visit": Bug(
+        "a release's result agrees with what ran", recipe="releases networks"
+    ),
     "failed-files-stay": Bug(CONVERGES, recipe="delay sites"),
     "failing-release-succeeds": Bug("a release's result agrees with what ran", recipe="releases"),
     "one-stops-all": Bug(*STUCK, recipe="poisoned_services rollbacks scaling"),

@@ -13,6 +13,7 @@ from swarm.cli import addon
 from swarm.client.operations.addons.floating_ip import judge_address
 from swarm.gateways.certificates.pem import read_own
 from swarm.manager.core.controlapi import secrets_configs
+from swarm.manager.core.controlapi.certificates import withdraws_addresses
 from swarm.manager.core.errors import InvalidRequest
 from tests.support.fakes.builder import Builder
 from tests.support.https.own_certificates import INTERMEDIATE, ROOT, issue
@@ -142,6 +143,13 @@ def test_values_are_kept_until_they_are_emptied(managers):
         ("DNS_PROVIDER=cloudfare", "must be one of aliyun, "),
         ("DNS_PROVIDER=cloudflare", "needs DNS_CREDENTIALS=FILE"),
         ("DNS_CREDENTIALS=file", "needs DNS_PROVIDER"),
+        ("DNS_FAILOVER=yes", "true or false"),
+        ("DNS_FAILOVER=true", "needs your DNS provider"),
+        ("MEMORY_MB=199", "at least 200"),
+        ("MEMORY_MB=$(id)", "at least 200"),
+        ("READ_TIMEOUT=60", "such as 30m"),
+        ("TRAEFIK_VERSION=v3.6.9", "from v3.7 on"),
+        ("TRAEFIK_VERSION=latest", "from v3.7 on"),
         ("DNS_RESOLVERS=dns.example.com", "IPv4"),
         ("TRUSTED_PROXIES=10.0.0.1], insecure: true, a: [", "IP addresses"),
         ("TRUSTED_PROXIES=$(id)", "IP addresses"),
@@ -153,6 +161,25 @@ def test_values_are_kept_until_they_are_emptied(managers):
 )
 def test_wrong_value_changes_nothing(managers, word, error):
     assert error in managers.refuse(*HTTPS, "--yes", word)
+
+
+def test_limits_and_version_reach_traefik(managers):
+    managers.run(*HTTPS, "--yes", "MEMORY_MB=1000", "READ_TIMEOUT=4h", "TRAEFIK_VERSION=v3.7.9")
+    store = managers.cluster.store
+    task = store.current_spec(store.service_by_name("traefik_traefik").id).task
+    assert task.container.image.startswith("traefik:v3.7.9")
+    assert task.resources.limits.memory_bytes == 1000 << 20
+    assert "readTimeout: 4h" in task.container.args[0]
+
+
+def test_failover_stays_on_and_keeps_its_provider(managers):
+    Path("token").write_text("t0ken")
+    managers.run(*HTTPS, "--yes", "DNS_PROVIDER=hetzner", "DNS_CREDENTIALS=token")
+    assert not withdraws_addresses(managers.cluster.store)
+    managers.run(*HTTPS, "DNS_FAILOVER=true")
+    managers.run(*HTTPS, "DOMAIN_EMAIL=a@example.com")
+    assert withdraws_addresses(managers.cluster.store)
+    assert "needs your DNS provider" in managers.refuse(*HTTPS, "DNS_PROVIDER=")
 
 
 def test_credentials_are_kept_only_for_their_provider(managers, swarmctl):

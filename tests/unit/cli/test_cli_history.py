@@ -179,6 +179,7 @@ def with_passwords(password: str) -> api.ServiceSpec:
     )
     labels["traefik.http.routers.a.rule"] = f"Header(`Token`, `{password}`)"
     labels["swarm.canary"] = str(len(password))
+    made.domains.add(name="a.org", port=80, passwords={"ann": password})
     return made
 
 
@@ -188,6 +189,7 @@ def test_differences_name_what_has_changed_but_hide_values():
         "ContainerSpec.Mounts: Target=/d,Type=volume,VolumeOptions.DriverConfig.Options.o=(hidden)"
     )
     assert list(map(str, found)) == [
+        "~ Domains.a.org.Passwords.ann",
         "~ Labels.swarm.canary: 6 -> 7",
         "~ Labels.swarm.snapshot.before",
         "~ Labels.traefik.http.middlewares.a.basicauth.users",

@@ -4,6 +4,7 @@ import pytest
 
 
 def list_warnings(files, labels, more=""):
+    labels += ", traefik.http.routers.a.rule=Host(`a.org`)"
     text = f"services:\n  web: {{image: a, deploy: {{labels: [{labels}], {more}}}}}\n"
     return [note.text for note in files.stack(text).notes]
 

@@ -1,93 +1,72 @@
-"""`x-domains` is a short form of Traefik's labels."""
+"""`x-domains` becomes the spec's domains, and no mistake in it passes in silence."""
 
+import bcrypt
 import pytest
 
+from swarm import api
 from swarm.cli.compose.run import _one_off_spec, run
 from swarm.client import RefusedError
 from swarm.client.operations.stacks import list_awaited_domains, locate_errors
 from swarm.compose.export import export_stack
 from swarm.compose.stack import stack_of
 from swarm.gateways.certificates import domains as certificates
-from swarm.model.traefik import domains
-from swarm.model.traefik.short_form import read_domains
+from swarm.model.networks import domains
 
-ROUTER = "traefik.http.routers.s_web-80"
-NARROWED = f"{ROUTER}.rule=Host(`a.org`) && PathPrefix(`/api`)"
+PASSWORD = "hunter2"
+ALL_KEYS = (
+    f"{{name: a.org, port: 80, protocol: grpc, passwords: {{ann: {PASSWORD}, ben: {PASSWORD}}}, "
+    "allow: [192.0.2.7, '2001:DB8::/32'], middlewares: [gzip, sso@file]}"
+)
 
 
-def web(entries="a.org:80", more="", labels=""):
-    more = more or f"deploy: {{labels: [{labels}]}}"
+def web(entries="a.org:80", more=""):
     return f"services:\n  web:\n    image: a\n    x-domains: [{entries}]\n    {more}\n"
 
 
-def labels_of(spec):
-    return {k: v for k, v in spec.annotations.labels.items() if k.lower().startswith("traefik.")}
+def web_with(keys):
+    return web(f"{{name: a.org, port: 80, {keys}}}")
 
 
-def test_each_port_gets_a_router_and_a_service(files):
+def list_domains(spec):
+    return " ".join(map(domains.format_domain, spec.domains))
+
+
+def test_domains_add_no_label_and_no_network(files):
     files.environment["DOMAIN"] = "B.org."
-    stack = files.stack(web("'${DOMAIN}:80', a.org:80, c.org:81"), name="My.s")
+    stack = files.stack(web("'${DOMAIN}:81', a.org:80, WWW.a.org=A.org., '*.a.org:80'"))
     [spec] = stack.services
-    assert labels_of(spec) == {
-        "traefik.enable": "true",
-        "traefik.swarm.lbswarm": "true",
-        "traefik.http.routers.My-s_web-80.rule": "Host(`a.org`) || Host(`b.org`)",
-        "traefik.http.routers.My-s_web-80.tls": "true",
-        "traefik.http.routers.My-s_web-80.service": "My-s_web-80",
-        "traefik.http.services.My-s_web-80.loadbalancer.server.port": "80",
-        "traefik.http.routers.My-s_web-81.rule": "Host(`c.org`)",
-        "traefik.http.routers.My-s_web-81.tls": "true",
-        "traefik.http.routers.My-s_web-81.service": "My-s_web-81",
-        "traefik.http.services.My-s_web-81.loadbalancer.server.port": "81",
-    }
-    ordered = certificates.find_domains({"web": labels_of(spec)}).domains
-    assert list_awaited_domains(stack) == sorted(ordered) == ["a.org", "b.org", "c.org"]
+    assert list_domains(spec) == "*.a.org:80 a.org:80 b.org:81 www.a.org=a.org"
+    assert list_awaited_domains(stack) == ["*.a.org", "a.org", "b.org", "www.a.org"]
+    assert [one.network_id for one in spec.task.networks] == ["s_default"]
+    assert "traefik" not in str(spec)
     assert not stack.notes
 
 
-def test_redirect_and_wildcard_get_routers_and_certificates(files):
-    stack = files.stack(web("a.org:80, WWW.a.org=A.org., '*.a.org:80'"))
-    labels = labels_of(stack.services[0])
-    assert labels[f"{ROUTER}.rule"] == "Host(`*.a.org`) || Host(`a.org`)"
-    assert {k.split(".", 4)[4]: v for k, v in labels.items() if ".s_web-redirect-1." in k} == {
-        "rule": "Host(`www.a.org`)",
-        "tls": "true",
-        "service": "noop@internal",
-        "middlewares": "s_web-redirect-1",
-        "redirectregex.regex": "^https?://[^/]+",
-        "redirectregex.replacement": "https://a.org",
-        "redirectregex.permanent": "true",
-    }
-    assert list_awaited_domains(stack) == ["*.a.org", "a.org", "www.a.org"]
+def test_mapping_gives_protections_with_stable_hashes(files):
+    [domain], [again] = (files.spec(web(ALL_KEYS)).domains for _ in range(2))
+    assert domain == again
+    assert (domain.port, domain.protocol) == (80, api.DOMAIN_PROTOCOL_GRPC)
+    assert list(domain.allow) == ["192.0.2.7/32", "2001:db8::/32"]
+    assert list(domain.middlewares) == ["gzip", "sso@file"]
+    hashes = set(domain.passwords.values())
+    assert [bcrypt.checkpw(PASSWORD.encode(), one.encode()) for one in hashes] == [True, True]
 
 
-def test_rule_under_labels_narrows_the_domain(files):
-    spec = files.spec(web(more=f"labels: [{NARROWED}]"))
-    assert f"{ROUTER}.rule" not in spec.annotations.labels
-    assert read_domains(spec) == {"a.org": 80}
+@pytest.mark.parametrize(
+    "hashed", ["$2y$05$" + "a" * 53, "$apr1$salt$" + "a" * 22, "{SHA}" + "a" * 27 + "="]
+)
+def test_hash_is_kept(files, hashed):
+    spec = files.spec(web_with(f"passwords: {{ann: '{hashed.replace('$', '$$')}'}}"))
+    assert spec.domains[0].passwords == {"ann": hashed}
 
 
 def test_certificate_service_accepts_the_same_names():
     assert domains._DOMAIN == certificates._DOMAIN
 
 
-def test_service_keeps_default_and_gets_no_shared_alias(files):
-    stack = files.stack(web())
-    joined = {one.network_id: one.aliases for one in stack.services[0].task.networks}
-    assert joined == {"s_default": ["web"], "traefik-public": []}
-    assert [one.annotations.name for one in stack.networks] == ["s_default"]
-
-
-@pytest.mark.parametrize("joined", ["default", "default, proxy"])
-def test_declared_public_network_is_joined_once(files, joined):
-    declared = "networks: {proxy: {name: traefik-public, external: true}}"
-    spec = files.spec(web(more=f"networks: [{joined}]") + declared)
-    assert [one.network_id for one in spec.task.networks] == ["s_default", "traefik-public"]
-
-
 @pytest.mark.parametrize("more", ["expose: [80, 53/udp]", "ports: ['1:80', '2:80', '3:53/udp']"])
 def test_only_tcp_port_is_the_default(files, more):
-    assert read_domains(files.spec(web("a.org", more))) == {"a.org": 80}
+    assert list_domains(files.spec(web("a.org", more))) == "a.org:80"
 
 
 @pytest.mark.parametrize(
@@ -110,18 +89,23 @@ def test_only_tcp_port_is_the_default(files, more):
         (web("a.org:80, www.a.org=b.org"), "Add b.org:PORT"),
         (web("a.org=b.org, b.org=a.org"), "doesn't serve"),
         (web("a.org:0"), "from 1 to 65535"),
-        (web("a.org: 80"), "must be a string"),
+        (web("a.org: 80"), "is unknown. Use name, port"),
         (web("a.org"), "no port"),
         (web("a.org", "expose: [80-81]"), "several ports"),
         (web(", ".join(f"a{n}.org:80" for n in range(51))), "at most 50"),
         (web(more="network_mode: host"), "network host"),
         (web(more="network_mode: none"), "network none"),
-        (web(more="deploy: {endpoint_mode: dnsrr}"), "dnsrr"),
         (web(more="deploy: {mode: global-job}"), "A job"),
-        (web("b.org:80", labels=NARROWED), "lacks Host(`b.org`)"),
-        (web("a.org:80, b.org:81", labels="traefik.http.routers.r.tls=true"), "routers.r.service"),
         (web() + "  worker: {extends: web}", "both have a.org"),
-        ("services:\n  web:\n    image: a\n    deploy: {x-domains: [a.org]}", "under deploy"),
+        (web("{port: 80}"), "Write a full domain name"),
+        (web_with("redirect: b.org"), "either a port"),
+        (web_with("password: a"), "Did you mean passwords?"),
+        (web_with("protocol: h2c"), "grpc"),
+        (web_with("allow: [office]"), "'office' is no address"),
+        (web_with("allow: ['']"), "'' is no address"),
+        (web_with("middlewares: ['a,b']"), "invalid middleware"),
+        *((web_with(keys), "is empty") for keys in ("allow: []", "allow: ''", "passwords: ")),
+        (web_with("passwords: {ann: ''}"), "must have 1 to 72 bytes"),
     ],
 )
 def test_error_names_the_line(files, text, reason):
@@ -130,43 +114,68 @@ def test_error_names_the_line(files, text, reason):
     assert reason in error
 
 
-def test_own_labels_win_in_any_spelling(files):
-    stack = files.stack(web(labels=f"{ROUTER.upper()}.TLS=false, traefik.docker.network=a"))
-    labels = {key.lower(): value for key, value in labels_of(stack.services[0]).items()}
-    assert len(labels) == len(labels_of(stack.services[0]))
-    assert labels[f"{ROUTER}.service"] == "S_WEB-80"
-    assert [key for key in labels if "lbswarm" in key] == ["traefik.docker.lbswarm"]
-    assert list_awaited_domains(stack) == []
+@pytest.mark.parametrize(
+    "passwords",
+    [
+        f"ann:{PASSWORD}",
+        f"[ann:{PASSWORD}]",
+        f"{{ann:{PASSWORD}}}",
+        f"[{PASSWORD}]",
+        f"{{ann: [{PASSWORD}]}}",
+        f"{{ann: {PASSWORD * 11}}}",
+        f"{{ann: '$$2y$$05$${PASSWORD}'}}",
+        f"{{'a:n': {PASSWORD}}}",
+    ],
+)
+def test_error_quotes_no_password(files, passwords):
+    assert PASSWORD not in files.refused(web_with(f"passwords: {passwords}"))
 
 
-def test_services_share_a_domain_with_a_narrowed_rule(files):
-    stack = files.stack(web(labels=NARROWED) + "  site: {image: a, x-domains: [a.org:80]}")
-    assert list_awaited_domains(stack) == ["a.org"]
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        *(
+            (f"{key}: [a.org:80]", "you mean x-domains?")
+            for key in ("x-domain", "x_domains", "x-Domains", "x-domians", "domains")
+        ),
+        ("deploy: {x-domains: [a.org:80]}", "under deploy"),
+        ("deploy: {x-domain: [a.org:80]}", "under deploy"),
+    ],
+)
+def test_misplaced_or_misspelled_key_is_refused(files, line, advice):
+    error = files.refused(f"services:\n  web:\n    image: a\n    {line}\n")
+    assert error.startswith("compose.yml:4: ")
+    assert advice in error
 
 
-def test_override_changes_port_and_reset_drops_domains(files):
-    files.write("a.yml", web("a.org:80, b.org:80") + "  x: {extends: web, x-domains: !reset []}")
-    files.write("b.yml", web("a.org:81"))
-    stack = stack_of(files.load("a.yml", "b.yml"), "s")
-    assert list(map(read_domains, stack.services)) == [{"a.org": 81, "b.org": 80}, {}]
+@pytest.mark.parametrize("key", ["x-dockge", "x-domain-name", "x-defaults", "x-main", "domainname"])
+def test_other_keys_are_no_misspelling(files, key):
+    assert list_domains(files.spec(web(more=f"{key}: a"))) == "a.org:80"
 
 
-@pytest.mark.parametrize("labels", ["", NARROWED, f"{ROUTER}.middlewares=s_auth"])
-def test_export_writes_the_short_form(files, labels):
-    spec = files.spec(
-        web("a.org:80" if labels else "a.org:80, b.org=a.org, '*.a.org:80'", "", labels)
-    )
+def test_override_keeps_passwords_and_reset_drops_domains(files):
+    files.write("a.yml", web(f"{ALL_KEYS}, b.org:80") + "  x: {extends: web, x-domains: !reset []}")
+    files.write("b.yml", web("a.org:81, b.org=a.org, {name: a.org, allow: [10.0.0.0/8]}"))
+    spec, other = stack_of(files.load("a.yml", "b.yml"), "s").services
+    assert (list_domains(spec), list_domains(other)) == ("a.org:81 b.org=a.org", "")
+    assert sorted(spec.domains[0].passwords) == ["ann", "ben"]
+    assert list(spec.domains[0].allow) == ["10.0.0.0/8"]
+
+
+def test_export_gives_the_same_domains(files):
+    spec = files.spec(web(f"{ALL_KEYS}, b.org=a.org, '*.a.org:80'"))
     for network in spec.task.networks:
         network.network_name = network.network_id
     text = export_stack("s", [spec])
-    assert "a.org:80" in text
-    assert "traefik-public" not in text
-    assert labels_of(files.spec(text)) == labels_of(spec)
+    assert "b.org=a.org" in text
+    assert files.spec(text).domains == spec.domains
 
 
 def test_one_off_container_gets_no_routes(files):
     flags = run.make_context("run", ["web"]).params
-    assert not labels_of(_one_off_spec(files.spec(web(labels="Traefik.Enable=true")), flags))
+    spec = _one_off_spec(files.spec(web(more="deploy: {labels: [Traefik.Enable=true]}")), flags)
+    assert not spec.domains
+    assert "Traefik" not in str(spec)
 
 
 def test_refusal_of_a_domain_gets_the_line_of_its_entry(files):

@@ -70,3 +70,10 @@ def test_child_processes_import_nothing_from_current_folder() -> None:
     """Without -P, a swarmd that starts in a checkout would run that code, and not its own."""
     unsafe = re.compile(r'sys\.executable,[\s*(]*"-[mc]"')
     assert [path for path in SOURCES if unsafe.search(path.read_text())] == []
+
+
+def test_at_most_three_files_of_the_cores_name_traefik() -> None:
+    cores = [ROOT / "swarm" / top for top in ("manager", "worker", "model")]
+    paths = (path for top in cores for path in top.rglob("*.py"))
+    naming = [path for path in paths if "traefik" in path.read_text().lower()]
+    assert len(naming) <= 3, naming

@@ -56,7 +56,8 @@ def test_users_get_the_packages_that_the_tests_use(name: str) -> None:
 
 
 def test_users_get_the_traefik_that_the_tests_use() -> None:
-    [version] = re.findall(r"image: traefik:v(\S+)", (ROOT / "deploy/traefik.yml").read_text())
+    stack = (ROOT / "deploy/traefik.yml").read_text()
+    [version] = re.findall(r"image: traefik:\$\{TRAEFIK_VERSION:-v(\S+)\}", stack)
     assert NEEDS["traefik"].conda.startswith(f"traefik={version}.")
 
 

@@ -4,15 +4,22 @@ See docs/design/domains.md.
 """
 
 from collections.abc import Iterator
+from itertools import product
 
 from swarm import api
 from swarm.manager.core.controlapi.visible_data import new_revisions
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, apply_rule
 from swarm.manager.core.store import View
 from swarm.manager.core.store.domains import list_services_with_domains
+from swarm.manager.core.store.kinds import by_labelled_host
 from swarm.model.cluster.features import DOMAINS_LEVEL, advise_upgrade, level_of_cluster
 from swarm.model.networks import proxy
-from swarm.model.networks.domains import check_domains, list_awaited_ports
+from swarm.model.networks.domains import (
+    check_domains,
+    list_awaited_ports,
+    list_lost_protections,
+    needs_ingress,
+)
 from swarm.model.networks.networks import ip_of
 from swarm.model.services.tasks import runs_as_desired
 from swarm.model.services.updates import is_paused, writes_data
@@ -29,6 +36,11 @@ def check_spec(view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | No
         raise InvalidRequest(
             f"A service on the network {proxy.PROXY_NETWORK} is a proxy, and can't have a domain. "
             "Remove that network."
+        )
+    if needs_ingress(spec) and view.ingress_network() is None:
+        raise FailedPrecondition(
+            "A domain needs an unencrypted network, and the cluster has no ingress network. Add "
+            "--network."
         )
     if spec.domains and level_of_cluster(view.cluster()) < DOMAINS_LEVEL:
         advice = advise_upgrade(view.nodes())
@@ -57,24 +69,26 @@ def warn_of_changes(view: View, transaction: api.Transaction) -> Iterator[str]:
     new_by_name = {one.name: one for row in rows for one in row.spec.domains}
     if gone := sorted(old_by_name.keys() - new_by_name.keys()):
         yield f"The cluster no longer serves {join_names(gone)}."
-    for name in sorted(old_by_name.keys() & new_by_name.keys()):
-        if lost := _list_protections(old_by_name[name]) - _list_protections(new_by_name[name]):
-            yield f"{name} no longer has {join_names(sorted(lost))}."
-    for spec in (row.spec for row in rows):
+    for name, lost in list_lost_protections(old_by_name.values(), new_by_name.values()):
+        yield f"{name} no longer has {lost}."
+    for row in (row for row in rows if row.spec.domains):
+        spec = row.spec
         if any(old_by_name.get(one.name) != one for one in spec.domains):
             yield from _warn_of_open_domains(spec)
-
-
-def _list_protections(domain: api.Domain) -> set[str]:
-    used = {"a password": domain.passwords, "a list of allowed addresses": domain.allow}
-    named = (f"the middleware {name}" for name in domain.middlewares)
-    return {*filter(used.get, used), *named}
+        old = view.current_spec(row.service_id) if view.service(row.service_id) else spec
+        for key in sorted(proxy.list_protections(old) - proxy.list_protections(spec))[:1]:
+            yield (
+                f"{spec.annotations.name} no longer has the label {key[:200]}. If that has kept "
+                "strangers out, give its domains `passwords` or `allow` in x-domains."
+            )
 
 
 def _warn_of_open_domains(spec: api.ServiceSpec) -> Iterator[str]:
     closed_by_port = {one.port: one.name for one in spec.domains if one.passwords or one.allow}
-    for one in spec.domains:
-        if one.port and one.port in closed_by_port and not (one.passwords or one.allow):
+    labelled = proxy.list_labelled_hosts(spec) if proxy.list_protections(spec) else ()
+    closed_by_port |= {one.port: one.name for one in spec.domains if one.name in labelled}
+    for one in (one for one in spec.domains if one.port and one.name not in labelled):
+        if one.port in closed_by_port and not (one.passwords or one.allow):
             yield (
                 f"{one.name} is open to everybody, and leads to the same port as the protected "
                 f"{closed_by_port[one.port]}. If that is a mistake, protect or redirect it too."
@@ -97,14 +111,17 @@ def list_served(view: View, service: api.Service) -> list[api.ServedDomain]:
     address = next((ip_of(one) for one in service.addresses if one.network_id == network.id), "")
     spec = view.current_spec(service.id)
     served = [api.ServedDomain(domain=one, address=address) for one in spec.domains]
-    # Only a replaced port is kept. Another stack may have taken an old name since.
+    for one in served:
+        one.has_labels = any(view.find_current(by_labelled_host, one.domain.name))
     stable = view.spec(service.id, service.stable_revision)
     if stable is not None and _serves_old_version(view, service):
         old, new = set(list_awaited_ports(stable)), set(list_awaited_ports(spec))
-        if len(old - new) == len(new - old) == 1:
-            for domain in (one.domain for one in served if one.domain.port in new - old):
-                domain.port = min(old - new)
-                domain.protocol = next(d.protocol for d in stable.domains if d.port == domain.port)
+        for domain, before in product((one.domain for one in served), stable.domains):
+            is_moved = domain.port in new - old and before.port in old - new
+            # The old port may have pages that the new domain isn't meant to show.
+            is_opened = any(list_lost_protections([before], [domain]))
+            if domain.name == before.name and is_moved and not is_opened:
+                domain.port, domain.protocol = before.port, before.protocol
     return served
 
 

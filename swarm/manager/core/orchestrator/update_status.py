@@ -17,6 +17,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.manager.core.store.domains import find_domain_conflict
 from swarm.model.messages import copy_with
+from swarm.model.networks.domains import list_lost_protections
 from swarm.model.services import defaults
 from swarm.model.services.tasks import (
     has_ended_by_itself,
@@ -213,6 +214,9 @@ def _roll_back(
         return ". It can't be rolled back, because the service has no previous version"
     if path := find_switched_path(ctx.draft, service, previous):
         return f". It isn't rolled back, because a replica has written to its new volume at {path}"
+    current = ctx.draft.current_spec(service.id)
+    for name, lost in list_lost_protections(current.domains, previous.domains):
+        return f". It isn't rolled back, because {name} would lose {lost}"
     try:
         restored, row = next_revision(ctx.draft, service, previous, "reconciler", is_rollback=True)
     except (PortUnavailable, AddressUnavailable) as error:

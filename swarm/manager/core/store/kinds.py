@@ -233,6 +233,12 @@ def by_host(revision: api.ServiceRevision) -> list[str]:
     return sorted({*names, *list_labelled_hosts(revision.spec)})
 
 
+def by_labelled_host(revision: api.ServiceRevision) -> list[str]:
+    """Index a revision under the hosts in its labels for the proxy, and under their wildcards."""
+    hosts = list_labelled_hosts(revision.spec)
+    return sorted({*hosts, *(f"*.{host.partition('.')[2]}" for host in hosts)})
+
+
 def by_added_proxy_name(revision: api.ServiceRevision) -> Sequence[str]:
     return revision.added_proxy_names
 
@@ -345,6 +351,7 @@ KINDS: Sequence[Kind[Any]] = (
             by_mounted_volume,
             by_public_name,
             by_host,
+            by_labelled_host,
             by_added_proxy_name,
             by_stack_label,
         ],

@@ -100,6 +100,7 @@ def _count_alike(old: api.Task, new: api.Task) -> bool:
         and is_desired_running(old) == is_desired_running(new)
         and old.node_id == new.node_id
         and old.revision == new.revision
+        and old.run == new.run
         and old.slot == new.slot
         and old.service_id == new.service_id
     )

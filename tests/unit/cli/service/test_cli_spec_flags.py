@@ -31,8 +31,8 @@ from swarm.cli.service.values import (
 from swarm.client import SwarmError
 from swarm.model.docker.mounts import parse_tmpfs
 from swarm.model.docker.service import ports_to_json, service_spec_to_json
+from swarm.model.networks.domains import format_domain
 from swarm.model.networks.ports import address_of, format_ports
-from swarm.model.traefik.short_form import read_domains, read_entries
 from tests.support.paths import ROOT
 
 
@@ -552,36 +552,43 @@ def with_domain(*words: str) -> api.ServiceSpec:
     return create_spec(flags, "demo:1", ())
 
 
+def list_domains(spec: api.ServiceSpec) -> str:
+    return " ".join(map(format_domain, spec.domains))
+
+
 def test_domains_are_added_moved_and_removed() -> None:
     spec = updated(with_domain(), "--domain-add", "b.org")
-    assert read_domains(spec) == {"a.org": 80, "b.org": 80}
+    assert list_domains(spec) == "a.org:80 b.org:80"
     spec = updated(spec, "--domain-add", "b.org:81")
-    assert read_domains(spec) == {"a.org": 80, "b.org": 81}
+    assert list_domains(spec) == "a.org:80 b.org:81"
     assert updated(spec, "--domain-rm", "B.org") == with_domain()
     words = "--domain-rm", "a.org", "--domain-rm", "b.org", "--domain-rm", "c.org"
-    assert not updated(spec, *words).annotations.labels
+    assert not updated(spec, *words).domains
     assert removals_without_effect(spec, flags_of(update, *words, "web")) == ["--domain-rm c.org"]
 
 
 def test_redirect_is_added_kept_and_removed() -> None:
     spec = updated(with_domain("--domain=www.a.org:80"), "--domain-add", "www.a.org=a.org")
     spec = updated(spec, "--domain-add", "*.a.org")
-    assert read_entries(spec) == {"a.org": 80, "*.a.org": 80, "www.a.org": "a.org"}
+    assert list_domains(spec) == "*.a.org:80 a.org:80 www.a.org=a.org"
     with pytest.raises(CliError, match="remove the redirect"):
         updated(spec, "--domain-rm", "a.org")
     assert updated(spec, "--domain-rm", "www.a.org", "--domain-rm", "*.a.org") == with_domain()
 
 
 @pytest.mark.parametrize(
-    ("label", "change"),
+    ("change", "port"),
     [
-        ("web-80.middlewares=auth", "--domain-add=a.org:81"),
-        ("other.service=web-80", "--domain-rm=a.org"),
-        ("web-80.rule=Host(`a.org`) && Path(`/a`)", "--domain-add=b.org"),
-        ("web-80.rule=(Host(`a.org`) || Host(`b.org`)) && Path(`/a`)", "--domain-rm=b.org"),
+        ("--domain-add a.org", 80),
+        ("--domain-add a.org:81", 81),
+        ("--domain-add b.org", 80),
+        ("--domain-rm a.org --domain-add a.org:81", 81),
     ],
 )
-def test_domain_change_never_drops_an_own_label(label: str, change: str) -> None:
-    spec = updated(with_domain(), "--label-add", f"traefik.http.routers.{label}")
-    with pytest.raises(CliError, match="label"):
-        updated(spec, change)
+def test_changed_domain_keeps_its_protections(change: str, port: int) -> None:
+    passwords = {"ann": "{SHA}" + "a" * 27 + "="}
+    domain = api.Domain(name="a.org", passwords=passwords, allow=["::1/128"], middlewares=["sso"])
+    spec = with_domain()
+    spec.domains[0].MergeFrom(domain)
+    domain.port = port
+    assert updated(spec, *change.split()).domains[0] == domain

@@ -79,3 +79,8 @@ def test_earlier_services_win_at_the_limit() -> None:
     wanted = find_domains({f"s{n}": labels(f"Host(`s{n}.io`)") for n in range(2 * DOMAINS_MAX)})
     assert wanted.domains == {f"s{n}.io" for n in range(DOMAINS_MAX)}
     assert len(wanted.warnings) == WARNINGS_MAX
+
+
+def test_declared_domains_win_over_labels_at_the_limit() -> None:
+    declared = [f"s{n}.io" for n in range(DOMAINS_MAX)]
+    assert find_domains({"shop": labels("Host(`a.io`)")}, declared).domains == set(declared)

@@ -1,14 +1,23 @@
-"""Tests for the limit on the number of certificate configs."""
+"""The dashboard and swarmctl read a certificate's status from a config."""
 
 import pytest
 
 from swarm import api
-from swarm.model.docker.certificate_configs import COUNT_MAX, LABEL, check_create
-from swarm.model.docker.json_values import ForbiddenError
+from swarm.gateways.certificates.orders import Progress
+from swarm.gateways.certificates.store import _describe
+from swarm.model.docker.certificate_configs import describe_certificate
 
 
-def test_config_beyond_the_limit_is_refused() -> None:
-    spec = api.ConfigSpec(annotations=api.Annotations(name="certificates.a", labels={LABEL: ""}))
-    check_create(spec, COUNT_MAX - 1)
-    with pytest.raises(ForbiddenError, match="already has 1000 configs"):
-        check_create(spec, COUNT_MAX)
+@pytest.mark.parametrize(
+    ("fields", "valid_until", "remark"),
+    [
+        ({"valid_until": 2_000_000_000}, 2_000_000_000_000, ""),
+        ({"attempts": 1}, 0, "Ordering a certificate."),
+        ({"valid_until": 5, "error": "No DNS."}, 5000, "No DNS. Attempt 1 follows at"),
+    ],
+)
+def test_status_of_the_certificate_service_is_understood(fields, valid_until, remark):
+    labels = {"swarm.certificate": "a.x", "status": _describe(Progress("a.x", "", **fields))}
+    found = describe_certificate(api.Annotations(labels=labels))
+    assert (found["domain"], found["validUntil"]) == ("a.x", valid_until)
+    assert found["remark"].partition(" 1970")[0] == remark

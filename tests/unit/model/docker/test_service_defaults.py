@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from swarm import api
+from swarm.model.docker.preserve_fields import preserve_service_fields
 from swarm.model.docker.service import service_spec_from_json, service_spec_to_json
 from swarm.model.docker.service_defaults import find_explicit_defaults, hide_defaults
 from swarm.model.services.defaults import with_defaults
@@ -16,8 +17,10 @@ UPDATE = {"Parallelism": 1, "FailureAction": "pause", "MaxFailureRatio": 0, "Ord
 RESTART = {"Condition": "any", "MaxAttempts": 0}
 
 
-def store(sent: dict[str, Any]) -> api.ServiceSpec:
+def store(sent: dict[str, Any], current: api.ServiceSpec | None = None) -> api.ServiceSpec:
     spec = service_spec_from_json(sent)
+    if current is not None:
+        preserve_service_fields(spec, current)
     spec.explicit_defaults.extend(find_explicit_defaults(sent, spec))
     return with_defaults(spec)
 
@@ -51,10 +54,9 @@ def test_spec_is_shown_as_it_was_sent(update: object, restart: object) -> None:
     "update", [None, {"parallelism": 2}, {"parallelism": 1, "order": api.UPDATE_ORDER_STOP_FIRST}]
 )
 def test_client_neither_adds_nor_drops_the_order_of_a_site(update: dict[str, Any] | None) -> None:
-    labels = {"traefik.http.routers.web-80.rule": "Host(`example.com`)"}
-    site = api.ServiceSpec(annotations={"name": "web", "labels": labels}, update=update)
+    site = api.ServiceSpec(domains=[{"name": "example.com", "port": 80}], update=update)
     stored = with_defaults(site)
-    assert store(show(stored)).update == stored.update
+    assert store(show(stored), stored).update == stored.update
     assert show(stored).keys() & {"UpdateConfig", "RollbackConfig"} == (
         {"UpdateConfig"} if update else set()
     )
@@ -62,3 +64,12 @@ def test_client_neither_adds_nor_drops_the_order_of_a_site(update: dict[str, Any
 
 def test_job_without_update_config_is_shown() -> None:
     assert "UpdateConfig" not in show(store({"Mode": {"ReplicatedJob": {}}}))
+
+
+@pytest.mark.parametrize("sent", [{}, {"Domains": {}}, {"Domains": {"b.org": {"Port": 1}}}])
+def test_client_neither_sees_passwords_nor_changes_domains(sent: dict[str, Any]) -> None:
+    domain = api.Domain(name="a.org", port=80, passwords={"ann": "hash"}, allow=["10.0.0.0/8"])
+    stored = with_defaults(api.ServiceSpec(domains=[domain]))
+    shown = show(stored)
+    assert shown["Domains"] == {"a.org": {"Port": 80, "Users": ["ann"], "Allow": ["10.0.0.0/8"]}}
+    assert list(store(shown | sent, stored).domains) == [domain]

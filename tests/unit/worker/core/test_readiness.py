@@ -5,7 +5,6 @@ import pytest
 from swarm import api
 from swarm.model.messages import copy_with
 from swarm.model.services.sites import Page
-from swarm.model.traefik.short_form import add_domains
 from swarm.worker.core import effects
 from swarm.worker.core.readiness import gets_extra_checks
 from swarm.worker.runtime.driver import HealthStatus
@@ -105,7 +104,7 @@ def node(new_world):
     world = new_world(1)
     world.data_path = api.DataPath(address="192.0.2.1", port=2378, mtu=1500, machine="m1")
     world.manager.nodes = [api.PeerNode(node_id="node1", number=1, data_path=world.data_path)]
-    for number, name in enumerate(("shop_default", "traefik-public"), 1):
+    for number, name in enumerate(("shop_default", "shop_back"), 1):
         network = api.Network(id=f"n{number}", spec={"annotations": {"name": name}})
         network.subnet, network.gateway = f"10.0.{number}.0/24", f"10.0.{number}.254"
         world.manager.networks.append(network)
@@ -115,10 +114,8 @@ def node(new_world):
 
 
 def site(*ports: int) -> api.ServiceSpec:
-    spec = api.ServiceSpec(annotations={"name": "web"})
-    add_domains(spec, {f"p{port}.example.com": port for port in ports})
-    spec.task.ClearField("networks")  # The task would otherwise wait for its DNS records.
-    return spec
+    domains = [api.Domain(name=f"p{port}.example.com", port=port) for port in ports]
+    return api.ServiceSpec(annotations={"name": "web"}, domains=domains)
 
 
 def start_site(node, *ports: int, by_update=True, spec=None, **fields) -> api.Task:
@@ -181,18 +178,21 @@ def test_restarted_replica_waits_a_minute_for_its_site(node):
 
 
 @pytest.mark.parametrize(
-    ("labels", "pages"),
+    ("labels", "protocol", "pages"),
     [
-        ({}, {80: Page("www.example.com", "/")}),
-        ({"swarm.site.check": "/up"}, {80: Page("www.example.com", "/up")}),
-        ({"traefik.http.services.web-80.loadbalancer.server.scheme": "h2c"}, {}),
+        ({}, api.DOMAIN_PROTOCOL_HTTP, {80: Page("www.example.com", "/")}),
+        (
+            {"swarm.site.check": "/up"},
+            api.DOMAIN_PROTOCOL_HTTP,
+            {80: Page("www.example.com", "/up")},
+        ),
+        ({}, api.DOMAIN_PROTOCOL_GRPC, {}),
     ],
 )
-def test_labels_choose_the_page_that_a_successor_must_serve(node, labels, pages):
+def test_spec_chooses_the_page_that_a_successor_must_serve(node, labels, protocol, pages):
     node.listening, spec = [("0.0.0.0", 80)], site()
-    add_domains(spec, {"*.example.com": 80})
+    spec.domains.add(name="*.example.com", port=80, protocol=protocol)
     spec.annotations.labels.update(labels)
-    spec.task.ClearField("networks")
     start_site(node, spec=spec, must_be_ready=True)
     assert [one.page_by_port for one in node.of(effects.CheckPorts)] == [pages]
 
@@ -210,7 +210,7 @@ def test_slow_starter_runs_once_its_port_accepts(node):
     assert node.status("t1").err == "nothing listens on the domain's port 8080 yet"
     node.listening = [("0.0.0.0", 9010)]
     node.pass_time(100)
-    node.listening.append(("10.0.2.5", 8080))
+    node.listening.append(("10.0.1.5", 8080))
     node.pass_time(2)
     assert (node.status("t1").state, node.status("t1").err) == (api.TASK_STATE_RUNNING, "")
     assert len(node.states("t1")) < 10

@@ -11,7 +11,6 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.model.services.containers import new_container_spec
 from swarm.model.services.defaults import with_defaults
 from swarm.model.services.settings import AUTOSCALE_CPU, AUTOSCALE_MAX, CANARY, CANARY_PROMOTE_AFTER
-from swarm.model.traefik.short_form import add_domains
 
 AUTOSCALED = {AUTOSCALE_CPU.label: "0.5", AUTOSCALE_MAX.label: "3"}
 GOOD = 'annotations { name: "web" } task { container { image: "nginx" } }'
@@ -338,17 +337,6 @@ def test_single_container_cannot_be_autoscaled() -> None:
         single.annotations.MergeFrom(api.Annotations(name="web", labels=AUTOSCALED))
         with pytest.raises(InvalidRequest, match="can't be autoscaled"):
             check(single)
-
-
-def test_domain_keeps_its_virtual_address() -> None:
-    service = spec()
-    add_domains(service, {"shop.example.com": 80})
-    check(service)
-    service.endpoint.mode = api.ENDPOINT_MODE_DNSRR
-    with pytest.raises(InvalidRequest, match="needs a virtual address"):
-        check(service)
-    service.annotations.labels["traefik.swarm.lbswarm"] = "false"
-    check(service)
 
 
 def test_port_on_only_internal_networks_gets_a_warning() -> None:

@@ -7,6 +7,7 @@ from swarm.manager.core.controlapi import secrets_configs, service, stack, stack
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, Refused
 from swarm.model.images.login import Login
 from swarm.model.stacks.stacks import STACK_LABEL
+from tests.support.cores.routed_cluster import allow_domains
 from tests.support.cores.stacks_with_users import (
     MARKER,
     StacksWithUsers,
@@ -118,7 +119,12 @@ def test_other_paths_of_the_node_become_read_only(cluster, path, warns):
     assert (f"can only read {path}" in warnings) == warns
 
 
-def test_copy_has_no_domain_schedule_or_container_name(cluster):
+def test_copy_has_no_domain(cluster):
+    allow_domains(cluster)
+    assert not copy_of(cluster, "domains {name: 'a.org' port: 80}")[0].domains
+
+
+def test_copy_has_no_router_schedule_or_container_name(cluster):
     given = {
         "Traefik.http.routers.blog.rule": "Host(`blog.example.com`)",
         "swarm.schedule": "@daily",

@@ -14,11 +14,13 @@ from tests.support.cores.routed_cluster import (
     PUBLISHED,
     Agent,
     Manager,
+    allow_domains,
     commit,
     create_network,
     create_service,
     deploy_shop,
     report_path,
+    service_spec,
     update_service,
 )
 from tests.support.sweeps import sample
@@ -261,3 +263,22 @@ def test_changes_from_any_manager_match_a_new_session(routed, seed):
             agent.send_heartbeat()
             assert agent.rows == Agent(routed, "a").rows
             routed.followers.pop()
+
+
+def test_proxy_node_gets_a_service_only_while_it_has_a_domain(routed, web):
+    network = allow_domains(routed)
+    routed.set_availability("c", api.NODE_AVAILABILITY_ACTIVE)
+    create_service(routed, "proxy", network.id, 1)
+    routed.obey()
+    agent = Agent(routed, "c")
+    for ports in ([80], [80, 81], []):
+        spec = service_spec(routed, "web", "back", 2)
+        spec.domains.extend(api.Domain(name=f"p{port}.org", port=port) for port in ports)
+        commit(routed, service.update(routed.store, web, 0, spec, ""))
+        routed.obey()
+        agent.receive()
+        assert Agent(routed, "c").rows == agent.rows  # A new manager has the same rows.
+        row = agent.services.get(web, api.IngressService())
+        assert list(row.domain_ports) == ports
+        assert row.domain_address.network_id == (network.id if ports else "")
+        assert sum(one.service_id == web for one in agent.backends.values()) == (2 if ports else 0)

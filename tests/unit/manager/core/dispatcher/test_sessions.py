@@ -543,3 +543,14 @@ def test_failed_message_is_replaced_by_the_full_state(opened, monkeypatch):
     assignments = opened.flush()["assignments"]
     assert (len(assignments.tasks), assignments.routes.complete) == (2, True)
     assert not opened.sessions.quarantine.contains(api.TABLE_NODE, "a")
+
+
+def test_agent_gets_a_domain_without_its_passwords(manager):
+    spec = api.ServiceSpec(domains=[{"name": "a.org", "port": 80, "passwords": {"ann": "hash"}}])
+    manager.create(api.Service(id="site", name="site", revision=1))
+    manager.create(api.ServiceRevision(id="site.1", service_id="site", revision=1, spec=spec))
+    manager.task("t1", service="site")
+    manager.open()
+    [revision] = manager.flush()["assignments"].revisions
+    assert list(revision.spec.domains) == [api.Domain(name="a.org", port=80)]
+    assert manager.store.spec("site", 1) == spec

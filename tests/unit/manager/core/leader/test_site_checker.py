@@ -10,8 +10,9 @@ from swarm.manager.core.controlapi import releases
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.cluster.problems import drop_effects
 from swarm.model.messages import copy_with
-from swarm.model.traefik.addresses import list_sites
+from swarm.model.networks.domains import list_sites
 from tests.support.cores.releases import FAILED, SUCCEEDED, job, reason, spec, with_migration
+from tests.support.cores.routed_cluster import report_path
 from tests.support.cores.sites import SiteCluster, site
 
 IN_PROGRESS = api.RELEASE_STATE_IN_PROGRESS
@@ -124,7 +125,7 @@ def test_rollback_skips_a_short_release_whose_site_failed(shop):
 
 def test_visit_waits_until_the_proxy_knows_a_new_route(shop):
     shop.visited.clear()
-    shop.deploy(site("web", port=81), seconds=6)
+    shop.deploy(site("web", domain="new.example.com"), seconds=1)
     assert (shop.visited, shop.results()[2]) == ([], IN_PROGRESS)
     assert shop.check().result.reason == "the proxy is loading its routes"
     shop.pass_time(2)
@@ -164,6 +165,7 @@ def test_sites_with_one_cause_are_one_problem(shop):
     database = spec("db")
     database.task.placement.constraints.append("node.id==b")
     shop.add_node("b")
+    report_path(shop, "b")
     sites = [site("web"), site("api", domain="api.example.com")]
     for one in sites:
         one.task.placement.constraints.append("node.id==a")
@@ -233,12 +235,13 @@ def test_other_service_does_not_hide_the_sites_own_failure(shop, worker):
     assert "web.1 failed" in " ".join(texts(shop))
 
 
-@pytest.mark.parametrize(("proxy", "state"), [("caddy", SUCCEEDED), ("traefik:v3", FAILED)])
-def test_own_labels_count_only_if_the_proxy_is_traefik(shop, proxy, state):
-    shop.remove_service("proxy")
-    shop.create_service("edge", spec("edge", proxy), ports=[api.PortConfig(published_port=443)])
-    shop.deploy(site("web", "answers-500", router="own"), seconds=40)
-    assert shop.results()[2] == state
+def test_hand_written_router_gets_no_visit(shop):
+    own = spec("own", "answers-500")
+    own.annotations.labels.update(
+        {"traefik.enable": "true", "traefik.http.routers.own.rule": "Host(`a.org`)"}
+    )
+    shop.deploy(own, seconds=70)
+    assert shop.results()[2] == SUCCEEDED
 
 
 def test_failed_run_is_one_problem_and_fails_no_release(shop):
@@ -265,19 +268,20 @@ def test_single_service_and_missing_stack_are_judged(shop):
 
 
 @pytest.mark.parametrize(
-    ("rule", "check", "urls"),
+    ("fields", "check", "urls"),
     [
-        ("Host(`a.org`) || Host(`b.org`)", None, ["https://a.org/", "https://b.org/"]),
-        ("Host(`a.org`) && PathPrefix(`/api/`)", None, ["https://a.org/api/"]),
-        ("Host(`a.org`) && Path(`/x`) || Host(`a.org`)", None, ["https://a.org/"]),
-        ("Host(`a.org`) && Header(`a`, `b`)", None, []),
-        ("Host(`a.org`) && !PathPrefix(`/`)", None, []),
-        ("HostRegexp(`.+`)", None, []),
-        ("Host(`a.org`)", "/up?full=1", ["https://a.org/up?full=1"]),
-        ("Host(`a.org`)", "off", []),
+        ({"name": "b.org", "port": 81}, None, ["https://a.org/", "https://b.org/"]),
+        ({"name": "b.org", "redirect": "a.org"}, None, ["https://a.org/", "https://b.org/"]),
+        ({"name": "*.a.org", "port": 80}, "/up?full=1", ["https://a.org/up?full=1"]),
+        ({"name": "b.org", "port": 81}, "off", []),
+        (
+            {"name": "b.org", "port": 81, "protocol": api.DOMAIN_PROTOCOL_GRPC},
+            "/up",
+            ["https://a.org/up", "https://b.org/grpc.health.v1.Health/Check"],
+        ),
     ],
 )
-def test_each_domain_gets_one_request_that_its_rule_accepts(rule, check, urls):
-    made = site("web", router="own", check=check)
-    made.annotations.labels["traefik.http.routers.own.rule"] = rule
+def test_each_domain_except_a_wildcard_gets_one_request(fields, check, urls):
+    made = site("web", domain="a.org", check=check)
+    made.domains.add(**fields)
     assert list_sites(made) == urls

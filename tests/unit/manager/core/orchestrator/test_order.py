@@ -12,6 +12,7 @@ from swarm.model.services.settings import MULTI_WRITER
 from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.model.stacks.stacks import COMPOSE_LABEL
 from tests.support.cores.data_cluster import DataCluster, db, following
+from tests.support.cores.routed_cluster import allow_domains
 from tests.support.cores.small_cluster import CPU
 
 Change = Callable[[api.ServiceSpec], object]
@@ -22,6 +23,7 @@ class Project(DataCluster):
 
     def __init__(self, *specs: api.ServiceSpec) -> None:
         super().__init__()
+        allow_domains(self)
         self.specs = specs
         self.deploy(*specs)
 
@@ -73,7 +75,7 @@ def app(name: str, *mounts: str, image: str = "app", check: str = "") -> api.Ser
 
 def site(*mounts: str, check: str = "true") -> api.ServiceSpec:
     spec = app("web", *mounts, check=check)
-    spec.annotations.labels["traefik.http.routers.g_web-80.rule"] = "Host(`shop.example.com`)"
+    spec.domains.add(name="shop.example.com", port=80)
     return spec
 
 

@@ -3,14 +3,13 @@
 import pytest
 
 from swarm import api
-from swarm.manager.api.views import service_view
-from swarm.manager.core.controlapi import service
+from swarm.manager.core.controlapi import domains, service
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.messages import copy_with
+from swarm.model.networks.domains import list_awaited_ports
 from swarm.model.services.modes import with_replicas
-from swarm.model.traefik.serving_port import keep_serving_port
-from swarm.model.traefik.short_form import add_domains, list_awaited_ports
 from tests.support.cores.releases import CanaryCluster, spec, web, with_migration
+from tests.support.cores.routed_cluster import allow_domains, create_network
 
 HOST = api.PUBLISH_MODE_HOST
 
@@ -19,13 +18,18 @@ class Shop(CanaryCluster):
     def ports(self, name="web") -> list[tuple[int, int]]:
         return [(port.published_port, port.target_port) for port in self.row(name).ports]
 
+    def proxy_ports(self) -> list[int]:
+        return [one.domain.port for one in domains.list_served(self.store, self.row())]
+
     def scale(self, replicas: int, name="web") -> None:
         self.update(with_replicas(self.store.current_spec(self.row(name).id), replicas))
 
 
 @pytest.fixture
 def shop() -> Shop:
-    return Shop()
+    made = Shop()
+    allow_domains(made)
+    return made
 
 
 def publishing(made: api.ServiceSpec, published: int, target=80, **fields) -> api.ServiceSpec:
@@ -69,38 +73,52 @@ def test_waiting_update_reserves_old_and_new_ports(shop, port):
 
 
 @pytest.mark.parametrize(
-    ("image", "job_image", "port"), [("v2", "bad", "80"), ("bad", "v2", "80"), ("v2", "v2", "8000")]
+    ("image", "job_image", "port"), [("v2", "bad", 80), ("bad", "v2", 80), ("v2", "v2", 8000)]
 )
 def test_proxy_gets_the_port_of_the_version_that_runs(shop, image, job_image, port):
-    label = "traefik.http.services.web-{}.loadbalancer.server.port"
     for specs, number in ((with_migration("v1"), 80), (with_migration(image, job_image), 8000)):
-        specs[-1].annotations.labels[label.format(number)] = str(number)
+        specs[-1].domains.add(name="a.org", port=number)
         shop.deploy(*specs)
-    keep_serving_port(view := service_view(shop.row(), shop.store))
-    assert view.spec.annotations.labels[label.format(8000)] == port
+    assert shop.proxy_ports() == [port]
 
 
 def with_domains(*ports: int) -> api.ServiceSpec:
     made = spec("web", update={"order": api.UPDATE_ORDER_START_FIRST})
-    add_domains(made, {f"p{port}.example.com": port for port in ports})
-    made.task.ClearField("networks")  # This cluster has no proxy.
+    made.domains.extend(api.Domain(name=f"{n}.org", port=port) for n, port in enumerate(ports))
     return made
 
 
 def test_replaced_domain_port_waits_for_a_new_task(shop):
-    def proxy_ports() -> set[str]:
-        keep_serving_port(view := service_view(shop.row(), shop.store))
-        return {v for key, v in view.spec.annotations.labels.items() if key.endswith(".port")}
-
     shop.deploy(with_domains(80))
     (old,) = shop.running(shop.row().id)
     shop.stuck_images.add("v1")
     for port in (82, 81):
         shop.deploy(with_domains(port))
-        assert (shop.running(shop.row().id), proxy_ports()) == ([old], {"80"})
+        assert (shop.running(shop.row().id), shop.proxy_ports()) == ([old], [80])
     shop.stuck_images.clear()
     shop.deploy(with_domains(81))
-    assert (old in shop.running(shop.row().id), proxy_ports()) == (False, {"81"})
+    assert (old in shop.running(shop.row().id), shop.proxy_ports()) == (False, [81])
+
+
+@pytest.mark.parametrize("name", ["0.org", "other.org"])
+def test_open_domain_never_gets_a_protected_port(shop, name):
+    old, new = with_domains(80), with_domains(81)
+    old.domains[0].allow.append("192.0.2.7/32")
+    new.domains[0].name = name
+    shop.deploy(old)
+    shop.stuck_images.add("v1")
+    shop.deploy(new)
+    assert shop.proxy_ports() == [81]
+
+
+def test_automatic_rollback_removes_no_protection(shop):
+    shop.deploy(made := with_domains(80))
+    made.update.failure_action = api.UPDATE_FAILURE_ACTION_ROLLBACK
+    made.task.container.image = "bad"
+    made.domains[0].allow.append("192.0.2.7/32")
+    shop.deploy(made)
+    assert "0.org would lose a list of allowed addresses" in shop.row().update.message
+    assert shop.versions() == ["v1"]
 
 
 def test_new_path_of_the_site_check_reaches_the_kept_task(shop):
@@ -112,11 +130,22 @@ def test_new_path_of_the_site_check_reaches_the_kept_task(shop):
 
 
 def test_added_or_removed_domain_restarts_no_task(shop):
+    create_network(shop, "back")
     for ports in ((), (80,), (80, 81), (81,), ()):
-        shop.deploy(with_domains(*ports))
+        made = with_domains(*ports)
+        made.task.networks.add(network_id="back")
+        shop.deploy(made)
         (task,) = shop.running(shop.row().id)
         assert list_awaited_ports(shop.store.spec(task.service_id, task.revision)) == ports
     assert len(shop.started) == 1
+
+
+def test_first_domain_moves_a_task_without_network_to_ingress(shop):
+    ingress = shop.store.ingress_network()
+    for ports in ((), (80,)):
+        shop.deploy(with_domains(*ports))
+    (task,) = shop.running(shop.row().id)
+    assert [one.network_id for one in task.addresses] == [ingress.id]
 
 
 def test_old_port_that_another_service_takes_is_given_up(shop):

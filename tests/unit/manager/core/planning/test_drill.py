@@ -5,15 +5,24 @@ import pytest
 from swarm import api
 from swarm.manager.core.alerts.problems import problems_of_drill
 from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi import service as services
 from swarm.manager.core.controlapi.transfers import plan_transfers
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store
 from swarm.manager.core.transfers.steps import steps_of
+from swarm.model.networks.proxy import CERTIFICATE_SERVICE
+from swarm.model.nodes.addresses import PUBLIC_ADDRESS_LABEL
 from swarm.model.services.containers import new_container_spec
 from swarm.model.services.settings import BACKUP, NO_BACKUP
 from tests.support.cores.data_cluster import HOUR_S, add_target, db
-from tests.support.cores.routed_cluster import create_network, create_service, report_path
+from tests.support.cores.routed_cluster import (
+    allow_domains,
+    commit,
+    create_network,
+    create_service,
+    report_path,
+)
 from tests.support.cores.small_cluster import CPU, GIB, SmallCluster
 
 STAYS_DOWN, GAP = api.DRILL_RESULT_STAYS_DOWN, api.DRILL_RESULT_GAP
@@ -39,9 +48,11 @@ def set_managers(cluster, names: str) -> None:
     cluster.propose(write)
 
 
-def start_drill(cluster, **request) -> Drill:
+def start_drill(cluster, records=None, **request) -> Drill:
     copy = Store.from_image(cluster.store.snapshot(1, 1, api.ConfState()))
-    return Drill(copy, api.DrillRequest(**request), cluster.ids, cluster.now_ns)
+    return Drill(
+        copy, api.DrillRequest(**request), cluster.ids, cluster.now_ns, addresses_by_domain=records
+    )
 
 
 def drill(cluster, **request) -> dict[str, api.Loss]:
@@ -330,3 +341,33 @@ def test_closest_node_has_most_of_what_the_task_reserves(cluster):
     assert drill(cluster)["a"].findings[0].problem.endswith("c has the most left, 2 CPUs.")
     _, web = drill(cluster, lose=["a", "b", "c"])["a,b,c"].findings
     assert web.problem == "3 of 3 tasks: no node is left."
+
+
+@pytest.mark.parametrize(
+    ("public", "records", "withdraws", "words"),
+    [
+        ("1 2 3", "1 2 3", False, "DNS still sends some visitors of a.org"),
+        ("1 2 3", "1 2 3", True, ""),
+        ("1 2 3", "1", True, "records of a.org lead to no other node"),
+        ("1 2 3", "2 3", False, ""),
+        ("1 1 1", "1", False, ""),
+        ("1 2 3", "9", False, ""),
+    ],
+)
+def test_domain_that_leads_to_the_lost_node_is_found(cluster, public, records, withdraws, words):
+    allow_domains(cluster)
+    for name, host in zip("abc", public.split(), strict=True):
+        labels = {PUBLIC_ADDRESS_LABEL: f"203.0.113.{host}, 2001:db8::{host}"}
+        cluster.change_node(name, lambda row, new=labels: row.spec.annotations.labels.update(new))
+    site, addon = spec(3), spec(0)
+    site.annotations.name = "web"
+    site.domains.add(name="a.org", port=80)
+    commit(cluster, services.create(cluster.store, site, cluster.ids, ""))
+    addon.task.container.env.append(f"DNS_FAILOVER={str(withdraws).lower()}")
+    cluster.create_service(CERTIFICATE_SERVICE, addon)
+    cluster.obey()
+    started = start_drill(cluster, {"a.org": {f"203.0.113.{host}" for host in records.split()}})
+    [loss] = (started.try_loss(one) for one in started.losses if list(one.node_ids) == ["a"])
+    problems = [one.problem for one in loss.findings if one.result == STAYS_DOWN]
+    assert [words in problem for problem in problems] == ([True] if words else [])
+    assert ("no node's address for a.org" in str(started.overview.notes)) == (records == "9")

@@ -17,7 +17,8 @@ from simulator.invariants.walk import (
 )
 from swarm import api
 from swarm.model.cluster.scale import Scale
-from swarm.worker.core.network import facts
+from swarm.model.networks.proxy import PROXY_NETWORK
+from swarm.worker.core.network import facts, rules
 from swarm.worker.core.network.facts import Chain, Element, Fact, Route, Step, link_device, steps
 from swarm.worker.core.network.plan import Plan
 from swarm.worker.core.network.reservations import Published
@@ -466,3 +467,28 @@ def test_service_without_usable_tasks_has_no_entries() -> None:
     web.backends[0].ready, web.backends[0].desired_state = False, api.TASK_STATE_SHUTDOWN
     plan.send(web)
     assert not list_keys(plan, "vips") | list_keys(plan, "ports")
+
+
+@pytest.mark.parametrize(("encrypted", "reached"), [(False, {1}), (True, set())])
+def test_domain_address_leads_only_its_ports_to_ready_tasks(encrypted, reached) -> None:
+    plan, web = FedPlan("n3"), make_web(1, 2)
+    row = web.services[0]
+    del row.ports[:], row.addresses[:]
+    row.domain_address.CopyFrom(make_link(7, network=2))
+    row.domain_ports[:], web.backends[1].ready = [80, 81], False
+    networks = [make_network(1, encrypted=encrypted), make_network(2)]
+    plan.send(web, nodes=map(make_node, (1, 2, 3)), networks=networks)
+    elements = [fact for fact in plan.facts if isinstance(fact, Element)]
+    assert {(one.map, *one.key) for one in elements if one.map in ("vips", "domain_ports")} == {
+        ("domain_ports", "10.0.2.7", port) for port in (80, 81) if reached
+    }
+    assert find_balanced(plan) == reached
+
+
+def test_proxy_network_opens_neither_its_subnet_nor_the_outside() -> None:
+    network = make_network(2)
+    network.spec.annotations.name = PROXY_NETWORK
+    accepting = [
+        one for one in rules.chain_rules(rules.name_network_chain(network)) if "accept" in one
+    ]
+    assert accepting == ["ct status dnat accept", 'iifname "vx*" oifname "t-*" accept']

@@ -17,6 +17,7 @@ from swarm.manager.core.requests.rights import check_shares
 from swarm.manager.core.store import capacity
 from swarm.model.limits import CERTIFICATES_MAX
 from swarm.model.messages import copy_with
+from tests.support.cores.routed_cluster import allow_domains
 from tests.support.cores.stacks_with_users import StacksWithUsers, named, spec_of
 from tests.support.users import ROOT
 
@@ -73,21 +74,18 @@ def test_stack_above_its_share_deploys_again(cluster, monkeypatch, limit: str, w
     cluster.deploy(cluster.deployer, "shop", newer)
 
 
-def test_certificates_have_a_share(cluster) -> None:
-    def check(option: str) -> None:
-        rule = "||".join(f"Host(`s{n}.shop.test`)" for n in range(151))
-        text = labels(
-            {"traefik.http.routers.shop.rule": rule, f"traefik.http.routers.shop.{option}": 1}
-        )
-        check_creation(cluster, spec_of("shop_sites", text))
-
+def test_certificates_have_a_share(cluster, monkeypatch) -> None:
     assert CERTIFICATES_MAX == DOMAINS_MAX
-    check("tls")  # The proxy orders its own certificates.
+    monkeypatch.setattr(capacity, "CERTIFICATES_MAX", 4)
+    allow_domains(cluster)
+    sites = spec_of("shop_sites")
+    sites.domains.extend(api.Domain(name=f"s{n}.shop.test", port=80) for n in range(3))
     lease = api.ConfigSpec(annotations=named("lease", **{"swarm.certificate": ""}), data=b"x")
     cluster.write(ROOT, lambda: secrets_configs.create(cluster.store, lease, cluster.ids, ""))
-    check("priority")
-    with pytest.raises(Refused, match="151 certificates"):
-        check("tls")
+    with pytest.raises(Refused, match="3 certificates"):
+        check_creation(cluster, sites)
+    del sites.domains[0]
+    check_creation(cluster, sites)
 
 
 def check_creation(cluster: StacksWithUsers, spec: api.ServiceSpec) -> None:

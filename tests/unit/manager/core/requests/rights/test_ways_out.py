@@ -19,6 +19,7 @@ from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.requests.rights import check_transaction, specs, user_of
 from swarm.model.limits import IMAGE_NAMES_MAX
 from swarm.model.messages import copy_with
+from swarm.model.networks.proxy import ADDON_NETWORKS
 from swarm.model.stacks.stacks import COMPOSE_LABEL, STACK_LABEL
 from tests.support.cores.stacks_with_users import StacksWithUsers, named, spec_of, stack_request
 from tests.support.hostile.specs import (
@@ -182,7 +183,7 @@ def test_network_and_secret_may_have_names_of_their_own(cluster: StacksWithUsers
 
     cluster.add_user("ops", stacks=["ops"], networks=["monitoring"])
     deploy(cluster.deployer, networks=[{"annotations": {"name": "app_network"}}])
-    for name in ("traefik-public", "traefik-certificates", "monitoring", "bank_new", "ops-net"):
+    for name in (*ADDON_NETWORKS, "monitoring", "bank_new", "ops-net"):
         with pytest.raises(Refused, match=f"put network {name} into stack shop"):
             deploy(cluster.deployer, networks=[{"annotations": {"name": name}}])
     key = {"annotations": {"name": "key"}}

@@ -1,0 +1,28 @@
+"""Planted bugs in the rules for domains."""
+
+# pyright: reportPrivateUsage=false
+from __future__ import annotations
+
+from simulator.patching import Real, mutant, stub
+from swarm import api
+from swarm.manager.core.dispatcher import sessions
+from swarm.manager.core.store import domains
+from swarm.model.networks.domains import needs_ingress
+from swarm.worker.core.network import topology
+
+# With this planted bug, the store lets two services have one domain.
+stub("domain-taken-twice", domains.find_domain_conflict, returns=None)
+# With this planted bug, a task has no address that the proxy can reach, unless it has a network.
+stub("domain-without-ingress", needs_ingress, returns=False)
+
+
+@mutant(topology._plan_virtual_address)
+def domain_opens_all_ports(real: Real, address: str, targets: list[str], *_ports: object) -> object:
+    """Plant a bug that treats a domain's address like any other virtual address."""
+    return real(address, targets)
+
+
+@mutant(sessions._without_passwords)
+def agent_gets_passwords(real: Real, row: api.ServiceRevision) -> api.ServiceRevision:
+    """Plant a bug that sends the whole spec to the agents."""
+    return row

@@ -1,0 +1,95 @@
+"""Traefik's configuration leaves no way around a domain's protections."""
+
+from dataclasses import replace
+
+import pytest
+
+from swarm.gateways.certificates.domains import Domain
+from swarm.gateways.certificates.traefik import render_configuration
+from swarm.model.services.sites import NO_ROUTE_HEADER, VISIT_USER_AGENT
+
+SITE = Domain("a.org", "10.0.2.7", 80)
+LOCKED = replace(SITE, passwords={"ann": "hash"}, allow=["::1/128"], middlewares=["a", "b@file"])
+OWN = render_configuration([], [])["http"]
+
+
+def render(*domains: Domain, trusted=()) -> dict:
+    """Return the sections without the entries that exist for no domain."""
+    http = render_configuration(domains, [], trusted)["http"]
+    return {kind: {k: v for k, v in http[kind].items() if k not in OWN[kind]} for kind in http}
+
+
+def test_tls_section_exists_only_with_certificates() -> None:
+    assert "tls" not in render_configuration([SITE], [])
+    tls = render_configuration([], [("chain", "key")])["tls"]
+    assert tls == {"certificates": [{"certFile": "chain", "keyFile": "key"}]}
+
+
+@pytest.mark.parametrize("pair", ["http http", "https https", "grpc h2c"])
+def test_domain_leads_to_its_address_and_port(pair: str) -> None:
+    protocol, scheme = pair.split()
+    http = render(replace(SITE, protocol=protocol))
+    [(name, service)] = http["services"].items()
+    assert service["loadBalancer"]["servers"] == [{"url": f"{scheme}://10.0.2.7:80"}]
+    assert ("serversTransport" in service["loadBalancer"]) == (protocol == "https")
+    assert {router["service"] for router in http["routers"].values()} == {name}
+
+
+@pytest.mark.parametrize("trusted", [[], ["10.0.0.0/8"]])
+def test_each_router_has_all_protections_in_order(trusted: list[str]) -> None:
+    http = render(LOCKED, trusted=trusted)
+    assert len(http["routers"]) == (4 if trusted else 2)
+    for router in http["routers"].values():
+        allow, login, *named = router["middlewares"]
+        assert http["middlewares"][allow]["ipAllowList"]["sourceRange"] == ["::1/128"]
+        assert http["middlewares"][login]["basicAuth"]["users"] == ["ann:hash"]
+        assert named == ["a@swarm", "b@file", *["retry-get"] * ("Method(" in router["rule"])]
+        # Only a trusted proxy may name the visitor's address.
+        is_forwarded = "&& (ClientIP(`10.0.0.0/8`))" in router["rule"]
+        assert ("ipStrategy" in http["middlewares"][allow]["ipAllowList"]) == is_forwarded
+
+
+def test_host_of_a_hand_written_rule_has_only_port_443() -> None:
+    routers = render(replace(SITE, has_labels=True))["routers"].values()
+    assert [router["entryPoints"] for router in routers] == [["https"]] * 2
+
+
+def test_redirect_needs_no_service() -> None:
+    http = render(Domain("www.a.org", redirect="a.org"))
+    [middleware] = http["middlewares"].values()
+    assert middleware["redirectRegex"]["replacement"] == "https://a.org"
+    assert {router["service"] for router in http["routers"].values()} == {"noop@internal"}
+    assert not http["services"]
+
+
+def test_name_ranks_between_wildcard_and_hand_written_rule() -> None:
+    name, wildcard = (
+        [router["priority"] for router in render(replace(SITE, name=one))["routers"].values()]
+        for one in ("a.b", "*.a-long-name.org")
+    )
+    assert OWN["routers"]["no-route"]["priority"] < min(wildcard)
+    assert max(wildcard) < min(name) <= max(name) < len("Host(`a.b`)")
+
+
+def test_wildcard_never_serves_a_name_with_middlewares() -> None:
+    wildcard, locked = replace(SITE, name="*.a.org"), replace(LOCKED, name="admin.a.org")
+    rules = [router["rule"] for router in render(wildcard, locked)["routers"].values()]
+    assert ["!Host(`admin.a.org`)" in rule for rule in rules if "*" in rule] == [True, True]
+
+
+def test_similar_domains_share_no_entry() -> None:
+    names = ("a.b.org", "a-b.org", "*.a.b.org", "a.b.org-get", "a.b.org.get")
+    http = render(*(replace(LOCKED, name=name) for name in names))
+    assert [len(http[kind]) for kind in ("services", "routers", "middlewares")] == [5, 10, 10]
+
+
+def test_challenge_is_answered_on_both_ports_before_all_else() -> None:
+    challenges, redirect = OWN["routers"]["challenges"], OWN["routers"]["to-https"]
+    assert challenges["entryPoints"] == ["http", "https"]
+    assert challenges["priority"] > redirect["priority"]
+    assert "X-Forwarded-Proto" in redirect["rule"]
+
+
+def test_visits_recognize_a_missing_route() -> None:
+    assert f"`{VISIT_USER_AGENT}`" in OWN["routers"]["no-route"]["rule"]
+    assert NO_ROUTE_HEADER in OWN["middlewares"]["no-route"]["headers"]["customResponseHeaders"]
