@@ -95,6 +95,8 @@ def _check_keys(fields: Fields) -> None:
         if key not in _KEYS:
             near = get_close_matches(key, _KEYS, 1)
             advice = f"Did you mean {near[0]}?" if near else f"Use {', '.join(_KEYS)}."
+            if domains.is_domain_or_wildcard(key):
+                advice = "Remove the space after its colon."
             raise fields.error(key, f"is unknown. {advice}")
         # An unset variable must not lift a protection.
         if not tree.to_plain(node):
@@ -105,7 +107,10 @@ def _read_options(fields: Fields, domain: api.Domain) -> None:
     domain.port = fields.integer("port", 1, 65535) or domain.port
     domain.redirect = domains.normalize_name(fields.text("redirect")) or domain.redirect
     domain.protocol = fields.enum_value("protocol", DOMAIN_PROTOCOL)
-    for user, password in fields.text_map("passwords").items():
+    for user, node in tree.as_mapping(fields.pop_node("passwords"), "passwords").entries.items():
+        # YAML reads 0123 as 83. Without a space after its colon, the name contains the password.
+        if not isinstance(password := tree.to_plain(node), str):
+            raise ValueError('Write each password as USER: "PASSWORD".')
         domain.passwords[user] = _hash_password(domain.name, user, password)
     domain.allow.extend(map(domains.normalize_subnet, fields.text_list("allow")))
     domain.middlewares.extend(fields.text_list("middlewares"))
@@ -115,13 +120,14 @@ def _hash_password(name: str, user: str, password: str) -> str:
     """Return a hash as it is, and hash a password. Raise a ValueError that quotes neither."""
     if domains.PASSWORD_HASH.fullmatch(password):
         return password
+    if password.partition(":")[2].startswith(_HASH_PREFIXES):
+        raise ValueError(f"The hash of {user} begins with a name. Remove that and its colon.")
     if password.startswith(_HASH_PREFIXES):
         raise ValueError(f"The hash of {user} is damaged or too costly. Write each $ as $$.")
-    if not 0 < len(password.encode()) <= _BCRYPT_BYTES_MAX:
-        # Without a space after its colon, the user's name contains the password.
-        raise ValueError(
-            f"A password must have 1 to {_BCRYPT_BYTES_MAX} bytes. Write it as `USER: PASSWORD`."
-        )
+    if not password:
+        raise ValueError(f"The password of {user} is empty. Check that its variable is set.")
+    if len(password.encode()) > _BCRYPT_BYTES_MAX:
+        raise ValueError(f"The password of {user} has over {_BCRYPT_BYTES_MAX} bytes.")
     # With a random salt, each deployment would change the service. The 22nd character of a salt
     # holds only two bits, which a dot sets to 0.
     digest = hashlib.sha256(f"{name}\0{user}".encode()).digest()

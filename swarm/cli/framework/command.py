@@ -282,7 +282,10 @@ def _reject_removed(ctx: click.Context, word: str) -> None:
 
 def did_you_mean(typed: str, known: Iterable[str], before: str = "") -> str:
     """Return a "Did you mean" suggestion for a typo, or "" if there is no close match."""
-    near = difflib.get_close_matches(typed, known, n=1)
+    # The closest match for --env would be --env-rm, which does the opposite.
+    known = list(known)
+    near = [one for one in known if one == f"{typed}-add"]
+    near = near or difflib.get_close_matches(typed, known, n=1)
     return f"\nDid you mean `{before}{near[0]}`?" if near else ""
 
 

@@ -174,7 +174,7 @@ class DnsFailover:
             try:
                 await self._restore(record)
             except DnsError as error:
-                errors.append(f"Can't bring {record.address} back to {record.name}. {error}")
+                errors.append(f"{record.name} may still lack its address {record.address}. {error}")
         # A name that a CDN serves has the CDN's addresses, so it is left alone.
         domains = sorted((await self._store.read_wanted()).domains) if self._list_dead() else ()
         answers = await self._wait(self._zones.resolve(domains))
@@ -182,7 +182,7 @@ class DnsFailover:
             try:
                 await self._withdraw(name)
             except DnsError as error:
-                errors.append(f"{name} still leads to a node that is down. {error}")
+                errors.insert(0, f"{name} still leads to a node that is down. {error}")
         if self._stored.lease.holder or self._stored.error != "".join(errors[:1]):
             for error in errors:
                 log.warning("%s", error)

@@ -13,7 +13,6 @@ from swarm.model.networks.ports import parse_port_range
 from swarm.model.services.modes import is_job
 from swarm.model.services.settings import NO_SITE_CHECK, SITE_CHECK
 from swarm.model.services.sites import GRPC_CHECK_PATH, Page
-from swarm.model.units import join_names
 
 # A user with this grant may have any domain that is free.
 ANY_DOMAIN = "*"
@@ -144,7 +143,7 @@ def normalize_subnet(text: str) -> str:
         return str(ip_network(text.replace("%", "/")))
     except ValueError:
         raise ValueError(
-            f"'{text[:100]}' is no address. Write 192.0.2.7, 192.0.2.0/24 or 2001:db8::/32."
+            f"'{text[:100]}' is no address or subnet. Write it like 192.0.2.7 or 192.0.2.0/24."
         ) from None
 
 
@@ -156,7 +155,7 @@ def list_lost_protections(
     for domain in new:
         before = old_by_name.get(domain.name, domain)
         if lost := _list_protections(before) - _list_protections(domain):
-            yield domain.name, join_names(sorted(lost))
+            yield domain.name, " and ".join(sorted(lost))
 
 
 def _list_protections(domain: api.Domain) -> set[str]:

@@ -61,5 +61,5 @@ async def _send_request(url: str, address: str) -> api.SiteAnswer:
         ) as answer,
     ):
         if NO_ROUTE_HEADER in answer.headers:
-            return api.SiteAnswer(url=url, error="the proxy has no route for it")
+            return api.SiteAnswer(url=url, error="the proxy lacks its route or a middleware")
         return api.SiteAnswer(url=url, status=answer.status)

@@ -158,7 +158,7 @@ def test_failed_migration_is_one_problem(shop, look):
     ("change", "reason"),
     [
         ({"port": 8001}, "port is 8001, but the program listens on 8000"),
-        ({"middlewares": ["missing"]}, "has no route"),
+        ({"middlewares": ["missing"]}, "lacks its route"),
     ],
 )
 def test_domain_that_misses_its_program_fails(shop, change, reason):

@@ -89,7 +89,7 @@ def test_only_tcp_port_is_the_default(files, more):
         (web("a.org:80, www.a.org=b.org"), "Add b.org:PORT"),
         (web("a.org=b.org, b.org=a.org"), "doesn't serve"),
         (web("a.org:0"), "from 1 to 65535"),
-        (web("a.org: 80"), "is unknown. Use name, port"),
+        (web("a.org: 80"), "Remove the space"),
         (web("a.org"), "no port"),
         (web("a.org", "expose: [80-81]"), "several ports"),
         (web(", ".join(f"a{n}.org:80" for n in range(51))), "at most 50"),
@@ -105,7 +105,9 @@ def test_only_tcp_port_is_the_default(files, more):
         (web_with("allow: ['']"), "'' is no address"),
         (web_with("middlewares: ['a,b']"), "invalid middleware"),
         *((web_with(keys), "is empty") for keys in ("allow: []", "allow: ''", "passwords: ")),
-        (web_with("passwords: {ann: ''}"), "must have 1 to 72 bytes"),
+        (web_with("passwords: {ann: ''}"), "Check that its variable is set"),
+        (web_with("passwords: {ann: 0123}"), 'as USER: "PASSWORD"'),
+        (web_with("passwords: {ann: 'ann:{SHA}a'}"), "begins with a name"),
     ],
 )
 def test_error_names_the_line(files, text, reason):

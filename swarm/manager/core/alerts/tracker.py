@@ -14,6 +14,7 @@ from swarm.manager.core.datasets.standbys import on_standby
 from swarm.manager.core.orchestrator.health_criteria import is_global_without_tasks
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.store import Store, StoreChange, View, is_down
+from swarm.model.docker.certificate_configs import is_certificate_config
 from swarm.model.messages import copy_with
 from swarm.model.stacks.stacks import project_of
 from swarm.model.transfers import has_ended
@@ -145,6 +146,8 @@ def _affected_by(change: StoreChange, view: View) -> Iterator[_Subject]:
             yield _CLUSTER
             if isinstance(change.old, api.Cluster) and change.old.spec != row.spec:
                 yield from _list_owners(view)
+        case api.Config() if is_certificate_config(row.spec):
+            yield _CLUSTER
         case api.Member():
             yield _CLUSTER
         case _:

@@ -11,7 +11,7 @@ from swarm.manager.core.controlapi.visible_data import new_revisions
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, apply_rule
 from swarm.manager.core.store import View
 from swarm.manager.core.store.domains import list_services_with_domains
-from swarm.manager.core.store.kinds import by_labelled_host
+from swarm.manager.core.store.kinds import by_host, by_labelled_host
 from swarm.model.cluster.features import DOMAINS_LEVEL, advise_upgrade, level_of_cluster
 from swarm.model.networks import proxy
 from swarm.model.networks.domains import (
@@ -55,8 +55,8 @@ def check_transaction(view: View, transaction: api.Transaction) -> None:
         return
     if names := [row.name for row in list_services_with_domains(view) if row.id not in deleted]:
         raise FailedPrecondition(
-            f"The domains of {join_names(names)} need the network {proxy.PROXY_NETWORK}. Remove "
-            "them first."
+            f"The domains of {join_names(names)} need the add-on https and its network "
+            f"{proxy.PROXY_NETWORK}. Remove these domains first."
         )
 
 
@@ -95,7 +95,14 @@ def _warn_of_open_domains(spec: api.ServiceSpec) -> Iterator[str]:
             )
 
 
-def warn_of_unserved_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
+def warn_of_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
+    """Describe hand-written routers that get around a domain's protection, or that won't work."""
+    for name in sorted({*proxy.list_labelled_hosts(spec), *(one.name for one in spec.domains)}):
+        specs = [spec, *(row.spec for _, row in view.find_current(by_host, name))]
+        named = (one for each in specs for one in each.domains if one.name == name)
+        is_labelled = any(name in proxy.list_labelled_hosts(each) for each in specs)
+        if is_labelled and any(one.passwords or one.allow for one in named):
+            yield f"A router in hand-written labels also serves {name}, without its protections."
     steps = list(proxy.list_missing_steps(spec))
     if steps and view.get_by_name(api.Network, proxy.PROXY_NETWORK):
         remedy = "Remove them" if spec.domains else "Replace them with `x-domains: [DOMAIN:PORT]`"

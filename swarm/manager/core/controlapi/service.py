@@ -230,7 +230,7 @@ def _list_own_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
         *warn_of_idle_labels(view, spec),
         *one_machine.warn_of_host_gateway(view, spec),
         *warn_of_worker_socket(view, spec),
-        *domains.warn_of_unserved_labels(view, spec),
+        *domains.warn_of_labels(view, spec),
         *warn_of_wildcards(view, spec),
     ]
 

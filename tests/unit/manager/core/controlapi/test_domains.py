@@ -190,6 +190,15 @@ def test_domain_outside_a_protecting_rule_gets_a_warning(cluster) -> None:
     assert warning.startswith("www.a.test is open to everybody")
 
 
+def test_router_beside_a_protected_domain_gets_a_warning(cluster) -> None:
+    site, other = site_of("shop_web", "a.test:80", **LOGIN), public_site(WHOLE, "")
+    other.annotations.name = "shop_api"
+    cluster.deploy(ROOT, "shop", site, other)
+    for spec in (site, other):
+        [warning] = domains.warn_of_labels(cluster.store, spec)
+        assert "also serves a.test, without its protections" in warning
+
+
 def test_proxy_learns_which_domains_have_labels(cluster) -> None:
     labels = WHOLE | {f"{ROUTERS}.admin.rule": "Host(`x.a.test`)"}
     site = site_of("shop_web", "*.a.test:80 a.test:80 x.a.test:80")
