@@ -157,6 +157,14 @@ def test_only_lasting_token_without_successor_expires(cluster, ops):
     assert "Token laptop of user anna is valid only until" in problem.text
 
 
+def test_failing_dns_provider_is_reported_immediately(cluster, ops):
+    assert not ops.problems()
+    labels = {"swarm.certificate": "addresses", "error": "a.org still leads to a node."}
+    row = api.Config(id="c", spec={"annotations": {"name": "certificates.a", "labels": labels}})
+    cluster.propose(lambda draft: draft.create(row))
+    assert ops.texts() == ["Warning: a.org still leads to a node."]
+
+
 def list_sending_times(problems_at) -> list[int]:
     notifications, channel, sent_at = Notifications(), api.Channel(id="ops"), []
     for second in range(3 * 3600):
