@@ -261,7 +261,7 @@ class RouteTable:
         if ingress_ports(ports):
             return _TO_EVERYONE
         links = addresses_held_by(task)
-        # An old task may be on the proxy's network, which the service has left since.
+        # The proxy needs the routes to a domain's tasks, although they aren't on its network.
         links = [*links, *self._find_domain_address(service)] if links else []
         return tuple(dict.fromkeys(link.network_id for link in links))
 

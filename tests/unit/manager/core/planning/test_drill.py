@@ -8,9 +8,11 @@ from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi import service as services
 from swarm.manager.core.controlapi.transfers import plan_transfers
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.planning.dns_records import DnsRecords
 from swarm.manager.core.planning.drill import Drill
-from swarm.manager.core.store import Store
+from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.transfers.steps import steps_of
+from swarm.model.messages import copy_with
 from swarm.model.networks.proxy import CERTIFICATE_SERVICE
 from swarm.model.nodes.addresses import PUBLIC_ADDRESS_LABEL
 from swarm.model.services.containers import new_container_spec
@@ -371,3 +373,18 @@ def test_domain_that_leads_to_the_lost_node_is_found(cluster, public, records, w
     problems = [one.problem for one in loss.findings if one.result == STAYS_DOWN]
     assert [words in problem for problem in problems] == ([True] if words else [])
     assert ("no node's address for a.org" in str(started.overview.notes)) == (records == "9")
+
+
+def test_record_of_a_node_that_is_down_helps_nobody(cluster):
+    allow_domains(cluster)
+    site, view = spec(3), Draft(cluster.store)
+    site.annotations.name = "web"
+    site.domains.add(name="a.org", port=80)
+    commit(cluster, services.create(cluster.store, site, cluster.ids, ""))
+    for number, name in enumerate("abc", 1):
+        node = copy_with(cluster.store.node(name))
+        node.status.address = f"192.0.2.{number}"
+        node.status.state = api.NODE_STATE_DOWN if name == "c" else api.NODE_STATE_READY
+        view.replace(node)
+    [finding] = DnsRecords(view, {"a.org": {"192.0.2.2", "192.0.2.3"}}).list_findings(["b"])
+    assert "lead to no other node" in finding.problem
