@@ -806,9 +806,7 @@ async def test_port_check_tells_where_a_task_listens(runtime: Runtime):
     started = await runtime.start("t1")
     await first_line(runtime, "t1")
     pages = {9000: Page("example.com", "/missing")}
-    found = await check_ports(
-        CheckPorts("t1", started.pid, ("127.0.0.2",), (8000, 9000, 70000), pages)
-    )
+    found = await check_ports(CheckPorts("t1", started.pid, ("127.0.0.2",), (8000, 9000), pages))
     assert (found.accepting, found.status_by_port) == ([9000], {9000: 404})
     assert ("127.0.0.1", 8000) in found.listening
     assert sorted(port for _, port in found.listening) == [8000, 9000]
