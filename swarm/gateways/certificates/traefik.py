@@ -56,7 +56,7 @@ _OWN_MIDDLEWARES: Json = {
     "to-https": {"redirectScheme": {"scheme": "https", "permanent": True}},
     "no-route": {"headers": {"customResponseHeaders": {"Swarm-No-Route": "true"}}},
     # This repeats a request only once, because the request itself may have crashed the task.
-    # Traefik allocates the whole limit for each request with a body, and its default is 2 MB.
+    # The body's limit is small, because Traefik reserves that much memory for each request.
     "retry-get": {
         "retry": {
             "attempts": 2,

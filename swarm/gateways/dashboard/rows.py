@@ -28,7 +28,7 @@ from swarm.model.docker.json_values import Json
 from swarm.model.images.reference import display_image
 from swarm.model.networks.domains import is_domain
 from swarm.model.networks.ports import group_ports
-from swarm.model.networks.proxy import list_labelled_hosts
+from swarm.model.networks.proxy import list_hosts
 from swarm.model.nodes.conditions import conditions_of, describe_condition, is_blocked, list_kinds
 from swarm.model.services.autoscaling import describe_autoscaling
 from swarm.model.services.containers import is_container
@@ -362,12 +362,11 @@ def _job_row(service: api.Service) -> Json:
 
 def _revision_row(revision: api.ServiceRevision) -> Json:
     spec, container = revision.spec, revision.spec.task.container
-    hosts = dict.fromkeys([*(domain.name for domain in spec.domains), *list_labelled_hosts(spec)])
     return {
         "stack": stack_of(spec.annotations.labels),
         "image": display_image(container.image),
         "digest": container.image.partition("@")[2],
-        "urls": [f"https://{host}" for host in hosts if is_domain(host)][:_URLS_MAX],
+        "urls": [f"https://{host}" for host in list_hosts(spec) if is_domain(host)][:_URLS_MAX],
         "awaits": sorted(awaited_to_complete([spec])),
         # The ids of its networks, secrets and configs, and the names of its volumes.
         "uses": [

@@ -27,7 +27,7 @@ PASSWORD_HASH = re.compile(
 _DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 # A domain's last part must start with a letter, which excludes IP addresses.
 _DOMAIN = re.compile(rf"(?=.{{,253}}\Z)(?:{_DNS_LABEL}\.)+(?=[a-z]){_DNS_LABEL}")
-# The proxy reads its configuration as YAML, which can't decode all of JSON's escapes.
+# Names are ASCII, because some other letters make the proxy reject its whole configuration.
 _USER = re.compile(r"[\w.@+-]{1,100}", re.ASCII)
 _MIDDLEWARE = re.compile(r"[\w-]{1,100}(@[a-z]{1,20})?", re.ASCII)
 
@@ -165,7 +165,7 @@ def _list_protections(domain: api.Domain) -> set[str]:
 
 
 def needs_ingress(spec: api.ServiceSpec) -> bool:
-    """Return True if the proxy reaches the spec's tasks only if they join the ingress network."""
+    """Return True if the tasks must join the ingress network, so that the proxy reaches them."""
     primary = min(spec.task.networks, key=lambda one: (one.internal, one.encrypted), default=None)
     return bool(spec.domains) and (primary is None or primary.encrypted)
 

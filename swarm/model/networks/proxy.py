@@ -1,4 +1,4 @@
-"""What the cluster knows about Traefik, the proxy of the add-on https.
+"""Name the parts of the add-on https, and check the labels that users write for its Traefik.
 
 Traefik reads hand-written labels by itself. We look at them only to find their hosts, and to notice
 a protection that would be lost. Source: Traefik's reference, "Routing Configuration, Swarm".
@@ -26,7 +26,7 @@ LABEL_PREFIXES = ("traefik.", "caddy")
 _ROUTERS, _SERVICES = "traefik.http.routers.", "traefik.http.services."
 _PORT = "loadbalancer.server.port"
 _HOST = re.compile(r"host(?:sni)?\(\s*[`\"]([-*.a-z0-9]{1,253})[`\"]")
-# Traefik 3 refuses a list of names in one Host.
+# A wildcard's rule can rank below a domain's, and Traefik 3 refuses several names in one Host.
 _WILDCARD_OR_LIST = re.compile(r"host\([^()]*[*,]")
 # These labels may ask for a password or check an address, in Traefik 3, Traefik 1 or Caddy.
 _PROTECTION = re.compile(
@@ -60,6 +60,12 @@ def list_labelled_hosts(spec: api.ServiceSpec) -> list[str]:
     labels = _lower_labels(spec.annotations.labels) if is_enabled(spec.annotations.labels) else {}
     rules = (value for key, value in labels.items() if key.endswith(".rule"))
     return sorted({host.removesuffix(".") for rule in rules for host in _HOST.findall(rule)})
+
+
+def list_hosts(spec: api.ServiceSpec) -> list[str]:
+    """Return the names of the service's domains, and then the other hosts in its routers."""
+    names = (domain.name for domain in spec.domains)
+    return list(dict.fromkeys([*names, *list_labelled_hosts(spec)]))
 
 
 def list_missing_steps(spec: api.ServiceSpec) -> Iterator[str]:

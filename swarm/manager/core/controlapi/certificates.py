@@ -8,7 +8,7 @@ from swarm.manager.core.store.kinds import by_retriable_domain
 from swarm.manager.core.store.objects import replacement_of
 from swarm.model.docker import certificate_configs
 from swarm.model.messages import copy_with
-from swarm.model.networks.proxy import CERTIFICATE_SERVICE, list_labelled_hosts
+from swarm.model.networks.proxy import CERTIFICATE_SERVICE, list_hosts
 
 _WILDCARD_SECRETS = ("DNS_CREDENTIALS", "CERTIFICATE")
 _DNS_FAILOVER = "DNS_FAILOVER=true"
@@ -22,7 +22,7 @@ def request_retries(view: View, specs: Iterable[api.ServiceSpec]) -> api.Transac
     transaction = api.Transaction(who="manager")
     if not view.find(api.Config, by_retriable_domain, ""):
         return transaction
-    for domain in sorted({domain for spec in specs for domain in _list_hosts(spec)}):
+    for domain in sorted({domain for spec in specs for domain in list_hosts(spec)}):
         for config in map(copy_with, view.find(api.Config, by_retriable_domain, domain)):
             config.spec.annotations.labels[certificate_configs.RETRY_LABEL] = "requested"
             transaction.changes.append(replacement_of(config))
@@ -33,7 +33,7 @@ def warn_of_wildcards(view: View, spec: api.ServiceSpec) -> Iterator[str]:
     if (service := view.service_by_name(CERTIFICATE_SERVICE)) is None:
         return
     secrets = view.current_spec(service.id).task.container.secrets
-    wildcards = [host for host in _list_hosts(spec) if host.startswith("*.")]
+    wildcards = [host for host in list_hosts(spec) if host.startswith("*.")]
     if wildcards and not any(one.file.name.startswith(_WILDCARD_SECRETS) for one in secrets):
         yield (
             f"{wildcards[0]} gets no certificate without your DNS provider. "
@@ -45,7 +45,3 @@ def withdraws_addresses(view: View) -> bool:
     """Return True if the certificate service is set to take dead nodes' addresses out of DNS."""
     service = view.service_by_name(CERTIFICATE_SERVICE)
     return bool(service) and _DNS_FAILOVER in view.current_spec(service.id).task.container.env
-
-
-def _list_hosts(spec: api.ServiceSpec) -> list[str]:
-    return [*(domain.name for domain in spec.domains), *list_labelled_hosts(spec)]

@@ -10,7 +10,7 @@ from swarm import api
 from swarm.manager.core.controlapi.visible_data import new_revisions
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, apply_rule
 from swarm.manager.core.store import View
-from swarm.manager.core.store.domains import list_services_with_domains
+from swarm.manager.core.store.domains import find_domain_address, list_services_with_domains
 from swarm.manager.core.store.kinds import by_host, by_labelled_host
 from swarm.model.cluster.features import DOMAINS_LEVEL, advise_upgrade, level_of_cluster
 from swarm.model.networks import proxy
@@ -97,7 +97,7 @@ def _warn_of_open_domains(spec: api.ServiceSpec) -> Iterator[str]:
 
 def warn_of_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
     """Describe hand-written routers that get around a domain's protection, or that won't work."""
-    for name in sorted({*proxy.list_labelled_hosts(spec), *(one.name for one in spec.domains)}):
+    for name in sorted(proxy.list_hosts(spec)):
         specs = [spec, *(row.spec for _, row in view.find_current(by_host, name))]
         named = (one for each in specs for one in each.domains if one.name == name)
         is_labelled = any(name in proxy.list_labelled_hosts(each) for each in specs)
@@ -114,8 +114,7 @@ def warn_of_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
 
 def list_served(view: View, service: api.Service) -> list[api.ServedDomain]:
     """Return a service's domains as the proxy must serve them now."""
-    network = view.get_by_name(api.Network, proxy.PROXY_NETWORK) or api.Network()
-    address = next((ip_of(one) for one in service.addresses if one.network_id == network.id), "")
+    address = ip_of(find_domain_address(view, service) or api.NetworkAddress())
     spec = view.current_spec(service.id)
     served = [api.ServedDomain(domain=one, address=address) for one in spec.domains]
     for one in served:

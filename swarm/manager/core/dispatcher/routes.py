@@ -18,6 +18,7 @@ from swarm.manager.core.dispatcher.topics import EVERYONE, Topics, serialize_rou
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.store import RowKey, StoreChange, View, is_down
 from swarm.manager.core.store.address_index import addresses_held_by, subnets_overlap
+from swarm.manager.core.store.domains import find_domain_address
 from swarm.manager.core.store.task_counts import add_count
 from swarm.model.cluster.scale import Scale
 from swarm.model.limits import NAME_LENGTH_MAX
@@ -30,7 +31,6 @@ from swarm.model.networks.networks import (
     overlay_networks_of,
     parse_subnet,
 )
-from swarm.model.networks.proxy import PROXY_NETWORK
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.containers import compose_container_name, has_virtual_addresses
 from swarm.model.services.settings import PORTS_PREFER_SAME_NODE, PORTS_PROXY_PROTOCOL
@@ -193,7 +193,7 @@ class RouteTable:
             return
         row = _describe_service(service, spec)
         topics = [each.network_id for each in row.networks]
-        for address in self._find_domain_address(service):
+        if address := find_domain_address(self._view, service):
             # The old tasks of an unfinished update may listen on another port.
             stable = self._view.spec(service.id, service.stable_revision) or spec
             ports = {domain.port for domain in (*spec.domains, *stable.domains)}
@@ -202,19 +202,12 @@ class RouteTable:
             topics.append(address.network_id)
         self._put_row(key, api.Routes(services=[row]), _TO_EVERYONE if row.ports else (*topics,))
 
-    def _find_domain_address(self, service: api.Service | None) -> list[api.NetworkAddress]:
-        """Return the service's address on the proxy's network, or nothing if it has no domain."""
-        if service is None or not service.domain_names:
-            return []
-        network = self._view.get_by_name(api.Network, PROXY_NETWORK) or api.Network()
-        return [each for each in service.addresses if each.network_id == network.id]
-
     def _task_inputs_of(self, service: object) -> object:
         """Return the parts of a service that its tasks' rows depend on."""
         if not isinstance(service, api.Service):
             return None
         alias = compose_container_name(self._spec_of(service), 1)
-        return bool(ingress_ports(service.ports)), alias, self._find_domain_address(service)
+        return bool(ingress_ports(service.ports)), alias, find_domain_address(self._view, service)
 
     def _update_tasks(self, tasks: Collection[api.Task]) -> None:
         for task in tasks:
@@ -262,7 +255,8 @@ class RouteTable:
             return _TO_EVERYONE
         links = addresses_held_by(task)
         # The proxy needs the routes to a domain's tasks, although they aren't on its network.
-        links = [*links, *self._find_domain_address(service)] if links else []
+        if links and (address := find_domain_address(self._view, service)):
+            links = [*links, address]
         return tuple(dict.fromkeys(link.network_id for link in links))
 
     def _describe_task(self, task: api.Task) -> api.IngressBackend | None:

@@ -3,6 +3,7 @@
 from swarm import api
 from swarm.manager.core.store.kinds import by_domain
 from swarm.manager.core.store.view import View
+from swarm.model.networks.proxy import PROXY_NETWORK
 
 
 def find_domain_conflict(view: View, service: api.Service) -> str | None:
@@ -15,6 +16,14 @@ def find_domain_conflict(view: View, service: api.Service) -> str | None:
                     "has it. Choose another domain, or remove it there first."
                 )
     return None
+
+
+def find_domain_address(view: View, service: api.Service | None) -> api.NetworkAddress | None:
+    """Return a service's virtual address on the proxy's network, or None if it has no domain."""
+    if service is None or not service.domain_names:
+        return None
+    network = view.get_by_name(api.Network, PROXY_NETWORK) or api.Network()
+    return next((one for one in service.addresses if one.network_id == network.id), None)
 
 
 def list_services_with_domains(view: View) -> list[api.Service]:

@@ -19,7 +19,7 @@ from swarm.model.images.reference import image_key
 from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.model.networks.names import list_public_names
 from swarm.model.networks.networks import overlay_networks_of, parse_subnet
-from swarm.model.networks.proxy import list_labelled_hosts
+from swarm.model.networks.proxy import list_hosts, list_labelled_hosts
 from swarm.model.services.tasks import slot_key_of
 from swarm.model.services.updates import awaited_to_complete, reserved_ports
 from swarm.model.stacks.project_files import list_files_images
@@ -229,8 +229,7 @@ def by_public_name(revision: api.ServiceRevision) -> list[tuple[str, str]]:
 
 def by_host(revision: api.ServiceRevision) -> list[str]:
     """Index a revision under its domains, and under the hosts in its labels for the proxy."""
-    names = (domain.name for domain in revision.spec.domains)
-    return sorted({*names, *list_labelled_hosts(revision.spec)})
+    return list_hosts(revision.spec)
 
 
 def by_labelled_host(revision: api.ServiceRevision) -> list[str]:

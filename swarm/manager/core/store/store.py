@@ -194,7 +194,7 @@ class Store(Tables):
         self._delete_tasks(deleted_tasks, at_ns, done)
 
     def _check_endpoints(self, done: Iterable[StoreChange]) -> None:
-        """Reject a transaction that would leave two services with one port or one domain."""
+        """Reject a transaction that would give two services the same port or domain."""
         for change in done:
             if change.table != api.TABLE_SERVICE or change.new is None:
                 continue

@@ -249,7 +249,7 @@ class Topology:
         return link.network_id in self.networks and link in map(Link.of, task.addresses)
 
     def _list_entrances(self, backends: Iterable[TaskRoute]) -> list[str]:
-        """Return the addresses at which these tasks get the clients of their ports and domains."""
+        """Return the tasks' reachable primary addresses, which published ports and domains use."""
         return [
             link.ip
             for backend in backends
