@@ -9,6 +9,7 @@ import pytest
 from swarm import api
 from swarm.cli.compose import run, start
 from swarm.client.operations import deployments, file_images
+from swarm.compose import persistent_paths
 from swarm.compose.sent_files import Listing
 from swarm.manager.core.controlapi import images
 from swarm.model.images.file_trees import TREE_LABEL, hash_tree
@@ -126,6 +127,10 @@ def shop(tmp_path, monkeypatch, manager_class, request) -> Shop:
 
     for folder in ("web", "conf", "empty", "site", "uploads"):
         Path(folder).mkdir()
+    # A folder with another owner than a new volume's needs a helper, which this manager can't run.
+    found = Path("uploads").stat()
+    usual = found.st_mode, found.st_uid, found.st_gid
+    monkeypatch.setattr(persistent_paths, "_NEW_VOLUME", usual)
     write_files("deployed")
     made.run("stack", "deploy", "--detach", "shop")
     write_files("unfinished")
