@@ -6,8 +6,10 @@ The manager uses runc, and the worker Docker. No test may leave a denial in the 
 from __future__ import annotations
 
 import re
+import subprocess
 from collections.abc import Generator
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -28,6 +30,18 @@ PROFILE = "cat /proc/self/attr/apparmor/current"
 MOUNT = "mount -t tmpfs none /tmp 2>/dev/null"
 # Like PostgreSQL's, this folder belongs to the user 999 and has the mode 700.
 DATABASE = "sh -c 'chown 999:999 /data; chmod 700 /data; exec demo'"
+# This program asks the 32-bit call socketcall for sockets of AF_INET, AF_ALG and AF_VSOCK.
+SOCKETCALL = r"""
+#include <stdio.h>
+int words[3][3] = {{2, 1, 0}, {38, 5, 0}, {40, 1, 0}};
+int main(void) {
+    for (int i = 0, result; i < 3; i++) {
+        asm volatile("int $0x80" : "=a"(result) : "a"(102), "b"(1), "c"(words[i])
+                     : "memory", "r8", "r9", "r10", "r11");
+        puts(result >= 0 ? "open" : result == -13 ? "denied" : "failed");
+    }
+}
+"""
 
 
 @pytest.fixture(scope="session")
@@ -81,6 +95,14 @@ def test_container_has_only_our_profile(manager: Machine) -> None:
     wg = "mkdir -p /usr/bin; cp /bin/busybox /usr/bin/wg; exec -a cat /usr/bin/wg /etc/hostname"
     output = run_in(manager, "box", f"{PROFILE}; {MOUNT} || echo refused; {wg}")
     assert output.splitlines() == ["swarm-container (enforce)", "refused", "box"]
+
+
+def test_socketcall_opens_no_crypto_socket_or_vsock(manager: Machine, tmp_path: Path) -> None:
+    gcc = ["gcc", "-static", "-xc", "-", "-o", tmp_path / "probe"]
+    subprocess.run(gcc, input=SOCKETCALL, text=True, check=True)
+    manager.run("cat >/opt/probe; chmod +x /opt/probe", (tmp_path / "probe").read_bytes())
+    manager.create_service("box", manager, "--mount type=bind,src=/opt/probe,dst=/probe,ro")
+    assert run_in(manager, "box", "/probe").split() == ["open", "denied", "denied"]
 
 
 def test_unconfined_container_can_mount(manager: Machine) -> None:

@@ -28,7 +28,8 @@ ARCHITECTURES: Mapping[str, Sequence[str]] = {
 NAMESPACE_FLAGS = 0x7E020000
 # A container can open sockets of all families except AF_ALG (38), which exposes the kernel's crypto
 # code, and AF_VSOCK (40), which reaches the hypervisor. The kernel ignores the upper half of the
-# argument, so a rule such as "not 40" could be bypassed.
+# argument, so a rule such as "not 40" could be bypassed. Only AppArmor stops these families in
+# socketcall. Refusing that call would cut off most 32-bit programs, as it did in Docker 29.4.2.
 _AF_ALG = 38
 _FAMILIES_ABOVE_ALG = (39, 41, 42, 43, 44, 45)
 # personality(2) can choose Linux or Linux32, each with or without UNAME26, or only ask.
