@@ -1,75 +1,126 @@
-"""Gives the user a context for the cluster that `init ssh://…` has created."""
+"""Keeps the context of a cluster that was set up through SSH.
+
+Such a context always uses tunnels, so a firewall may close all other ports at any time.
+"""
 
 from __future__ import annotations
 
 import getpass
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from itertools import count
 
+import click
+
 from swarm import api
 from swarm.cli.cluster.context import save_context, use_context
+from swarm.cli.framework.errors import print_warnings
 from swarm.cli.framework.session import Session
+from swarm.cli.machines.fleet import Fleet
 from swarm.client import Client, InvalidTokenError, SwarmError, contexts
-from swarm.client.endpoints import TUNNEL_TARGET, parse_endpoints
-from swarm.client.machines.machine import Machine
+from swarm.client.endpoints import TUNNEL_TARGET, Endpoint, parse_endpoints, parse_ssh_address
+from swarm.client.machines.machine import SSH_LABEL, Machine
+from swarm.client.machines.upgrades import name_of
 from swarm.client.tokens import cluster_id_of, read_token
 from swarm.model.networks.networks import join_host_port, node_port_of
-
-_DIRECT_TIMEOUT_S = 5.0
 
 
 def enter_cluster(session: Session, manager: Machine) -> None:
     """Switch to an admin's context for this manager's cluster. Create it if there is none."""
     environment = session.environment
-    context = _find_context(environment, manager.survey.cluster_id)
+    context = _find_context(environment, manager)
     if context is None:
         token = manager.create_admin(_choose_user_name())
         name = _choose_context_name(environment, manager.name)
         context = contexts.Context(name, "", (), token)
-    if _reaches_directly(read_token(context.token, manager.name)):
-        hosts = [host for host in context.hosts if not host.startswith("ssh://")]
-    else:
-        hosts = context.hosts or [_tunnel_to(manager)]
+    tunnels = [one.name for one in parse_endpoints(context.hosts) if one.ssh]
+    hosts = dict.fromkeys([_tunnel_to(manager), *tunnels])
     save_context(environment, context._replace(hosts=tuple(hosts)))
     use_context(environment, context.name)
     session.hosts, session.context = (), context.name
 
 
-def remember_manager(session: Session, manager: Machine) -> None:
-    """Add a manager to the context, if it uses SSH. Other contexts learn of it by themselves."""
+def follow_managers(session: Session, machines: Iterable[Machine] = ()) -> None:
+    """Give the context a tunnel to each manager, if it uses SSH. Others learn of them anyway.
+
+    `machines` are already surveyed, and need no second login.
+    """
+    context = _load_context(session)
+    known = [one for one in parse_endpoints(context.hosts) if one.ssh] if context else []
+    if context is None or not known:
+        return
+    tunnels, missing = _find_tunnels(session, machines, known)
+    print_warnings(
+        f"Your context may have no tunnel to the manager {name}. To add one, run "
+        "`swarmctl node add --role manager ssh://USER@HOST` with its address."
+        for name in missing
+    )
+    # Another host is a former manager, unless it is the user's own way to a missing one.
+    kept = [host for host in context.hosts if host in tunnels or missing]
+    hosts = dict.fromkeys([*kept, *tunnels])
+    save_context(session.environment, context._replace(hosts=tuple(hosts)))
+
+
+def switch_to_tunnels(session: Session) -> None:
+    """Make a context without hosts use SSH, if every manager has a login and tunnels work.
+
+    Version 0.4.0 has stored such a context if `init` could reach the managers' port.
+    """
+    context = _load_context(session)
+    if context is None or context.hosts:
+        return
+    tunnels, missing = _find_tunnels(session, machines=(), known=())
+    if not missing:
+        with suppress(SwarmError), session.client.clone(parse_endpoints(tunnels)) as client:
+            client.daemon.info()
+            save_context(session.environment, context._replace(hosts=tuple(tunnels)))
+            click.echo(f"The context {context.name} now connects through SSH.", err=True)
+
+
+def _load_context(session: Session) -> contexts.Context | None:
     name = contexts.choose_name(session.environment, session.hosts, session.context)
-    if name != contexts.DEFAULT and any(one.ssh for one in session.client.endpoints):
-        context = contexts.load(session.environment, name)
-        hosts = dict.fromkeys([*context.hosts, _tunnel_to(manager)])
-        save_context(session.environment, context._replace(hosts=tuple(hosts)))
+    return None if name == contexts.DEFAULT else contexts.load(session.environment, name)
 
 
-def _find_context(environment: Mapping[str, str], cluster_id: str) -> contexts.Context | None:
+def _find_tunnels(
+    session: Session, machines: Iterable[Machine], known: Iterable[Endpoint]
+) -> tuple[list[str], list[str]]:
+    """Return the tunnels to the managers, and the names of the managers that have none."""
+    tunnel_by_node_id = {one.survey.node_id: _tunnel_to(one) for one in machines}
+    # The user may have another login than the one in a node's label.
+    tunnel_by_server = {(one.ssh.host, one.ssh.port): one.name for one in known if one.ssh}
+    managers = [v for v in session.client.nodes.list() if v.node.spec.role == api.NODE_ROLE_MANAGER]
+    for node in (view.node for view in managers if view.node.id not in tunnel_by_node_id):
+        with suppress(SwarmError):
+            address = parse_ssh_address(node.spec.annotations.labels.get(SSH_LABEL, ""))
+            if tunnel := tunnel_by_server.get((address.host, address.port)):
+                tunnel_by_node_id[node.id] = tunnel
+            else:
+                for machine in Fleet().survey([address])[0]:
+                    tunnel_by_node_id[machine.survey.node_id] = _tunnel_to(machine)
+    return (
+        [tunnel_by_node_id[view.node.id] for view in managers if view.node.id in tunnel_by_node_id],
+        [name_of(view) for view in managers if view.node.id not in tunnel_by_node_id],
+    )
+
+
+def _find_context(environment: Mapping[str, str], manager: Machine) -> contexts.Context | None:
     for name in contexts.list_names(environment):
         with suppress(SwarmError):
             context = contexts.load(environment, name)
-            is_ours = cluster_id_of(read_token(context.token, name)) == cluster_id
-            if is_ours and _may_be_admin(environment, name):
+            is_ours = cluster_id_of(read_token(context.token, name)) == manager.survey.cluster_id
+            if is_ours and _may_be_admin(environment, name, _tunnel_to(manager)):
                 return context
     return None
 
 
-def _may_be_admin(environment: Mapping[str, str], context_name: str) -> bool:
+def _may_be_admin(environment: Mapping[str, str], context_name: str, tunnel: str) -> bool:
     try:
-        with Client.from_env(environment, context=context_name) as client:
+        with Client.from_env(environment, hosts=[tunnel], context=context_name) as client:
             return client.users.get_caller().user.spec.role == api.USER_ROLE_ADMIN
     except SwarmError as error:
         return not isinstance(error, InvalidTokenError)
-
-
-def _reaches_directly(credentials: api.Credentials) -> bool:
-    endpoints = parse_endpoints(credentials.manager_addresses)
-    with suppress(SwarmError), Client(endpoints, credentials) as client:
-        client.daemon.info(deadline_s=_DIRECT_TIMEOUT_S)
-        return True
-    return False
 
 
 def _tunnel_to(manager: Machine) -> str:

@@ -318,6 +318,7 @@ class _Setup:
     def join_and_check(self) -> None:
         for machine in self.machines:
             stop_at(self._fleet.run([machine], self._join), _AGAIN)
+        access.follow_managers(self._session, self.machines)
         problems = self._fleet.run(self.machines, self._check_machine)
         stop_at(problems + self._find_network_faults(), _AGAIN)
         self._print_table(dict.fromkeys(self.machines, "ready"))
@@ -334,8 +335,6 @@ class _Setup:
         wait_for(
             machine, lambda: "" if is_up(client.nodes.get(node_id)) else "the node to be ready"
         )
-        if client.nodes.get(node_id).HasField("manager"):
-            access.remember_manager(self._session, machine)
 
     def _check_machine(self, machine: Machine) -> None:
         warnings, problems = machine.check()

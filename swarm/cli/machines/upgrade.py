@@ -19,6 +19,7 @@ from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import STRING
 from swarm.cli.framework.passwords import read_password
 from swarm.cli.framework.session import Session
+from swarm.cli.machines import access
 from swarm.cli.machines.fleet import UNCHANGED, Fleet, stop_at, wait_for
 from swarm.cli.machines.setup import label_node, require_admin
 from swarm.cli.service.change_flags import plan_flag
@@ -78,6 +79,8 @@ def upgrade(
         save_backup(session.client, path, password, without_images=no_images)
         steps.prepare_nodes()
         steps.switch_nodes(unlock_key, force=force)
+    if not plan:
+        access.switch_to_tunnels(session)
     stop_at(steps.skipped, "Run this command again when they are back, or use `swarmctl node rm`.")
     if plan and nodes:
         return EXIT_CHANGES

@@ -10,6 +10,7 @@ from swarm import api
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import try_each
 from swarm.cli.framework.session import Session
+from swarm.cli.machines.access import follow_managers
 from swarm.cli.node.update import change_node
 from swarm.client import Client
 from swarm.model.docker.enum_names import NODE_ROLE
@@ -21,6 +22,7 @@ from swarm.model.docker.enum_names import NODE_ROLE
 def promote(session: Session, nodes: tuple[str, ...]) -> None:
     done = "Node {} promoted to a manager in the swarm."
     try_each(nodes, partial(_set_role, session.client, "manager", done))
+    follow_managers(session)
 
 
 @docker_command("demote", help="Demote one or more nodes from manager in the swarm")

@@ -11,6 +11,7 @@ from swarm.cli.framework.command import docker_command, was_given
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.flags import STRING, UINT, docker_bool_option, list_option
 from swarm.cli.framework.session import Session
+from swarm.cli.machines.access import follow_managers
 from swarm.cli.node.drain import wait_for_drain
 from swarm.cli.service.change_flags import plan_flags, wait_timeout_flag, warn_of_unused_timeout
 from swarm.cli.service.plan import show_plan
@@ -96,6 +97,8 @@ def update(
     moves = DrainMoves(session.client) if waits else None
     node_id = change_node(session.client, node_reference, change, check_index)
     click.echo(node_reference)
+    if role == "manager":
+        follow_managers(session)
     warn_of_unused_timeout(wait_timeout, detach=detach)
     if asks_to_wait and not detach and availability != "drain":
         print_warnings(["This command waits only with --availability drain."])

@@ -1,5 +1,6 @@
 """`init ssh://…` and `node add` turn empty machines into nodes, or say why they can't."""
 
+import re
 import signal
 from contextlib import ExitStack
 
@@ -34,6 +35,11 @@ def take_snapshot(site: SshSite) -> list[object]:
     ]
 
 
+def check_only_tunnels_stay(site: SshSite) -> None:
+    # A jump host's `ssh -W` carries a tunnel.
+    assert all(re.search("sleep 600$| -W ", line) for line in find_processes(site.laptop, "^ssh"))
+
+
 def test_init_through_sudo_and_jump_host_then_node_add() -> None:
     with start_site("n1", "n2", "n3", "n4", bare=["n3"]) as site:
         site.run("printf 'Host n3\\n ProxyJump anna@n1\\n' >.ssh/config")
@@ -63,7 +69,7 @@ def test_init_through_sudo_and_jump_host_then_node_add() -> None:
         site.run("swarmctl node add ssh://root@n4")
         assert site.list_nodes("ManagerStatus")["n4"] == ""
         until(lambda: "4/4" in site.run("swarmctl service ls"))
-        assert not find_processes(site.laptop, "^ssh")
+        check_only_tunnels_stay(site)
 
 
 def test_init_continues_after_kills_and_a_closed_port() -> None:
@@ -86,7 +92,7 @@ def test_init_continues_after_kills_and_a_closed_port() -> None:
 
         site.run(INIT)
         assert sorted(site.list_nodes("ManagerStatus").values()) == THREE_MANAGERS
-        assert not find_processes(site.laptop, "^ssh")
+        check_only_tunnels_stay(site)
         for node in (n1, n2, n3):
             assert node.shell("ls /opt").split() == ["swarm", "swarm-builds"]
 

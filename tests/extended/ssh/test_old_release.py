@@ -145,6 +145,7 @@ def test_shop_stays_open_during_an_interrupted_upgrade() -> None:
                 site.run(UPGRADE)
             assert set(site.list_nodes("EngineVersion").values()) == {NEXT}
             until(lambda: not is_half_upgraded(site))
+        assert site.run("swarmctl context ls").count("ssh://") == len(MANAGERS)
         for node in site.nodes.values():
             assert "Traceback" not in node.path(LOG).read_text()
         restore_old_backup(site)

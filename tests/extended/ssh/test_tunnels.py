@@ -94,9 +94,9 @@ def check_kept_tunnel(site: SshSite) -> None:
 
 def test_tunnels_work_and_survive_the_first_manager() -> None:
     with start_site("n1", "n2", "n3") as site:
+        site.run("swarmctl init ssh://root@n1")
         for node in site.nodes.values():
             drop_packets(node, f"ip saddr {site.laptop.address} tcp dport != 22")
-        site.run("swarmctl init ssh://root@n1")
         site.run("swarmctl service create -q --name early --mount src=early,dst=/d swarm/demo")
         said = site.run("swarmctl node add --role manager ssh://root@n2 ssh://anna@n3 2>&1")
         assert "Give it a standby with `swarmctl volume move early`." in said

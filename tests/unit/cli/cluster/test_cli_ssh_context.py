@@ -1,0 +1,74 @@
+"""A context that was made through SSH has a tunnel to each manager, and nothing else."""
+
+from pathlib import Path
+from unittest.mock import MagicMock, Mock
+
+import pytest
+
+from swarm import api
+from swarm.cli.cluster.context import save_context
+from swarm.cli.framework.session import Session
+from swarm.cli.machines import access
+from swarm.client import SwarmError, contexts
+from swarm.client.endpoints import SshAddress, parse_ssh_address
+
+A, B = "ssh://root@a", "ssh://root@b"
+
+
+def machine(address: SshAddress) -> Mock:
+    return Mock(address=address, survey=Mock(node_id=address.host, listen_host="", join_port=2377))
+
+
+def node(name: str, role: int = api.NODE_ROLE_MANAGER) -> api.NodeView:
+    spec = {"role": role, "annotations": {"labels": {"swarm.ssh": f"ssh://root@{name}"}}}
+    return api.NodeView(node={"id": name, "description": {"hostname": name}, "spec": spec})
+
+
+@pytest.fixture
+def session(tmp_path: Path, monkeypatch) -> Session:
+    """Return a session whose cluster has two managers and a worker. The host "off" is dead."""
+    fleet, client = Mock(), MagicMock()
+    fleet().survey = lambda addresses: ([machine(a) for a in addresses if a.host != "off"], [])
+    monkeypatch.setattr(access, "Fleet", fleet)
+    client.nodes.list.return_value = [node("a"), node("b"), node("w", api.NODE_ROLE_WORKER)]
+    return Session(context="shop", environment={"HOME": str(tmp_path)}, _client=client)
+
+
+def change_hosts(session: Session, step, *hosts: str) -> list[str]:
+    save_context(session.environment, contexts.Context("shop", "", hosts, ""))
+    step(session)
+    return list(contexts.load(session.environment, "shop").hosts)
+
+
+def test_new_context_has_a_tunnel(session) -> None:
+    manager = machine(parse_ssh_address(A))
+    manager.name, manager.create_admin.return_value = "first", "token"
+    access.enter_cluster(session, manager)
+    assert contexts.load(session.environment, "first").hosts == (A,)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (["ssh://root@removed", A], [A, B]),
+        (["ssh://anna@b"], ["ssh://anna@b", A]),
+        (["a:2378"], ["a:2378"]),
+        ([], []),
+    ],
+)
+def test_ssh_context_follows_the_managers(session, before, after) -> None:
+    assert change_hosts(session, access.follow_managers, *before) == after
+
+
+def test_manager_without_a_login_removes_no_host(session, capsys) -> None:
+    session.client.nodes.list().append(node("off"))
+    assert change_hosts(session, access.follow_managers, "ssh://alias") == ["ssh://alias", A, B]
+    assert "no tunnel to the manager off" in capsys.readouterr().err
+    assert change_hosts(session, access.switch_to_tunnels) == []
+
+
+def test_old_context_switches_only_to_working_tunnels(session) -> None:
+    assert change_hosts(session, access.switch_to_tunnels) == [A, B]
+    assert change_hosts(session, access.switch_to_tunnels, "a:2378") == ["a:2378"]
+    session.client.clone().__enter__().daemon.info.side_effect = SwarmError("prohibited")
+    assert change_hosts(session, access.switch_to_tunnels) == []
