@@ -41,6 +41,7 @@ class ServiceMethods(ControlRequests):
         warnings = await self.change_services(caller, request.request_id, build)
         created = self._current_view(RequestIds(request.request_id).new())
         warnings += service.find_warnings(self.store, created.spec)
+        warnings += service.warn_of_open_ports([created.service])
         warnings += warn_of_ignored_count(request.spec, REPLICAS, created.desired_tasks)
         await self.retry_certificates([created.spec])
         return api.CreateServiceResponse(service=created, warnings=warnings)
@@ -135,6 +136,8 @@ class ServiceMethods(ControlRequests):
         warnings = await self.change_services(caller, request.request_id, build)
         updated = self._current_view(request.service_id)
         warnings += service.find_warnings(self.store, updated.spec)
+        if updated.spec.endpoint != old_spec.endpoint:
+            warnings += service.warn_of_open_ports([updated.service])
         warnings += warn_of_ignored_count(
             request.spec, replicas_in(old_spec), before.scaled_replicas, updated.desired_tasks
         )

@@ -9,7 +9,7 @@ from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.controlapi import canaries, releases, stack, stack_copies, stack_rollback
 from swarm.manager.core.controlapi.node_support import warn_of_missing_names
 from swarm.manager.core.controlapi.release_result import specs_of
-from swarm.manager.core.controlapi.service import find_warnings_of_all
+from swarm.manager.core.controlapi.service import find_warnings_of_all, warn_of_open_ports
 from swarm.manager.core.requests.requests import RequestIds
 from swarm.model.services.autoscaling import warn_of_ignored_count
 from swarm.model.services.defaults import REPLICAS
@@ -63,6 +63,7 @@ class StackMethods(ControlRequests):
             return transaction
 
         warnings = await self.change_services(caller, request.request_id, build)
+        warnings += warn_of_open_ports(self.store.services_of_stack(request.name))
         newest = releases.require_releases(self.store, request.name)[-1]
         if answers:
             answers[-1].warnings.extend(warnings)
@@ -153,6 +154,7 @@ class StackMethods(ControlRequests):
         for given, stored in zip(sent, specs, strict=True):
             warnings += warn_of_ignored_count(given, REPLICAS, replicas_in(stored))
         warnings += warn_of_missing_names(self.store, sent)
+        warnings += warn_of_open_ports(rows)
         await self.retry_certificates(specs)
         return api.DeployStackResponse(
             changes=changes or self._current_services(request.name),

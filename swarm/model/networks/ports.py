@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from ipaddress import ip_address
 
 from swarm import api
 from swarm.model.docker.enum_names import PROTOCOL
@@ -68,6 +69,20 @@ def format_ports(ports: Iterable[api.PortConfig], every_address: str = "*") -> l
         source = format_host_port(address_of(port) or every_address, published)
         texts.append(f"{source}->{target}/{PROTOCOL.name_of(port.protocol)}")
     return texts
+
+
+def list_open_ports(ports: Iterable[api.PortConfig]) -> list[str]:
+    """Name the ports that are published on all addresses or on a public one.
+
+    An example is ["6379", "8000-8010", "53/udp"]. Pass a service's ports, not those of its spec,
+    to get the numbers that the cluster has chosen.
+    """
+    public = (port for port in ports if not port.host_ip or ip_address(port.host_ip).is_global)
+    names: list[str] = []
+    for port, published, target in group_ports(public):
+        name = published if port.published_port else f"a random port for {target}"
+        names.append(f"{name}/udp" if port.protocol == api.PROTOCOL_UDP else name)
+    return list(dict.fromkeys(names))
 
 
 def group_ports(ports: Iterable[api.PortConfig]) -> list[tuple[api.PortConfig, str, str]]:

@@ -16,6 +16,7 @@ PROXY_NETWORK = "swarm-proxy"
 # Services with hand-written labels join this network.
 PUBLIC_NETWORK = "traefik-public"
 ADDON_NETWORKS = (PROXY_NETWORK, PUBLIC_NETWORK, "traefik-certificates")
+PROXY_SERVICE = "traefik_traefik"
 CERTIFICATE_SERVICE = "traefik_certificates"
 NEEDS_ADDON = (
     "needs the add-on https of this version. Run `swarmctl addon enable https` as an admin."

@@ -1,6 +1,6 @@
 """Transactions that create, update, roll back, run and remove services."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from swarm import api
 from swarm.manager.core.allocator.entry_order import keep_entry_order
@@ -42,6 +42,8 @@ from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
 from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.store.retention import prunable_revisions
 from swarm.model.messages import copy_with
+from swarm.model.networks.ports import list_open_ports
+from swarm.model.networks.proxy import PROXY_SERVICE
 from swarm.model.services import defaults
 from swarm.model.services.autoscaling import most_replicas, policy_of
 from swarm.model.services.containers import is_container
@@ -220,6 +222,21 @@ def find_warnings_of_all(view: View, specs: Sequence[api.ServiceSpec]) -> list[s
         *one_machine.warn_of_missing_docker(view, specs),
         *warn_of_shared_names(view, specs),
     ]
+
+
+def warn_of_open_ports(services: Iterable[api.Service]) -> list[str]:
+    """Return one line with the ports that strangers can reach, except those of the add-on https."""
+    found: list[str] = []
+    for row in sorted(services, key=lambda row: row.name):
+        ports = row.port_change.new_ports if row.HasField("port_change") else row.ports
+        if row.name != PROXY_SERVICE and (names := list_open_ports(ports)):
+            found.append(f"{', '.join(names)} ({row.name})")
+    text = (
+        f"Open to everybody, even behind a firewall such as ufw: {', '.join(found)}. "
+        "Services on one network reach each other without `ports`. Remove a private port, "
+        "publish it as 127.0.0.1:PORT:PORT, or use x-domains."
+    )
+    return [text] if found else []
 
 
 def _list_own_warnings(view: View, spec: api.ServiceSpec) -> list[str]:

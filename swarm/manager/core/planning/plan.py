@@ -213,6 +213,11 @@ def _apply_change(
     found = store.service(service_id)
     if found is not None:
         objects.names[service_id] = found.name
+        old_spec = objects.services[service_id] or api.ServiceSpec()
+        if store.current_spec(service_id).endpoint != old_spec.endpoint:
+            objects.warnings += service.warn_of_open_ports([found])
+    if stack_name := change.deploy_stack.name or change.rollback_stack.name:
+        objects.warnings += service.warn_of_open_ports(store.services_of_stack(stack_name))
     if (machine := store.node(node_id)) is not None:
         objects.warnings += node.drain_warnings(store, machine)
 

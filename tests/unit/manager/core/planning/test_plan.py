@@ -1,11 +1,13 @@
 """Tests that `--plan` correctly predicts started, stopped and pending tasks."""
 
 import random
+import re
 from collections import Counter
 
 import pytest
 
 from swarm import api
+from swarm.cli.service.port_flag import parse_publish
 from swarm.manager.core.controlapi import node as validate_node
 from swarm.manager.core.controlapi import service as validate
 from swarm.manager.core.errors import InvalidRequest
@@ -102,6 +104,45 @@ def test_plan_lists_a_rejection_reason_for_every_node(cluster) -> None:
         ("b", "needs 2 CPUs, 0.5 free"),
         ("c", "is paused"),
     ]
+
+
+def publishing(cluster, *texts: str) -> api.ServiceSpec:
+    spec = cluster.spec(1)
+    spec.endpoint.ports.extend(port for text in texts for port in parse_publish(text))
+    return spec
+
+
+@pytest.mark.parametrize(
+    ("ports", "named"),
+    [
+        (["53:53/udp", "8000-8002:80-82", "0.0.0.0:6379:6379"], "8000-8002, 6379, 53/udp"),
+        (["published=90,target=80,mode=host", "8.8.8.8:91:80"], "90, 91"),
+        (["80"], r"3\d{4}"),
+        (["target=80,mode=host"], "a random port for 80"),
+        (["127.0.0.1:90:80", "[::1]:91:80", "10.0.0.1:92:80"], ""),
+    ],
+)
+def test_plan_names_the_open_ports(cluster, ports: list[str], named: str) -> None:
+    warnings = plan_of(cluster, new("web", publishing(cluster, *ports))).warnings
+    assert len(warnings) == bool(named)
+    assert all(re.search(rf"ufw: {named} \(web\)\. ", text) for text in warnings)
+
+
+def test_open_ports_of_a_stack_share_one_line(cluster) -> None:
+    request = api.DeployStackRequest(name="traefik")
+    for name, port in (("traefik", "443:443"), ("db", "5432:5432"), ("cache", "6379:6379")):
+        request.services.append(publishing(cluster, port))
+        request.services[-1].annotations.name = f"traefik_{name}"
+    [warning] = plan_of(cluster, api.PlannedChange(deploy_stack=request)).warnings
+    assert "ufw: 6379 (traefik_cache), 5432 (traefik_db). " in warning
+
+
+def test_update_names_ports_only_if_they_change(cluster) -> None:
+    make(cluster, "web", publishing(cluster, "90:80"))
+    change = changed(cluster, "web", replicas=2)
+    assert not plan_of(cluster, change).warnings
+    change.update_service.spec.endpoint.ports[0].published_port = 91
+    assert "ufw: 91 (web)" in plan_of(cluster, change).warnings[-1]
 
 
 def test_plan_covers_the_whole_update(cluster) -> None:
