@@ -68,6 +68,7 @@ def start(node: LocalNode, cluster: LocalCluster) -> None:
                 *("--listen-addr", node.listen_address),
                 *("--advertise-addr", node.host),
                 *("--metrics-addr", node.metrics_address),
+                *("--registry-addr", node.host),
                 *("--hostname", node.name),
                 *("--runtime", cluster.runtime),
                 *("--allow", cluster.allow),

@@ -18,7 +18,7 @@ from swarm.host.sockets.unix_path import docker_socket_of
 from swarm.images.insecure import parse_entry
 from swarm.model.docker.access import Access
 from swarm.model.limits import POOL_FREE_BYTES_DEFAULT, POOL_FREE_BYTES_MIN
-from swarm.model.networks.networks import JOIN_PORT
+from swarm.model.networks.networks import JOIN_PORT, partition_host_port
 from swarm.model.nodes.generic_resources import parse_generic_resources
 from swarm.model.nodes.host_access import parse_allowed
 from swarm.model.nodes.runtimes import RUNTIMES
@@ -70,6 +70,8 @@ class NodeConfig:
     data_path_addr: str = ""
     # The node serves Prometheus metrics at this address. If it is empty, metrics are off.
     metrics_addr: str = ""
+    # A manager serves the registry on this host or interface. If it is empty, the registry is off.
+    registry_addr: str = ""
     hostname: str = ""
     # This text replaces the firmware's id and the network cards when swarmd recognises its machine.
     hardware_id: str = ""
@@ -187,11 +189,14 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         parse_generic_resources(generic)
     except ValueError as error:
         raise ConfigError(f"node-generic-resource: {error}") from None
-    for name in ("listen_addr", "advertise_addr", "data_path_addr", "metrics_addr"):
+    for name in (field.name for field in fields(NodeConfig) if field.name.endswith("_addr")):
         try:
             split_host_port(str(values.get(name) or ""), JOIN_PORT)
         except AddressError as error:
             raise ConfigError(f"{_flag_name(name)}: {error}") from None
+    registry_addr = str(values.get("registry_addr") or "")
+    if partition_host_port(registry_addr)[1]:
+        raise ConfigError("registry-addr takes no port. Write an address such as 0.0.0.0.")
     return NodeConfig(
         state_dir=Path(str(values.get("state_dir") or default_state_dir())).absolute(),
         socket=Path(str(values.get("socket") or default_socket())).absolute(),
@@ -201,6 +206,7 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         advertise_addr=str(values.get("advertise_addr") or ""),
         data_path_addr=str(values.get("data_path_addr") or ""),
         metrics_addr=str(values.get("metrics_addr") or ""),
+        registry_addr=partition_host_port(registry_addr)[0],
         hostname=hostname or socket.gethostname(),
         hardware_id=str(values.get("hardware_id") or ""),
         runtime=runtime,

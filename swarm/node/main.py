@@ -79,6 +79,11 @@ _EXAMPLE = "\b\nExample:\n  # Check if this machine can run swarm\n  swarmd chec
     help="Serve Prometheus metrics on this HOST[:PORT] (port 9323)",
 )
 @click.option(
+    "--registry-addr",
+    metavar="ADDR",
+    help="Serve the registry on this address or interface (port 2381)",
+)
+@click.option(
     "--hostname", metavar="NAME", help="Set the name of this node (default: the machine's)"
 )
 @click.option(

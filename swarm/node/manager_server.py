@@ -129,12 +129,13 @@ class ManagerServer:
             node_volumes=NodeVolumes(agents),
             dry_runner=dry_runner,
             problems=problems,
+            serves_registry=bool(config.registry_addr),
         )
         self.control = GuardedControl(self.unguarded, self._background)
         self.metrics: ManagerMetrics | None = None
         if config.metrics_addr:
             self._enable_metrics()
-        self._serve_registry = partial(serve_registry, addresses, config.socket, folder.worker)
+        self._serve_registry = partial(serve_registry, config, addresses.join_port, folder.worker)
         self._folder = folder
         self._listeners = AsyncExitStack()
         self.has_ended = asyncio.Event()

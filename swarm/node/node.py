@@ -522,6 +522,7 @@ class Node:
             "runtime": config.runtime,
             "localhost_lock": config.localhost_lock,
             "serves_metrics": bool(config.metrics_addr),
+            "serves_registry": bool(config.registry_addr),
             "docker_sockets": {key: str(path) for key, path in config.docker_socket_paths.items()},
             "listen_host": addresses.listen_host,
             "advertise_host": addresses.advertise_host,

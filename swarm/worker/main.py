@@ -138,6 +138,7 @@ class Config:
     insecure_registries: list[str] = field(default_factory=list[str])
     localhost_lock: str = ""
     serves_metrics: bool = False
+    serves_registry: bool = False
     log_level: str = "info"
     # These two are swarmd's. An agent that restarts during an upgrade may already be newer.
     version: str = ""
@@ -547,6 +548,7 @@ def describe(config: Config, choice: Choice) -> api.NodeDescription:
             feature_level=config.feature_level,
             labels=config.labels,
             allowed=config.allowed,
+            serves_registry=config.serves_registry,
             runtime=choice.runtime.name,
             runtime_reason=_runtime_reason(config.runtime, choice),
         ),

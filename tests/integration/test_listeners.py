@@ -53,7 +53,7 @@ def manager() -> Iterator[Manager]:
         stack.callback(daemons.close)
         daemon = daemons.new()
         host = daemon.address
-        daemon.start("--metrics-addr", f"{host}:9323").init()
+        daemon.start("--metrics-addr", f"{host}:9323", "--registry-addr", host).init()
         environment = {"SWARM_HOST": f"unix://{daemon.socket}", "HOME": str(daemons.folder)}
         dashboard = stack.enter_context(run_dashboard(environment, "--read-only"))
         images = until(lambda: daemon.node(daemon.name).node.description.images.address)

@@ -44,7 +44,9 @@ _FENCE = re.compile(r"^```(\S*)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _PLACE = re.compile(r"On \*\*(n\d)\*\*")
 NEEDS_SSH = re.compile(r"^[^#\n]*(ssh://|cluster upgrade).*\n", re.MULTILINE)
 _NOT_RUN = re.compile(r"<!-- not tested: [^>]{10,} -->$")
-_SETUP = re.compile(r"<!-- test: (?:create a cluster|add the (manager|worker) (n\d)) -->")
+_SETUP = re.compile(
+    r"<!-- test: (?:create a cluster( with a registry)?|add the (manager|worker) (n\d)) -->"
+)
 
 
 @dataclass(frozen=True)
@@ -78,12 +80,13 @@ def setup_blocks_of(page: Path) -> list[Block]:
     for line, text in enumerate(page.read_text().splitlines(), 1):
         if not (comment := _SETUP.fullmatch(text)):
             continue
-        role, machine = comment.groups()
+        has_registry, role, machine = comment.groups()
         if machine:
             found.append(Block(line, "n1", f"swarmctl join-token --quiet {role}", is_run=True))
             found.append(Block(line, machine, 'deploy/install.sh --join "$TOKEN" n1', is_run=True))
         else:
-            found.append(Block(line, "n1", "deploy/install.sh --init", is_run=True))
+            setting = "SWARMD_REGISTRY_ADDR=0.0.0.0 " if has_registry else ""
+            found.append(Block(line, "n1", f"{setting}deploy/install.sh --init", is_run=True))
     return found
 
 

@@ -30,7 +30,7 @@ from swarm.api.v1 import transfer_pb2 as swarm_dot_api_dot_v1_dot_transfer__pb2
 from swarm.api.v1 import types_pb2 as swarm_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17swarm/api/v1/node.proto\x12\x0cswarm.api.v1\x1a\x1aswarm/api/v1/dataset.proto\x1a\x18swarm/api/v1/image.proto\x1a\x1aswarm/api/v1/network.proto\x1a\x1aswarm/api/v1/standby.proto\x1a\x1bswarm/api/v1/transfer.proto\x1a\x18swarm/api/v1/types.proto\"T\n\x0b\x44rainInTurn\x12\x17\n\x0fmax_unavailable\x18\x01 \x01(\x04\x12\x15\n\rstop_stateful\x18\x32 \x01(\x08\x12\x15\n\x0cmove_volumes\x18\xbe\x01 \x01(\x08\"\xc0\x01\n\x08NodeSpec\x12.\n\x0b\x61nnotations\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.Annotations\x12$\n\x04role\x18\x02 \x01(\x0e\x32\x16.swarm.api.v1.NodeRole\x12\x34\n\x0c\x61vailability\x18\x03 \x01(\x0e\x32\x1e.swarm.api.v1.NodeAvailability\x12(\n\x05\x64rain\x18\x04 \x01(\x0b\x32\x19.swarm.api.v1.DrainInTurn\"\xe8\x01\n\x11\x45ngineDescription\x12\x16\n\x0e\x65ngine_version\x18\x01 \x01(\t\x12;\n\x06labels\x18\x02 \x03(\x0b\x32+.swarm.api.v1.EngineDescription.LabelsEntry\x12\x0f\n\x07runtime\x18\x03 \x01(\t\x12\x16\n\x0eruntime_reason\x18\x04 \x01(\t\x12\x0f\n\x07\x61llowed\x18\x05 \x03(\t\x12\x15\n\rfeature_level\x18\x06 \x01(\x04\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"0\n\tPortFault\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x0f\n\x07message\x18\x02 \x01(\t\"z\n\rNodeCondition\x12)\n\x04kind\x18\x01 \x01(\x0e\x32\x1b.swarm.api.v1.ConditionKind\x12-\n\x06\x65\x66\x66\x65\x63t\x18\x02 \x01(\x0e\x32\x1d.swarm.api.v1.ConditionEffect\x12\x0f\n\x07message\x18\x03 \x01(\t\"\xb4\x04\n\x0fNodeDescription\x12\x10\n\x08hostname\x18\x01 \x01(\t\x12(\n\x08platform\x18\x02 \x01(\x0b\x32\x16.swarm.api.v1.Platform\x12*\n\tresources\x18\x03 \x01(\x0b\x32\x17.swarm.api.v1.Resources\x12/\n\x06\x65ngine\x18\x04 \x01(\x0b\x32\x1f.swarm.api.v1.EngineDescription\x12(\n\x06images\x18\x1e \x01(\x0b\x32\x18.swarm.api.v1.NodeImages\x12\x17\n\x0foutside_volumes\x18( \x03(\t\x12&\n\x04\x64\x61ta\x18\x32 \x01(\x0b\x32\x18.swarm.api.v1.DataReport\x12\'\n\x04pool\x18\x33 \x01(\x0b\x32\x19.swarm.api.v1.PoolSupport\x12)\n\tdata_path\x18\x05 \x01(\x0b\x32\x16.swarm.api.v1.DataPath\x12,\n\x0bport_faults\x18\x06 \x03(\x0b\x32\x17.swarm.api.v1.PortFault\x12\x0e\n\x06routes\x18\x07 \x03(\t\x12/\n\nconditions\x18< \x03(\x0b\x32\x1b.swarm.api.v1.NodeCondition\x12/\n\x0cstep_results\x18\xbe\x01 \x03(\x0b\x32\x18.swarm.api.v1.StepResult\x12\x11\n\x08root_ids\x18\xf0\x01 \x03(\t\x12\x16\n\rresumed_at_ns\x18\xf1\x01 \x01(\x03\"m\n\nNodeStatus\x12&\n\x05state\x18\x01 \x01(\x0e\x32\x17.swarm.api.v1.NodeState\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12\x15\n\rchanged_at_ns\x18\x04 \x01(\x03\"\xf3\x02\n\x04Node\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12$\n\x04spec\x18\x03 \x01(\x0b\x32\x16.swarm.api.v1.NodeSpec\x12\x32\n\x0b\x64\x65scription\x18\x04 \x01(\x0b\x32\x1d.swarm.api.v1.NodeDescription\x12(\n\x06status\x18\x05 \x01(\x0b\x32\x18.swarm.api.v1.NodeStatus\x12$\n\x04role\x18\x06 \x01(\x0e\x32\x16.swarm.api.v1.NodeRole\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x07 \x01(\x0c\x12-\n\nquarantine\x18\x96\x01 \x01(\x0b\x32\x18.swarm.api.v1.Quarantine\x12\x0e\n\x06number\x18\x08 \x01(\r\x12\"\n\x14reported_incarnation\x18\xc0\x02 \x01(\x04H\x00\x88\x01\x01\x42\x17\n\x15_reported_incarnation\"\xa1\x01\n\x06Member\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\x0f\n\x07raft_id\x18\x03 \x01(\x04\x12\x0f\n\x07node_id\x18\x04 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x05 \x01(\t\x12\x14\n\x0cjoin_address\x18\x06 \x01(\t\x12\x0f\n\x07learner\x18\x07 \x01(\x08\x12\x0f\n\x07removed\x18\x08 \x01(\x08*7\n\x08NodeRole\x12\x14\n\x10NODE_ROLE_WORKER\x10\x00\x12\x15\n\x11NODE_ROLE_MANAGER\x10\x01*j\n\x10NodeAvailability\x12\x1c\n\x18NODE_AVAILABILITY_ACTIVE\x10\x00\x12\x1b\n\x17NODE_AVAILABILITY_PAUSE\x10\x01\x12\x1b\n\x17NODE_AVAILABILITY_DRAIN\x10\x02*\x83\x02\n\rConditionKind\x12\x17\n\x13\x43ONDITION_KIND_DISK\x10\x00\x12\x19\n\x15\x43ONDITION_KIND_MEMORY\x10\x01\x12\x1a\n\x16\x43ONDITION_KIND_RUNTIME\x10\x02\x12\x1a\n\x16\x43ONDITION_KIND_NETWORK\x10\x03\x12\x18\n\x14\x43ONDITION_KIND_CLOCK\x10\x04\x12\x1b\n\x17\x43ONDITION_KIND_SHUTDOWN\x10\x05\x12\x17\n\x13\x43ONDITION_KIND_POOL\x10\x06\x12\x19\n\x15\x43ONDITION_KIND_PYTHON\x10\x07\x12\x1b\n\x17\x43ONDITION_KIND_APPARMOR\x10\x08*d\n\x0f\x43onditionEffect\x12\x19\n\x15\x43ONDITION_EFFECT_NONE\x10\x00\x12\x1a\n\x16\x43ONDITION_EFFECT_AVOID\x10\x01\x12\x1a\n\x16\x43ONDITION_EFFECT_BLOCK\x10\x02*i\n\tNodeState\x12\x16\n\x12NODE_STATE_UNKNOWN\x10\x00\x12\x13\n\x0fNODE_STATE_DOWN\x10\x01\x12\x14\n\x10NODE_STATE_READY\x10\x02\x12\x19\n\x15NODE_STATE_RESTARTING\x10\x03\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17swarm/api/v1/node.proto\x12\x0cswarm.api.v1\x1a\x1aswarm/api/v1/dataset.proto\x1a\x18swarm/api/v1/image.proto\x1a\x1aswarm/api/v1/network.proto\x1a\x1aswarm/api/v1/standby.proto\x1a\x1bswarm/api/v1/transfer.proto\x1a\x18swarm/api/v1/types.proto\"T\n\x0b\x44rainInTurn\x12\x17\n\x0fmax_unavailable\x18\x01 \x01(\x04\x12\x15\n\rstop_stateful\x18\x32 \x01(\x08\x12\x15\n\x0cmove_volumes\x18\xbe\x01 \x01(\x08\"\xc0\x01\n\x08NodeSpec\x12.\n\x0b\x61nnotations\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.Annotations\x12$\n\x04role\x18\x02 \x01(\x0e\x32\x16.swarm.api.v1.NodeRole\x12\x34\n\x0c\x61vailability\x18\x03 \x01(\x0e\x32\x1e.swarm.api.v1.NodeAvailability\x12(\n\x05\x64rain\x18\x04 \x01(\x0b\x32\x19.swarm.api.v1.DrainInTurn\"\x81\x02\n\x11\x45ngineDescription\x12\x16\n\x0e\x65ngine_version\x18\x01 \x01(\t\x12;\n\x06labels\x18\x02 \x03(\x0b\x32+.swarm.api.v1.EngineDescription.LabelsEntry\x12\x0f\n\x07runtime\x18\x03 \x01(\t\x12\x16\n\x0eruntime_reason\x18\x04 \x01(\t\x12\x0f\n\x07\x61llowed\x18\x05 \x03(\t\x12\x15\n\rfeature_level\x18\x06 \x01(\x04\x12\x17\n\x0fserves_registry\x18\x07 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"0\n\tPortFault\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x0f\n\x07message\x18\x02 \x01(\t\"z\n\rNodeCondition\x12)\n\x04kind\x18\x01 \x01(\x0e\x32\x1b.swarm.api.v1.ConditionKind\x12-\n\x06\x65\x66\x66\x65\x63t\x18\x02 \x01(\x0e\x32\x1d.swarm.api.v1.ConditionEffect\x12\x0f\n\x07message\x18\x03 \x01(\t\"\xb4\x04\n\x0fNodeDescription\x12\x10\n\x08hostname\x18\x01 \x01(\t\x12(\n\x08platform\x18\x02 \x01(\x0b\x32\x16.swarm.api.v1.Platform\x12*\n\tresources\x18\x03 \x01(\x0b\x32\x17.swarm.api.v1.Resources\x12/\n\x06\x65ngine\x18\x04 \x01(\x0b\x32\x1f.swarm.api.v1.EngineDescription\x12(\n\x06images\x18\x1e \x01(\x0b\x32\x18.swarm.api.v1.NodeImages\x12\x17\n\x0foutside_volumes\x18( \x03(\t\x12&\n\x04\x64\x61ta\x18\x32 \x01(\x0b\x32\x18.swarm.api.v1.DataReport\x12\'\n\x04pool\x18\x33 \x01(\x0b\x32\x19.swarm.api.v1.PoolSupport\x12)\n\tdata_path\x18\x05 \x01(\x0b\x32\x16.swarm.api.v1.DataPath\x12,\n\x0bport_faults\x18\x06 \x03(\x0b\x32\x17.swarm.api.v1.PortFault\x12\x0e\n\x06routes\x18\x07 \x03(\t\x12/\n\nconditions\x18< \x03(\x0b\x32\x1b.swarm.api.v1.NodeCondition\x12/\n\x0cstep_results\x18\xbe\x01 \x03(\x0b\x32\x18.swarm.api.v1.StepResult\x12\x11\n\x08root_ids\x18\xf0\x01 \x03(\t\x12\x16\n\rresumed_at_ns\x18\xf1\x01 \x01(\x03\"m\n\nNodeStatus\x12&\n\x05state\x18\x01 \x01(\x0e\x32\x17.swarm.api.v1.NodeState\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12\x15\n\rchanged_at_ns\x18\x04 \x01(\x03\"\xf3\x02\n\x04Node\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12$\n\x04spec\x18\x03 \x01(\x0b\x32\x16.swarm.api.v1.NodeSpec\x12\x32\n\x0b\x64\x65scription\x18\x04 \x01(\x0b\x32\x1d.swarm.api.v1.NodeDescription\x12(\n\x06status\x18\x05 \x01(\x0b\x32\x18.swarm.api.v1.NodeStatus\x12$\n\x04role\x18\x06 \x01(\x0e\x32\x16.swarm.api.v1.NodeRole\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x07 \x01(\x0c\x12-\n\nquarantine\x18\x96\x01 \x01(\x0b\x32\x18.swarm.api.v1.Quarantine\x12\x0e\n\x06number\x18\x08 \x01(\r\x12\"\n\x14reported_incarnation\x18\xc0\x02 \x01(\x04H\x00\x88\x01\x01\x42\x17\n\x15_reported_incarnation\"\xa1\x01\n\x06Member\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\x0f\n\x07raft_id\x18\x03 \x01(\x04\x12\x0f\n\x07node_id\x18\x04 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x05 \x01(\t\x12\x14\n\x0cjoin_address\x18\x06 \x01(\t\x12\x0f\n\x07learner\x18\x07 \x01(\x08\x12\x0f\n\x07removed\x18\x08 \x01(\x08*7\n\x08NodeRole\x12\x14\n\x10NODE_ROLE_WORKER\x10\x00\x12\x15\n\x11NODE_ROLE_MANAGER\x10\x01*j\n\x10NodeAvailability\x12\x1c\n\x18NODE_AVAILABILITY_ACTIVE\x10\x00\x12\x1b\n\x17NODE_AVAILABILITY_PAUSE\x10\x01\x12\x1b\n\x17NODE_AVAILABILITY_DRAIN\x10\x02*\x83\x02\n\rConditionKind\x12\x17\n\x13\x43ONDITION_KIND_DISK\x10\x00\x12\x19\n\x15\x43ONDITION_KIND_MEMORY\x10\x01\x12\x1a\n\x16\x43ONDITION_KIND_RUNTIME\x10\x02\x12\x1a\n\x16\x43ONDITION_KIND_NETWORK\x10\x03\x12\x18\n\x14\x43ONDITION_KIND_CLOCK\x10\x04\x12\x1b\n\x17\x43ONDITION_KIND_SHUTDOWN\x10\x05\x12\x17\n\x13\x43ONDITION_KIND_POOL\x10\x06\x12\x19\n\x15\x43ONDITION_KIND_PYTHON\x10\x07\x12\x1b\n\x17\x43ONDITION_KIND_APPARMOR\x10\x08*d\n\x0f\x43onditionEffect\x12\x19\n\x15\x43ONDITION_EFFECT_NONE\x10\x00\x12\x1a\n\x16\x43ONDITION_EFFECT_AVOID\x10\x01\x12\x1a\n\x16\x43ONDITION_EFFECT_BLOCK\x10\x02*i\n\tNodeState\x12\x16\n\x12NODE_STATE_UNKNOWN\x10\x00\x12\x13\n\x0fNODE_STATE_DOWN\x10\x01\x12\x14\n\x10NODE_STATE_READY\x10\x02\x12\x19\n\x15NODE_STATE_RESTARTING\x10\x03\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -39,34 +39,34 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_ENGINEDESCRIPTION_LABELSENTRY']._loaded_options = None
   _globals['_ENGINEDESCRIPTION_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_NODEROLE']._serialized_start=2112
-  _globals['_NODEROLE']._serialized_end=2167
-  _globals['_NODEAVAILABILITY']._serialized_start=2169
-  _globals['_NODEAVAILABILITY']._serialized_end=2275
-  _globals['_CONDITIONKIND']._serialized_start=2278
-  _globals['_CONDITIONKIND']._serialized_end=2537
-  _globals['_CONDITIONEFFECT']._serialized_start=2539
-  _globals['_CONDITIONEFFECT']._serialized_end=2639
-  _globals['_NODESTATE']._serialized_start=2641
-  _globals['_NODESTATE']._serialized_end=2746
+  _globals['_NODEROLE']._serialized_start=2137
+  _globals['_NODEROLE']._serialized_end=2192
+  _globals['_NODEAVAILABILITY']._serialized_start=2194
+  _globals['_NODEAVAILABILITY']._serialized_end=2300
+  _globals['_CONDITIONKIND']._serialized_start=2303
+  _globals['_CONDITIONKIND']._serialized_end=2562
+  _globals['_CONDITIONEFFECT']._serialized_start=2564
+  _globals['_CONDITIONEFFECT']._serialized_end=2664
+  _globals['_NODESTATE']._serialized_start=2666
+  _globals['_NODESTATE']._serialized_end=2771
   _globals['_DRAININTURN']._serialized_start=206
   _globals['_DRAININTURN']._serialized_end=290
   _globals['_NODESPEC']._serialized_start=293
   _globals['_NODESPEC']._serialized_end=485
   _globals['_ENGINEDESCRIPTION']._serialized_start=488
-  _globals['_ENGINEDESCRIPTION']._serialized_end=720
-  _globals['_ENGINEDESCRIPTION_LABELSENTRY']._serialized_start=675
-  _globals['_ENGINEDESCRIPTION_LABELSENTRY']._serialized_end=720
-  _globals['_PORTFAULT']._serialized_start=722
-  _globals['_PORTFAULT']._serialized_end=770
-  _globals['_NODECONDITION']._serialized_start=772
-  _globals['_NODECONDITION']._serialized_end=894
-  _globals['_NODEDESCRIPTION']._serialized_start=897
-  _globals['_NODEDESCRIPTION']._serialized_end=1461
-  _globals['_NODESTATUS']._serialized_start=1463
-  _globals['_NODESTATUS']._serialized_end=1572
-  _globals['_NODE']._serialized_start=1575
-  _globals['_NODE']._serialized_end=1946
-  _globals['_MEMBER']._serialized_start=1949
-  _globals['_MEMBER']._serialized_end=2110
+  _globals['_ENGINEDESCRIPTION']._serialized_end=745
+  _globals['_ENGINEDESCRIPTION_LABELSENTRY']._serialized_start=700
+  _globals['_ENGINEDESCRIPTION_LABELSENTRY']._serialized_end=745
+  _globals['_PORTFAULT']._serialized_start=747
+  _globals['_PORTFAULT']._serialized_end=795
+  _globals['_NODECONDITION']._serialized_start=797
+  _globals['_NODECONDITION']._serialized_end=919
+  _globals['_NODEDESCRIPTION']._serialized_start=922
+  _globals['_NODEDESCRIPTION']._serialized_end=1486
+  _globals['_NODESTATUS']._serialized_start=1488
+  _globals['_NODESTATUS']._serialized_end=1597
+  _globals['_NODE']._serialized_start=1600
+  _globals['_NODE']._serialized_end=1971
+  _globals['_MEMBER']._serialized_start=1974
+  _globals['_MEMBER']._serialized_end=2135
 # @@protoc_insertion_point(module_scope)

@@ -244,6 +244,7 @@ class EngineDescription(_message.Message):
     RUNTIME_REASON_FIELD_NUMBER: _builtins.int
     ALLOWED_FIELD_NUMBER: _builtins.int
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    SERVES_REGISTRY_FIELD_NUMBER: _builtins.int
     engine_version: _builtins.str
     runtime: _builtins.str
     """The runtime in use: docker, oci, demo or process."""
@@ -251,6 +252,8 @@ class EngineDescription(_message.Message):
     """Explains why the preferred runtimes were not available."""
     feature_level: _builtins.int
     """The highest feature level that the node supports."""
+    serves_registry: _builtins.bool
+    """The node has the setting `registry-addr`, so it serves the registry while it is a manager."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Labels from `swarmd --label`. Constraints match them as engine.labels.*."""
@@ -268,10 +271,11 @@ class EngineDescription(_message.Message):
         runtime_reason: _builtins.str = ...,
         allowed: _abc.Iterable[_builtins.str] | None = ...,
         feature_level: _builtins.int = ...,
+        serves_registry: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "engine_version", b"engine_version", "feature_level", b"feature_level", "labels", b"labels", "runtime", b"runtime", "runtime_reason", b"runtime_reason"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "engine_version", b"engine_version", "feature_level", b"feature_level", "labels", b"labels", "runtime", b"runtime", "runtime_reason", b"runtime_reason", "serves_registry", b"serves_registry"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

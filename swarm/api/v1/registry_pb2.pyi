@@ -110,7 +110,7 @@ class GetRegistryResponse(_message.Message):
     root_certificate_pem: _builtins.bytes
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Every HOST:PORT of the registry, except for those on loopback."""
+        """Every HOST:PORT of the registry, except for those on loopback. Empty if no manager serves it."""
 
     def __init__(
         self,

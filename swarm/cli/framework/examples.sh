@@ -285,7 +285,7 @@ swarmctl image push --quiet registry.example.com/shop:1
 # Forget the password for a registry
 swarmctl logout registry.example.com
 
-# Let CI reach the cluster's registry under a DNS name that leads to a manager
+# Let CI reach a manager that has the setting registry-addr under a DNS name
 swarmctl registry address --add swarm.example.com
 # Let Docker on this machine trust the registry
 swarmctl registry trust | sh

@@ -9,6 +9,7 @@ import click
 from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
+from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.session import Session
 
 # Podman, buildah and skopeo also read certificates from Docker's certificate folder.
@@ -30,17 +31,28 @@ registry = DockerGroup("registry", help="Manage the registry that CI pushes imag
 @click.pass_obj
 def address(session: Session, add: tuple[str, ...], rm: tuple[str, ...]) -> None:
     if add or rm:
+        _require_registry(session)
         session.client.registry.update(api.UpdateRegistryRequest(add_hosts=add, remove_hosts=rm))
-    click.echo("\n".join(session.client.registry.get().addresses))
+    click.echo("\n".join(_require_registry(session).addresses))
 
 
 @registry.command("trust", help="Print a script that makes Docker trust the registry")
 @flags.docker_bool_option("--certificate", help="Print only the certificate to trust")
 @click.pass_obj
 def trust(session: Session, certificate: bool) -> None:
-    found = session.client.registry.get()
+    found = _require_registry(session)
     pem = found.root_certificate_pem.decode()
     script = _TRUST_SCRIPT.format(
         addresses=shlex.join(found.addresses), certificate=shlex.quote(pem)
     )
     click.echo(pem.rstrip() if certificate else script)
+
+
+def _require_registry(session: Session) -> api.GetRegistryResponse:
+    found = session.client.registry.get()
+    if not found.addresses:
+        raise CliError(
+            'The registry is off. On a manager, add registry-addr = "0.0.0.0" to '
+            "/etc/swarm/swarmd.toml, and run `systemctl restart swarmd`."
+        )
+    return found

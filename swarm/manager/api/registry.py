@@ -1,5 +1,6 @@
 """Control API methods for the cluster's registry. Its server is `swarm.gateways.registry`."""
 
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
 from swarm import api
@@ -13,14 +14,21 @@ from swarm.security.certificates import KeyPair, issue_registry_certificate
 from swarm.security.errors import SecurityError
 
 
+@dataclass
 class RegistryMethods(ControlRequests):
+    serves_registry: bool = field(default=False, kw_only=True)
+
     async def GetRegistry(
         self, request: api.GetRegistryRequest, context: CallContext
     ) -> api.GetRegistryResponse:
         await self.read(context)
         cluster = self.require_cluster()
+        serving = {one.id for one in self.store.nodes() if one.description.engine.serves_registry}
+        # Right after a restart, this manager's agent hasn't reported the setting yet.
+        if self.serves_registry and (own := self.store.member(self.manager.core.raft_id)):
+            serving.add(own.node_id)
         return api.GetRegistryResponse(
-            addresses=image_names.addresses(self.store),
+            addresses=image_names.addresses(self.store, serving),
             root_certificate_pem=cluster.root_certificate_pem,
         )
 

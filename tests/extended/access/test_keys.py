@@ -11,12 +11,13 @@ import threading
 from collections.abc import Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
 from swarm import api
 from swarm.model.cluster.ca import is_rotating, trusted_root_ids
-from tests.support.networks.lab import IMAGE, STATE, SWARMD, Lab, start_lab
+from tests.support.networks.lab import IMAGE, STATE, SWARMD, WITH_REGISTRY, Lab, Node, start_lab
 from tests.support.paths import ROOT
 from tests.support.waiting import until
 
@@ -32,7 +33,8 @@ services:
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    with start_lab(managers=3, workers=2) as made:
+    start_node = partial(Node.start_swarmd, prefix=WITH_REGISTRY)
+    with start_lab(managers=3, workers=2, start_node=start_node) as made:
         made.create_service("web", "--publish 8080:80 --constraint node.hostname==n4")
         made.wait_for_tasks("web", 1)
         yield made
@@ -100,7 +102,7 @@ def test_rotation_interrupts_nothing(lab: Lab, token: str) -> None:
         follower = next(node for node in lab.managers if node is not leader)
         with lab.nodes[3].paused():
             follower.swarmctl("swarm ca --rotate --detach")
-            leader.restart_swarmd(lab.runtime)
+            leader.restart_swarmd(lab.runtime, WITH_REGISTRY)
         sleeper.start_swarmd(lab.runtime)
         until(lambda: has_only_new_root(lab))
         lab.wait_for_nodes()

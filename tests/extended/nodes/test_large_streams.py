@@ -69,7 +69,8 @@ def run(lab: Lab, script: str, cli: str = "swarmctl") -> str:
 @pytest.mark.parametrize("runtime", ["oci", "docker"])
 def test_large_streams_need_little_memory(runtime: str) -> None:
     require("docker", "skopeo")
-    start_node = partial(Node.start_swarmd, prefix="env SWARMD_INSECURE_REGISTRY=10.77.0.0/24")
+    settings = "SWARMD_INSECURE_REGISTRY=10.77.0.0/24 SWARMD_REGISTRY_ADDR=0.0.0.0"
+    start_node = partial(Node.start_swarmd, prefix=f"env {settings}")
     with start_lab(runtime, managers=1, workers=1, start_node=start_node) as lab:
         write_large_image(lab.nodes[0].path(f"{STATE}/large.tar"), "large:1", _MEGABYTES)
         use_own_registry(lab)

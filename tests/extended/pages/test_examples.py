@@ -25,7 +25,7 @@ if pid=$(swarmctl info --format '{{.Pid}}' 2>/dev/null); then
     kill "$pid"
     while kill -0 "$pid" 2>/dev/null; do sleep 0.1; done
 fi
-setsid swarmd </dev/null >>/var/log/swarmd.log 2>&1 &
+SWARMD_REGISTRY_ADDR=0.0.0.0 setsid swarmd </dev/null >>/var/log/swarmd.log 2>&1 &
 until swarmctl info >/dev/null 2>&1; do sleep 0.1; done
 """
 

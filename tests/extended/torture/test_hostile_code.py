@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import grpc
@@ -22,7 +23,7 @@ from tests.support.hostile import strangers
 from tests.support.linux.leftovers import check_log
 from tests.support.needs import needs
 from tests.support.networks.callers import QUERY_TIMEOUT_S
-from tests.support.networks.lab import STATE, Lab, Node, Task, start_lab
+from tests.support.networks.lab import STATE, WITH_REGISTRY, Lab, Node, Task, start_lab
 from tests.support.paths import ROOT
 from tests.support.waiting import WAIT_S
 
@@ -45,7 +46,8 @@ print(*(line.split()[-1] for line in open("/proc/self/maps")), sep="\\n")
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    with start_lab(managers=1, workers=1) as lab:
+    start_node = partial(Node.start_swarmd, prefix=WITH_REGISTRY)
+    with start_lab(managers=1, workers=1, start_node=start_node) as lab:
         write_hostile_image(lab.outside.path("/run/hostile.tar"))
         lab.swarmctl(f"image load <{lab.outside.path('/run/hostile.tar')}")
         lab.swarmctl("network create --driver overlay shared")

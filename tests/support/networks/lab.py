@@ -32,6 +32,7 @@ STATE = "/var/lib/swarm"
 SLOW_HEARTBEAT = "10s"
 # These modules appear in the command lines of swarmd and of its agent.
 SWARMD, AGENT = "swarm.node.main", "swarm.worker.main"
+WITH_REGISTRY = "env SWARMD_REGISTRY_ADDR=0.0.0.0"
 
 _DOCKERD_STARTS = 3
 _SOCKET = "/run/swarm/swarmd.sock"
@@ -105,11 +106,11 @@ class Node(Caller):
         client.daemon.info(deadline_s=WAIT_S)
         return client
 
-    def restart_swarmd(self, runtime: str) -> None:
+    def restart_swarmd(self, runtime: str, prefix: str = "") -> None:
         """Kill swarmd and start it again. Its tasks keep running."""
         self.signal_processes(SWARMD)
         until(lambda: not self.find_processes(SWARMD), WAIT_S, "swarmd has ended")
-        self.start_swarmd(runtime)
+        self.start_swarmd(runtime, prefix)
 
     @contextmanager
     def paused(self) -> Generator[None]:

@@ -93,6 +93,13 @@ def test_swarmd_refuses_a_bad_flag_in_one_line_with_125(words: list[str], said: 
     assert not done.stdout
 
 
+def test_registry_is_off_unless_a_host_is_named() -> None:
+    assert load_config({}, {}).registry_addr == ""
+    assert load_config({"registry_addr": "[::]"}, {}).registry_addr == "::"
+    with pytest.raises(ConfigError, match="registry-addr takes no port"):
+        load_config({"registry_addr": "0.0.0.0:5000"}, {})
+
+
 def test_allow_takes_lists_commas_and_groups() -> None:
     assert load_config({}, {}).allow == ()
     config = load_config({"allow": ["devices,privileged"]}, {})

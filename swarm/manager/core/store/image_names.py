@@ -1,7 +1,7 @@
 """Find the cluster's images by their names, which may start with an address of its registry."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from ipaddress import ip_address
 
@@ -17,10 +17,11 @@ _LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _DNS_NAME = re.compile(rf"(?=.{{1,253}}$){_LABEL}(?:\.{_LABEL})*")
 
 
-def addresses(view: View) -> list[str]:
+def addresses(view: View, node_ids: Container[str] | None = None) -> list[str]:
     """Return the registry's addresses as HOST:PORT.
 
     Hosts that a user has configured come first, then the managers' IPs, then their hostnames.
+    `node_ids` selects managers. All count by default, because names outlive a stopped registry.
     """
     cluster = view.cluster()
     added: list[tuple[str, int]] = []
@@ -30,6 +31,8 @@ def addresses(view: View) -> list[str]:
         joined = re.fullmatch(r"(.+):([0-9]{1,5})", member.join_address)
         node = view.node(member.node_id)
         if member.removed or joined is None or node is None or cluster is None:
+            continue
+        if node_ids is not None and node.id not in node_ids:
             continue
         port = registry_port(int(joined[2]))
         added += [(host, port) for host in cluster.registry.hosts]

@@ -36,6 +36,7 @@ def store() -> Store:
 def test_every_address_of_the_registry_names_the_same_image(store: Store) -> None:
     update(store, add_hosts=["CI.example.com"])
     assert image_names.addresses(store) == ["ci.example.com:2381", "[fd00::1]:2381", "m1:2381"]
+    assert image_names.addresses(store, node_ids=()) == []
     commit(store, images.register(store, [api.Image(id=DIGEST, names=["m1:2381/app:1"])], ""))
     assert [list(row.names) for row in store.images()] == [["app:1"]]
     for address in (*image_names.addresses(store), "localhost:2381"):
