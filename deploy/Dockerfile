@@ -23,7 +23,7 @@ RUN apt-get update -qq \
 COPY --from=build /opt/swarm /opt/swarm
 COPY deploy/container-entrypoint /usr/local/bin/
 VOLUME /var/lib/swarm
-EXPOSE 2377 2378 2381 2382 2377/udp 2378/udp
+EXPOSE 2377 2378 2381 2382 2377/udp
 HEALTHCHECK --interval=10s --timeout=60s --start-period=5m CMD ["swarmctl", "info", "--format", "{{.ID}}"]
 # Tasks end with this container, so swarmd must stop them. SIGTERM would mean a restart of swarmd.
 STOPSIGNAL SIGINT

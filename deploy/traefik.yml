@@ -119,4 +119,4 @@ secrets:
 networks:
   domains: {name: swarm-proxy, internal: true} # Its members reach the port of each domain.
   public: {name: traefik-public, attachable: true} # Services with hand-written labels join it.
-  certificates: {name: traefik-certificates, driver_opts: {encrypted: "true"}} # Private keys travel on it.
+  certificates: {name: traefik-certificates} # Private keys travel on it.

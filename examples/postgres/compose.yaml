@@ -68,7 +68,6 @@ services:
 networks:
   clients: &private
     internal: true
-    driver_opts: {encrypted: ""}
   # etcd and Patroni's API ask for no password, so keep applications off this network.
   members: *private
 

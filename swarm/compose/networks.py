@@ -11,14 +11,14 @@ from swarm.compose.fields import Fields
 from swarm.compose.names import Names
 from swarm.compose.project import Note, Project
 from swarm.compose.tree import Mapping, Scalar, as_mapping
-from swarm.model.docker.network import ENCRYPTED_OPTION, OVERLAY
+from swarm.model.docker.network import OVERLAY
 from swarm.model.limits import AUX_ADDRESSES_MAX
 from swarm.model.networks.networks import (
     ALIAS,
     BRIDGE,
     DOCKER_OPTION_PREFIX,
     HOST,
-    OVERLAP_OPTION,
+    KNOWN_OPTIONS,
     PREDEFINED,
     PREFIX_LENGTH_MAX,
     PROTECTIVE_OPTION_REMEDY,
@@ -159,16 +159,13 @@ def _parse_spec(
     if option := find_protective_option(options):
         raise fields.unsupported("driver_opts", PROTECTIVE_OPTION_REMEDY, option)
     notes += [
-        fields.note_ignored("driver_opts", item=key)
-        for key in options
-        if key not in (ENCRYPTED_OPTION, OVERLAP_OPTION)
+        fields.note_ignored("driver_opts", item=key) for key in options if key not in KNOWN_OPTIONS
     ]
     labels = fields.text_map("labels") | {STACK_LABEL: stack}
     spec = api.NetworkSpec(
         annotations=api.Annotations(name=name, labels=labels),
         attachable=fields.boolean("attachable") or False,
         internal=fields.boolean("internal") or False,
-        encrypted=ENCRYPTED_OPTION in options,
         options=options,
     )
     if ipam := fields.section("ipam"):

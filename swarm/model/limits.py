@@ -81,9 +81,13 @@ JOIN_PROBES_MAX = 8
 JOIN_PROBES_S = 8.0  # TCP tries to connect at least four times in this time.
 # The other gRPC ports disconnect clients that don't show a certificate within this time.
 HANDSHAKE_S = 10.0
-# gRPC needs 44 KiB for each handshake. This rate keeps one address below 30 MiB. A client that
-# exceeds it repeats its first packet after a second.
+HANDSHAKE_BYTES = 44 << 10  # gRPC needs this much memory for each silent connection.
+# All clients that aren't nodes share this rate, which keeps their handshakes near 30 MiB. A client
+# that exceeds either rate repeats its first packet after a second.
+CONNECTIONS_OF_STRANGERS = Rate(per_s=60, burst=120)
 CONNECTIONS_PER_ADDRESS = Rate(per_s=20, burst=100)
+# The proxy for published ports needs about 6 KiB for each connection, however fast its ends are.
+PROXY_CONNECTIONS_MAX = 10_000
 
 
 @dataclass(frozen=True, slots=True)

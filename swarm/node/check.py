@@ -120,7 +120,7 @@ def run_checks(config: NodeConfig) -> Iterator[Finding]:
     if os.geteuid() == 0:
         if apparmor.is_enabled():
             yield check_apparmor()
-        yield check_encryption()
+        yield check_wireguard()
         yield check_volume_programs()
         yield check_pool(config)
 
@@ -382,13 +382,12 @@ async def _try_volume_programs() -> None:
                 raise StepFailed(f"{command[0]} fails in its sandbox: {errors[0]}")
 
 
-def check_encryption() -> Finding:
+def check_wireguard() -> Finding:
     try:
         try_wireguard()
     except OSError as error:
-        limit = "This node can't join encrypted networks, which the add-on https needs"
-        return _warning("wireguard", f"{limit}, because {error}.")
-    return _ok("wireguard", "a device for encrypted networks can be set up")
+        return _warning("wireguard", f"This node can't have networks: {error}.")
+    return _ok("wireguard", "a tunnel to other machines can be set up")
 
 
 def check_apparmor() -> Finding:

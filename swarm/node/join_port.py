@@ -66,15 +66,9 @@ async def _admit_anybody(_context: Context, _method: str) -> None:
 
 async def _relay_client(client: socket.socket, path: Path) -> None:
     """Relay a connection until it ends or its time is over."""
-    ended = asyncio.Event()
-    relay = Relay(lambda _: ended.set())
     with suppress(OSError), socket.socket(socket.AF_UNIX) as to_grpc:
-        try:
-            to_grpc.setblocking(False)
-            to_grpc.bind(name_relay_socket(client.getpeername()[0]))
-            to_grpc.connect(str(path))
-            async with asyncio.timeout(limits.JOIN_CONNECTION_S):
-                await relay.join(client, to_grpc)
-                await ended.wait()
-        finally:
-            relay.abort()
+        to_grpc.setblocking(False)
+        to_grpc.bind(name_relay_socket(client.getpeername()[0]))
+        to_grpc.connect(str(path))
+        async with asyncio.timeout(limits.JOIN_CONNECTION_S):
+            await Relay().run(client, to_grpc)

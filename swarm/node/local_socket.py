@@ -12,7 +12,6 @@ import shutil
 import socket
 import struct
 import tempfile
-from contextlib import suppress
 from pathlib import Path
 
 from swarm.host.background import Background
@@ -40,8 +39,7 @@ class LocalSocket:
         self._count = 0
         self._known_uids: set[int] = set()
         self._listener: Listener | None = None
-        self._relays: set[Relay] = set()
-        self._connecting = Background()
+        self._serving = Background()
 
     def check(self) -> None:
         """Raise OSError if the socket path is unusable or the group doesn't exist."""
@@ -56,13 +54,11 @@ class LocalSocket:
         if self._listener is not None:
             self._listener.close()
             self._path.unlink(missing_ok=True)
-        await self._connecting.cancel()
-        for relay in list(self._relays):
-            relay.close()
+        await self._serving.cancel()
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def _on_accept(self, user: socket.socket) -> None:
-        self._connecting.spawn(self._serve_client(user))
+        self._serving.spawn(self._serve_client(user))
 
     async def _serve_client(self, user: socket.socket) -> None:
         try:
@@ -78,10 +74,7 @@ class LocalSocket:
         except BaseException:
             user.close()
             raise
-        relay = Relay(self._relays.discard)
-        self._relays.add(relay)
-        with suppress(OSError):
-            await relay.join(user, to_grpc)
+        await Relay().run(user, to_grpc)
 
     async def _connect_as(self, uid: int) -> socket.socket:
         self._count += 1

@@ -170,7 +170,7 @@ class _Inbox:
         return probes
 
     def _open_udp_port(self, port: int) -> None:
-        family, everywhere = choose_family("0.0.0.0", dual_stack=True)  # noqa: S104 - like VXLAN
+        family, everywhere = choose_family("0.0.0.0", dual_stack=True)  # noqa: S104 - as wg does
         sock = self._stack.enter_context(socket.socket(family, socket.SOCK_DGRAM))
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)

@@ -14,6 +14,9 @@ from datetime import datetime
 from functools import cached_property
 from pathlib import Path
 
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
 from swarm.host.disk import (
     REAL_DISK,
     Disk,
@@ -64,6 +67,16 @@ class NodeBundle:
     @cached_property
     def identity(self) -> Identity:
         return certificates.identity_of(self.certificate_pem)
+
+
+def derive_wireguard_key(key_pem: bytes, address: str) -> bytes:
+    """Return the private WireGuard key of the node with this TLS key and data path address.
+
+    It is the same after a reboot, so the node needs no manager to reach its peers. A copy of the
+    node at another address gets another key, because WireGuard would send it the node's packets.
+    """
+    secret = certificates.load_key(key_pem).private_numbers().private_value.to_bytes(32)
+    return HKDF(SHA256(), 32, salt=None, info=f"swarm wireguard {address}".encode()).derive(secret)
 
 
 class NodeKeys:

@@ -5,6 +5,7 @@ have, instead of a host name. A joining node has no root certificate yet. It fet
 an unverified connection and checks it against the digest in the join token.
 """
 
+import os
 import resource
 import socket
 import ssl
@@ -15,7 +16,7 @@ import grpc
 import grpc.aio
 
 from swarm.host.keepalive import CHANNEL_KEEPALIVE
-from swarm.model.limits import HANDSHAKE_S
+from swarm.model.limits import HANDSHAKE_BYTES, HANDSHAKE_S
 from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError, Unreachable
 from swarm.security.node_keys import NodeBundle
@@ -46,10 +47,13 @@ def node_server_credentials(current: Callable[[], NodeBundle]) -> grpc.ServerCre
 def limit_strangers() -> Sequence[tuple[str, int]]:
     """Return the options that protect a mutual TLS server from clients without a certificate."""
     open_files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    # The process must still be able to open its files, above all the Raft log. The limit on memory
+    # matters only without a router, whose firewall lets far fewer strangers in.
+    connections_max = min(open_files_max // 2, memory_bytes // 8 // HANDSHAKE_BYTES)
     return (
         ("grpc.server_handshake_timeout_ms", int(HANDSHAKE_S * 1000)),
-        # The process must still be able to open its files, above all the Raft log.
-        ("grpc.max_allowed_incoming_connections", min(open_files_max // 2, 2**31 - 1)),
+        ("grpc.max_allowed_incoming_connections", connections_max),
     )
 
 

@@ -43,7 +43,7 @@ from swarm.model.nodes.generic_resources import parse_generic_resources
 from swarm.model.nodes.runtimes import PROCESS_RUNTIME
 from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError
-from swarm.security.node_keys import NodeBundle
+from swarm.security.node_keys import NodeBundle, derive_wireguard_key
 from swarm.security.tls import manager_channel
 from swarm.worker.agent import Agent, AgentDependencies, NodeNotice, Stopping
 from swarm.worker.api.containers import ContainerNode
@@ -263,8 +263,9 @@ class Process:
         """Open the node's router and add its cleanup to `stack`. On failure, record the reason."""
         config = self._config
         host = config.data_path_host or config.advertise_host
+        key = derive_wireguard_key(self._bundle.key_pem, host)
         try:
-            self._router = await open_router(self._identity, runtime, host, config.listen_host)
+            self._router = await open_router(self._identity, runtime, host, config.listen_host, key)
             stack.push_async_callback(self._router.close)
         except OSError as error:
             fallback = choose_fallback(runtime.capabilities, error, is_local=config.is_local)

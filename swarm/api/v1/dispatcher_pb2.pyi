@@ -576,7 +576,7 @@ class Assignments(_message.Message):
     changes.
     """
     data_path_port: _builtins.int
-    """The cluster's UDP port for VXLAN. It is set if `complete` is."""
+    """The cluster's UDP port for WireGuard. It is set if `complete` is."""
     @_builtins.property
     def tasks(self) -> _containers.RepeatedCompositeFieldContainer[_task_pb2.Task]: ...
     @_builtins.property

@@ -62,15 +62,19 @@ class _PathSymptomEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_PathSympt
     DESCRIPTOR: _descriptor.EnumDescriptor
     PATH_SYMPTOM_NO_ANSWER: _PathSymptom.ValueType  # 0
     PATH_SYMPTOM_NO_ENCRYPTED_ANSWER: _PathSymptom.ValueType  # 1
+    """Only 0.4.0 reports this."""
     PATH_SYMPTOM_LARGE_PACKETS_LOST: _PathSymptom.ValueType  # 2
     PATH_SYMPTOM_TCP_LOST: _PathSymptom.ValueType  # 3
+    """Only 0.4.0 reports this."""
 
 class PathSymptom(_PathSymptom, metaclass=_PathSymptomEnumTypeWrapper): ...
 
 PATH_SYMPTOM_NO_ANSWER: PathSymptom.ValueType  # 0
 PATH_SYMPTOM_NO_ENCRYPTED_ANSWER: PathSymptom.ValueType  # 1
+"""Only 0.4.0 reports this."""
 PATH_SYMPTOM_LARGE_PACKETS_LOST: PathSymptom.ValueType  # 2
 PATH_SYMPTOM_TCP_LOST: PathSymptom.ValueType  # 3
+"""Only 0.4.0 reports this."""
 Global___PathSymptom: _TypeAlias = PathSymptom  # noqa: Y015
 
 @_typing.final
@@ -159,7 +163,7 @@ class NetworkSpec(_message.Message):
     internal: _builtins.bool
     """Tasks can't reach anything outside the cluster through this network."""
     encrypted: _builtins.bool
-    """Traffic between machines travels through WireGuard."""
+    """Only 0.4.0 set this. All traffic between machines now travels through WireGuard."""
     ingress: _builtins.bool
     """The network carries the published ports of tasks that have no other suitable network."""
     bridge: _builtins.bool
@@ -291,7 +295,7 @@ class NetworkReference(_message.Message):
     have networks may run the task without it. See NetworkFallback.
     """
     encrypted: _builtins.bool
-    """Managers copy this from the network, so that a spec alone tells which nodes can run it."""
+    """Only 0.4.0 set this."""
     fixed_address: _builtins.str
     """The IPv4 address, such as "10.0.1.31", that the service's only task gets on this network. If
     empty, the scheduler chooses one.
@@ -402,12 +406,12 @@ class DataPath(_message.Message):
     LACKS_FIELD_NUMBER: _builtins.int
     FALLBACK_FIELD_NUMBER: _builtins.int
     address: _builtins.str
-    """The IP address and UDP port at which the node receives VXLAN packets."""
+    """The IP address and UDP port at which the node receives WireGuard's packets."""
     port: _builtins.int
     mtu: _builtins.int
     """The MTU of the interface that has this address."""
     wireguard_key: _builtins.bytes
-    """The node's public key. It is empty if the node has no WireGuard."""
+    """The node's public key."""
     machine: _builtins.str
     """Nodes in the same network namespace of the same machine report the same value."""
     lacks: _builtins.str
@@ -443,9 +447,12 @@ class PeerNode(_message.Message):
     NUMBER_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
     DATA_PATH_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     number: _builtins.int
     hostname: _builtins.str
+    address: _builtins.str
+    """The IP address that the node advertises. It may differ from that of its data path."""
     @_builtins.property
     def data_path(self) -> Global___DataPath: ...
     def __init__(
@@ -455,10 +462,11 @@ class PeerNode(_message.Message):
         number: _builtins.int = ...,
         hostname: _builtins.str = ...,
         data_path: Global___DataPath | None = ...,
+        address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "hostname", b"hostname", "node_id", b"node_id", "number", b"number"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "data_path", b"data_path", "hostname", b"hostname", "node_id", b"node_id", "number", b"number"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -476,7 +484,7 @@ class NetworkSettings(_message.Message):
     subnet_length: _builtins.int
     """The prefix length of these subnets. The default is 24."""
     data_path_port: _builtins.int
-    """The UDP port for VXLAN. The default is 2378."""
+    """The UDP port for WireGuard. The default is 2377, and was 2378 in 0.4.0."""
     @_builtins.property
     def address_pools(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """New networks get their subnets from these ranges. The default is 10.0.0.0/8."""

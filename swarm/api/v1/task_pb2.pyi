@@ -101,7 +101,7 @@ Global___TaskCause: _TypeAlias = TaskCause  # noqa: Y015
 
 @_typing.final
 class PortEndpoint(_message.Message):
-    """Where a task's port can be reached by the proxies of other nodes."""
+    """Where a task's port can be reached by the proxies of the nodes on its machine."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -112,7 +112,7 @@ class PortEndpoint(_message.Message):
     target_port: _builtins.int
     protocol: _types_pb2.Protocol.ValueType
     host: _builtins.str
-    """The node's address, and a port on which its agent listens only for this task."""
+    """An address of loopback, and a port on which the node's agent listens only for this task."""
     port: _builtins.int
     def __init__(
         self,

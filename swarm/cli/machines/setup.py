@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from ipaddress import ip_address
 
 import click
 
@@ -153,7 +152,7 @@ class _Setup:
         self._ctx = ctx
         self._session: Session = ctx.obj
         self._allowed = parse_allowed(ctx.params["allow"])
-        self._udp_ports = admission.list_udp_ports(udp_port or DEFAULT_DATA_PATH_PORT)
+        self._udp_port = Port("udp", udp_port or DEFAULT_DATA_PATH_PORT)
         self._role_by_address = dict(zip(map(parse_ssh_address, hosts), roles, strict=True))
         if len(self._role_by_address) < len(hosts):
             raise CliError("You have named the same machine twice. Name it once.")
@@ -234,9 +233,6 @@ class _Setup:
         if self._newcomers and not twins:
             problems += self._fit_newcomers(version_by_ip)
         stop_at(problems, self._advice)
-        if any(ip_address(self._ip_by_machine[one]).is_global for one in self._newcomers):
-            warning = "Only networks with the option `encrypted` hide their traffic."
-            print_warnings([f"The nodes use public addresses. {warning}"])
 
     def _fit_newcomers(self, version_by_ip: Mapping[str, str]) -> Iterator[str]:
         """Choose addresses that suit these nodes of the cluster, and yield the problems."""
@@ -286,9 +282,9 @@ class _Setup:
 
     def _list_ports(self, machine: Machine) -> list[Port]:
         ports = admission.list_tcp_ports(self._role_of(machine), machine.survey.join_port)
-        # The kernel has a node's UDP ports, so only `network doctor` can test them.
+        # The kernel has a node's UDP port, so only `network doctor` can test it.
         is_testable = machine in self._newcomers and not self._ctx.params["data_path_addr"]
-        return ports + self._udp_ports if is_testable else ports
+        return [*ports, self._udp_port] if is_testable else ports
 
     def _role_of(self, machine: Machine) -> str:
         """Return the role that a node has, or that a new machine will get."""

@@ -19,8 +19,8 @@ from swarm.cli.service.values import to_map
 from swarm.client import NotFoundError
 from swarm.client.operations.networks import prune_networks
 from swarm.model.docker.json_values import ApiError
-from swarm.model.docker.network import ENCRYPTED_OPTION, check_driver
-from swarm.model.networks.networks import OVERLAP_OPTION
+from swarm.model.docker.network import check_driver
+from swarm.model.networks.networks import KNOWN_OPTIONS
 
 network = DockerGroup(
     "network", commands=[connect, disconnect, doctor, inspect, ls], help="Manage networks"
@@ -48,9 +48,7 @@ network = DockerGroup(
 @docker_bool_option("--internal", help="Restrict external access to the network")
 @click.option("--ip-range", type=STRING, default="", help="Allocate container ip from a sub-range")
 @list_option("--label", help="Set metadata on a network")
-@list_option(
-    "--opt", "-o", type=metavar("map"), help='Set driver specific options, such as "encrypted"'
-)
+@list_option("--opt", "-o", type=metavar("map"), help="Set driver specific options")
 @click.option(
     "--scope", type=STRING, default="", help='Control the network\'s scope (only "swarm")'
 )
@@ -81,11 +79,8 @@ def create(
     if len(subnet) > 1:
         raise CliError("A network can have only one subnet.")
     options = to_map(opt)
-    for key in sorted(options.keys() - {ENCRYPTED_OPTION, OVERLAP_OPTION}):
-        click.echo(
-            f"warning: --opt {key} has no effect. Only encrypted and allow-overlap have one.",
-            err=True,
-        )
+    for key in sorted(options.keys() - KNOWN_OPTIONS):
+        click.echo(f"warning: --opt {key} has no effect. Only allow-overlap has one.", err=True)
     spec = api.NetworkSpec(
         annotations=api.Annotations(name=name, labels=to_map(label)),
         subnet=subnet[0] if subnet else "",
@@ -95,7 +90,6 @@ def create(
         attachable=attachable,
         internal=internal,
         ingress=ingress,
-        encrypted=ENCRYPTED_OPTION in options,
         options=options,
     )
     click.echo(session.client.networks.create(spec).id)

@@ -322,7 +322,6 @@ def _data_path_lines(path: Json) -> list[str]:
         "Networks:",
         f" Data Path Address:\t{path['Addr']}",
         f" MTU:\t\t\t{path.get('MTU', 0)}",
-        f" Encryption:\t\t{'WireGuard' if 'WireguardKey' in path else 'Unavailable'}",
     ]
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from swarm import api
 from swarm.client.machines.survey import Port, Survey
 from swarm.model.calls.rejections import FOREIGN_MACHINE
-from swarm.model.networks.networks import agent_port, node_port_of, wireguard_port
+from swarm.model.networks.networks import agent_port, node_port_of
 from swarm.model.units import NS_PER_SECOND, bytes_size, human_duration
 from swarm.security.certificates import BACKDATE
 
@@ -37,10 +37,6 @@ def list_tcp_ports(role: str, join_port: int) -> list[Port]:
     """Return the TCP ports of a node that all other nodes must reach."""
     numbers = [join_port, node_port_of(join_port)] if role == "manager" else []
     return [Port("tcp", number) for number in (*numbers, agent_port(join_port))]
-
-
-def list_udp_ports(data_path_port: int) -> list[Port]:
-    return [Port("udp", wireguard_port(data_path_port)), Port("udp", data_path_port)]
 
 
 def check_system(survey: Survey) -> Iterator[str]:

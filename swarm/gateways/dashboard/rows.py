@@ -408,7 +408,7 @@ def _task_row(task: api.Task) -> tuple[object, ...]:
 
 def _network_row(network: api.Network) -> Json:
     spec = network.spec
-    options = ("ingress", "attachable", "internal", "encrypted")
+    options = ("ingress", "attachable", "internal")
     return {
         "name": spec.annotations.name,
         "subnet": network.subnet,

@@ -6,6 +6,7 @@ import asyncio
 import socket
 from collections import Counter
 from contextlib import suppress
+from ipaddress import IPv6Network
 
 
 class ConnectionLimit:
@@ -33,8 +34,12 @@ class ConnectionLimit:
 
 
 def _address_of(connection: socket.socket) -> str:
-    """Return the client's IP address, or "" for a unix socket or a client that has gone."""
+    """Return the client's IP address, or "" for a unix socket or a client that has gone.
+
+    One machine usually has a whole /64 of IPv6, so these addresses count as one.
+    """
     with suppress(OSError):
         if connection.family != socket.AF_UNIX:
-            return str(connection.getpeername()[0])
+            host = str(connection.getpeername()[0])
+            return host if "." in host else str(IPv6Network((host, 64), strict=False))
     return ""

@@ -1,4 +1,8 @@
-"""Copies bytes between two sockets in both directions, with backpressure and half-close."""
+"""Copies bytes between two sockets in both directions, with backpressure and half-close.
+
+A relay has no buffer. It takes from one socket only what the other one has accepted, so a client
+that stops reading costs this process no memory.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +10,8 @@ import asyncio
 import socket
 import struct
 import time
-from collections.abc import Callable
-from typing import cast
 
-WRITE_BUFFER_BYTES = 256 * 1024
+_CHUNK_BYTES = 64 * 1024
 # A connection counts as busy until it has been silent for this long, because a request or the rest
 # of a response may still arrive.
 PAUSE_S = 0.5
@@ -18,156 +20,73 @@ PAUSE_S = 0.5
 _KEEPALIVE = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 15), (socket.TCP_KEEPCNT, 4))
 
 
-class _Side(asyncio.Protocol):
-    """One socket of a relay. Everything it reads is written to `other`."""
-
-    __slots__ = ("_early", "other", "relay", "transport")
-
-    def __init__(self, relay: Relay) -> None:
-        self.relay = relay
-        self.other: _Side = self
-        self.transport: asyncio.Transport | None = None
-        # This buffers data that arrives before the other side is connected.
-        self._early = b""
-
-    @property
-    def open_transport(self) -> asyncio.Transport | None:
-        return None if self.transport is None or self.transport.is_closing() else self.transport
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # Some event loops' transports don't inherit from asyncio.Transport.
-        self.transport = cast("asyncio.Transport", transport)
-        self.transport.set_write_buffer_limits(high=WRITE_BUFFER_BYTES)
-        if self.other.transport is None:
-            self.transport.pause_reading()
-        elif self.other.transport.is_closing():
-            self.transport.abort()
-        else:
-            self.other.start_forwarding()
-
-    def start_forwarding(self) -> None:
-        """Flush buffered data and resume reading, now that the other side is connected."""
-        early, self._early = self._early, b""
-        self.other.write(early)
-        self.resume_reading()
-
-    def data_received(self, data: bytes) -> None:
-        self.relay.spoke_last = self
-        self.relay.spoke_at = time.monotonic()
-        if self.other.transport is None:
-            # Some event loops deliver data even though reading was paused in connection_made().
-            self._early += data
-            self.pause_reading()
-        else:
-            self.other.write(data)
-
-    def write(self, data: bytes) -> None:
-        if transport := self.open_transport:
-            transport.write(data)
-
-    def pause_reading(self) -> None:
-        if transport := self.open_transport:
-            transport.pause_reading()
-
-    def resume_reading(self) -> None:
-        if transport := self.open_transport:
-            transport.resume_reading()
-
-    def pause_writing(self) -> None:
-        self.other.pause_reading()
-
-    def resume_writing(self) -> None:
-        self.other.resume_reading()
-
-    def eof_received(self) -> bool:
-        if transport := self.other.open_transport:
-            transport.write_eof()
-        self.relay.eofs += 1
-        if self.relay.eofs == 2:
-            self.relay.close()
-        return True
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        transport = self.other.transport
-        if transport is not None:
-            # After a clean close, buffered data is still delivered. After an error, the other side
-            # is aborted too.
-            if exc is None:
-                transport.close()
-            else:
-                transport.abort()
-        self.relay.side_lost()
-
-
 class Relay:
-    """Connects a client to a backend, and calls `on_end` once both sockets are closed."""
+    """Connects a client to a backend. Both sockets must be non-blocking."""
 
-    __slots__ = ("_lost", "_on_end", "backend", "client", "eofs", "spoke_at", "spoke_last")
+    __slots__ = ("_client", "_end", "_finished", "_loop", "_spoke_at", "_spoke_last", "_stalled")
 
-    def __init__(self, on_end: Callable[[Relay], None]) -> None:
-        self.client = _Side(self)
-        self.backend = _Side(self)
-        self.client.other, self.backend.other = self.backend, self.client
-        self.spoke_last: _Side | None = None
-        self.eofs = 0
-        self.spoke_at = time.monotonic()
-        self._lost = 0
-        self._on_end: Callable[[Relay], None] = on_end
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._end = asyncio.Event()
+        self._client: socket.socket | None = None
+        self._spoke_last: socket.socket | None = None
+        self._spoke_at = time.monotonic()
+        # These count the directions that have ended, and those whose receiver takes no more bytes.
+        self._finished = self._stalled = 0
 
-    async def join(self, client: socket.socket, backend: socket.socket) -> None:
-        """Start relaying between two sockets. Raise OSError if one is already closed."""
-        loop = asyncio.get_running_loop()
+    async def run(self, client: socket.socket, backend: socket.socket) -> None:
+        """Relay until both sides have finished, one fails or `close` is called. Close both."""
+        self._client = client
         try:
-            _keep_alive(client)
-            _keep_alive(backend)
-            await loop.connect_accepted_socket(lambda: self.backend, backend)
-            await loop.connect_accepted_socket(lambda: self.client, client)
-        except BaseException:
-            backend.close() if self.backend.transport is None else self.abort()
-            self._notify_end()
-            raise
+            for source, target in ((client, backend), (backend, client)):
+                _set_options(source)
+                self._loop.add_reader(source, self._pass_on, source, target)
+            await self._end.wait()
+        finally:
+            for sock in (client, backend):
+                self._loop.remove_reader(sock)
+                self._loop.remove_writer(sock)
+                sock.close()
+
+    def close(self) -> None:
+        self._end.set()
 
     @property
     def is_busy(self) -> bool:
-        """Whether a request may be in progress on this connection."""
-        return time.monotonic() - self.spoke_at < PAUSE_S or self.awaits_answer
+        """True if a request may be in progress. Otherwise the connection is safe to close."""
+        awaits_answer = self._stalled > 0 or self._spoke_last is self._client
+        return awaits_answer or time.monotonic() - self._spoke_at < PAUSE_S
 
-    @property
-    def awaits_answer(self) -> bool:
-        """Whether the client appears to be waiting for a response.
+    def _pass_on(self, source: socket.socket, target: socket.socket) -> None:
+        try:
+            if not (data := source.recv(_CHUNK_BYTES, socket.MSG_PEEK)):
+                self._finish(source, target)
+                return
+            self._spoke_last, self._spoke_at = source, time.monotonic()
+            source.recv(target.send(data))
+        except BlockingIOError:
+            self._stalled += 1
+            self._loop.remove_reader(source)
+            self._loop.add_writer(target, self._resume, source, target)
+        except OSError:
+            self.close()
 
-        This is assumed if the client was the last to send, or if data is still buffered. Otherwise
-        the connection is probably idle and safe to close.
-        """
-        return self.spoke_last is self.client or any(
-            side.transport is not None and side.transport.get_write_buffer_size() > 0
-            for side in (self.client, self.backend)
-        )
+    def _resume(self, source: socket.socket, target: socket.socket) -> None:
+        self._stalled -= 1
+        self._loop.remove_writer(target)
+        self._loop.add_reader(source, self._pass_on, source, target)
 
-    def close(self) -> None:
-        """Close both sockets after their buffers are flushed."""
-        for side in (self.client, self.backend):
-            if side.transport is not None:
-                side.transport.close()
-
-    def abort(self) -> None:
-        for side in (self.client, self.backend):
-            if side.transport is not None:
-                side.transport.abort()
-
-    def side_lost(self) -> None:
-        self._lost += 1
-        if self._lost == 2:
-            self._notify_end()
-
-    def _notify_end(self) -> None:
-        on_end = self._on_end
-        self._on_end = lambda _: None
-        on_end(self)
+    def _finish(self, source: socket.socket, target: socket.socket) -> None:
+        self._loop.remove_reader(source)
+        target.shutdown(socket.SHUT_WR)
+        self._finished += 1
+        if self._finished == 2:
+            self.close()
 
 
-def _keep_alive(sock: socket.socket) -> None:
+def _set_options(sock: socket.socket) -> None:
     if sock.family != socket.AF_UNIX:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in _KEEPALIVE:
             sock.setsockopt(socket.IPPROTO_TCP, option, value)

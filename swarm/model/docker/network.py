@@ -37,7 +37,6 @@ from swarm.model.services.tasks import container_name_of, is_terminal
 
 OVERLAY = "overlay"
 # As in Docker, the presence of this driver option enables encryption, regardless of its value.
-ENCRYPTED_OPTION = "encrypted"
 
 
 def driver_of(network: api.Network) -> str:
@@ -85,7 +84,6 @@ def network_spec_from_json(source: Json) -> api.NetworkSpec:
         attachable=get_bool(source, "Attachable"),
         internal=get_bool(source, "Internal"),
         ingress=get_bool(source, "Ingress"),
-        encrypted=ENCRYPTED_OPTION in options,
         options=options,
         ipam_options=get_map(ipam, "Options"),
         bridge=is_bridge,
@@ -97,7 +95,6 @@ def network_to_json(network: api.Network, containers: Iterable[Container] = ()) 
     """Return Docker's Network object, with the given containers as its members."""
     spec = network.spec
     subnets = [_subnet_to_json(network)] if network.subnet else []
-    implied_options = {ENCRYPTED_OPTION: ""} if spec.encrypted else {}
     ipam_options = map_to_json(spec.ipam_options) or None
     return {
         "Name": spec.annotations.name,
@@ -123,7 +120,7 @@ def network_to_json(network: api.Network, containers: Iterable[Container] = ()) 
             for member in containers
             if member.task is not None
         },
-        "Options": map_to_json({**implied_options, **spec.options}),
+        "Options": map_to_json(spec.options),
         "Labels": map_to_json(spec.annotations.labels),
     }
 

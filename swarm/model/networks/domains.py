@@ -166,8 +166,7 @@ def _list_protections(domain: api.Domain) -> set[str]:
 
 def needs_ingress(spec: api.ServiceSpec) -> bool:
     """Return True if the tasks must join the ingress network, so that the proxy reaches them."""
-    primary = min(spec.task.networks, key=lambda one: (one.internal, one.encrypted), default=None)
-    return bool(spec.domains) and (primary is None or primary.encrypted)
+    return bool(spec.domains) and not spec.task.networks
 
 
 def list_awaited_ports(spec: api.ServiceSpec) -> tuple[int, ...]:

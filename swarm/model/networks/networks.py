@@ -32,13 +32,15 @@ ROUTER_SUBNET = "198.18.0.0/15"
 SPARE_LOCAL_SUBNET = "198.18.64.0/18"
 # With this driver option, a network's subnet may overlap with the routes of nodes.
 OVERLAP_OPTION = "allow-overlap"
+# These driver options cause no warning. Every network is what Docker's `encrypted` asks for.
+KNOWN_OPTIONS = frozenset({OVERLAP_OPTION, "encrypted"})
 # A wider route, such as a VPN's 0.0.0.0/1, is a kind of default route and names no network.
 _ROUTE_LENGTH_MIN = 8
 
 DEFAULT_ADDRESS_POOL = "10.0.0.0/8"
 DEFAULT_SUBNET_LENGTH = 24
 JOIN_PORT = 2377
-DEFAULT_DATA_PATH_PORT = 2378
+DEFAULT_DATA_PATH_PORT = 2377
 # Each node has a number that determines its IP address in a /17 subnet, so the number must fit in
 # 15 bits.
 NODE_NUMBER_MAX = 32_767
@@ -111,8 +113,7 @@ def can_connect_live(
 ) -> bool:
     """Return True if running tasks can join a network. Otherwise their spec has to change.
 
-    A fixed address must be reserved, an encrypted network restricts the placement, and the first
-    network with a way out needs the default route.
+    A fixed address must be reserved, and the first network with a way out needs the default route.
     """
     is_isolated = bool(task.networks) and all(one.internal for one in task.networks)
     return not (
@@ -120,7 +121,6 @@ def can_connect_live(
         or predefined_network_of(task)
         or joined.fixed_address
         or joined.links
-        or network.spec.encrypted
         or (is_isolated and not network.spec.internal)
     )
 
@@ -219,11 +219,6 @@ def registry_port(join_port: int) -> int:
 def agent_port(join_port: int) -> int:
     """Return the TCP port on which a node's agent serves managers and other nodes."""
     return join_port + 5
-
-
-def wireguard_port(data_path_port: int) -> int:
-    """Return WireGuard's UDP port, which is the VXLAN port minus one."""
-    return data_path_port - 1
 
 
 @lru_cache(maxsize=4 * NETWORKS_MAX)

@@ -13,7 +13,6 @@ from swarm.model.images.reference import is_demo
 from swarm.model.limits import DEPLOYER_LOG_OPTIONS_MAX
 from swarm.model.networks.networks import (
     LOCALHOST,
-    ingress_ports,
     overlay_networks_of,
     predefined_network_of,
 )
@@ -76,18 +75,16 @@ class NodeFacts:
 def published_ports(spec: api.ServiceSpec) -> list[tuple[Port, int | None, str]]:
     """Return (target port, host port, listen address) for each socket that a task may need.
 
-    For ingress ports, the host port is None. Only the nodes' ingress proxies connect to such a
-    socket, so any free port will do. It binds to loopback if the port is published only on specific
-    IP addresses. An empty listen address means the node's default.
+    For ingress ports, the host port is None. Only this machine's ingress proxies connect to such a
+    socket, so any free port of loopback will do. An empty listen address means the node's default.
     """
-    public = {_target_of(port) for port in ingress_ports(spec.endpoint.ports) if not port.host_ip}
     ports: dict[tuple[Port, int | None, str], None] = {}
     for config in spec.endpoint.ports:
         port = _target_of(config)
         if config.publish_mode == api.PUBLISH_MODE_HOST:
             ports[port, config.published_port, address_of(config)] = None
         else:
-            ports[port, None, "" if port in public else LOCALHOST] = None
+            ports[port, None, LOCALHOST] = None
     return list(ports)
 
 

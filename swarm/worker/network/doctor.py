@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
+import socket
 from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import closing
 
 from swarm import api
-from swarm.model.networks.networks import join_host_port, wireguard_port
+from swarm.model.networks.networks import join_host_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Fact, Peer, Port
 from swarm.worker.core.network.plan import Plan
@@ -20,6 +20,9 @@ from swarm.worker.network.router import Router
 # Give the agent this long to repair a misconfigured router before reporting a fault.
 REPAIR_WAIT_S = 2.0
 _RESTART = "systemctl restart swarmd"
+_IPV6_EXTRA_HEADER_BYTES = 20
+_IPV6_MTU_MIN = 1280
+_PADDING_BYTES = 16  # WireGuard pads each packet to a multiple of this.
 
 
 class Doctor:
@@ -88,60 +91,53 @@ class Doctor:
     async def _examine_paths(
         self, peer_ids: Iterable[str], ruleset: str, wrong: Set[Fact]
     ) -> list[api.PathFailure]:
-        topology, own = self._plan.topology, self._router.data_path
-        # If a peer couldn't be added, the fault is on this node and not on the way.
-        encrypted = {fact.address for fact in self._plan.facts - wrong if isinstance(fact, Peer)}
-        node_ids_by_symptom: defaultdict[api.PathSymptom.ValueType, list[str]] = defaultdict(list)
-        underlay_mtus = [own.mtu]
+        topology, own_mtu = self._plan.topology, self._router.data_path.mtu
+        silent_ids: list[str] = []
+        mtu_by_narrow_id: dict[str, int] = {}
 
         async def probe_node(prober: Prober, node: api.PeerNode) -> None:
-            address, tunnel = facts.inner_address(node.number), facts.wireguard_address(node.number)
-            if tunnel in encrypted and not await prober.ping_address(tunnel):
-                node_ids_by_symptom[api.PATH_SYMPTOM_NO_ENCRYPTED_ANSWER].append(node.node_id)
+            address = facts.inner_address(node.number)
+            expected = facts.overlay_mtu(min(own_mtu, node.data_path.mtu))
             if not await prober.ping_address(address):
-                node_ids_by_symptom[api.PATH_SYMPTOM_NO_ANSWER].append(node.node_id)
-                return
-            if not await prober.send_segment(address):
-                node_ids_by_symptom[api.PATH_SYMPTOM_TCP_LOST].append(node.node_id)
-            expected = min(facts.overlay_mtu(own), facts.overlay_mtu(node.data_path))
-            if excess_bytes := expected - await prober.measure_mtu(address, expected):
-                node_ids_by_symptom[api.PATH_SYMPTOM_LARGE_PACKETS_LOST].append(node.node_id)
-                underlay_mtus.append(min(own.mtu, node.data_path.mtu) - excess_bytes)
+                silent_ids.append(node.node_id)
+            elif (measured := await prober.measure_mtu(address, expected)) < expected:
+                mtu_by_narrow_id[node.node_id] = measured
 
         nodes = [topology.nodes[key] for key in peer_ids if topology.choose_device(key)]
-        with closing(Prober(self._router.create_socket)) as prober:
+        icmp = self._router.create_socket(socket.SOCK_RAW, socket.IPPROTO_ICMP)
+        with closing(Prober(icmp)) as prober:
             await asyncio.gather(*(probe_node(prober, node) for node in nodes))
-        return [
-            api.PathFailure(
-                symptom=symptom,
-                node_ids=node_ids,
-                fault=await self._explain_symptom(symptom, ruleset, min(underlay_mtus)),
-            )
-            for symptom, node_ids in node_ids_by_symptom.items()
-        ]
+        failures: list[api.PathFailure] = []
+        if silent_ids:
+            symptom, fault = api.PATH_SYMPTOM_NO_ANSWER, self._explain_silence(ruleset, wrong)
+            failures.append(api.PathFailure(symptom=symptom, node_ids=silent_ids, fault=fault))
+        if node_ids := list(mtu_by_narrow_id):
+            symptom = api.PATH_SYMPTOM_LARGE_PACKETS_LOST
+            fault = await self._explain_size_limit(min(mtu_by_narrow_id.values()))
+            failures.append(api.PathFailure(symptom=symptom, node_ids=node_ids, fault=fault))
+        return failures
 
-    async def _explain_symptom(
-        self, symptom: api.PathSymptom.ValueType, ruleset: str, working_mtu: int
-    ) -> api.NetworkFault:
-        own, interface = self._router.data_path, await self._name_interface()
-        if symptom == api.PATH_SYMPTOM_LARGE_PACKETS_LOST:
-            return api.NetworkFault(
-                problem=f"Packets above {working_mtu} bytes get lost, but the MTU is {own.mtu}.",
-                command=f"ip link set {interface} mtu {working_mtu} && {_RESTART}",
-            )
-        if symptom == api.PATH_SYMPTOM_TCP_LOST:
-            return api.NetworkFault(
-                problem="Pings get through but TCP doesn't. A network card's checksum offload is "
-                "the usual cause.",
-                command=f"ethtool -K {interface} tx off",
-            )
-        is_plain = symptom == api.PATH_SYMPTOM_NO_ANSWER
-        port = own.port if is_plain else wireguard_port(own.port)
-        problem = f"{'Overlay' if is_plain else 'Encrypted'} traffic on UDP port {port} gets lost."
-        command = suggest_opening(ruleset, port, ipv6=":" in own.address)
+    def _explain_silence(self, ruleset: str, wrong: Set[Fact]) -> api.NetworkFault:
+        if any(isinstance(fact, Peer) for fact in wrong):
+            return api.NetworkFault(problem="WireGuard isn't set up on this node.")
+        own = self._router.data_path
+        problem = f"WireGuard's traffic on UDP port {own.port} gets lost."
+        command = suggest_opening(ruleset, own.port, ipv6=":" in own.address)
         if not command:
             problem += " Open this port in all firewalls and security groups between the nodes."
         return api.NetworkFault(problem=problem, command=command)
+
+    async def _explain_size_limit(self, overlay_mtu: int) -> api.NetworkFault:
+        own = self._router.data_path
+        mtu = overlay_mtu + facts.VXLAN_HEADER_BYTES + facts.WIREGUARD_HEADER_BYTES
+        mtu -= 0 if ":" in own.address else _IPV6_EXTRA_HEADER_BYTES
+        # The padding hides the exact limit, and a device loses IPv6 below the minimum.
+        if mtu + _PADDING_BYTES > _IPV6_MTU_MIN:
+            mtu = max(mtu, _IPV6_MTU_MIN)
+        return api.NetworkFault(
+            problem=f"Packets above about {mtu} bytes get lost, but the MTU is {own.mtu}.",
+            command=f"ip link set {await self._name_interface()} mtu {mtu} && {_RESTART}",
+        )
 
     async def _name_interface(self) -> str:
         """Return the name of the interface for overlay traffic, or a placeholder if not found."""

@@ -14,9 +14,8 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.model.cluster.scale import Scale
-from swarm.model.networks.networks import has_networks
 from swarm.worker.core.network.reservations import Published
-from swarm.worker.core.network.routes import Forwarder, RouteChanges, RouteRows, TaskRoute
+from swarm.worker.core.network.routes import RouteChanges, RouteRows, TaskRoute
 from swarm.worker.core.network.subsets import TaskIndex, list_preferred_tasks, take_first_tasks
 
 SUSPECT_S = 3.0
@@ -45,7 +44,6 @@ class Via(Enum):
 
     ROUTER = "the task's own address, from inside this node's router"
     FORWARDER = "a listener that the task's node has opened for this task"
-    PUBLISHED_PORT = "the service's published port on the task's node"
 
 
 class Backend(NamedTuple):
@@ -178,45 +176,23 @@ class IngressTable:
     def _find_backend(self, task: TaskRoute, route: _Route) -> Backend | None:
         if (way := self._find_way(task, route)) is None:
             return None
-        # On the other ways, the task can't tell this node from a stranger.
+        # Through a forwarder, the task can't tell this node from a stranger.
         names_client = (
             way[0] is Via.ROUTER and self._rows.services[task.service_id].uses_proxy_protocol
         )
         return Backend(task.task_id, task.node_number, route.port.target_port, *way, names_client)
 
     def _find_way(self, task: TaskRoute, route: _Route) -> tuple[Via, str, int] | None:
-        """Return how to reach a task's port, or None if the task is unreachable."""
+        """Return how to reach a task's port, or None. Only a router leads to another machine."""
         port = route.port
-        for each in task.forwarders:
-            is_for_port = each.target_port == port.target_port and each.protocol == port.protocol
-            if is_for_port and not self._is_on_foreign_loopback(task, each):
+        is_on_machine = task.node_id == self._paths.node_id or self._paths.shares_loopback
+        for each in task.forwarders if is_on_machine else ():
+            if each.target_port == port.target_port and each.protocol == port.protocol:
                 return Via.FORWARDER, each.host, each.port
-        primary = next(
-            (link for link in task.list_links(self._rows.networks) if link.primary), None
-        )
-        if primary is None:
-            return None
-        if self._paths.router is not None:
-            return Via.ROUTER, primary.ip, port.target_port
-        host = self._find_router_host(task.node_id)
-        # To prevent loops, only nodes without a router forward to other nodes' published ports.
-        if not host or self._find_router_host(self._paths.node_id):
-            return None
-        # If the port is published on a different IP, it can't be reached at the node's address.
-        return (
-            (Via.PUBLISHED_PORT, host, port.published_port) if port.host_ip in ("", host) else None
-        )
-
-    def _is_on_foreign_loopback(self, task: TaskRoute, forwarder: Forwarder) -> bool:
-        """Return True for another machine's loopback, which serves ports with a specific IP."""
-        is_foreign = task.node_id != self._paths.node_id and not self._paths.shares_loopback
-        ports = self._rows.services[task.service_id].ports
-        return is_foreign and is_loopback(forwarder.host) and any(port.host_ip for port in ports)
-
-    def _find_router_host(self, node_id: str) -> str:
-        """Return the address of a node that has a router, or "" for any other node."""
-        node = self._rows.nodes.get(node_id)
-        return node.data_path.address if node and has_networks(node.data_path) else ""
+        for link in task.list_links(self._rows.networks) if self._paths.router else ():
+            if link.primary:
+                return Via.ROUTER, link.ip, port.target_port
+        return None
 
 
 def is_loopback(host: str) -> bool:

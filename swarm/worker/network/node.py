@@ -33,7 +33,7 @@ QUIET_S = 0.1
 
 
 async def open_router(
-    identity: Identity, runtime: Runtime, data_path_host: str, listen_host: str
+    identity: Identity, runtime: Runtime, data_path_host: str, listen_host: str, key: bytes
 ) -> Router:
     """Create or reopen the node's router and pass it to the container runtime.
 
@@ -43,7 +43,7 @@ async def open_router(
         raise RouterForbidden(
             f"the {runtime.name} runtime has no networks. {CONTAINERS_HINT.rstrip('.')}"
         )
-    router = await Router.open(identity, data_path_host, listen_host)
+    router = await Router.open(identity, data_path_host, listen_host, key)
     if lacks := await runtime.use_router(router):
         await router.remove()
         raise RouterForbidden(lacks)

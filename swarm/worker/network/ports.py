@@ -79,7 +79,6 @@ class NodePorts:
         report_reserved: Callable[[_Ports, _Ports], None] = lambda _ports, _unrouted: None,
     ) -> None:
         self._listen_host = listen_host
-        self._advertise_host = advertise_host
         self._warn = warn
         self._report_faults = report_faults
         self._report_reserved = report_reserved
@@ -124,10 +123,7 @@ class NodePorts:
             if (service and service.ports) or service_id in self._routes.services
         }
         touched = {port for key, row in services.items() for port in self._assign_ports(key, row)}
-        # A proxy with a router connects to tasks directly, so it needs no nodes.
-        if self._paths.router is not None:
-            changes = replace(changes, nodes={})
-        if changes := replace(changes, services=services):
+        if changes := replace(changes, nodes={}, services=services):
             self._routes.apply_changes(changes)
             self._send_command(SetRoutes(self._paths, changes))
         if touched:
@@ -157,7 +153,7 @@ class NodePorts:
             api.PortEndpoint(
                 target_port=port.port.target,
                 protocol=protocol_number(port.port),
-                host=sock.getsockname()[0] if port.host_ip else self._advertise_host,
+                host=sock.getsockname()[0],
                 port=sock.getsockname()[1],
             )
             for port, sock in bound
@@ -284,9 +280,6 @@ class NodePorts:
 
     async def _bind_task_port(self, port: TaskPort) -> socket.socket:
         wanted, is_forwarder = _name_host_port(port), port.host_port is None
-        if is_forwarder and ":" not in self._advertise_host:
-            # Only other nodes need this port. It must not open a service to clients on IPv6.
-            wanted = wanted._replace(ipv4_only=True)
         with suppress(OSError):
             return self._bind_port(wanted._replace(port=port.preferred) if is_forwarder else wanted)
         await self._wait_for_proxy(wanted)

@@ -1,4 +1,4 @@
-"""Send ICMP and TCP probes to test the connectivity between this node and other nodes."""
+"""Send pings to test the connectivity between this node and other nodes."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import secrets
 import socket
 import struct
-from collections.abc import Callable
 from contextlib import suppress
 
 ANSWER_TIMEOUT_S = 0.3
@@ -19,19 +18,16 @@ _IP_HEADER_BYTES = 20
 # An ICMP echo header has a type, a code, a checksum and four bytes copied into the reply (RFC 792).
 _ECHO = struct.Struct("!BBH4s")
 _ECHO_REQUEST, _ECHO_REPLY = 8, 0
-_DISCARD_PORT = 9  # TCP probes need a closed port, and routers never listen on this one.
 # Python's socket module lacks these constants.
 _IP_MTU_DISCOVER, _IP_PMTUDISC_PROBE = 10, 3
-_TCP_FASTOPEN_NO_COOKIE = 34
 
 
 class Prober:
-    """Sends ICMP and TCP probes, using sockets from `create_socket(type, protocol)`."""
+    """Sends pings through `icmp`, a non-blocking raw socket that it then owns."""
 
-    def __init__(self, create_socket: Callable[[int, int], socket.socket]) -> None:
-        self._create_socket = create_socket
+    def __init__(self, icmp: socket.socket) -> None:
         self._answered_by_token: dict[bytes, asyncio.Event] = {}
-        self._icmp = create_socket(socket.SOCK_RAW, socket.IPPROTO_ICMP)
+        self._icmp = icmp
         # Disable fragmentation, which would hide MTU problems.
         self._icmp.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _IP_PMTUDISC_PROBE)
         asyncio.get_running_loop().add_reader(self._icmp, self._read_answers)
@@ -62,27 +58,6 @@ class Prober:
             passing = max([passing, *(size for size, ok in zip(sizes, results, strict=True) if ok)])
             failing = min(failing, passing + sizes.step)
         return passing
-
-    async def send_segment(self, address: str) -> bool:
-        """Return True if a TCP segment with a payload reaches the address intact.
-
-        Some network cards miscompute TCP checksums inside VXLAN, which pings can't detect. The
-        segment is sent to a closed port, so a reset in response proves that the checksum was valid.
-        """
-        for _ in range(ATTEMPTS):
-            with self._create_socket(socket.SOCK_STREAM, 0) as sock:
-                # TCP Fast Open puts data into a connection's first segment (RFC 7413).
-                sock.setsockopt(socket.IPPROTO_TCP, _TCP_FASTOPEN_NO_COOKIE, 1)
-                try:
-                    with suppress(BlockingIOError):
-                        sock.sendto(b"swarm" * 80, socket.MSG_FASTOPEN, (address, _DISCARD_PORT))
-                    async with asyncio.timeout(ANSWER_TIMEOUT_S):
-                        await asyncio.get_running_loop().sock_recv(sock, 1)
-                except ConnectionRefusedError:
-                    return True
-                except TimeoutError:
-                    continue
-        return False
 
     def _read_answers(self) -> None:
         # Stop when the socket is empty or a packet is truncated.

@@ -13,12 +13,11 @@ from __future__ import annotations
 import asyncio
 import socket
 from contextlib import suppress
+from functools import partial
 from weakref import WeakKeyDictionary
 
-from swarm.host.background import Background
 from swarm.host.sockets.datagrams import DatagramRelay
 from swarm.host.sockets.listener import Listener
-from swarm.host.sockets.relay import reset
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.routes import RouteChanges
 from swarm.worker.network.dialer import Dialer
@@ -43,7 +42,6 @@ class IngressProxy:
         self._listeners: dict[Published, Listener | DatagramRelay] = {}
         self._service_id_by_port: dict[Published, str] = {}
         self._routed_task_id_by_socket = WeakKeyDictionary[socket.socket, str]()
-        self._serving = Background()
 
     def update_routes(self, paths: Paths, changes: RouteChanges) -> None:
         self._table.set_paths(paths)
@@ -66,9 +64,6 @@ class IngressProxy:
                     sock.shutdown(socket.SHUT_RDWR)
 
     def serve_port(self, published: Published, sock: socket.socket) -> None:
-        def on_accept(client: socket.socket) -> None:
-            self._serving.spawn(self._forward_client(client, published))
-
         self._service_id_by_port[published] = self._table.service_id(published)
         if published.is_udp:
             self._listeners[published] = DatagramRelay(
@@ -79,29 +74,23 @@ class IngressProxy:
                 lambda backend: self._table.is_replaced(published, backend),
             )
         else:
-            self._listeners[published] = Listener(sock, on_accept)
+            forward = partial(self._forward_client, published)
+            self._listeners[published] = self._task_ports.listen(sock, forward)
 
     def release_port(self, published: Published) -> None:
         self._listeners.pop(published).close()
         del self._service_id_by_port[published]
 
-    async def close(self) -> None:
+    def close(self) -> None:
         for published in list(self._listeners):
             self.release_port(published)
-        await self._serving.cancel()
 
-    async def _forward_client(self, client: socket.socket, published: Published) -> None:
-        """Relay a client's connection to a task, or reset it if no task is reachable."""
-        try:
+    async def _forward_client(self, published: Published, client: socket.socket) -> None:
+        with suppress(OSError):
             backend, sock = await self._connect_first(published, _format_proxy_header(client))
             if backend.via is Via.ROUTER:
                 self._routed_task_id_by_socket[sock] = backend.task_id
-            await self._task_ports.relay_for(backend.task_id).join(client, sock)
-        except OSError:
-            reset(client)
-        except asyncio.CancelledError:
-            reset(client)
-            raise
+            await self._task_ports.relay(backend.task_id, client, sock)
 
     async def _connect_first(
         self, published: Published, proxy_header: bytes
@@ -127,9 +116,9 @@ class IngressProxy:
             await asyncio.sleep(RETRY_S)
 
     async def _connect(self, backend: Backend) -> socket.socket:
-        if backend.via is not Via.FORWARDER:
+        if backend.via is Via.ROUTER:
             return await self._dialer.connect(
-                backend.host, backend.port, CONNECT_TIMEOUT_S, in_router=backend.via is Via.ROUTER
+                backend.host, backend.port, CONNECT_TIMEOUT_S, in_router=True
             )
         if self._task_ports.is_here(backend.task_id):
             return await self._task_ports.connect(

@@ -59,7 +59,7 @@ class Proxy:
                 pass
 
     async def close(self) -> None:
-        await self.ingress.close()
+        self.ingress.close()
         await self.task_ports.close_all()
 
 

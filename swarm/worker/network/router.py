@@ -57,14 +57,18 @@ class Router:
         self._closed = False
 
     @classmethod
-    async def open(cls, identity: Identity, data_path_address: str, listen_host: str) -> Router:
+    async def open(
+        cls, identity: Identity, data_path_address: str, listen_host: str, key: bytes
+    ) -> Router:
         """Create the node's router, or reopen an existing one without interrupting traffic.
 
-        Raise RouterError if the host lacks a required feature.
+        `key` is WireGuard's private key. Raise RouterError if the host lacks a feature.
         """
         thread = ThreadPoolExecutor(1, "router")
         try:
-            kernel = await _run_on(thread, _open_kernel, identity, data_path_address, listen_host)
+            kernel = await _run_on(
+                thread, _open_kernel, identity, data_path_address, listen_host, key
+            )
         except RouterError:
             thread.shutdown(wait=False)
             raise
@@ -129,7 +133,7 @@ class Router:
         return self._kernel.change_fault
 
     async def configure(self, number: int, port: int) -> None:
-        """Set the node number and VXLAN port used for tunnels to other nodes.
+        """Set the node number and UDP port used for tunnels to other nodes.
 
         Do nothing if `number` is 0. Existing tunnels are updated by the next call to `read_facts`.
         """
@@ -231,7 +235,7 @@ def remove_router(identity: Identity) -> None:
     """Delete a node's unused router, and end its DNS server. Raise OSError on failure."""
     names = _name_router(identity)
     kill_server(names.dns_pid_file)
-    if (NAMESPACES / names.namespace).exists() or names.key_file.exists():
+    if (NAMESPACES / names.namespace).exists():
         from swarm.worker.network.kernel.router import dismantle_router
 
         # Use a separate thread, because pyroute2 runs its own event loop.
@@ -239,14 +243,16 @@ def remove_router(identity: Identity) -> None:
             thread.submit(dismantle_router, names).result()
 
 
-def _open_kernel(identity: Identity, data_path_address: str, listen_host: str) -> KernelRouter:
+def _open_kernel(
+    identity: Identity, data_path_address: str, listen_host: str, key: bytes
+) -> KernelRouter:
     _check_capabilities()
     from swarm.worker.network.kernel.router import KernelRouter
 
     names = _name_router(identity)
     may_have_tasks = namespace_exists(names.namespace)
     try:
-        return KernelRouter(names, data_path_address, listen_host)
+        return KernelRouter(names, data_path_address, listen_host, key)
     except OSError:
         if not may_have_tasks:
             with suppress(OSError):

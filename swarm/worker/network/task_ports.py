@@ -1,9 +1,9 @@
-"""Forwards traffic from other nodes and host-mode clients to individual local tasks.
+"""Forwards traffic from host-mode clients and the machine's other nodes to individual local tasks.
 
 If a task has no address on a cluster network, each of its published target ports gets a listener on
-a free port. The listener sends one byte (`READY`) once it has connected to the task, and only then
-does a proxy send data. A failed connection has therefore carried no data and can be retried on
-another task. Host-mode clients and UDP traffic skip this handshake.
+a free port of loopback. The listener sends one byte (`READY`) once it has connected to the task,
+and only then does a proxy send data. A failed connection has therefore carried no data and can be
+retried on another task. Host-mode clients and UDP traffic skip this handshake.
 """
 
 from __future__ import annotations
@@ -11,12 +11,17 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 from swarm.host.background import Background
+from swarm.host.sockets.connection_limit import ConnectionLimit
 from swarm.host.sockets.datagrams import DatagramRelay
 from swarm.host.sockets.listener import Listener
 from swarm.host.sockets.relay import Relay, connect, reset
+from swarm.model.limits import PROXY_CONNECTIONS_MAX
 from swarm.worker.core.effects import TaskPort
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.network.dialer import Dialer
@@ -55,6 +60,13 @@ class _Task:
     def is_busy(self) -> bool:
         return self.connecting > 0 or any(relay.is_busy for relay in self.relays)
 
+    async def relay(self, client: socket.socket, backend: socket.socket) -> None:
+        self.relays.add(relay := Relay())
+        try:
+            await relay.run(client, backend)
+        finally:
+            self.relays.discard(relay)
+
     def close_datagrams(self) -> None:
         for relay in self.datagrams:
             relay.close()
@@ -68,6 +80,20 @@ class TaskPorts:
         self._dialer = dialer
         self._tasks: dict[str, _Task] = {}
         self._serving = Background()
+        self._clients = ConnectionLimit(PROXY_CONNECTIONS_MAX)
+
+    def listen(
+        self, sock: socket.socket, serve: Callable[[socket.socket], Coroutine[None, None, None]]
+    ) -> Listener:
+        """Serve each client of a port. All ports of the node share one limit on connections."""
+
+        def on_accept(client: socket.socket) -> None:
+            serving = self._serving.spawn(serve(client))
+            # A relay has closed its client. Any other one must see an error.
+            serving.add_done_callback(lambda _: reset(client))
+            self._clients.add(client, serving)
+
+        return Listener(sock, on_accept)
 
     def serve_port(self, task_id: str, port: TaskPort, sock: socket.socket) -> None:
         """Forward incoming traffic on `sock` to a task's port."""
@@ -75,7 +101,7 @@ class TaskPorts:
         if port.port.protocol == "udp":
             task.datagrams.append(self._relay_udp(port, sock))
         else:
-            task.listeners.append(self._listen_tcp(task, port, sock))
+            task.listeners.append(self.listen(sock, partial(self._serve_client, task, port)))
             task.port_by_target[port.port.target] = port
 
     async def connect(self, task_id: str, target_port: int, timeout_s: float) -> socket.socket:
@@ -84,23 +110,14 @@ class TaskPorts:
         port = task.port_by_target.get(target_port)
         if port is None or task.leaving:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "the task is not in the rotation")
-        task.connecting += 1
-        try:
-            return await self._dial(port, timeout_s)
-        finally:
-            task.connecting -= 1
+        return await self._dial(task, port, timeout_s)
 
     def is_here(self, task_id: str) -> bool:
         return task_id in self._tasks
 
-    def relay_for(self, task_id: str) -> Relay:
-        """Return a relay that is tracked as one of the task's open connections."""
-        task = self._tasks.get(task_id)
-        if task is None:
-            return Relay(lambda _: None)
-        relay = Relay(task.relays.discard)
-        task.relays.add(relay)
-        return relay
+    async def relay(self, task_id: str, client: socket.socket, backend: socket.socket) -> None:
+        """Relay a connection to its end. If the task is on this node, its drain waits for that."""
+        await (self._tasks.get(task_id) or _Task()).relay(client, backend)
 
     async def close(self, task_id: str, drain_s: float, *, cut: bool) -> None:
         """Stop accepting connections and wait up to `drain_s` seconds for busy ones to finish."""
@@ -118,34 +135,27 @@ class TaskPorts:
             await asyncio.sleep(DRAIN_CHECK_S)
         if cut:
             self._tasks.pop(task_id, None)
-            for relay in list(task.relays):
-                if relay.awaits_answer:
-                    relay.abort()
-                else:
-                    relay.close()
+            for relay in task.relays:
+                relay.close()
 
     async def close_all(self) -> None:
         """Close all listeners and abort all connections when the agent shuts down."""
         for task in self._tasks.values():
             self._close_listeners(task)
             task.close_datagrams()
-            for relay in list(task.relays):
-                relay.abort()
         self._tasks.clear()
         await self._serving.cancel()
 
-    async def _dial(self, port: TaskPort, timeout_s: float) -> socket.socket:
-        # A task may trust PROXY headers from the router's overlay address, and we pass on a
-        # stranger's bytes without one.
-        return await self._dialer.connect(
-            *port.endpoint, timeout_s, in_router=port.in_router, source=DNS_ADDRESS
-        )
-
-    def _listen_tcp(self, task: _Task, port: TaskPort, sock: socket.socket) -> Listener:
-        def on_accept(client: socket.socket) -> None:
-            self._serving.spawn(self._serve_client(task, port, client))
-
-        return Listener(sock, on_accept)
+    async def _dial(self, task: _Task, port: TaskPort, timeout_s: float) -> socket.socket:
+        task.connecting += 1
+        try:
+            # A task may trust PROXY headers from the router's overlay address, and we pass on a
+            # stranger's bytes without one.
+            return await self._dialer.connect(
+                *port.endpoint, timeout_s, in_router=port.in_router, source=DNS_ADDRESS
+            )
+        finally:
+            task.connecting -= 1
 
     def _relay_udp(self, port: TaskPort, sock: socket.socket) -> DatagramRelay:
         """Return a relay that forwards UDP datagrams from `sock` to a task."""
@@ -158,21 +168,10 @@ class TaskPorts:
         return DatagramRelay(sock, lambda _: port.endpoint, lambda _, __: None, create_socket)
 
     async def _serve_client(self, task: _Task, port: TaskPort, client: socket.socket) -> None:
-        task.connecting += 1
-        try:
-            backend = await self._dial(port, CONNECT_TIMEOUT_S)
+        with suppress(OSError), await self._dial(task, port, CONNECT_TIMEOUT_S) as backend:
             if port.host_port is None:
                 client.send(READY)
-            relay = Relay(task.relays.discard)
-            task.relays.add(relay)
-            await relay.join(client, backend)
-        except OSError:
-            reset(client)
-        except asyncio.CancelledError:
-            reset(client)
-            raise
-        finally:
-            task.connecting -= 1
+            await task.relay(client, backend)
 
     def _close_listeners(self, task: _Task) -> None:
         for listener in task.listeners:

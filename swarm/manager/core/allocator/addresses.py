@@ -71,7 +71,7 @@ def pick_task_addresses(
 ) -> list[api.NetworkAddress]:
     """Return a task's address on each of its networks, with the primary address first."""
     networks = _require_networks(view, references)
-    networks.sort(key=lambda n: (n.spec.internal, n.spec.encrypted, n.spec.annotations.name))
+    networks.sort(key=lambda n: (n.spec.internal, n.spec.annotations.name))
     if publishes:
         networks = _with_ingress(view, networks)
     fixed = {reference.network_id: reference.fixed_address for reference in references}
@@ -105,9 +105,9 @@ def _require_networks(view: View, references: Iterable[api.NetworkReference]) ->
 def _with_ingress(view: View, networks: list[api.Network]) -> list[api.Network]:
     """Put the ingress network first if none of the networks can carry published ports.
 
-    Published ports don't work over internal or encrypted networks.
+    Published ports don't work over internal networks.
     """
-    is_needed = all(row.spec.internal or row.spec.encrypted for row in networks)
+    is_needed = all(row.spec.internal for row in networks)
     ingress = view.ingress_network() if is_needed else None
     return [ingress, *networks] if ingress else networks
 

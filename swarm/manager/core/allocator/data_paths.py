@@ -32,7 +32,7 @@ def why_no_networks(node: api.Node) -> str:
 
 
 def data_path_port(view: View) -> int:
-    """Return the UDP port on which all of the cluster's nodes receive VXLAN packets."""
+    """Return the UDP port on which all of the cluster's nodes receive WireGuard's packets."""
     return fill_settings((view.cluster() or api.Cluster()).network).data_path_port
 
 
@@ -46,9 +46,11 @@ def describe_peer(node: api.Node, view: View) -> api.PeerNode | None:
         return None
     hostname = re.sub(r"[^\w.-]", "_", node.description.hostname)
     peer = api.PeerNode(node_id=node.id, number=node.number, hostname=hostname)
+    if _is_unicast(node.status.address):
+        peer.address = node.status.address
     if not why_no_networks(node):
         peer.data_path.CopyFrom(node.description.data_path)
-        # Use the cluster's VXLAN port, because a newly started agent reports port 0.
+        # Use the cluster's port, because a newly started agent reports port 0.
         peer.data_path.port = data_path_port(view)
         peer.DiscardUnknownFields()
     return peer
@@ -62,7 +64,7 @@ def _invalid_field(path: api.DataPath) -> str:
     if not _MTU_MIN <= path.mtu <= _MTU_MAX:
         return "MTU"
     key = path.wireguard_key
-    if key and (len(key) != _WIREGUARD_KEY_BYTES or not any(key)):
+    if len(key) != _WIREGUARD_KEY_BYTES or not any(key):
         return "WireGuard key"
     return "" if _MACHINE.fullmatch(path.machine) else "machine id"
 

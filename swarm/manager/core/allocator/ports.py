@@ -73,13 +73,12 @@ def allocate_ports(
 
 
 def _find_cluster_ports(view: View) -> set[PortKey]:
-    """Return the ports used by the managers, the agents, VXLAN and WireGuard.
+    """Return the ports used by the managers, the agents and WireGuard.
 
     Publishing a manager's port would make the manager unreachable, because the kernel forwards a
     published port even if a program is listening on it.
     """
-    vxlan_port = data_path_port(view)
-    ports: set[PortKey] = {(api.PROTOCOL_UDP, vxlan_port), (api.PROTOCOL_UDP, vxlan_port - 1)}
+    ports: set[PortKey] = {(api.PROTOCOL_UDP, data_path_port(view))}
     for member in view.members():
         for address in (member.address, member.join_address):
             if not member.removed and (number := re.search(r":([0-9]{1,5})$", address)):

@@ -39,8 +39,7 @@ def check_spec(view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | No
         )
     if needs_ingress(spec) and view.ingress_network() is None:
         raise FailedPrecondition(
-            "A domain needs an unencrypted network, and the cluster has no ingress network. Add "
-            "--network."
+            "A domain needs a network, and the cluster has no ingress network. Add --network."
         )
     if spec.domains and level_of_cluster(view.cluster()) < DOMAINS_LEVEL:
         advice = advise_upgrade(view.nodes())

@@ -104,10 +104,6 @@ def _blame_nodes(
         if failure.symptom == symptom
     }
     peers = {key: reports.keys() & failure.node_ids for key, failure in failures.items()}
-    if symptom == api.PATH_SYMPTOM_NO_ENCRYPTED_ANSWER:
-        # A node ignores encrypted probes from peers to which it has no tunnel, so count a failure
-        # only if both nodes report it.
-        peers = {key: {p for p in peers[key] if key in peers.get(p, ())} for key in peers}
     suspicion = {key: (len(peers[key]), bool(failures[key].fault.command)) for key in peers}
     for node_id, peer_ids in peers.items():
         if any(suspicion.get(peer, (0, False)) <= suspicion[node_id] for peer in peer_ids):

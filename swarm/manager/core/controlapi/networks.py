@@ -134,7 +134,7 @@ def resolve_references(view: View, spec: api.ServiceSpec) -> None:
     for reference in spec.task.networks:
         network = find_network(view, reference.network_id or reference.network_name)
         reference.network_id, reference.network_name = network.id, network.spec.annotations.name
-        reference.encrypted, reference.internal = network.spec.encrypted, network.spec.internal
+        reference.internal = network.spec.internal
         if network.id in joined:
             raise InvalidRequest(f"service is already attached to network {reference.network_name}")
         joined.add(network.id)
@@ -190,7 +190,6 @@ def update(network: api.Network, spec: api.NetworkSpec, who: str) -> api.Transac
         "ip_range": spec.ip_range != network.spec.ip_range,
         "aux_addresses": spec.aux_addresses != network.spec.aux_addresses,
         "internal": spec.internal != network.spec.internal,
-        "encrypted": spec.encrypted != network.spec.encrypted,
     }
     if changed := [setting for setting, is_changed in differs.items() if is_changed]:
         raise FailedPrecondition(
@@ -226,8 +225,8 @@ def _check_spec(spec: api.NetworkSpec) -> None:
     check_labels("network labels", spec.annotations.labels)
     if name in networks.PREDEFINED:
         raise InvalidRequest(f"{name} is a pre-defined network. Choose another name.")
-    if spec.ingress and (spec.attachable or spec.internal or spec.encrypted):
-        raise InvalidRequest("the ingress network can't be attachable, internal or encrypted")
+    if spec.ingress and (spec.attachable or spec.internal):
+        raise InvalidRequest("the ingress network can't be attachable or internal")
     if option := networks.find_protective_option(spec.options):
         raise InvalidRequest(
             f"The option {option} is not supported. {networks.PROTECTIVE_OPTION_REMEDY}"

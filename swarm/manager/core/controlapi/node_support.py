@@ -11,6 +11,8 @@ from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.store import View
 from swarm.model.containers.isolation import find_container_need, runs_only_demo
+from swarm.model.images.reference import is_loopback
+from swarm.model.networks.networks import ingress_ports
 from swarm.model.nodes.runtimes import CONTAINERS_HINT
 
 
@@ -40,6 +42,18 @@ def warn_of_waiting(view: View, spec: api.ServiceSpec) -> list[str]:
     """Return a warning if the service's tasks have to wait for a node with networks."""
     reason = why_no_network(view, spec)
     return [f"No node can run the tasks, so they wait. {reason}."] if reason else []
+
+
+def warn_of_unrouted_ports(view: View, spec: api.ServiceSpec) -> list[str]:
+    """Return a warning if the service's ports don't lead from each machine to all of its tasks."""
+    nodes = view.nodes() if ingress_ports(spec.endpoint.ports) else ()
+    for node in nodes if len(nodes) > 1 else ():
+        if (lacks := node.description.data_path.lacks) and not is_loopback(node.status.address):
+            return [
+                f"The published ports of {node.description.hostname} lead only to its own tasks, "
+                f"and other machines can't reach these, because {lacks.rstrip('.')}."
+            ]
+    return []
 
 
 def warn_of_missing_names(view: View, specs: Iterable[api.ServiceSpec]) -> list[str]:

@@ -226,6 +226,7 @@ def _list_own_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
     return [
         *service_spec.warnings_about(spec),
         *node_support.warn_of_waiting(view, spec),
+        *node_support.warn_of_unrouted_ports(view, spec),
         *writers.warn_of_twin(view, spec),
         *warn_of_idle_labels(view, spec),
         *one_machine.warn_of_host_gateway(view, spec),

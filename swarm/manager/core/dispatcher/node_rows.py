@@ -102,8 +102,7 @@ class NodeRows:
 def _drop_copied_key(draft: Draft, node: api.Node, reported: api.DataPath) -> None:
     """Clear a newly reported WireGuard key if it belongs to another node.
 
-    WireGuard identifies peers by key, so a duplicate would cut the other node off from encrypted
-    networks.
+    WireGuard identifies peers by key, so a duplicate would cut the other node off.
     """
     key = reported.wireguard_key
     is_new = key and key != node.description.data_path.wireguard_key

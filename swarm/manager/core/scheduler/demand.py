@@ -129,14 +129,9 @@ NO_DEMAND = Demand()
 def _why_not_joinable(network: api.NetworkReference, node: api.Node) -> str:
     path = node.description.data_path
     if path.lacks and path.fallback == api.NETWORK_FALLBACK_ENGINE_NETWORKS:
-        # Encryption isn't needed, because the packets never leave the machine.
         return f"a fixed address needs a router, but {path.lacks}" if network.fixed_address else ""
     may_skip = network.implicit and path.fallback == api.NETWORK_FALLBACK_SKIP_DEFAULT
-    if not may_skip and (reason := why_no_networks(node)):
-        return reason
-    if network.encrypted and not path.wireguard_key:
-        return "the network is encrypted, and the node has no WireGuard"
-    return ""
+    return "" if may_skip else why_no_networks(node)
 
 
 def demand_with_image(view: View, spec: api.ServiceSpec | None) -> Demand:

@@ -96,8 +96,7 @@ def is_eligible(info: NodeInfo, demand: Demand) -> bool:
 
 def _supports_task(info: NodeInfo, demand: Demand) -> bool:
     """Return True if the node has the runtime and the networks that the task needs."""
-    can_join = all(info.has_networks and not network.encrypted for network in demand.networks)
-    if can_join and not info.is_limited and (info.has_networks or not demand.has_domain):
+    if not info.is_limited and (info.has_networks or not (demand.networks or demand.has_domain)):
         return True
     return not (demand.why_runtime_unfit(info.node) or demand.why_network_unfit(info.node))
 

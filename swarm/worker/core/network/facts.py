@@ -16,8 +16,7 @@ from swarm.model.networks.networks import LOCAL_SUBNET, SPARE_LOCAL_SUBNET
 UPLINK = "up"  # This device connects the router's namespace to the host.
 UPLINK_PREFIX = "swarm"  # The host's end of that device has this prefix and a number.
 VOID = "void"  # Packets for unassigned addresses are routed to this device and rejected.
-VXLAN = "vx0"  # This device carries unencrypted traffic to other hosts.
-ENCRYPTED_VXLAN = "vxe"  # This device carries traffic to other hosts over WireGuard.
+VXLAN = "vxe"  # This device carries traffic to other hosts, inside WireGuard.
 LAN = "vxl"  # This device carries traffic to other nodes on the same host.
 WIREGUARD = "wg"
 LINK_PREFIX = "t-"  # The router's end of each task's veth pair is named with this prefix.
@@ -40,8 +39,8 @@ LOCAL_NETWORK = api.Network(id="local", subnet=LOCAL_SUBNET, gateway="10.213.0.1
 SPARE_LOCAL_NETWORK = api.Network(id="local", subnet=SPARE_LOCAL_SUBNET, gateway="198.18.64.1")
 
 VXLAN_HEADER_BYTES = 50
-WIREGUARD_HEADER_BYTES = 60
-IPV6_EXTRA_HEADER_BYTES = 20
+# WireGuard needs this much over IPv6. Over IPv4, the 20 spare bytes leave room for its padding.
+WIREGUARD_HEADER_BYTES = 80
 
 # Limit the size of nftables transactions, because large ones stall traffic (kubernetes#139546).
 ELEMENTS_PER_STEP = 1000
@@ -286,7 +285,6 @@ def node_table(node_number: int) -> int:
     return 1000 + node_number
 
 
-def overlay_mtu(data_path: api.DataPath, *, encrypted: bool = False) -> int:
+def overlay_mtu(underlay_mtu: int) -> int:
     """Return the size of the largest packet that a node can send through its tunnel."""
-    headers = VXLAN_HEADER_BYTES + (WIREGUARD_HEADER_BYTES if encrypted else 0)
-    return data_path.mtu - headers - (IPV6_EXTRA_HEADER_BYTES if ":" in data_path.address else 0)
+    return underlay_mtu - WIREGUARD_HEADER_BYTES - VXLAN_HEADER_BYTES

@@ -134,9 +134,10 @@ class NameTable:
         The values come from one network. A reverse lookup returns a task name.
         """
         name = name.lower()
+        networks = sorted(self._list_networks(asker), key=lambda one: one.spec.annotations.name)
         keys = [
             (network.id, spelling)
-            for network in sorted(self._list_networks(asker), key=_rank_network)
+            for network in networks
             for spelling in (name, name.removesuffix(f".{network.spec.annotations.name.lower()}"))
         ]
         # As in Docker, a link's alias comes first.
@@ -172,11 +173,10 @@ class NameTable:
         if not found:
             return None
 
-        def rank(network_id: str, record: _Record) -> tuple[object, ...]:
-            is_clear = not self._routes.networks[network_id].spec.encrypted
-            return record.service.stack != asker.stack, record.kind, is_clear, not record.is_primary
+        def rank(record: _Record) -> tuple[object, ...]:
+            return record.service.stack != asker.stack, record.kind, not record.is_primary
 
-        best_network_id, best = min(found, key=lambda pair: rank(*pair))
+        best_network_id, best = min(found, key=lambda pair: rank(pair[1]))
 
         def shares_name(record: _Record) -> bool:
             if record.service.stack == best.service.stack:
@@ -260,10 +260,6 @@ def list_service_names(service: api.IngressService) -> list[str]:
     """
     aliases = (alias for network in service.networks for alias in network.aliases)
     return sorted({name.lower() for name in (service.service_name, *aliases)})
-
-
-def _rank_network(network: api.Network) -> tuple[bool, str]:
-    return not network.spec.encrypted, network.spec.annotations.name
 
 
 def _merge_values(asker: Asker, records: Iterable[_Record]) -> list[str]:

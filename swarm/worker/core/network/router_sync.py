@@ -61,7 +61,7 @@ class RouterSync:
         self._repair_at = 0.0
 
     def request_reconfiguration(self) -> None:
-        """Schedule a full resync after the node's number or the VXLAN port has changed.
+        """Schedule a full resync after the node's number or the data path port has changed.
 
         Reading the router also creates its devices. If a read is in progress, it uses the old
         number and port, so its result is ignored.
@@ -82,7 +82,7 @@ class RouterSync:
     def start_round(self, number: int, port: int, now: float) -> list[effects.Effect]:
         """Start applying the next batch of router changes, unless one is in progress.
 
-        `number` is this node's number, and `port` is the cluster's VXLAN port.
+        `number` is this node's number, and `port` is the cluster's data path port.
         """
         if self._is_busy:
             return []

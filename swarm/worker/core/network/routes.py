@@ -98,22 +98,20 @@ class RouteChanges:
 
 @dataclass
 class RouteRows:
-    """The current rows, by their IDs. A task may be on a network that is no longer listed."""
+    """The rows except the nodes, by their IDs. A task's network may no longer be listed."""
 
-    nodes: dict[str, api.PeerNode] = field(default_factory=dict[str, api.PeerNode])
     networks: dict[str, api.Network] = field(default_factory=dict[str, api.Network])
     services: dict[str, api.IngressService] = field(default_factory=dict[str, api.IngressService])
     backends: dict[str, TaskRoute] = field(default_factory=dict[str, TaskRoute])
 
     def apply_changes(self, changes: RouteChanges) -> None:
-        update_rows(self.nodes, changes.nodes)
         update_rows(self.networks, changes.networks)
         update_rows(self.services, changes.services)
         update_rows(self.backends, changes.backends)
 
     def copy_rows(self) -> RouteChanges:
         """Return the changes that turn an empty table into this one."""
-        return RouteChanges({**self.nodes}, {**self.networks}, {**self.services}, {**self.backends})
+        return RouteChanges({}, {**self.networks}, {**self.services}, {**self.backends})
 
 
 def compute_rank(own_node_id: str, other_id: str) -> int:

@@ -10,8 +10,13 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.limits import CONNECTIONS_PER_ADDRESS, DNS_QUERY_BYTES_MAX, ROUTER_PACKETS_PER_TASK
-from swarm.model.networks.networks import wireguard_port
+from swarm.model.limits import (
+    CONNECTIONS_OF_STRANGERS,
+    CONNECTIONS_PER_ADDRESS,
+    DNS_QUERY_BYTES_MAX,
+    ROUTER_PACKETS_PER_TASK,
+    Rate,
+)
 from swarm.model.networks.proxy import PROXY_NETWORK
 from swarm.worker.core.network.facts import (
     INNER_SUBNET,
@@ -32,7 +37,7 @@ GUARD_TABLE = "ip swarm_forwarding"
 # its own sockets as transparent.
 MACHINE_SOCKET_RULE = "socket transparent 0 return"
 # VXLAN uses its standard port inside WireGuard. Keep this in sync with the `guard` chain below.
-ENCRYPTED_VXLAN_PORT = 4789
+VXLAN_PORT = 4789
 # The kernel forgets a connection that one side has closed after a minute of silence, and a later
 # answer is lost (moby#29655). This is the kernel's timeout for a connection that is fully open.
 HALF_CLOSED_TIMEOUT_S = 5 * 24 * 3600
@@ -40,6 +45,12 @@ HALF_CLOSED_TIMEOUT_S = 5 * 24 * 3600
 _UDP_HEADER_BYTES = 8
 # TCP gets a reset, because the kernel limits the rate of ICMP errors.
 _REJECT = ("meta l4proto tcp reject with tcp reset", "reject with icmp type admin-prohibited")
+
+
+def _format_excess(rate: Rate) -> str:
+    """Return the statement that matches the packets above a rate."""
+    return f"limit rate over {rate.per_s:.0f}/second burst {rate.burst:.0f} packets"
+
 
 _SENDER_LIMITS = f"""
 table ip swarm {{
@@ -53,8 +64,7 @@ table ip swarm {{
     ct direction reply accept
     icmp type echo-reply drop
     udp length > {DNS_QUERY_BYTES_MAX + _UDP_HEADER_BYTES} drop
-    update @senders {{ ip saddr limit rate over {ROUTER_PACKETS_PER_TASK.per_s:.0f}/second \
-      burst {ROUTER_PACKETS_PER_TASK.burst} packets }} drop
+    update @senders {{ ip saddr {_format_excess(ROUTER_PACKETS_PER_TASK)} }} drop
   }}
 }}
 """
@@ -93,20 +103,18 @@ table ip swarm {
   set builds { type ipv4_addr; }
   # The tasks with these addresses are stopping or have just ended.
   set leaving { type ipv4_addr; counter; }
-  # These subnets belong to encrypted networks.
-  set secret { type ipv4_addr; flags interval; }
 
   # A client that uses one source port towards two nodes can reach the same task twice. The two
   # connections look alike, so each node gets its own zone in connection tracking. The kernel then
   # changes the second one's source port. The zone is the node's number, at the end of its MAC.
   chain separate_nodes {
     type filter hook prerouting priority raw;
-    iifname { "vx0", "vxl" } ct original zone set @ll,80,16
+    iifname "vx*" ct original zone set @ll,80,16
   }
   # Tasks see the client's own address, so answers need a mark to return through the right node.
   chain way_back {
     type filter hook prerouting priority mangle;
-    iifname { "vx0", "vxl" } ct state new ct mark set ether saddr map @nodes
+    iifname "vx*" ct state new ct mark set ether saddr map @nodes
     iifname "t-*" ct direction reply ct mark != 0 meta mark set ct mark
   }
   # To a task, an address outside its own subnet is outside the cluster, even if another network
@@ -148,10 +156,6 @@ table ip swarm {
     # A client that gets no answer sends its SYN again, and then reaches another task.
     # If the route leads to another node, a new task there has already taken over the address.
     ct state new oifname != "vx*" oifname != "up" ip daddr @leaving drop
-    # Encrypted networks never send or accept clear text, whatever the routes say.
-    oifname "vx0" ip saddr @secret drop
-    oifname "vx0" ip daddr @secret drop
-    iifname "vx0" ip daddr @secret drop
     # This router or another one chose a task that has ended since. A repeated SYN chooses again.
     oifname "void" ct state new ct status dnat drop
     oifname "void" ct state new iifname "vx*" drop
@@ -195,7 +199,6 @@ table ip swarm {
     type filter hook output priority filter;
     oifname != "vx*" ip daddr @leaving ct state new meta l4proto tcp reject with tcp reset
     oifname "void" ct state new meta l4proto tcp reject with tcp reset
-    oifname "vx0" ip daddr @secret drop
   }
   # If the DNS server has crashed, nothing listens. Without the refusal, resolvers try again.
   chain hide_restart {
@@ -261,7 +264,7 @@ def format_host_rules(
     host_address: str,
     router_address: str,
     listen_address: str,
-    vxlan_port: int,
+    tunnel_port: int,
     can_match_sockets: bool,
     can_set_timeouts: bool,
 ) -> str:
@@ -269,22 +272,20 @@ def format_host_rules(
 
     `device` is the host's interface to the router. Ports are published on `listen_address`, or on
     all IPv4 addresses if `listen_address` is empty, unless a port has its own address.
-    `vxlan_port` is 0 if the router has no tunnel to other machines.
+    `tunnel_port` is WireGuard's UDP port, or 0 until the node knows it.
     """
     is_for_node = f"ip daddr {listen_address}" if listen_address else "fib daddr type local"
     is_published = "meta nfproto ipv4 meta l4proto . th dport @published"
     is_published_at = "meta l4proto . th dport . ip daddr @published_at"
     link_addresses = f"{{ {host_address}, {router_address} }}"
-    tunnel_ports = f"{{ {wireguard_port(vxlan_port)}, {vxlan_port} }}" if vxlan_port else "0"
-    rate = CONNECTIONS_PER_ADDRESS
-    is_too_often = f"limit rate over {rate.per_s:.0f}/second burst {rate.burst:.0f} packets"
+    is_too_often = _format_excess(CONNECTIONS_PER_ADDRESS)
     return f"""
 table {host_table(mark)} {{
   # The router has tasks for these ports. The agent's proxy serves all other published ports.
   set published {{ type inet_proto . inet_service; }}
   # These ports are published on one address only: tcp . 5432 . 10.0.0.5
   set published_at {{ type inet_proto . inet_service . ipv4_addr; }}
-  # The cluster's other machines send VXLAN packets from these addresses.
+  # The cluster's other machines have these addresses.
   set machines {{ type ipv4_addr; }}
   set machines6 {{ type ipv6_addr; }}
   set subnets {{ type ipv4_addr; flags interval; }}
@@ -292,24 +293,13 @@ table {host_table(mark)} {{
   set grpc_ports {{ type inet_service; }}
   set callers {{ type ipv4_addr; flags dynamic; timeout 10s; size 1024; }}
   set callers6 {{ type ipv6_addr; flags dynamic; timeout 10s; size 1024; }}
-  set task_callers {{ type ipv4_addr; flags dynamic; timeout 10s; size 1024; }}
 
-  # Turn off connection tracking for VXLAN packets. Each connection between tasks has its own VXLAN
-  # source port in each direction, so it would add two entries to the machine's tracking table.
-  chain untrack_received {{
-    type filter hook prerouting priority raw;
-    udp dport {vxlan_port} ip saddr @machines iifname != "{device}" fib daddr type local notrack
-  }}
-  chain untrack_sent {{
-    type filter hook output priority raw;
-    udp dport {vxlan_port} ip daddr @machines notrack
-  }}
   chain in {{
     type nat hook prerouting priority dstnat;
     # A neighbour could forge packets for a port that is published only on loopback.
     ip daddr 127.0.0.0/8 return
-    # A service that publishes a tunnel's port must not receive the other nodes' packets.
-    udp dport {tunnel_ports} return
+    # A service that publishes the tunnel's port must not receive the other nodes' packets.
+    udp dport {tunnel_port} return
     # A port that the machine uses stays the machine's, even while no agent runs.
     {MACHINE_SOCKET_RULE if can_match_sockets else ""}
     {is_published} {is_for_node} dnat ip to {router_address}
@@ -321,13 +311,13 @@ table {host_table(mark)} {{
     # Loopback addresses can't leave the machine's namespace (docs/design/networks.md).
     ip daddr 127.0.0.0/8 return
     ip saddr 127.0.0.0/8 return
-    udp dport {tunnel_ports} return
+    udp dport {tunnel_port} return
     {is_published} {is_for_node} dnat ip to {router_address}
     {is_published_at} fib daddr type local dnat ip to {router_address}
   }}
   chain out {{
     type nat hook postrouting priority srcnat;
-    # Low source ports keep tasks from using up their node's rate in another node's `limit_callers`.
+    # Low source ports keep tasks from passing for their node in another node's `limit_callers`.
     ip saddr {router_address} ip daddr @machines tcp sport >= 32768 masquerade to :1024-32767
     # This includes tasks that call a port of their own node, whose packets return to the router.
     ip saddr {router_address} masquerade
@@ -336,28 +326,24 @@ table {host_table(mark)} {{
     # Tasks would mistake this client for a node's proxy, and trust its PROXY header.
     ip saddr {INNER_SUBNET} oifname "{device}" masquerade
   }}
-  # VXLAN has no authentication, so only the cluster's machines may send to its port.
-  chain guard {{
-    type filter hook input priority filter;
-    udp dport {vxlan_port} ip saddr != @machines drop
-    udp dport {vxlan_port} ip6 saddr != @machines6 drop
-  }}
-  # gRPC can't limit the handshakes of one address, and each of them takes memory
-  # (docs/design/security.md).
+  # gRPC can't limit handshakes, and each of them takes memory (docs/design/security.md).
   chain limit_callers {{
     type filter hook input priority filter;
+    meta l4proto != tcp accept
     tcp dport != @grpc_ports accept
-    iifname "lo" accept
     tcp flags & (syn | ack) != syn accept
-    tcp sport >= 32768 update @callers {{ ip saddr {is_too_often} }} drop
-    tcp sport < 32768 update @task_callers {{ ip saddr {is_too_often} }} drop
-    meta l4proto tcp update @callers6 {{ ip6 saddr {is_too_often} }} drop
+    # Nodes and SSH tunnels never wait for strangers.
+    iifname "lo" accept
+    ip saddr @machines tcp sport >= 32768 accept
+    ip6 saddr @machines6 accept
+    update @callers {{ ip saddr {is_too_often} }} drop
+    # One machine usually has a whole /64.
+    update @callers6 {{ ip6 saddr & ffff:ffff:ffff:ffff:: {is_too_often} }} drop
+    {_format_excess(CONNECTIONS_OF_STRANGERS)} drop
   }}
-  # A task's packets leave with the machine's address, so other nodes would trust them as VXLAN.
-  chain guard_others {{
+  # The router gets only answers, and the packets that the chain `in` has sent to it.
+  chain guard_router {{
     type filter hook forward priority filter;
-    iifname "{device}" udp dport {vxlan_port} ct direction original drop
-    # The router gets only answers, and the packets that the chain `in` has sent to it.
     oifname "{device}" ct state established,related accept
     oifname "{device}" ct status dnat accept
     oifname "{device}" drop
@@ -367,11 +353,11 @@ table {host_table(mark)} {{
     type filter hook prerouting priority raw;
     ip daddr {link_addresses} iifname != "lo" iifname != "{UPLINK_PREFIX}*" drop
   }}
-  # If a task could send from a tunnel's port, it would receive other nodes' packets as answers.
+  # If a task could send from the tunnel's port, it would receive other nodes' packets as answers.
   # This chain comes after `out`, which can change the source port.
   chain guard_source_ports {{
     type filter hook postrouting priority srcnat + 1;
-    udp sport {tunnel_ports} ct direction original ct original ip saddr {router_address} drop
+    udp sport {tunnel_port} ct direction original ct original ip saddr {router_address} drop
   }}
   {format_timeout_rules(device) if can_set_timeouts else ""}
 }}

@@ -225,7 +225,7 @@ class NetworkCore:
         self._out += map(effects.Warn, describe_overlaps(networks, routes))
 
     def _get_router_settings(self) -> tuple[int, int]:
-        """Return the node number and the VXLAN port, with 0 for a value that isn't known yet."""
+        """Return the node number and the data path port, with 0 for an unknown value."""
         own = self._stored.nodes.rows.get(self._node_id)
         return own.number if own else 0, self._stored.data_path_port
 
@@ -343,6 +343,6 @@ class NetworkCore:
             name=network.spec.annotations.name or link.network_id,
             address=link.address,
             gateway=network.gateway or str(ipaddress.IPv4Interface(link.address).network[1]),
-            mtu=overlay_mtu(self._data_path, encrypted=network.spec.encrypted),
+            mtu=overlay_mtu(self._data_path.mtu),
             primary=link.primary,
         )

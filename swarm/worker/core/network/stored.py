@@ -112,7 +112,7 @@ class StoredNetwork:
 
     @property
     def data_path_port(self) -> int:
-        """The cluster's UDP port for VXLAN, or 0 if no manager has sent it yet."""
+        """The cluster's UDP port for WireGuard, or 0 if no manager has sent it yet."""
         settings = self._settings.rows.get("")
         return settings.data_path_port if settings else 0
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.model.networks.networks import has_networks, ip_of, parse_subnet, wireguard_port
+from swarm.model.networks.networks import has_networks, ip_of, parse_subnet
 from swarm.model.networks.ports import format_port_range
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import (
@@ -66,7 +66,7 @@ class Topology:
         # Maps each published port to the (service or task ID, target port) pairs that use it.
         self.users_by_port: dict[str, set[tuple[str, int]]] = {}
 
-    def choose_device(self, node_id: str, *, encrypted: bool = False) -> str | None:
+    def choose_device(self, node_id: str) -> str | None:
         """Return the network device used to reach another node, or None if it is unreachable."""
         own, other = self.nodes.get(self.node_id), self.nodes.get(node_id)
         if own is None or other is None or own is other:
@@ -76,27 +76,25 @@ class Topology:
         here, there = own.data_path, other.data_path
         if here.machine == there.machine:
             return facts.LAN
-        if (":" in here.address) != (":" in there.address):
-            return None  # VXLAN can't connect an IPv4 host to an IPv6 host.
-        if not encrypted:
-            return facts.VXLAN
-        return facts.ENCRYPTED_VXLAN if here.wireguard_key and there.wireguard_key else None
+        # An IPv4 host can't reach an IPv6 host.
+        return facts.VXLAN if (":" in here.address) == (":" in there.address) else None
 
     def plan_node(self, node_id: str) -> Iterator[Fact]:
         """Yield the routes and other kernel entries needed to exchange traffic with a node."""
+        node = self.nodes.get(node_id)
+        if node is None or node_id == self.node_id:
+            return
+        for address in filter(None, (node.address, node.data_path.address)):
+            yield Element("machines6" if ":" in address else "machines", (address,))
         device = self.choose_device(node_id)
         if device is None:
             return
-        node = self.nodes[node_id]
         mark, table = facts.node_mark(node.number), facts.node_table(node.number)
         yield from _plan_tunnel(node, device)
         yield self._build_route(f"{facts.inner_address(node.number)}/32", node, device)
         yield self._build_route("0.0.0.0/0", node, device, table)
         yield Rule(mark, table)
         yield Element("nodes", (facts.node_mac(node.number),), (mark,))
-        if device == facts.VXLAN:
-            address = node.data_path.address
-            yield Element("machines6" if ":" in address else "machines", (address,))
 
     def plan_grpc_port(self, port: str) -> Iterator[Fact]:
         """Yield the entry that limits the rate of new connections to one of the node's ports."""
@@ -138,14 +136,9 @@ class Topology:
     def plan_backend(self, task_id: str) -> Iterator[Fact]:
         """Yield the routes to a task on another node."""
         backend = self.backends.get(task_id)
-        if backend is None:
-            return
-        for link in backend.links:
-            if device := self._choose_link_device(backend, link):
-                node = self.nodes[backend.node_id]
-                yield self._build_route(f"{link.ip}/32", node, device)
-                if device == facts.ENCRYPTED_VXLAN:
-                    yield from _plan_tunnel(node, device)
+        if backend and (device := self.choose_device(backend.node_id)):
+            for link in backend.list_links(self.networks):
+                yield self._build_route(f"{link.ip}/32", self.nodes[backend.node_id], device)
 
     def plan_service(self, service_id: str) -> Iterator[Fact]:
         """Yield the load-balancing entries for a service's virtual addresses and ports."""
@@ -243,10 +236,11 @@ class Topology:
         )
 
     def _has_route(self, backend: TaskRoute, link: Link) -> bool:
+        if link.network_id not in self.networks:
+            return False
         if backend.node_id != self.node_id:
-            return self._choose_link_device(backend, link) is not None
-        task = self.tasks.get(backend.task_id, LocalTask(()))
-        return link.network_id in self.networks and link in map(Link.of, task.addresses)
+            return self.choose_device(backend.node_id) is not None
+        return link in map(Link.of, self.tasks.get(backend.task_id, LocalTask(())).addresses)
 
     def _list_entrances(self, backends: Iterable[TaskRoute]) -> list[str]:
         """Return the tasks' reachable primary addresses, which published ports and domains use."""
@@ -255,23 +249,13 @@ class Topology:
             for backend in backends
             for link in backend.links
             if link.primary and self._has_route(backend, link)
-            if not self.networks[link.network_id].spec.encrypted
         ]
-
-    def _choose_link_device(self, backend: TaskRoute, link: Link) -> str | None:
-        network = self.networks.get(link.network_id)
-        if network is None:
-            return None
-        return self.choose_device(backend.node_id, encrypted=network.spec.encrypted)
 
     def _build_route(
         self, destination: str, node: api.PeerNode, device: str, table: int = facts.MAIN_TABLE
     ) -> Route:
         """Return a route via another node, using the smaller of the two nodes' MTUs."""
-        mtu = min(
-            facts.overlay_mtu(end.data_path, encrypted=device == facts.ENCRYPTED_VXLAN)
-            for end in (self.nodes[self.node_id], node)
-        )
+        mtu = facts.overlay_mtu(min(self.nodes[self.node_id].data_path.mtu, node.data_path.mtu))
         return Route(destination, facts.inner_address(node.number), device, table, mtu)
 
 
@@ -298,8 +282,6 @@ def _plan_subnet(network: api.Network) -> Iterator[Fact]:
     yield Route(network.subnet, "", facts.VOID)
     yield Element("nets", (network.subnet,), (f"jump {chain}",))
     yield Element("subnets", (network.subnet,))
-    if network.spec.encrypted:
-        yield Element("secret", (network.subnet,))
 
 
 def _plan_tunnel(node: api.PeerNode, device: str) -> Iterator[Fact]:
@@ -307,11 +289,9 @@ def _plan_tunnel(node: api.PeerNode, device: str) -> Iterator[Fact]:
     mac, path = facts.node_mac(node.number), node.data_path
     yield Neighbour(facts.inner_address(node.number), mac, device)
     if device == facts.VXLAN:
-        yield Forward(mac, path.address, node.number, device)
-    elif device == facts.ENCRYPTED_VXLAN:
         address = facts.wireguard_address(node.number)
         yield Forward(mac, address, node.number, device)
-        yield Peer(path.wireguard_key, (path.address, wireguard_port(path.port)), address)
+        yield Peer(path.wireguard_key, (path.address, path.port), address)
 
 
 def _list_runs(ports: Iterable[api.PortConfig]) -> list[list[api.PortConfig]]:

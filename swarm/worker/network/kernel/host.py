@@ -29,10 +29,9 @@ _ARP_TABLE_LIMITS = {
 
 
 class Underlay(NamedTuple):
-    """The address and MTU for a node's overlay traffic. `is_local` is False behind NAT."""
+    """The address and MTU for a node's overlay traffic."""
 
     address: str
-    is_local: bool
     mtu: int
 
 
@@ -84,9 +83,9 @@ def find_underlay(host: Netlink, name: str) -> Underlay:
         with suppress(OSError):  # The lookup fails if the host has no route to the address.
             index = host.request("route", "get", dst=str(address))[0].get("RTA_OIF")
     if index == _LOOPBACK_INDEX:
-        return Underlay(str(address), bool(owners), _ETHERNET_MTU)
+        return Underlay(str(address), _ETHERNET_MTU)
     mtu = host.request("link", "get", index=index)[0].get("IFLA_MTU")
-    return Underlay(str(address), bool(owners), mtu)
+    return Underlay(str(address), mtu)
 
 
 def raise_arp_limits(host: Netlink) -> list[str]:

@@ -1,6 +1,6 @@
 """A Linux bridge that connects the routers of nodes running on the same host.
 
-These nodes can't use VXLAN, because the kernel drops routed VXLAN packets that stay on the host.
+These nodes can't all have the cluster's UDP port, and their packets cross no cable.
 """
 
 from __future__ import annotations

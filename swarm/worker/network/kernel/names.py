@@ -45,11 +45,6 @@ class RouterNames:
     def dns_pid_file(self) -> Path:
         return ROUTER_FILES / f"{self.mark}.dns"
 
-    @property
-    def key_file(self) -> Path:
-        """The path of the node's WireGuard private key."""
-        return ROUTER_FILES / f"{self.mark}.key"
-
 
 @contextmanager
 def lock_machine() -> Generator[None]:

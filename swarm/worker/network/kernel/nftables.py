@@ -98,7 +98,9 @@ class Table:
         if checksum not in elements or "flags dormant" in listing:
             if rules == self._rules:
                 repairs.append(f"the nftables table {self._name}")
-            self._load_rules(rules, [name for name in fixed if name in chains])
+            # An earlier version's rules may have had other chains with hooks.
+            retired = [name for name in chains if name not in fixed and " hook " in chains[name]]
+            self._load_rules(rules, [name for name in fixed if name in chains], retired)
             listing = self.list_rules()
             chains = dict(_CHAIN.findall(listing))
             elements = set(_parse_elements(listing))
@@ -147,9 +149,10 @@ class Table:
         self._rules = ""
         self._run_commands(f"add table {self._name}", f"delete table {self._name}")
 
-    def _load_rules(self, rules: str, existing_chains: list[str]) -> None:
+    def _load_rules(self, rules: str, existing_chains: list[str], retired: list[str]) -> None:
         """Replace the static nftables rules atomically, so that traffic isn't interrupted."""
-        flushes = [f"flush chain {self._name} {name}" for name in existing_chains]
+        flushes = [f"flush chain {self._name} {name}" for name in (*existing_chains, *retired)]
+        flushes += [f"delete chain {self._name} {name}" for name in retired]
         # If the table was deleted, restore its sets along with its rules. With empty sets, the
         # rules would block traffic from other nodes.
         lost = () if existing_chains else tuple(e for e in self._elements if not e.value)

@@ -23,13 +23,14 @@ from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import CURRENT, NAMESPACES, Namespace, remove_namespace
 from swarm.worker.network.kernel.netlink import EXISTING, Netlink
 from swarm.worker.network.kernel.nftables import Table, has_nftables
-from swarm.worker.network.kernel.tunnels import TUNNELS, Tunnels, read_vxlan_setting
-from swarm.worker.network.kernel.wireguard import WireGuard
+from swarm.worker.network.kernel.tunnels import TUNNELS, Tunnels
+from swarm.worker.network.kernel.wireguard import WireGuard, check_wireguard, remove_wireguard
 from swarm.worker.runtime.driver import TaskNetwork
 
 log = logging.getLogger(__name__)
 
 _RT_SCOPE_HOST = 254
+_PLAIN_VXLAN = "vx0"  # A router from 0.4.0 has this device, which takes forged packets.
 # The older iptables reports no changes, and reading its rules takes a new process.
 _LEGACY_IPTABLES_PERIOD_S = 5.0
 _SYSCTLS = {
@@ -57,7 +58,9 @@ _SYSCTLS = {
 class KernelRouter:
     """The blocking implementation behind `Router`. It must be used from a single thread."""
 
-    def __init__(self, names: RouterNames, data_path_address: str, listen_host: str) -> None:
+    def __init__(
+        self, names: RouterNames, data_path_address: str, listen_host: str, key: bytes
+    ) -> None:
         self._names = names
         self._tunnels: Tunnels | None = None
         self._checked_tunnels: set[str] = set()
@@ -75,6 +78,7 @@ class KernelRouter:
             self._host = stack.enter_context(closing(Netlink(machine)))
             if not self._host.supports_kind("vxlan"):
                 raise OSError("the kernel has no VXLAN")
+            check_wireguard(self._host)
             self._underlay = host.find_underlay(self._host, data_path_address)
             self._machine_id = host.identify_machine(self._host)
             host_table = rules.host_table(names.mark)
@@ -82,7 +86,8 @@ class KernelRouter:
             self.namespace = stack.enter_context(closing(Namespace.ensure(names.namespace)))
             self._router = stack.enter_context(closing(Netlink(self.namespace)))
             self._table = stack.enter_context(closing(Table(self.namespace, rules.ROUTER_TABLE)))
-            self._wireguard = WireGuard(self._host, self._router, names)
+            self._wireguard = WireGuard(self._host, self._router, names, key)
+            self._router.delete_device(_PLAIN_VXLAN)
             self._forwarding = stack.enter_context(closing(Forwarding(self._host)))
             self._can_match_sockets = self._table.supports_rules(
                 f"chain probe {{ {rules.MACHINE_SOCKET_RULE}; }}"
@@ -106,7 +111,7 @@ class KernelRouter:
             address=self._underlay.address,
             port=self._tunnels.port if self._tunnels else 0,
             mtu=self._underlay.mtu,
-            wireguard_key=self._wireguard_key,
+            wireguard_key=self._wireguard.public_key,
             machine=self._machine_id,
         )
 
@@ -118,16 +123,8 @@ class KernelRouter:
         if not number:
             return
         self._underlay = host.find_underlay(self._host, self._underlay.address)
-        self._tunnels = Tunnels(
-            host=self._host,
-            router=self._router,
-            wireguard=self._wireguard,
-            names=self._names,
-            underlay=self._underlay,
-            number=number,
-            port=port,
-            guard_port=self._restore_host_table,
-        )
+        mtu = self._underlay.mtu
+        self._tunnels = Tunnels(self._router, self._wireguard, self._names, mtu, number, port)
         self._restore_loopback()
 
     def load_task_rules(self, task_id: str, address: str) -> None:
@@ -237,7 +234,6 @@ class KernelRouter:
 
     def _restore_base(self) -> set[Fact]:
         """Set up the router's basic devices and rules, and return its current nftables entries."""
-        self._wireguard_key = self._wireguard.ensure_key()
         # Load the firewall rules before enabling forwarding, so that no packet goes unfiltered.
         in_router = self._table.ensure_rules(rules.ROUTER_RULES, self._repairs)
         self._restore_settings()
@@ -284,8 +280,6 @@ class KernelRouter:
             self._router.add_address("lo", f"{self.inner_address}/32")
 
     def _restore_host_table(self) -> set[Fact]:
-        # Filter the VXLAN port only while we use it, since another cluster may need it.
-        port = read_vxlan_setting(self._router, facts.VXLAN, "vxlan_port") or 0
         return self._host_table.ensure_rules(
             rules.format_host_rules(
                 self._names.mark,
@@ -293,7 +287,7 @@ class KernelRouter:
                 host_address=self.uplink.host_address,
                 router_address=self.uplink.router_address,
                 listen_address=self._listen_address,
-                vxlan_port=int(port),
+                tunnel_port=self._tunnels.port if self._tunnels else 0,
                 can_match_sockets=self._can_match_sockets,
                 can_set_timeouts=self._can_set_timeouts,
             ),
@@ -331,7 +325,7 @@ class KernelRouter:
             case Element() | Chain():
                 self._table.perform_step(step)
             case Peer() if step.added:
-                self._ensure_tunnel(facts.ENCRYPTED_VXLAN)
+                self._ensure_tunnel(facts.VXLAN)
                 self._wireguard.add_peer(fact)
             case Peer():
                 self._wireguard.remove_peer(fact)
@@ -352,8 +346,7 @@ def dismantle_router(names: RouterNames) -> None:
         closing(Netlink(namespace)) as router,
     ):
         # Namespace cleanup is asynchronous, so delete devices now to free their ports and names.
-        router.delete_device(facts.VXLAN)
-        WireGuard(outside, router, names).remove()
+        remove_wireguard(outside, router, names)
         leave_lan(names)
         uplink = host.find_uplink(outside, router)
         firewall.revoke_forwarding(uplink.device if uplink else None, names.namespace)

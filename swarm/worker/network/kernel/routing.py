@@ -98,7 +98,7 @@ def _read_routes(netlink: Netlink, devices: Mapping[int, str]) -> Iterator[Route
 def _read_forwards(netlink: Netlink, devices: Mapping[int, str]) -> Iterator[Forward]:
     for entry in netlink.dump("fdb"):
         device = devices.get(entry["ifindex"], "")
-        if device in (facts.VXLAN, facts.ENCRYPTED_VXLAN):
+        if device == facts.VXLAN:
             yield Forward(
                 entry.get("NDA_LLADDR"), entry.get("NDA_DST"), entry.get("NDA_VNI"), device
             )

@@ -1,4 +1,4 @@
-"""Manage the WireGuard device that carries the traffic of encrypted networks.
+"""Manage the WireGuard device that carries all of a router's traffic to other machines.
 
 The kernel's implementation is used if available, with wireguard-go as the fallback.
 """
@@ -35,28 +35,22 @@ _MTU_MIN = 1280
 _CONTROL_SOCKETS = Path("/run/wireguard")
 
 
+def check_wireguard(host: Netlink) -> None:
+    """Raise OSError if the machine lacks a program that WireGuard needs."""
+    if not shutil.which("wg"):
+        raise OSError("wireguard-tools is not installed. Install it and restart swarmd")
+    if not (host.supports_kind("wireguard") or shutil.which("wireguard-go")):
+        raise OSError("the kernel has no WireGuard. Install wireguard-go and restart swarmd")
+
+
 class WireGuard:
-    """Manages a router's WireGuard device, created when an encrypted network first needs it."""
+    """Manages a router's WireGuard device, which is created for the first other machine."""
 
-    def __init__(self, host: Netlink, router: Netlink, names: RouterNames) -> None:
-        self._host, self._router, self._names = host, router, names
+    def __init__(self, host: Netlink, router: Netlink, names: RouterNames, key: bytes) -> None:
+        self._host, self._router, self._names, self._key = host, router, names, key
         self._in_kernel = router.supports_kind("wireguard")
-
-    def ensure_key(self) -> bytes:
-        """Return the node's public key, or b"" if WireGuard is unavailable.
-
-        The private key is stored in /run, so it never reaches the disk but survives agent restarts.
-        This lets a restarted agent talk to its peers even if no manager is running.
-        """
-        if not (shutil.which("wg") and (self._in_kernel or shutil.which("wireguard-go"))):
-            return b""
-        path = self._names.key_file
-        path.parent.mkdir(exist_ok=True)
-        path.touch(mode=0o600)
-        if not path.read_bytes():
-            path.write_bytes(b64encode(X25519PrivateKey.generate().private_bytes_raw()))
-        key = X25519PrivateKey.from_private_bytes(b64decode(path.read_bytes()))
-        return key.public_key().public_bytes_raw()
+        self._endpoint_by_key: dict[bytes, tuple[str, int]] = {}
+        self.public_key = X25519PrivateKey.from_private_bytes(key).public_key().public_bytes_raw()
 
     def ensure_device(self, node_number: int, port: int, mtu: int) -> None:
         """Create and configure the WireGuard device, with its UDP socket in the host namespace."""
@@ -64,49 +58,45 @@ class WireGuard:
         self._router.request("route", "replace", dst=_SUBNET, type="unreachable", priority=1000)
         if not self._router.find_index(WIREGUARD):
             self._create_device()
-        if self._run_wg("show", "listen-port").strip() != str(port):
+        found = [self._run_wg("show", name).strip() for name in ("public-key", "listen-port")]
+        if found != [b64encode(self.public_key).decode(), str(port)]:
             # Ubuntu's AppArmor profile lets wg open no file outside /etc/wireguard.
-            key = self._names.key_file.read_text()
+            key = b64encode(self._key).decode()
             self._run_wg("set", "private-key", "/dev/stdin", "listen-port", str(port), stdin=key)
         address = facts.wireguard_address(node_number)
         self._router.add_address(WIREGUARD, f"{address}/{_PREFIX_LENGTH}")
         self._router.set_device(WIREGUARD, mtu=mtu, state="up")
 
     def read_peers(self) -> Iterator[Peer]:
+        """Yield the device's peers, each with the endpoint that `add_peer` has given it.
+
+        WireGuard replaces that with the source of the peer's packets, which differs behind NAT.
+        """
         if not self._router.find_index(WIREGUARD):
             return
-        for line in self._run_wg("show", "dump").splitlines()[1:]:
-            key, _, endpoint, allowed, *_ = line.split("\t")
-            host, _, port = endpoint.rpartition(":")
-            location = (host.strip("[]"), int(port) if host else 0)
-            yield Peer(b64decode(key), location, facts.strip_prefix(allowed))
+        for line in self._run_wg("show", "allowed-ips").splitlines():
+            encoded, allowed = line.split("\t")
+            key = b64decode(encoded)
+            yield Peer(key, self._endpoint_by_key.get(key, ("", 0)), facts.strip_prefix(allowed))
 
     def add_peer(self, peer: Peer) -> None:
         endpoint = join_host_port(*peer.endpoint)
         key = b64encode(peer.key).decode()
         settings = ("endpoint", endpoint, "allowed-ips", f"{peer.address}/32")
         self._run_wg("set", "peer", key, *settings, "persistent-keepalive", str(_KEEPALIVE_S))
+        self._endpoint_by_key[peer.key] = peer.endpoint
 
     def remove_peer(self, peer: Peer) -> None:
+        self._endpoint_by_key.pop(peer.key, None)
         if self._router.find_index(WIREGUARD):
             self._run_wg("set", "peer", b64encode(peer.key).decode(), "remove")
-
-    def remove(self) -> None:
-        """Delete the device and the key. wireguard-go exits when its device is deleted."""
-        self._router.delete_device(WIREGUARD)
-        self._host.delete_device(self._names.wireguard_go)
-        (_CONTROL_SOCKETS / f"{self._names.wireguard_go}.sock").unlink(missing_ok=True)
-        self._names.key_file.unlink(missing_ok=True)
 
     def _create_device(self) -> None:
         router = self._router.namespace.descriptor
         if self._in_kernel:
             self._host.request("link", "add", kind="wireguard", ifname=WIREGUARD, net_ns_fd=router)
             return
-        log.warning(
-            "This kernel has no WireGuard, so encrypted networks use wireguard-go. "
-            "It needs about 45 times as much CPU time as a network without encryption."
-        )
+        log.warning("This kernel has no WireGuard, so the node uses the slower wireguard-go.")
         name = self._names.wireguard_go
         if not self._host.find_index(name):
             # With LOG_LEVEL set, the wireguard-go daemon would keep our output pipes open.
@@ -122,6 +112,13 @@ class WireGuard:
             return run_program("wg", verb, name, *arguments, stdin=stdin)
 
 
+def remove_wireguard(host: Netlink, router: Netlink, names: RouterNames) -> None:
+    """Delete a router's device. wireguard-go exits when its device is deleted."""
+    router.delete_device(WIREGUARD)
+    host.delete_device(names.wireguard_go)
+    (_CONTROL_SOCKETS / f"{names.wireguard_go}.sock").unlink(missing_ok=True)
+
+
 def try_wireguard() -> None:
     """Set up a device in a temporary namespace, as a router does. Raise OSError with the reason."""
     names = RouterNames("", f"c{os.getpid()}")
@@ -131,10 +128,9 @@ def try_wireguard() -> None:
             stack.enter_context(closing(Netlink(stack.enter_context(closing(namespace)))))
             for namespace in (Namespace(CURRENT), Namespace.ensure(names.namespace))
         )
-        wireguard = WireGuard(host, router, names)
-        stack.callback(wireguard.remove)
-        if not wireguard.ensure_key():
-            raise OSError("it lacks wireguard-tools, or its kernel has no WireGuard")
+        check_wireguard(host)
+        stack.callback(remove_wireguard, host, router, names)
+        wireguard = WireGuard(host, router, names, X25519PrivateKey.generate().private_bytes_raw())
         with socket.socket(type=socket.SOCK_DGRAM) as free:
             free.bind(("", 0))
             _, port = free.getsockname()
