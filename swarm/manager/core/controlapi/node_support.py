@@ -49,10 +49,9 @@ def warn_of_unrouted_ports(view: View, spec: api.ServiceSpec) -> list[str]:
     nodes = view.nodes() if ingress_ports(spec.endpoint.ports) else ()
     for node in nodes if len(nodes) > 1 else ():
         if (lacks := node.description.data_path.lacks) and not is_loopback(node.status.address):
-            return [
-                f"The published ports of {node.description.hostname} lead only to its own tasks, "
-                f"and other machines can't reach these, because {lacks.rstrip('.')}."
-            ]
+            limit = "lead only to its own tasks, and other machines can't reach these"
+            name, reason = node.description.hostname, lacks.rstrip(".")
+            return [f"The published ports of {name} {limit}, because {reason}."]
     return []
 
 
