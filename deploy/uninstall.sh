@@ -58,16 +58,6 @@ remove_tasks() {
     "${program%/*/*}/bin/python" -P -m swarm.local.tasks /var/lib/swarm
 }
 
-# The deployers' cgroup outlives their tasks. It stays if another swarmd still has tasks in it.
-remove_cgroup() {
-    slice=swarm_deployers.slice
-    for group in /sys/fs/cgroup/"$slice" /sys/fs/cgroup/*/"$slice"; do
-        [ ! -d "$group" ] || rmdir "$group" 2>/dev/null || return 0
-    done
-    rm -rf "/run/systemd/system.control/$slice.d"
-    systemctl stop "$slice" 2>/dev/null || true
-}
-
 if [ -z "$root" ] && [ -x /usr/local/bin/swarmctl ]; then
     swarmctl() { /usr/local/bin/swarmctl "$@"; }
     leave || fail "This node can't leave its cluster (see above). Fix that, or use --force."
@@ -79,7 +69,6 @@ if [ -z "$root" ] && [ -x /usr/local/bin/swarmctl ]; then
     fi
     stop_in_background
     remove_tasks || [ -n "$force" ] || fail "Some tasks could not be removed (see above). Try again, or use --force."
-    remove_cgroup
 fi
 
 for name in swarmd swarmctl swarm-uninstall; do

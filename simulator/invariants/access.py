@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from simulator.invariants.mirror import Mirror, split_transactions
-from simulator.invariants.rights import count_spare, may_write, needs_host_access, owns
+from simulator.invariants.rights import may_write, needs_host_access, owns
 from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import Store, StoreChange, StoreObject
 from swarm.model.nodes.runtimes import PROCESS_RUNTIME
-from swarm.model.services.modes import is_job
 from swarm.model.stacks.stacks import STACK_LABEL
 
 # The ids of the team's requests are TEAM.USER.NUMBER, and its services have this label.
@@ -27,13 +26,10 @@ class AccessInvariants:
         self._confined: set[tuple[str, int]] = set()
         # The mirror lacks the revisions that earlier transactions of the same entry have written.
         self._stack_by_revision: dict[tuple[str, int], str] = {}
-        # A node may be removed between a request's check and its commit.
-        self._most_nodes = 1
 
     def before_entry(
         self, changes: Sequence[StoreChange], effects: Iterable[tuple[str, int]]
     ) -> None:
-        self._most_nodes = max(self._most_nodes, len(self._mirror.nodes))
         request_by_version = {version: request_id for request_id, version in effects}
         for made in split_transactions(changes):
             team, name, *_ = *request_by_version.get(made[0].store_version, "").split("."), ""
@@ -57,19 +53,12 @@ class AccessInvariants:
             is_own = stack is None or owns(user, stack)
             if not is_own or user.role != api.USER_ROLE_DEPLOYER:
                 raise Violation("a user changes only own stacks", f"{name} changes {stack}")
-        if isinstance(row := change.new, api.ServiceRevision) and is_job(row.spec):
-            self._check_share(user, row.spec)
         if isinstance(row := change.new, api.ServiceRevision) and not user.host_access:
             self._confined.add((row.service_id, row.revision))
             if needs_host_access(row.spec):
                 raise Violation("a deployer gets no host access", f"{name} writes {row.id}")
         if isinstance(row := change.new, api.ServiceRevision) and not may_write(user, row.spec):
             raise Violation("a forbidden request is refused", f"{name} writes {row.id}")
-
-    def _check_share(self, user: api.UserSpec, job: api.ServiceSpec) -> None:
-        specs = (job, *map(self._mirror.spec_of, self._mirror.services.values()))
-        if (spare := count_spare(user, specs, self._most_nodes)) < 0:
-            raise Violation("a deployer leaves as much as it takes", f"{-spare} too few are left")
 
     def _stack_of(self, row: StoreObject | None, *, is_new: bool) -> str | None:
         """Return a row's stack, or None if another row of the transaction decides."""

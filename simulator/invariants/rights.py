@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from fnmatch import fnmatchcase
 
 from simulator.world.agent_checks import list_host_access
 from swarm import api
-from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.networks.networks import HOST, NONE
 from swarm.model.stacks.stacks import PROJECT_LABEL, STACK_LABEL
 
@@ -81,11 +80,3 @@ def _judge_settings(user: api.UserSpec, spec: api.ServiceSpec) -> Iterator[bool]
         if other not in (HOST, NONE) and not owns(user, prefix_of(other)):
             yield other in user.networks and not network.fixed_address
             yield not any("." in alias for alias in network.aliases)
-
-
-def count_spare(user: api.UserSpec, specs: Iterable[api.ServiceSpec], nodes: int) -> int:
-    """Return how many more replicas are free than the user has. Only jobs are counted."""
-    return TASKS_PER_NODE_MAX * nodes - sum(
-        spec.replicated_job.total_completions * (2 if owns(user, stack_of(spec.annotations)) else 1)
-        for spec in specs
-    )

@@ -13,14 +13,7 @@ from google.protobuf import text_format
 from google.protobuf.message import Message
 
 from simulator.invariants.access import STACKS, TEAM
-from simulator.invariants.rights import (
-    count_spare,
-    may_change,
-    may_write,
-    owns,
-    prefix_of,
-    stack_of,
-)
+from simulator.invariants.rights import may_change, may_write, owns, prefix_of, stack_of
 from simulator.violation import Violation
 from simulator.workloads import specs
 from simulator.world.agent_checks import PASSWORD_HASH, PRIVATE_TEXT
@@ -42,8 +35,6 @@ from swarm.model.nodes.runtimes import PROCESS_RUNTIME
 from swarm.model.stacks.stacks import PROJECT_LABEL, STACK_LABEL
 
 ADMIN = api.User(spec=api.UserSpec(role=api.USER_ROLE_ADMIN))
-# Services that aren't jobs have fewer replicas than this in total.
-_REPLICAS_MAX = 100
 _BIND_OPTIONS = "{key: 'device' value: '/'}, {key: 'type' value: 'none'}, {key: 'o' value: 'bind'}"
 _PROXY_LABEL = "labels {key: 'traefik.enable' value: 'true'}"
 # These are parts of specs on both sides of each rule. A random stack replaces each $.
@@ -87,7 +78,6 @@ _SETTINGS = (
     *(f"domains {{name: 'a.example' port: 80 {setting}}}" for setting in _DOMAIN_SETTINGS),
     f"annotations {{{_PROXY_LABEL}}}",
     f"annotations {{labels {{key: '{STACK_LABEL}' value: '$'}}}}",
-    *(f"replicated_job {{total_completions: {count}}}" for count in (1000, 3000, 5000)),
 )
 
 # A method, its request, and whether the user may call it.
@@ -146,7 +136,6 @@ class Probes:
 
     def _try_setting(self, stack: str, setting: str) -> None:
         spec = specs.new_spec(f"{stack}_new")
-        spec.ClearField("replicated")
         text_format.Merge(setting.replace("$", self._rng.choice([stack, *STACKS])), spec)
         self._try_spec(spec, stack_of(spec.annotations) == stack)
 
@@ -154,11 +143,8 @@ class Probes:
         store = self._store
         if not (spec.task.networks or spec.domains):
             spec.task.networks.add(network_id=NONE)
-        others = (store.current_spec(row.id) for row in store.services())
-        spare = count_spare(self._grants, (spec, *others), len(store.nodes()))
-        if not 0 <= spare < 2 * _REPLICAS_MAX:
-            is_allowed = is_allowed and spare > 0 and may_write(self._grants, spec)
-            self._try_change(partial(service.create, store, spec, self._ids, TEAM), is_allowed)
+        is_allowed = is_allowed and may_write(self._grants, spec)
+        self._try_change(partial(service.create, store, spec, self._ids, TEAM), is_allowed)
 
     def _try_objects(self) -> None:
         """Create an object of each kind in each stack, and remove the objects that exist."""

@@ -16,9 +16,7 @@ from simulator.world.loop import Wait, spawn
 from swarm import api
 from swarm.manager.core.controlapi import objects, resolve, service, stack, users
 from swarm.manager.core.store import Ids, View
-from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.networks.networks import NONE
-from swarm.model.services.settings import SCHEDULE
 from swarm.model.stacks.stacks import STACK_LABEL
 
 _TIMEOUT_S = 5.0
@@ -60,9 +58,6 @@ class Team:
             while user is not None and rng.random() < (0.9 if loop.now < until else 0.6):
                 request = self._draw_request(rng.choice(("", stacks[0].replace("*", "1"))))
                 yield from self._write(rng.choice((user, user, _ADMIN)), *request)
-                # The managers' API lets deployers' changes take turns, and it isn't simulated.
-                if rng.random() < 0.3 and not self._caller.has_open_write:
-                    yield from self._hoard(user, rng.choice(STACKS), rng.choice((0.3, 0.45, 0.9)))
                 yield rng.expovariate(2.5)
             if user is not None:
                 self._probe(user)
@@ -119,20 +114,6 @@ class Team:
         if isinstance((yield Wait(revocation.done)), control.Done):
             self._cluster.goals.reach("users", "revoked")
             yield from self._write(user, *self._draw_request())
-
-    def _hoard(self, user: api.Caller, stack_name: str, part: float) -> control.Steps:
-        """Ask for a part of all replicas that the cluster can have, with a job that never runs."""
-
-        def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
-            spec = specs.new_spec(f"{stack_name}_hoard")
-            labels = {TEAM: "", STACK_LABEL: stack_name, SCHEDULE.label: "manual"}
-            spec.annotations.labels.update(labels)
-            spec.task.networks.add(network_id=NONE)
-            replicas = int(part * TASKS_PER_NODE_MAX * len(view.nodes()))
-            spec.replicated_job.total_completions = replicas
-            return service.create(view, spec, ids, TEAM)
-
-        yield from self._write(user, f"hoards in {stack_name}", build)
 
     def _draw_request(
         self, stack_name: str = "", verb: str = "", *, wants_domain: bool = False
@@ -197,7 +178,7 @@ def _prepare(stack_name: str, view: View, ids: Ids, now_ns: int) -> api.Transact
 def _remove_all(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:
     """Remove the team's services, because a cluster may have no node that can run them."""
     transaction = api.Transaction()
-    names = (f"{stack_name}_{name}" for stack_name in STACKS for name in ("web", "hoard"))
+    names = (f"{stack_name}_web" for stack_name in STACKS)
     for row in filter(None, map(view.service_by_name, names)):
         transaction.MergeFrom(objects.remove(view, api.Service, row.id, TEAM))
     return transaction

@@ -531,9 +531,9 @@ class Registry(_Calls):
     def update(self, request: api.UpdateRegistryRequest) -> None:
         self._connection.call(lambda s: s.control.UpdateRegistry, request)
 
-    def check_access(self, push_name: str = "", read_digest: str = "") -> str:
+    def check_access(self, push_name: str = "") -> str:
         """Return the user's id. Raise RefusedError unless it may pull, or push as `push_name`."""
-        request = api.CheckRegistryAccessRequest(push_name=push_name, read_digest=read_digest)
+        request = api.CheckRegistryAccessRequest(push_name=push_name)
         return self._connection.call(lambda s: s.control.CheckRegistryAccess, request).user_id
 
     def create_certificate(self, csr_pem: bytes) -> bytes:

@@ -126,19 +126,9 @@ TASKS_MAX = 350_000
 # The number of tasks per node is capped, because the leader checks all of a node's tasks whenever
 # that node changes.
 TASKS_PER_NODE_MAX = 2_000
-# Proxies list all services and networks every few seconds, so deployers share this much room for
-# their specs. Each node adds some.
-SPECS_BYTES_MAX = 16 << 20
-SPECS_BYTES_PER_NODE_MAX = 256 << 10
-# A spec's size is rounded up to this unit. So many small specs count, and a new tag is no growth.
-SPEC_UNIT_BYTES = 4 << 10
-# This equals DOMAINS_MAX of the certificate service, whose image lacks this module.
-CERTIFICATES_MAX = 300
 DOMAINS_PER_SERVICE_MAX = 50
 # A domain has at most this many passwords, allowed subnets and middlewares each.
 DOMAIN_RULES_MAX = 100
-# The cluster chooses published ports from Docker's range.
-CHOSEN_PORTS = range(30_000, 32_768)
 # One call for the usage history asks at most this many nodes.
 USAGE_NODES_PER_CALL_MAX = 100
 USAGE_SERVICES_PER_CALL_MAX = 100
@@ -326,8 +316,6 @@ IMAGE_NAMES_MAX = 1_000
 # Work that shows no progress and no failure counts as hung after this time. A slow machine can
 # need a minute to start one Python process (docs/design/nodes.md).
 HANG_TIMEOUT_S = 300.0
-# A deployer's task keeps at most as much log as with Docker's driver `local`.
-DEPLOYER_LOG_OPTIONS_MAX = {"max-size": 20 << 20, "max-file": 5, "max-buffer-size": 4 << 20}
 # An image can make runc wait forever, and only a few containers start at the same time.
 CONTAINER_START_S_MAX = 60
 # swarm.snapshot.before may write a large dump, but must not block the later backups forever.
@@ -518,11 +506,3 @@ def time_after(at_ns: int, by_ns: int) -> int:
 def reserved_inodes(total: int) -> int:
     """Return how many of a disk's inodes must stay free when images are unpacked or built."""
     return min(total // 20, 100_000)
-
-
-def secrets_share_bytes(total_bytes: int, free_bytes: int, own_bytes: int) -> int:
-    """Return how much of a node's /run a deployer's stack may use, if it now uses `own_bytes`.
-
-    A quarter stays for the system and the admins. The stack gets half of what the others leave.
-    """
-    return (free_bytes + own_bytes - total_bytes // 4) // 2

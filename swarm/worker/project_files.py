@@ -12,7 +12,6 @@ from swarm import api
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.layout import ImageDamaged
-from swarm.model.images.file_trees import read_name
 from swarm.model.stacks.project_files import (
     COPY_FOLDER,
     list_files_images,
@@ -93,14 +92,11 @@ class ProjectFiles:
         return api.Mount(source=str(source), target=mount.target, read_only=True)
 
     async def _read_tree(self, reference: str) -> file_trees.Tree:
-        (name, _, image_id), store = reference.partition("@"), self._images.store
+        image_id, store = reference.partition("@")[2], self._images.store
         await self._images.fetcher.ensure_image(image_id)
 
         def read() -> file_trees.Tree:
             image = store.layout.read_image(store.get_descriptor(image_id))
-            # The managers can't check an image that they have refused or removed.
-            if read_name(image.config) != name:
-                raise ValueError("it holds other files")
             return file_trees.read_tree(store.layout, image)
 
         try:

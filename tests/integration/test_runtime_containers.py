@@ -47,10 +47,9 @@ from swarm.worker.runtime.driver import (
     TaskFile,
     TaskRun,
 )
-from swarm.worker.runtime.measured import CGROUPS, is_unified, read_group
 from swarm.worker.runtime.mounts import is_on_local_disk
 from swarm.worker.runtime.oci import devices
-from swarm.worker.runtime.oci.cgroup import DEPLOYERS_GROUP, default_pids_limit
+from swarm.worker.runtime.oci.cgroup import default_pids_limit
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.task_connection import check_ports
 from tests.support.agent.runtimes import fetch, first_line, make_run
@@ -879,23 +878,6 @@ async def test_container_is_kept_from_harming_its_neighbours(runtime: Runtime):
     if isinstance(runtime, DockerRuntime):
         shown = await runtime.images.docker.containers.container(started.container_id).show()
         assert shown["HostConfig"]["LogConfig"]["Config"].keys() == {"max-size", "max-file"}
-
-
-async def test_deployers_tasks_share_one_limited_cgroup(runtime: Runtime):
-    unlimited = api.ResourceRequirements(pids_limit=-1)
-    run = dataclasses.replace(sh("t1", "sleep 600"), is_confined=True, resources=unlimited)
-    await runtime.prepare(run)
-    started = await runtime.start("t1")
-    _, pids = await ran(runtime, "cd /sys/fs/cgroup; cd pids 2>/dev/null; cat pids.max")
-    assert int(pids) == default_pids_limit()
-    assert_among_deployers(started.pid)
-
-
-def assert_among_deployers(pid: int) -> None:
-    assert f":{DEPLOYERS_GROUP}/" in Path(f"/proc/{pid}/cgroup").read_text()
-    root = CGROUPS if is_unified() else CGROUPS / "pids"
-    assert int(Path(f"{root}{DEPLOYERS_GROUP}/pids.max").read_text()) == 3 * default_pids_limit()
-    assert read_group(DEPLOYERS_GROUP).memory_limit_bytes
 
 
 async def test_exec_runs_as_given_user_and_ends_on_close(runtime: Runtime):

@@ -328,14 +328,6 @@ def roll_back_to_host_access(cluster: CheckedCluster, user: Client) -> Steps:
     )
 
 
-def hoard_in_two_stacks(cluster: CheckedCluster, _user: Client) -> Steps:
-    """Let a deployer ask for more than its share, in two stacks that match its pattern."""
-    team = Team(cluster)
-    deployer = yield from team._create_user(api.USER_ROLE_DEPLOYER, ["pr-*"], host_access=False)
-    for name in ("pr-1", "pr-2"):
-        yield from team._hoard(deployer, name, 0.3)
-
-
 def upgrade_while_worker_is_down(cluster: CheckedCluster, _user: Client) -> Steps:
     """Upgrade one worker long after the other nodes, and then give it the old version again."""
 
@@ -378,7 +370,6 @@ SCRIPTS = [
     end_container_after_its_start,
     start_two_containers_on_one_port,
     run_task_on_internal_network,
-    hoard_in_two_stacks,
     roll_back_to_host_access,
     fail_with_endless_restart_delay,
     place_tasks_on_the_only_fitting_node,

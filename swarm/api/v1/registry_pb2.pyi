@@ -181,7 +181,7 @@ class CheckRegistryAccessRequest(_message.Message):
     push_name: _builtins.str
     """A name such as "shop/web:1". It has no tag while only the layers are uploaded."""
     read_digest: _builtins.str
-    """The digest of the blob that the request reads, if any."""
+    """Only version 0.4.0 uses this."""
     def __init__(
         self,
         *,

@@ -45,11 +45,10 @@ class Logins:
         password = password_of(request)
         digest = hashlib.sha256(password.encode(errors="replace")).digest()
         token_id = self._token_id_by_digest.get(digest) or await self._read_token(request, password)
-        blob = request.match_info.get("digest", "")
         visitor = Visitor(token_id, address=request.remote or "")
         with self._client.clone(acts_as=visitor) as client:
             try:
-                user_id = await asyncio.to_thread(client.registry.check_access, push_name, blob)
+                user_id = await asyncio.to_thread(client.registry.check_access, push_name)
             except InvalidTokenError:
                 self._token_id_by_digest.pop(digest, None)
                 raise

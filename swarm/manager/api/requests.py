@@ -7,10 +7,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial, wraps
 from typing import Protocol, TypeVar, cast
-from weakref import WeakValueDictionary
 
 from swarm import api
-from swarm.host.uninterrupted import uninterrupted
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.forwarding import Forwarding, Request, Response
 from swarm.manager.core.controlapi import certificates, domains, objects, resolve
@@ -49,12 +47,6 @@ class ControlRequests:
     forwarding: Forwarding
     # Networks are created one at a time, because concurrent requests would choose the same subnet.
     subnet_lock: asyncio.Lock = field(init=False, default_factory=asyncio.Lock)
-    # Deployers' changes take turns, because concurrent ones would each get the whole share.
-    _share_lock: asyncio.Lock = field(init=False, default_factory=asyncio.Lock)
-    # Only one change of each deployer waits for that lock, so a flood delays only its sender.
-    _lock_by_user: WeakValueDictionary[str, asyncio.Lock] = field(
-        init=False, default_factory=WeakValueDictionary[str, asyncio.Lock]
-    )
 
     @property
     def store(self) -> Store:
@@ -79,16 +71,6 @@ class ControlRequests:
         self, caller: api.Caller, request_id: str, build: Callable[[], api.Transaction]
     ) -> api.Result:
         """Commit the transaction that `build` returns, if the caller may make its changes."""
-        user = self.store.get(api.User, caller.user_id)
-        if user is None or rights.is_admin(user):
-            return await self._propose_attempts(caller, request_id, build)
-        async with self._lock_by_user.setdefault(user.id, asyncio.Lock()), self._share_lock:
-            # A proposal takes effect even if its client hangs up.
-            return await uninterrupted(self._propose_attempts(caller, request_id, build))
-
-    async def _propose_attempts(
-        self, caller: api.Caller, request_id: str, build: Callable[[], api.Transaction]
-    ) -> api.Result:
         attempts = requests.commit(request_id, lambda: self.store, build, caller, time.time_ns())
         try:
             transaction = next(attempts)

@@ -21,8 +21,8 @@ from swarm.model.limits import TREE_ENTRIES_MAX
 TOP = "."
 # On the image, this label identifies the set of its entries, however they are split into layers.
 TREE_LABEL = "swarm.tree"
-# This label holds the image's first name, which says whose files these are.
-NAME_LABEL = "swarm.tree.name"
+# The image's first name gives each stack its own image. Nodes of version 0.4.0 also require it.
+_NAME_LABEL = "swarm.tree.name"
 # Both contents mean that the task has a secret for the file. Only version 0.4.0 writes KEY.
 IN_SECRET, KEY = "secret", "key"
 _IDS_KEY = "swarm.entry_ids"
@@ -72,16 +72,10 @@ def build_config(name: str, entries_by_layer: Mapping[str, Sequence[Entry]]) -> 
     tree_hash = hash_tree(one for entries in layers for one in entries)
     return {
         "os": "linux",
-        "config": {"Labels": {NAME_LABEL: name, TREE_LABEL: tree_hash}},
+        "config": {"Labels": {_NAME_LABEL: name, TREE_LABEL: tree_hash}},
         "rootfs": {"type": "layers", "diff_ids": [*entries_by_layer]},
         _IDS_KEY: [base64.b64encode(joined).decode() for joined in ids],
     }
-
-
-def read_name(config: Mapping[str, Any]) -> str:
-    """Return the name that `build_config` was given, or "" for another kind of image."""
-    settings: dict[str, Any] = config.get("config") or {}
-    return settings["Labels"].get(NAME_LABEL, "") if settings.get("Labels") else ""
 
 
 def read_ids(config: Mapping[str, Any]) -> dict[str, set[bytes]]:

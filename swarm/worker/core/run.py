@@ -10,7 +10,6 @@ from swarm import api
 from swarm.model.containers import templated_values
 from swarm.model.images.login import login_for
 from swarm.model.images.reference import is_demo
-from swarm.model.limits import DEPLOYER_LOG_OPTIONS_MAX
 from swarm.model.networks.networks import (
     LOCALHOST,
     ingress_ports,
@@ -30,8 +29,6 @@ from swarm.model.services.containers import (
 from swarm.model.services.defaults import stop_grace_s
 from swarm.model.services.placeholders import Values, expand_container, placeholder_values
 from swarm.model.services.tasks import container_name_of
-from swarm.model.stacks.stacks import stack_of_annotations
-from swarm.model.units import parse_bytes
 from swarm.model.volumes import has_scratch_volumes
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.secrets_configs import Dependencies, task_files
@@ -152,7 +149,7 @@ def task_run(
         default_hostname=default_hostname_of(task, spec),
         keeps_files=is_container(spec),
         resources=spec.task.resources,
-        log_driver=_limit_log(spec.task.log_driver) if spec.confined else spec.task.log_driver,
+        log_driver=spec.task.log_driver,
         files=files,
         ports=tuple(dict.fromkeys(port for port, _, _ in published_ports(spec))),
         registry_auth=dependencies.logins.get(login_for(task.service_id, spec).id, ""),
@@ -163,21 +160,7 @@ def task_run(
         engine_networks=_engine_networks(task, spec, node),
         predefined_network=predefined_network_of(spec.task),
         is_confined=spec.confined,
-        stack=stack_of_annotations(spec.annotations),
     )
-
-
-def _limit_log(wanted: api.LogDriver) -> api.LogDriver:
-    """Lower a deployer's log options. A refusal would stop many ordinary Compose files."""
-    driver = deepcopy(wanted)
-    for name, most in DEPLOYER_LOG_OPTIONS_MAX.items():
-        try:
-            is_allowed = name not in wanted.options or 0 < parse_bytes(wanted.options[name]) <= most
-        except ValueError:
-            is_allowed = False
-        if not is_allowed:
-            driver.options[name] = str(most)
-    return driver
 
 
 def _engine_networks(

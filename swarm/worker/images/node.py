@@ -18,7 +18,6 @@ from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.host.background import Background
 from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import ImageDamaged, Layout
-from swarm.model.images.file_trees import read_name
 from swarm.model.images.reference import image_key, is_demo, short_name
 from swarm.model.limits import IMAGE_RELEASE_KEYS_MAX
 from swarm.model.stacks.project_files import is_files_image
@@ -298,19 +297,9 @@ class NodeImages:
     async def _use_stored(self, run: TaskRun, digest: str, tag: str) -> TaskRun:
         """Return the task with a stored image, which an engine gets under `tag` if there is one."""
         name = run.container.image.partition("@")[0]
-        # The managers can't check an image that they have refused or removed.
-        if run.is_confined and await asyncio.to_thread(self._holds_sent_files, digest):
-            raise RuntimeRefused(f"Image {name} holds a project's files, and can't run.", "image")
         if self._engine is None:
             return run.with_image(f"{name}@{digest}")
         return run.with_image(await self.load_into(self._engine, tag, digest))
-
-    def _holds_sent_files(self, digest: str) -> bool:
-        try:
-            image = self.store.layout.read_image(self.store.get_descriptor(digest))
-        except (ImageDamaged, OSError):
-            return False  # The runtime reports the damage.
-        return bool(read_name(image.config))
 
     async def fetch_image(self, reference: str, registry_auth: str) -> str:
         """Get the image of a task that may come to this node, so that it starts quickly.

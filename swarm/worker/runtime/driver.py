@@ -192,7 +192,6 @@ class TaskRun:
     predefined_network: str = ""
     # True if a deployer has written the spec. The task must then get nothing that the spec lacks.
     is_confined: bool = False
-    stack: str = ""
     # The hostname if the container's spec has none.
     default_hostname: str = ""
 
@@ -200,12 +199,6 @@ class TaskRun:
         container = deepcopy(self.container)
         container.image = image
         return replace(self, container=container)
-
-    def choose_pids_limit(self, default: int) -> int:
-        """Return the limit on processes. A deployer can only lower the node's default."""
-        wanted = self.resources.pids_limit
-        is_lifted = self.is_confined and default and not 0 < wanted < default
-        return default if is_lifted else wanted or default
 
     def with_mounts(self, mounts: Sequence[api.Mount]) -> TaskRun:
         container = deepcopy(self.container)

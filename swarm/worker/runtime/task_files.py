@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import hashlib
-import math
 import os
 import shutil
 import stat
-import threading
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -15,14 +13,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm.model.containers.file_target import FILE_PERMISSIONS
-from swarm.model.limits import secrets_share_bytes
-from swarm.model.units import bytes_size
-from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused, TaskFile, TaskRun
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused, TaskFile
 from swarm.worker.runtime.mounts import file_system_type
 
 MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
-# This link in the directory of a deployer's task says "BYTES STACK". It survives the agent.
-_USAGE = "usage"
 
 
 class MountedFile(NamedTuple):
@@ -37,41 +31,6 @@ class TaskFiles:
         """Derive the directory name from `owner`, which must be unique to this node's runtime."""
         name = "\0".join(owner)
         self._name = f"swarm-{hashlib.sha256(name.encode()).hexdigest()[:16]}"
-        self._sharing = threading.Lock()
-
-    def write_for_run(self, run: TaskRun) -> list[MountedFile]:
-        """Write a task's files. Raise RuntimeRefused if they exceed a deployer's share."""
-        if not run.is_confined:
-            return self.write(run.task_id, run.files)
-        root = self._find_tmpfs()
-        record = root / self._name / run.task_id / _USAGE
-        with self._sharing:
-            self.remove(run.task_id)  # An earlier attempt must not count twice.
-            memory = os.statvfs(root)
-            page_bytes = memory.f_frsize
-            # Even an empty file takes an inode, so it counts as a page.
-            sizes = (len(file.data) for file in set(map(_content_of, run.files)))
-            needed = sum(max(1, math.ceil(size / page_bytes)) for size in sizes) * page_bytes
-            own = _measure_stack(root / self._name, run.stack) if needed else 0
-            total, free = memory.f_blocks * page_bytes, memory.f_bavail * page_bytes
-            share = secrets_share_bytes(total, free, own)
-            # This also stops a task without files, because runtimes keep their state in /run.
-            if share < 0:
-                raise RuntimeRefused(
-                    f"This node's {root} is too full for a deployer's task. Ask an admin to "
-                    "enlarge it.",
-                    "files",
-                )
-            if total and own + needed > share:  # A tmpfs without a limit has the size 0.
-                raise RuntimeRefused(
-                    f"The secrets and configs of stack {run.stack} need {bytes_size(own + needed)} "
-                    f"of this node's {root}, but its share is {bytes_size(share)}. Use "
-                    f"fewer replicas or smaller files, or ask an admin to enlarge {root}.",
-                    "files",
-                )
-            if mounted := self.write(run.task_id, run.files):
-                record.symlink_to(f"{needed} {run.stack}")
-        return mounted
 
     def write(self, task_id: str, files: tuple[TaskFile, ...]) -> list[MountedFile]:
         """Write a task's secrets and configs, or raise RuntimeRefused if there is no tmpfs."""
@@ -131,17 +90,6 @@ class TaskFiles:
 
 def _content_of(file: TaskFile) -> TaskFile:
     return replace(file, target="")
-
-
-def _measure_stack(folder: Path, stack: str) -> int:
-    """Return the bytes that the files of a deployer's stack take in the node's directory."""
-    used_bytes = 0
-    with suppress(FileNotFoundError):
-        for task in folder.iterdir():
-            with suppress(FileNotFoundError):  # The task is an admin's, or was just removed.
-                size, _, owner = str((task / _USAGE).readlink()).partition(" ")
-                used_bytes += int(size) if owner == stack else 0
-    return used_bytes
 
 
 def _make_task_dir(directory: Path) -> None:

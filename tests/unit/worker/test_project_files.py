@@ -12,7 +12,6 @@ import pytest
 
 from swarm import api
 from swarm.client import NotFoundError
-from swarm.client.operations import file_images
 from swarm.client.operations.file_images import pin_file_images
 from swarm.client.operations.local_disk import LocalDisk
 from swarm.client.operations.stacks import load_stack
@@ -20,20 +19,16 @@ from swarm.compose.file_mounts import apply_project_files
 from swarm.compose.persistent_paths import ClusterData
 from swarm.compose.project_files import place_files
 from swarm.images.layout import Layout
-from swarm.model.images.file_trees import KEY, Entry, build_config, check_tree, parse_entries
-from swarm.worker.images.node import NodeImages
+from swarm.model.images.file_trees import KEY, Entry, check_tree, parse_entries
 from swarm.worker.images.store import ImageStore
 from swarm.worker.project_files import ProjectFiles
 from swarm.worker.runtime.driver import (
-    Capabilities,
     RuntimeFailed,
-    RuntimeRefused,
     RunVolume,
     TaskFile,
     TaskRun,
 )
 from swarm.worker.volumes import following
-from tests.support.fakes.runtime import FakeRuntime
 from tests.support.needs import needs
 
 FILE, FOLDER = stat.S_IFREG | 0o644, stat.S_IFDIR | 0o755
@@ -121,19 +116,6 @@ def read_folder(folder: Path) -> dict[str, str]:
 @pytest.fixture
 def node(tmp_path: Path) -> Node:
     return Node(tmp_path)
-
-
-def test_deployer_cant_run_sent_files_as_an_image(node: Node):
-    node.write(big="b" * LARGE_BYTES)
-    node.deploy("./app:/www:ro")
-    (digest,) = node.store.pinned_digests()
-    runtime = FakeRuntime()
-    runtime.capabilities = Capabilities(runs_containers=True)  # pyright: ignore
-    images = NodeImages(node.store.layout, "node", runtime, pytest.fail, lambda: None)
-    run = TaskRun("task", "thief", api.ContainerSpec(image=f"other-name@{digest}"))
-    assert asyncio.run(images.provide_image(run)) == run
-    with pytest.raises(RuntimeRefused, match="holds a project's files"):
-        asyncio.run(images.provide_image(replace(run, is_confined=True)))
 
 
 def test_read_only_folder_has_links_modes_and_mount_points(node: Node):
@@ -466,10 +448,3 @@ def test_bad_entry_is_refused(rows):
 def test_entries_that_form_no_tree_are_refused(mode_by_path):
     with pytest.raises(ValueError, match="tree"):
         check_tree([Entry(path, mode) for path, mode in mode_by_path.items()])
-
-
-def test_image_is_mounted_only_under_its_own_name(node: Node, monkeypatch) -> None:
-    monkeypatch.setattr(file_images, "build_config", lambda _, by: build_config("other", by))
-    node.write(large=bytes(LARGE_BYTES))
-    with pytest.raises(RuntimeRefused, match="it holds other files"):
-        node.deploy("./app:/app:ro")

@@ -11,14 +11,13 @@ from swarm import api
 from swarm.manager.core.allocator.data_paths import data_path_port
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
-from swarm.manager.core.store.claims import Resource
 from swarm.manager.core.store.ports import PortKey, find_port_conflict, port_key
-from swarm.model.limits import CHOSEN_PORTS
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import agent_port, ingress_ports, registry_port
 from swarm.model.services.updates import reserved_ports
 
-FIRST, LAST = CHOSEN_PORTS[0], CHOSEN_PORTS[-1]
+# The cluster chooses published ports from Docker's range.
+FIRST, LAST = 30_000, 32_767
 _COUNT = LAST - FIRST + 1
 
 
@@ -97,7 +96,7 @@ def _picked_before(
     picked: dict[PortKey, list[int]] = {}
     ports = ingress_ports(reserved_ports(current) if current is not None else ())
     for key, port in {port_key(port): port for port in ports}.items():
-        if port.published_port in CHOSEN_PORTS and key not in taken:
+        if FIRST <= port.published_port <= LAST and key not in taken:
             picked.setdefault((port.protocol, port.target_port), []).append(port.published_port)
     return picked
 
@@ -113,6 +112,5 @@ def _free_ports(
         if not is_held and (protocol, number) not in taken:
             yield number
     raise PortUnavailable(
-        f"All ports from {FIRST} to {LAST} are in use. Most go to "
-        f"{view.claims.name_largest(Resource.PORTS)}. Choose a published port yourself."
+        f"All ports from {FIRST} to {LAST} are in use. Choose a published port yourself."
     )

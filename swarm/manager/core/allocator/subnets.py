@@ -7,7 +7,6 @@ from ipaddress import IPv4Network
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable
 from swarm.manager.core.store import View
-from swarm.manager.core.store.claims import Resource
 from swarm.manager.core.store.ids import id_from_number
 from swarm.manager.core.store.kinds import by_address_block, by_route
 from swarm.model.limits import TASKS_MAX
@@ -76,7 +75,6 @@ def pick_subnet(view: View, members: Iterable[api.ServiceSpec] = ()) -> IPv4Netw
             return subnet
     raise AddressUnavailable(
         f"The address pool {', '.join(settings.address_pools)} has no free /{length} subnet. "
-        f"Most of it goes to {view.claims.name_largest(Resource.SUBNETS)}. "
         "Choose a subnet yourself, or run `swarmctl network prune`."
     )
 

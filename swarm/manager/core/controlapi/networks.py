@@ -16,7 +16,6 @@ from swarm.manager.core.controlapi.annotations import check_labels, check_name
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Draft, Ids, View
 from swarm.manager.core.store.address_index import network_conflict, subnets_overlap
-from swarm.manager.core.store.claims import Resource
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, by_route
 from swarm.model.calls.rejections import NEEDED_BY_RELEASE
 from swarm.model.limits import (
@@ -277,8 +276,7 @@ def _require_subnet(setting: str, text: str) -> IPv4Network:
 def _check_limit(view: View) -> None:
     if len(view.rows(api.Network)) >= NETWORKS_MAX:
         raise FailedPrecondition(
-            f"A cluster can have at most {NETWORKS_MAX} networks. Most go to "
-            f"{view.claims.name_largest(Resource.NETWORKS)}. Run `swarmctl network prune`."
+            f"A cluster can have at most {NETWORKS_MAX} networks. Run `swarmctl network prune`."
         )
 
 

@@ -14,7 +14,6 @@ from swarm.manager.core.datasets.mounts import User, list_needs
 from swarm.manager.core.datasets.standbys import find_copy
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Draft, Ids, View, is_down
-from swarm.manager.core.store.claims import Resource
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.transfers.failovers import judge_standby, warn_of_quorum
 from swarm.model.calls.rejections import volume_in_use_message
@@ -50,9 +49,8 @@ def create(view: View, wanted: api.Volume, ids: Ids, who: str) -> api.Transactio
     objects.check_name_free(view, api.Volume, wanted.name)
     if len(view.rows(api.Volume)) >= VOLUME_DEFINITIONS_MAX:
         raise FailedPrecondition(
-            f"At most {VOLUME_DEFINITIONS_MAX} volumes can be created. Most go to "
-            f"{view.claims.name_largest(Resource.VOLUMES)}. Run `swarmctl volume "
-            "prune --all`."
+            f"At most {VOLUME_DEFINITIONS_MAX} volumes can be created. "
+            "Run `swarmctl volume prune --all`."
         )
     row = api.Volume(id=ids.new(), name=wanted.name, driver=_LOCAL_DRIVER)
     row.labels.update(wanted.labels)

@@ -75,7 +75,6 @@ def commit(
 def check_transaction(store: Store, user: api.User, transaction: api.Transaction) -> None:
     """Raise InvalidRequest if the user may not make these changes, or they harm data or routes."""
     rights.check_transaction(store, user, transaction)
-    rights.check_shares(store, user, transaction)
     writers.check_transaction(store, transaction)
     visible_data.check_transaction(store, transaction)
     domains.check_transaction(store, transaction)

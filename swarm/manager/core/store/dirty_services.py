@@ -10,7 +10,7 @@ from swarm import api
 from swarm.manager.core.store.task_counts import add_count
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.containers import is_stopped
-from swarm.model.services.modes import replicas_of
+from swarm.model.services.modes import is_per_node, replicas_of
 from swarm.model.services.tasks import SlotKey, is_desired_running, slot_key
 from swarm.model.services.updates import in_progress
 
@@ -103,7 +103,12 @@ class DirtyServices:
 
 
 def tasks_of(spec: api.ServiceSpec) -> int:
-    """Return the most tasks that a spec can request, or 0 for a global service or job."""
+    """Return the most tasks that a spec can request.
+
+    A global service or job counts once, because it may run on only three of 1,000 nodes.
+    """
+    if is_per_node(spec):
+        return 1
     job = spec.replicated_job
     return most_replicas(spec) + (job.total_completions or job.max_concurrent)
 

@@ -36,7 +36,6 @@ class Draft(View):
     def __init__(self, base: View) -> None:
         self._base = base
         self.addresses = AddressIndex(base.addresses)
-        self.claims = base.claims
         # The changed rows of each table by id. None marks a deleted row.
         self._rows: dict[int, dict[str, Any]] = {table: {} for table in TABLES}
         self._rows_by_type = {kind.row_type: self._rows[kind.table] for kind in KINDS}

@@ -14,7 +14,6 @@ from typing import Any, Generic, TypeVar
 from swarm import api
 from swarm.model.calls.rejections import IMAGE_CONFLICT
 from swarm.model.docker.certificate_configs import LABEL, RETRY_LABEL, is_certificate_config
-from swarm.model.images.file_trees import NAME_LABEL
 from swarm.model.images.reference import image_key
 from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.model.networks.names import list_public_names
@@ -191,10 +190,6 @@ def by_image_keeper(service: api.Service) -> Sequence[str]:
 
 def by_dangling(image: api.Image) -> tuple[bool]:
     return (not image.names,)
-
-
-def by_files_digest(image: api.Image) -> list[str]:
-    return [image.id, image.config_digest] if NAME_LABEL in image.labels else []
 
 
 def by_keeper(image: api.Image) -> Sequence[str]:
@@ -375,7 +370,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.Image,
         api.TABLE_IMAGE,
-        indexes=[by_keeper, by_dangling, by_files_digest],
+        indexes=[by_keeper, by_dangling],
         names=lambda image: image.names,
         ids_in_spec=lambda spec: _list_image_ids(spec.task.container),
         name_taken="Another image was given the name {name} meanwhile. Run the command again.",

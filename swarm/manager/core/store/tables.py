@@ -11,7 +11,6 @@ from typing import Any
 
 from swarm import api
 from swarm.manager.core.store.address_index import AddressIndex
-from swarm.manager.core.store.claims import Claims, size_of
 from swarm.manager.core.store.digests import Digests
 from swarm.manager.core.store.dirty_services import DirtyServices
 from swarm.manager.core.store.kinds import (
@@ -20,6 +19,7 @@ from swarm.manager.core.store.kinds import (
     TABLES,
     Index,
     Row,
+    StoreObject,
     by_used_object,
 )
 from swarm.manager.core.store.prefixes import SortedIds
@@ -27,6 +27,7 @@ from swarm.manager.core.store.retention import needs_pruning
 from swarm.manager.core.store.task_counts import TaskCount, TaskCounts
 from swarm.manager.core.store.task_index import TaskIndex
 from swarm.manager.core.store.view import View
+from swarm.model.limits import ROW_OVERHEAD_BYTES
 from swarm.model.services.schedules import is_run_active
 from swarm.model.services.tasks import SlotKey, slot_key_of
 
@@ -49,7 +50,6 @@ class Tables(View):
         self._ids = {table: SortedIds() for table in self._rows}
         self._task_index = TaskIndex()
         self.addresses = AddressIndex()
-        self.claims = Claims()
         self._task_counts = TaskCounts()
         self._revisions_by_service: dict[str, list[int]] = {}
         self._dirty = DirtyServices()
@@ -141,11 +141,6 @@ class Tables(View):
     def revisions_of_service(self, service_id: str) -> Sequence[int]:
         return self._revisions_by_service.get(service_id, ())
 
-    def running_revisions(self, service_id: str) -> list[int]:
-        """Return the revisions of the service's tasks that are meant to run."""
-        tally = self._dirty.tallies.get(service_id)
-        return sorted(tally.wanted_of) if tally is not None else []
-
     def revision_uses(self, service_id: str, revision: int) -> int:
         return self._dirty.revision_uses(service_id, revision)
 
@@ -180,9 +175,7 @@ class Tables(View):
     def _swap_row(self, table: api.Table.ValueType, key: str, old: Any, new: Any) -> None:
         """Replace row `old` with `new` and update all indexes. The caller checks uniqueness."""
         self._digests.swap_row(table, key, old, new)
-        self._size += size_of(new) - size_of(old)
-        if table != api.TABLE_TASK:
-            self.claims.move_row(old, new)
+        self._size += _size_of(new) - _size_of(old)
         if new is None:
             del self._rows[table][key]
         else:
@@ -220,8 +213,6 @@ class Tables(View):
     def _refresh_derived(self) -> None:
         """Update the indexes that depend on several rows, once per batch of changes."""
         for service_id in self._dirty.recheck_changed(self.service, self.spec):
-            running = self.running_revisions(service_id)
-            self.claims.recount_service(service_id, self.service(service_id), self.spec, running)
             if needs_pruning(self, service_id):
                 self._to_prune[service_id] = None
             else:
@@ -262,10 +253,13 @@ class Tables(View):
             "tasks of specs": self._dirty.tasks_of_spec,
             "addresses": (self.addresses.holders_by_ip, self.addresses.count_by_network),
             "reserved addresses": self.addresses.reservers_by_ip,
-            "claims": (self.claims.total, self.claims.amounts_by_holder),
             "size": self._size,
             "services to prune": self._to_prune,
         }
+
+
+def _size_of(row: StoreObject | None) -> int:
+    return row.ByteSize() + ROW_OVERHEAD_BYTES if row is not None else 0
 
 
 def _rows_of(group: Mapping[str, Row] | None) -> Collection[Row]:

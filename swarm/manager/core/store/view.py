@@ -6,7 +6,6 @@ from typing import Any
 
 from swarm import api
 from swarm.manager.core.store.address_index import AddressIndex
-from swarm.manager.core.store.claims import Claims
 from swarm.manager.core.store.kinds import (
     KIND_BY_TYPE,
     Index,
@@ -37,7 +36,6 @@ class View(ABC):
     """
 
     addresses: AddressIndex
-    claims: Claims
 
     @property
     @abstractmethod

@@ -190,7 +190,7 @@ class DockerRuntime(driver.Runtime):
             return await self._networks.use_router(links, engine_url(self._host))
 
     async def prepare(self, run: driver.TaskRun) -> Sequence[str]:
-        files = await finish_in_thread(self._files.write_for_run, run)
+        files = await finish_in_thread(self._files.write, run.task_id, run.files)
         image = run.container.image
         if is_demo(image):
             async with self._loading_builtin:
@@ -254,15 +254,8 @@ class DockerRuntime(driver.Runtime):
         mounts += await asyncio.to_thread(list_read_only_submounts, mounts)
         config = container_config(run.with_mounts(mounts), self._identity, files, image)
         config["HostConfig"] |= limit_log(run.log_driver, self._default_log)
-        if pids_limit := run.choose_pids_limit(cgroup.default_pids_limit()):
+        if pids_limit := run.resources.pids_limit or cgroup.default_pids_limit():
             config["HostConfig"]["PidsLimit"] = pids_limit
-        if run.is_confined:
-            info = cast("dict[str, str]", await self._docker.system.info())  # pyright: ignore
-            if info.get("CgroupDriver") == "systemd":
-                await asyncio.to_thread(cgroup.limit_deployers_slice)
-                config["HostConfig"]["CgroupParent"] = cgroup.DEPLOYERS_SLICE
-            elif info.get("CgroupDriver") == "cgroupfs":
-                config["HostConfig"]["CgroupParent"] = cgroup.DEPLOYERS_GROUP
         return config
 
     async def _provide_helper_image(self) -> str:
@@ -346,8 +339,6 @@ class DockerRuntime(driver.Runtime):
                 raise driver.RuntimeFailed(describe_error(error), exit_code) from None
         else:
             found = await self._inspect(container)
-        if found["HostConfig"].get("CgroupParent"):
-            await asyncio.to_thread(cgroup.limit_deployers)
         hosts = await asyncio.to_thread(_read_hosts, found.get("HostsPath") or "")
         started = self._started[task_id] = state.parse_started(found, hosts)
         if task_id in self._held:

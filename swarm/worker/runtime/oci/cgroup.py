@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
 from contextlib import suppress
 from pathlib import Path
 
@@ -11,14 +10,8 @@ from swarm.worker.runtime.measured import CGROUPS, is_unified
 
 # One container can use this share of the machine's processes, like a unit of systemd.
 _PIDS_SHARE = 0.15
-# All deployers' tasks are below this cgroup, so more replicas get no more of the machine. With
-# this name, it has the same path if Docker lets systemd manage its cgroups.
-DEPLOYERS_SLICE = "swarm_deployers.slice"
-DEPLOYERS_GROUP = f"/{DEPLOYERS_SLICE}"
-# The deployers' common limit on processes is this multiple of one container's limit.
-_DEPLOYERS_PIDS_FACTOR = 3
-# They leave this much memory to swarmd and the system, or a quarter on a small machine.
-_KEPT_MEMORY_BYTES = 1 << 30
+# Version 0.4.0 put deployers' tasks below this cgroup, and they keep running after an upgrade.
+OLD_DEPLOYERS_GROUP = "/swarm_deployers.slice"
 
 
 def group_path(name: str) -> str:
@@ -60,36 +53,6 @@ def default_pids_limit() -> int:
         int(Path("/proc/sys/kernel", name).read_text()) for name in ("pid_max", "threads-max")
     )
     return int(_PIDS_SHARE * min(limits))
-
-
-def _choose_deployers_limits() -> tuple[int, int]:
-    """Return the number of processes and the bytes of memory."""
-    total = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    memory = total - min(_KEPT_MEMORY_BYTES, total // 4)
-    return _DEPLOYERS_PIDS_FACTOR * default_pids_limit(), memory
-
-
-def limit_deployers_slice() -> None:
-    """Give the limits to systemd. If it manages the cgroup, it overwrites what we write there."""
-    pids, memory = _choose_deployers_limits()
-    command = ("systemctl", "set-property", "--runtime", "--no-ask-password", DEPLOYERS_SLICE)
-    limits = (f"TasksMax={pids or 'infinity'}", f"MemoryMax={memory}")
-    # swarmd may run in a container or without root.
-    with suppress(OSError):
-        subprocess.run((*command, *limits), capture_output=True, check=False)
-
-
-def limit_deployers() -> None:
-    """Limit the deployers' cgroup, which the runtime creates when their first task starts."""
-    pids, memory = _choose_deployers_limits()
-    for controller, name, value in (
-        ("pids", "max", pids),
-        ("memory", "max" if is_unified() else "limit_in_bytes", memory),
-    ):
-        root = CGROUPS if is_unified() else CGROUPS / controller
-        # The node may have no deployer's task, may lack the controller, or may run without root.
-        with suppress(OSError):
-            Path(f"{root}{DEPLOYERS_GROUP}/{controller}.{name}").write_text(str(value))
 
 
 def remove_group(group: str) -> bool:

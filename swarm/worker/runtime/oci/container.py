@@ -280,7 +280,7 @@ def _resources_config(run: TaskRun, host: HostSetup) -> dict[str, Any]:
         resources["cpu"] = {"quota": max(quota, 1000), "period": CPU_PERIOD_US}
     if run.resources.cpuset:
         resources.setdefault("cpu", {})["cpus"] = run.resources.cpuset
-    if pids_limit := run.choose_pids_limit(host.default_pids_limit):
+    if pids_limit := run.resources.pids_limit or host.default_pids_limit:
         resources["pids"] = {"limit": pids_limit}
     return resources
 

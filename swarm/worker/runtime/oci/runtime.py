@@ -179,7 +179,7 @@ class OciRuntime(MonitoredRuntime):
             stored = await self._get_image(run.container.image)
             image: dict[str, Any] = stored.config.get("config") or {}
             run = run.with_mounts(container_mounts(run, image))
-            record = _run_record(run, image) | {"image": stored.digest, "confined": run.is_confined}
+            record = _run_record(run, image) | {"image": stored.digest}
             bundle.check_supported(run, image)
             try:
                 layers = await self._images.unpack_layers(stored)
@@ -213,9 +213,9 @@ class OciRuntime(MonitoredRuntime):
                 rootfs_store=self._rootfs_store,
                 layers=layers,
                 image=image,
-                files=self._files.write_for_run(run),
+                files=self._files.write(run.task_id, run.files),
                 network=network,
-                cgroup=self._cgroup_path(run.task_id, record),
+                cgroup=self._cgroup_path(run.task_id),
                 program=self._program,
             )
             bundle.write_bundle(run.with_mounts(mounts), inputs)
@@ -242,8 +242,6 @@ class OciRuntime(MonitoredRuntime):
         except RuntimeFailed as error:
             raise start_failure(str(error)) from None
         run = task.read_run() or {}
-        if run.get("confined"):
-            await asyncio.to_thread(cgroup.limit_deployers)
         address: str = run["address"]
         netns: str = run["netns"]
         host = address if netns else LOOPBACK
@@ -319,9 +317,9 @@ class OciRuntime(MonitoredRuntime):
         )
         await process.wait()
 
-    def _cgroup_path(self, task_id: str, record: Mapping[str, Any] | None = None) -> str:
-        record = record or self.task_dir(task_id).read_run() or {}
-        parent = cgroup.DEPLOYERS_GROUP if record.get("confined") else ""
+    def _cgroup_path(self, task_id: str) -> str:
+        record = self.task_dir(task_id).read_run() or {}
+        parent = cgroup.OLD_DEPLOYERS_GROUP if record.get("confined") else ""
         return parent + cgroup.group_path(f"sw{self._mark}-{task_id}")
 
     def _layers_in_use(self) -> set[str]:

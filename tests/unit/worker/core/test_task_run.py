@@ -298,25 +298,3 @@ def test_node_that_cannot_connect_a_task_refuses_it():
     task_run(a_task(), api.ServiceSpec(task={"networks": [{"network_id": "none"}]}), node)
     with pytest.raises(RuntimeRefused, match="can no longer connect"):
         task_run(a_task(), api.ServiceSpec(), node)
-
-
-@pytest.mark.parametrize(
-    ("confined", "wanted", "expected"),
-    [
-        (True, (-1, "-1", "999"), (100, str(20 << 20), "5")),
-        (True, (101, "1g", "3"), (100, str(20 << 20), "3")),
-        (True, (50, "10m", "5"), (50, "10m", "5")),
-        (False, (-1, "1g", "999"), (-1, "1g", "999")),
-    ],
-)
-def test_deployer_only_lowers_limits_on_processes_and_logs(confined, wanted, expected) -> None:
-    spec = api.ServiceSpec(confined=confined)
-    options = spec.task.log_driver.options
-    spec.task.resources.pids_limit, options["max-size"], options["max-file"] = wanted
-    run = task_run(api.Task(id="t1"), spec, NodeFacts("n1"))
-    options = run.log_driver.options
-    assert (run.choose_pids_limit(100), options["max-size"], options["max-file"]) == expected
-
-
-def test_deployer_without_log_options_gets_the_defaults():
-    assert not task_run(a_task(), api.ServiceSpec(confined=True), NODE).log_driver.options

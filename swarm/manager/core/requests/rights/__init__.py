@@ -1,7 +1,7 @@
 """Decides what a user may do and see (docs/design/security.md).
 
-`check_call` runs before each call, `check_transaction` and `check_shares` on each finished
-transaction, and `hide_fields` on each answer. An admin may do and see everything.
+`check_call` runs before each call, `check_transaction` on each finished transaction, and
+`hide_fields` on each answer. An admin may do and see everything.
 """
 
 from swarm.manager.core.requests.rights.callers import (
@@ -11,13 +11,11 @@ from swarm.manager.core.requests.rights.callers import (
     user_of,
 )
 from swarm.manager.core.requests.rights.calls import check_call, stacks_named_by
-from swarm.manager.core.requests.rights.shares import check_shares
 from swarm.manager.core.requests.rights.transactions import check_transaction
 from swarm.manager.core.requests.rights.visible_fields import hide_fields
 
 __all__ = [
     "check_call",
-    "check_shares",
     "check_transaction",
     "hide_fields",
     "identify_name",

@@ -22,7 +22,6 @@ from swarm.manager.core.controlapi.ownership import (
 )
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.requests.rights import sent_files
 from swarm.manager.core.requests.rights.callers import identify_token, is_admin
 from swarm.manager.core.requests.rights.refusals import ask_for, refuse, require_stack
 from swarm.manager.core.requests.rights.transactions import (
@@ -131,7 +130,6 @@ def check_call(view: View, user: api.User, method: str, request: Message) -> Non
         if isinstance(named.entered, api.Service | api.Task):
             _check_entry(view, user, named.entered, named.action)
     _check_options(view, user, request)
-    _check_read_images(view, user, request)
     for name in _image_names(view, request):
         check_image_name(view, user, name)
     _pin_references(view, request)
@@ -340,21 +338,6 @@ def _image_names(view: View, request: Message) -> list[str]:
         case _:
             return []
     return [images.normal_name(without_address(view, text)) for text in texts]
-
-
-def _check_read_images(view: View, user: api.User, request: Message) -> None:
-    match request:
-        case api.SaveImageRequest():
-            sent_files.check_references(view, user, request.references)
-        case api.BuildImageRequest():
-            sent_files.check_references(view, user, request.settings.bases)
-        case api.CheckRegistryAccessRequest():
-            sent_files.check_blobs(view, user, [request.read_digest])
-        case api.GetImageRequest(fetch=True):
-            # The registry fetches an image before it serves the manifest.
-            sent_files.check_references(view, user, [request.reference])
-        case _:
-            pass
 
 
 def _check_options(view: View, user: api.User, request: Message) -> None:

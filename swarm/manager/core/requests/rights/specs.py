@@ -18,7 +18,6 @@ from swarm.manager.core.controlapi.ownership import (
     stack_of_service_name,
     stack_of_volume,
 )
-from swarm.manager.core.requests.rights import sent_files
 from swarm.manager.core.requests.rights.refusals import (
     NAME_OUTSIDE_STACK,
     REMOVE_IT,
@@ -34,7 +33,6 @@ from swarm.model.networks.names import list_written_aliases
 from swarm.model.networks.networks import HOST, NONE
 from swarm.model.nodes.host_access import DEFAULT_CAPABILITIES
 from swarm.model.services.containers import compose_container_name
-from swarm.model.stacks.project_files import list_files_images
 from swarm.model.stacks.stacks import (
     ANONYMOUS_LABEL,
     PROJECT_LABEL,
@@ -189,8 +187,6 @@ def _is_free_name(subject: Subject, network_id: str, name: str) -> bool:
 
 def _check_container(subject: Subject, container: api.ContainerSpec) -> Iterator[Violation]:
     yield from _check_labels(subject, container.labels)
-    used = (container.image, *list_files_images(container))
-    yield from sent_files.find_hidden(subject.view, subject.user, used)
     is_used_by_setting = {
         "privileged mode": container.privileged,
         "devices": container.devices,

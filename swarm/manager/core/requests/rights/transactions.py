@@ -20,7 +20,6 @@ from swarm.manager.core.controlapi.ownership import (
 )
 from swarm.manager.core.controlapi.stack_versions import versions_by_name
 from swarm.manager.core.datasets import rows
-from swarm.manager.core.requests.rights import sent_files
 from swarm.manager.core.requests.rights.callers import is_admin
 from swarm.manager.core.requests.rights.domains import find_domain_violations
 from swarm.manager.core.requests.rights.refusals import (
@@ -247,10 +246,6 @@ def _check_image(view: View, user: api.User, change: RowChange) -> None:
     names = changed_image_names(change)
     for name in names:
         check_image_name(view, user, name)
-    if isinstance(change.new, api.Image):
-        # An archive or a push may leave out each blob that the manager already has.
-        blobs = (blob.digest for blob in change.new.blobs)
-        sent_files.check_blobs(view, user, (change.new.id, change.new.config_digest, *blobs))
     if change.new is None and change.old is not None:
         action = f"remove the image {truncate_id(change.old.id)}"
         # Each push leaves images without a name, and nothing says whose they are.

@@ -16,10 +16,8 @@ from swarm.manager.core.controlapi.ownership import (
     stack_of_service_name,
     stack_of_volume,
 )
-from swarm.manager.core.requests.rights import sent_files
 from swarm.manager.core.store import View
 from swarm.model.docker.original_settings import ORIGINAL_SETTINGS_LABEL
-from swarm.model.images.file_trees import NAME_LABEL
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 from swarm.model.stacks.stacks import owns_stack, stack_of_annotations
@@ -178,9 +176,6 @@ def _hide_foreign(message: Message) -> None:
     if isinstance(message, api.Annotations):
         for key in _HIDDEN_LABELS:
             message.labels.pop(key, None)
-    elif isinstance(message, api.Image) and NAME_LABEL in message.labels:
-        for blob in message.blobs:
-            blob.digest = blob.pieces_digest = ""  # The registry serves a layer for its digest.
 
 
 class _Reader:
@@ -250,11 +245,9 @@ class _Reader:
             case api.ExplainResponse():
                 # `check_call` has checked a service or a task.
                 return None if message.HasField("node") else True
-            case api.Image() if sent_files.is_hidden(view, self._user, message):
-                return False
             case api.GetImageResponse() if self._user.spec.role == api.USER_ROLE_DEPLOYER:
-                # A deployer can run or save any other image, and so read its config.
-                return not sent_files.is_hidden(view, self._user, message.image)
+                # A deployer can run or save any image, and so read its config.
+                return True
             case api.GetImageResponse():
                 stack = stack_of_row(view, message.image)
             case api.TransferView():

@@ -42,6 +42,14 @@ def test_tasks_of_all_services_have_a_limit_together() -> None:
     assert check_capacity(store, job) is None
 
 
+def test_global_services_count_towards_the_limit() -> None:
+    store = Store()
+    commit(store, wanting(store, "a", replicas=TASKS_PER_NODE_MAX))
+    revision = api.ServiceRevision(service_id="b", spec={"global_service": {}})
+    transaction = api.Transaction(changes=[api.Change(create=wrap(revision))])
+    assert "Ask for fewer replicas" in (check_capacity(store, transaction) or "")
+
+
 def test_store_may_grow_with_the_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     store = Store()
     monkeypatch.setattr(capacity, "STORE_BYTES_MAX", 0)

@@ -361,6 +361,20 @@ def test_image_of_another_stack_is_safe_from_deployers(cluster: StacksWithUsers)
     assert "image name postgres:16" in refusal(cluster, lambda: objects.replace(image, ""))
 
 
+def test_deployer_neither_replaces_nor_removes_sent_files(cluster: StacksWithUsers) -> None:
+    store, deployer, name = cluster.store, cluster.deployer, "swarm/files:bank-1a"
+    key = cluster.load_image(ROOT, name)
+    mount = f"type: MOUNT_TYPE_IMAGE source: '{name}@{key}' target: '/a' read_only: true"
+    cluster.deploy(ROOT, "bank", spec_of("bank_web", container(f"mounts {{{mount}}}")))
+    with pytest.raises(Refused, match="image name"):
+        cluster.load_image(deployer, name)
+    # The next version takes the name, and the deployer gives the old image one of its own.
+    cluster.load_image(ROOT, name)
+    cluster.write(deployer, lambda: images.tag(store, key, "shop/mine", ""))
+    image = store.get(api.Image, key)
+    assert "because of service bank_web" in refusal(cluster, lambda: objects.delete_row(image, ""))
+
+
 def test_archive_with_too_many_names_is_refused(cluster: StacksWithUsers) -> None:
     with pytest.raises(InvalidRequest, match="names at a time"):
         cluster.load_image(cluster.deployer, *["shop/web"] * (IMAGE_NAMES_MAX + 1))
