@@ -355,7 +355,7 @@ def _describe_node(number: int) -> api.NodeDescription:
         routes=["172.20.0.0/16"],
         data_path=api.DataPath(
             address=address,
-            port=2378,
+            port=2377,
             mtu=1500,
             machine=name,
             wireguard_key=(number + 1).to_bytes(32),

@@ -71,7 +71,9 @@ class Network:
 @pytest.fixture
 async def network() -> AsyncIterator[Network]:
     identity = Identity(secrets.token_hex(8), "n1")
-    network = Network(identity, await Router.open(identity, "127.0.0.1", "127.0.0.1"))
+    network = Network(
+        identity, await Router.open(identity, "127.0.0.1", "127.0.0.1", key=bytes(32))
+    )
     running = asyncio.create_task(network.run())
     yield network
     running.cancel()

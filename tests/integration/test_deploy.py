@@ -259,7 +259,9 @@ def test_package_install_does_not_consume_token_on_stdin(tmp_path: Path) -> None
     assert (done.returncode, done.stdout.splitlines()[-1]) == (0, b"token")
     (asked,) = (tmp_path / "asked").read_text().splitlines()
     # The other packages are left out on a machine that runs Docker.
-    assert " nftables iproute2 wireguard-tools restic rsync bubblewrap " in asked
+    assert " nftables iproute2 wireguard-tools " in asked
+    assert " restic rsync bubblewrap " in asked
+    assert (" wireguard-go " in asked) != Path("/sys/module/wireguard").exists()
     assert asked.endswith((" busybox-static", " runc skopeo tini"))
 
 

@@ -26,8 +26,12 @@ import pytest
 
 from swarm import api
 from swarm.model.cluster.scale import Scale
-from swarm.model.limits import CONNECTIONS_PER_ADDRESS, ROUTER_PACKETS_PER_TASK
-from swarm.model.networks.networks import wireguard_port
+from swarm.model.limits import (
+    CONNECTIONS_OF_STRANGERS,
+    CONNECTIONS_PER_ADDRESS,
+    ROUTER_PACKETS_PER_TASK,
+    Rate,
+)
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.names import Asker
 from swarm.worker.core.network.plan import Plan
@@ -44,10 +48,10 @@ from tests.support.needs import needs
 from tests.support.paths import ROOT
 from tests.support.waiting import until
 
-pytestmark = needs("root", "ip", "nft", "iptables", "conntrack", "ethtool")
+pytestmark = needs("root", "ip", "nft", "iptables", "conntrack", "ethtool", "wg", "wireguard-go")
 
 TIMEOUT_S = 30
-VXLAN_PORT = 2378
+TUNNEL_PORT = 2377
 VIRTUAL_ADDRESS = "10.0.1.2"
 NEW_NEIGHBOUR = 28  # This is the netlink message RTM_NEWNEIGH.
 CLIENT = "192.0.2.100"
@@ -68,11 +72,13 @@ class Place:
         with self.namespace.entered():
             return subprocess.check_output(["sh", "-ec", script], text=True)
 
-    def open_socket(self, kind: int, port: int = 0) -> socket.socket:
+    def open_socket(
+        self, kind: int, port: int = 0, family: int = socket.AF_INET, host: str = ""
+    ) -> socket.socket:
         with self.namespace.entered():
-            opened = self._stack.enter_context(socket.socket(type=kind))
+            opened = self._stack.enter_context(socket.socket(family, kind))
         opened.settimeout(TIMEOUT_S)
-        opened.bind(("", port))
+        opened.bind((host, port))
         return opened
 
     def start_connecting(self, destination: tuple[str, int]) -> socket.socket:
@@ -120,6 +126,7 @@ class Node:
     address: str
 
     def __post_init__(self) -> None:
+        self.key = secrets.token_bytes(32)
         self.forget_plan()
 
     def forget_plan(self) -> None:
@@ -134,8 +141,8 @@ class Node:
     async def open(self) -> None:
         # The router's thread inherits the namespace of the thread that starts it.
         with self.machine.namespace.entered():
-            self.router = await Router.open(self.identity, self.address, "0.0.0.0")
-        await self.router.configure(self.number, VXLAN_PORT)
+            self.router = await Router.open(self.identity, self.address, "0.0.0.0", self.key)
+        await self.router.configure(self.number, TUNNEL_PORT)
 
     async def repair(self) -> None:
         await self.router.perform_steps(
@@ -204,7 +211,7 @@ class RouterSite:
         backend = api.IngressBackend(task_id=task.name, service_id="web", addresses=[link])
         backend.node_id, backend.ready = node.identity.node_id, ready
         self.backends.append(backend)
-        joined = TaskNetwork(network.id, network.id, link.address, network.gateway, 1450)
+        joined = TaskNetwork(network.id, network.id, link.address, network.gateway, 1370)
         device = facts.link_device(task.name, network.id)
         await node.router.create_link(device, joined, "eth0", str(NAMESPACES / task.name))
         task.run(
@@ -273,8 +280,9 @@ async def site() -> AsyncIterator[RouterSite]:
         yield RouterSite(stack)
 
 
-async def test_traffic_crosses_machines_and_keeps_its_sender(site: RouterSite) -> None:
-    first, second = await site.add_node(), await site.add_node(mtu=1400)
+@pytest.mark.parametrize("mtu", [1400, 1280])
+async def test_traffic_crosses_machines_and_keeps_its_sender(site: RouterSite, mtu: int) -> None:
+    first, second = await site.add_node(), await site.add_node(mtu=mtu)
     caller, server = await site.start_pair(first, second)
     assert server.take_call(caller, "10.0.1.12") == "10.0.1.11"
     assert server.take_call(caller, VIRTUAL_ADDRESS) == "10.0.1.11"
@@ -288,7 +296,11 @@ async def test_traffic_crosses_machines_and_keeps_its_sender(site: RouterSite) -
     await first.router.close()
     assert server.take_call(caller, VIRTUAL_ADDRESS)
     await first.open()
-    assert await first.router.read_facts() == set(first.plan.facts)
+    # A new agent knows no peer's endpoint, and sets them all again.
+    wrong = await first.router.read_facts() ^ set(first.plan.facts)
+    assert all(isinstance(fact, facts.Peer) for fact in wrong)
+    await first.repair()
+    assert server.take_call(caller, VIRTUAL_ADDRESS)
 
     first.forget_plan()
     await first.repair()
@@ -343,31 +355,29 @@ async def test_documented_firewall_rule_closes_a_published_port(site: RouterSite
         client.connect((node.address, 8080))
 
 
-@pytest.mark.parametrize("port", [VXLAN_PORT, wireguard_port(VXLAN_PORT)])
-async def test_task_cannot_capture_the_packets_of_a_tunnel(site: RouterSite, port: int) -> None:
+async def test_task_cannot_capture_the_packets_of_a_tunnel(site: RouterSite) -> None:
     first, second = await site.add_node(), await site.add_node()
     task, _ = await site.start_pair(first, second)
     tunnel = second.machine.open_socket(socket.SOCK_DGRAM, 40000)
-    spy = task.open_socket(socket.SOCK_DGRAM, port)
+    spy = task.open_socket(socket.SOCK_DGRAM, TUNNEL_PORT)
     spy.sendto(b"x", (second.address, 40000))
     # The arrival of a later datagram shows that the machine has handled the first one.
     task.udp.sendto(b"y", (second.address, 40000))
     tunnel.recv(1)
-    tunnel.sendto(b"z", (first.address, port))
+    tunnel.sendto(b"z", (first.address, TUNNEL_PORT))
     spy.settimeout(0.5)
     with pytest.raises(TimeoutError):
         spy.recv(1)
 
 
-async def test_published_vxlan_port_leaves_the_tunnel_working(site: RouterSite) -> None:
-    site.service.ports.add(protocol=api.PROTOCOL_UDP, published_port=VXLAN_PORT, target_port=80)
+async def test_published_tunnel_port_leaves_the_tunnel_working(site: RouterSite) -> None:
+    site.service.ports.add(protocol=api.PROTOCOL_UDP, published_port=TUNNEL_PORT, target_port=80)
     caller, server = await site.start_pair(await site.add_node(), await site.add_node())
     assert server.take_call(caller, VIRTUAL_ADDRESS) == "10.0.1.11"
 
 
 async def test_network_is_replaced_by_an_overlapping_one(site: RouterSite) -> None:
     await site.add_node()
-    site.network.spec.encrypted = True
     for subnet in ("10.0.1.0/24", "10.0.0.0/16", "10.0.0.0/24", "10.0.1.0/24", "10.0.1.64/26"):
         site.network.subnet = subnet
         await site.converge()
@@ -500,7 +510,7 @@ async def test_routers_share_a_machine_and_leave_nothing(site: RouterSite) -> No
     caller, server = await site.start_pair(first, second)
     assert server.take_call(caller, VIRTUAL_ADDRESS) == "10.0.1.11"
     assert server.take_call(site.client, first.address, 8080) == CLIENT
-    assert str(VXLAN_PORT) not in first.machine.run("nft list ruleset inet")
+    assert not first.machine.run("ss -Hlun")
 
     await first.remove()
     assert (NAMESPACES / first.names.lan_namespace).exists()
@@ -512,7 +522,6 @@ async def test_routers_share_a_machine_and_leave_nothing(site: RouterSite) -> No
     assert first.machine.run(is_forwarding) == "0\n"
     assert not (NAMESPACES / first.names.lan_namespace).exists()
     assert not (NAMESPACES / first.names.namespace).exists()
-    assert not first.names.key_file.exists()
 
 
 async def test_damage_is_reported_and_repaired(site: RouterSite) -> None:
@@ -532,9 +541,9 @@ async def test_damage_is_reported_and_repaired(site: RouterSite) -> None:
         f"{inside} nft flush ruleset",
         f"{inside} nft flush table ip swarm",
         f"{inside} ip route flush proto 77",
-        f"{inside} ip neigh flush dev vx0 nud permanent",
-        f"{inside} ip link set vx0 down",
-        f"{inside} ip link delete vx0; ip netns delete {first.names.namespace}",
+        f"{inside} ip neigh flush dev vxe nud permanent",
+        f"{inside} ip link set vxe down",
+        f"{inside} ip link delete vxe; ip netns delete {first.names.namespace}",
     ):
         disturbed.clear()
         first.machine.run(damage)
@@ -542,7 +551,7 @@ async def test_damage_is_reported_and_repaired(site: RouterSite) -> None:
         await first.repair()
         assert server.take_call(site.client, first.address, 8080) == CLIENT, damage
         assert server.take_call(caller, VIRTUAL_ADDRESS), damage
-    first.machine.run(f"{inside} ip link show vx0")
+    first.machine.run(f"{inside} ip link show vxe")
 
 
 async def test_neighbour_reaches_only_published_ports(site: RouterSite) -> None:
@@ -585,9 +594,88 @@ async def test_task_cannot_use_up_its_nodes_connections(site: RouterSite) -> Non
         flooded += 1
     accepted[0].close()
     assert rate.burst <= flooded <= rate.burst + rate.per_s * (time.monotonic() - started) + 1
-    assert first.address in second.machine.run(
-        f"nft list set inet swarm_{second.names.mark} task_callers"
+
+
+@pytest.mark.parametrize(
+    ("ipv6", "sources", "rate"),
+    [
+        (False, "198.51.{}.{}", CONNECTIONS_OF_STRANGERS),
+        (True, "2001:db8:1:{}{:02x}::1", CONNECTIONS_OF_STRANGERS),
+        (True, "2001:db8:1::{}:{}", CONNECTIONS_PER_ADDRESS),
+    ],
+)
+async def test_many_addresses_share_one_limit_and_nodes_pass(
+    site: RouterSite, ipv6: bool, sources: str, rate: Rate
+) -> None:
+    first, second = await site.add_node(ipv6=ipv6), await site.add_node(ipv6=ipv6)
+    second.plan.add_grpc_ports([2378])
+    await site.converge()
+    family = socket.AF_INET6 if ipv6 else socket.AF_INET
+    subnet, gateway = ("2001:db8:1::/48", "2001:db8::99") if ipv6 else ("198.51.0.0/16", CLIENT)
+    site.client.run(
+        f"ip link set lo up; ip route add local {subnet} dev lo;"
+        "ip addr add 2001:db8::99/64 dev sw nodad; sysctl -qw net.ipv6.ip_nonlocal_bind=1"
     )
+    second.machine.run(f"ip route add {subnet} via {gateway}")
+    listening = second.machine.open_socket(socket.SOCK_STREAM, 2378, family)
+    listening.listen(1024)
+
+    def connect_from(place: Place, source: str = "") -> socket.socket:
+        client = place.open_socket(socket.SOCK_STREAM, 0, family, source)
+        client.connect((second.address, 2378))
+        return client
+
+    # This fills the tables of neighbours, so that no packet waits for them.
+    for place in (site.client, first.machine):
+        connect_from(place)
+        listening.accept()[0].close()
+    started = time.monotonic()
+    for number in range(500):
+        source = sources.format(*divmod(number + 1, 256))
+        stranger = site.client.open_socket(socket.SOCK_STREAM, 0, family, source)
+        stranger.setblocking(False)
+        stranger.connect_ex((second.address, 2378))
+    members = [connect_from(place) for place in (first.machine, second.machine) * 20]
+    flooded = -len(members)
+    with suppress(BlockingIOError):
+        listening.setblocking(False)
+        while True:
+            listening.accept()[0].close()
+            flooded += 1
+    assert rate.burst - 1 <= flooded <= rate.burst + rate.per_s * (time.monotonic() - started) + 1
+    assert not any(map(count_retransmissions, members))
+
+
+def count_retransmissions(connection: socket.socket) -> int:
+    """Return `tcpi_total_retrans` of Linux's `struct tcp_info`."""
+    info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104)
+    return int.from_bytes(info[100:], sys.byteorder)
+
+
+async def test_peer_with_another_source_address_needs_no_repair(site: RouterSite) -> None:
+    first, second = await site.add_node(), await site.add_node()
+    first.machine.run(
+        "ip addr add 192.0.2.77/24 dev eth0; nft 'table ip nat { chain out { "
+        "type nat hook postrouting priority 50; oifname eth0 snat to 192.0.2.77; }; }'"
+    )
+    caller, server = await site.start_pair(first, second)
+    assert server.take_call(caller, VIRTUAL_ADDRESS) == "10.0.1.11"
+    assert await second.router.read_facts() == set(second.plan.facts)
+
+
+async def test_router_of_0_4_0_loses_its_open_port_and_rules(site: RouterSite) -> None:
+    node = await site.add_node()
+    await node.router.close()
+    table, router = f"inet swarm_{node.names.mark}", node.names.namespace
+    node.machine.run(
+        f"ip link add vx0 netns {router} type vxlan id 1 dstport 2378;"
+        f"ip -n {router} link set vx0 up; nft flush set {table} checksum;"
+        f"nft 'add chain {table} retired {{ type filter hook input priority 0; }}'"
+    )
+    assert "2378" in node.machine.run("ss -Hlun")
+    await node.open()
+    until(lambda: not node.machine.run("ss -Hlun"))
+    assert "retired" not in node.machine.run("nft list ruleset")
 
 
 async def test_machine_that_was_a_router_stays_one(site: RouterSite) -> None:
@@ -719,13 +807,13 @@ async def test_empty_namespace_file_of_a_crash_is_replaced(site: RouterSite) -> 
     await node.repair()
 
 
-async def test_taken_vxlan_port_fails_only_the_tunnel(site: RouterSite) -> None:
+async def test_taken_udp_port_fails_only_the_tunnel(site: RouterSite) -> None:
     first, _ = await site.add_node(), await site.add_node()
-    other_program = first.machine.open_socket(socket.SOCK_DGRAM, VXLAN_PORT)
+    other_program = first.machine.open_socket(socket.SOCK_DGRAM, TUNNEL_PORT)
     with pytest.raises(RouterError, match="already in use"):
         await site.start_pair(first, first)
     assert facts.Chain("of_1") in await first.router.read_facts()
-    site.client.open_socket(socket.SOCK_DGRAM).sendto(b"x", (first.address, VXLAN_PORT))
+    site.client.open_socket(socket.SOCK_DGRAM).sendto(b"x", (first.address, TUNNEL_PORT))
     assert other_program.recv(1) == b"x"
     other_program.close()
     await site.converge()
@@ -864,12 +952,8 @@ async def test_leaving_task_counts_only_its_clients_packets(site: RouterSite) ->
     assert await node.router.count_packets("10.0.1.12") == 2
 
 
-@needs("wg", "wireguard-go")
-async def test_encrypted_network_survives_loss_of_wireguard(site: RouterSite) -> None:
-    site.network.spec.encrypted = True
+async def test_network_survives_loss_of_wireguard(site: RouterSite) -> None:
     first, second = await site.add_node(), await site.add_node()
-    assert first.router.data_path.wireguard_key
-    first.machine.run(f"iptables -A OUTPUT -p udp --dport {VXLAN_PORT} -j DROP")
     caller, server = await site.start_pair(first, second)
     assert server.take_call(caller, VIRTUAL_ADDRESS) == "10.0.1.11"
 

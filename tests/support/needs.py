@@ -144,7 +144,7 @@ NEEDS = {
 }
 
 # The needs of a node that runs containers with each runtime, including their networks.
-OCI = ("root", "runc", "busybox", "ip", "nft", "tini")
+OCI = ("root", "runc", "busybox", "ip", "nft", "wg", "wireguard-go", "tini")
 DOCKER = (*OCI, "dockerd", "docker")
 BY_RUNTIME = {"process": (), "oci": OCI, "docker": DOCKER}
 # The needs of a node that backs up and moves volumes.

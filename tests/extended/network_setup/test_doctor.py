@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from swarm.worker.core.network.facts import WIREGUARD, inner_address
+from swarm.worker.core.network.facts import WIREGUARD
 from tests.support.needs import needs
 from tests.support.networks.lab import Lab, Node, start_lab
 from tests.support.waiting import WAIT_S, until
@@ -30,7 +30,7 @@ chmod +x wg; mount --bind wg $wg
 def patient() -> Iterator[Lab]:
     """Yield three nodes that no other module uses, because the faults leave traces."""
     with start_lab(managers=1, workers=2) as lab:
-        lab.swarmctl("network create --opt encrypted safe")
+        lab.swarmctl("network create safe")
         lab.create_service("web", "--mode global --network safe -p 8080:80")
         lab.create_service("alone", "--constraint node.hostname==n1")
         lab.wait_for_tasks("web", 3)
@@ -50,11 +50,10 @@ def find_repair(lab: Lab, node: Node, problem: str) -> str:
     return found[1]
 
 
-@pytest.mark.parametrize(("port", "traffic"), [(2378, "Overlay"), (2377, "Encrypted")])
-def test_blocked_udp_port_is_found_and_opened(patient: Lab, port: int, traffic: str):
+def test_blocked_udp_port_is_found_and_opened(patient: Lab):
     node = patient.nodes[1]
-    node.shell(f"iptables -A INPUT -p udp --dport {port} -j DROP")
-    node.shell(find_repair(patient, node, f"n1, n3 failed. {traffic} traffic on UDP port {port}"))
+    node.shell("iptables -A INPUT -p udp --dport 2377 -j DROP")
+    node.shell(find_repair(patient, node, "n1, n3 failed. WireGuard's traffic on UDP port 2377"))
     wait_for_no_faults(patient)
 
 
@@ -62,9 +61,11 @@ def test_tunnel_that_cant_be_made_is_not_blamed_on_a_firewall(patient: Lab):
     node = patient.nodes[1]
     node.shell(BREAK_WG)
     node.run_in_router(f"ip link delete {WIREGUARD}")
-    command = find_repair(patient, node, "The router can't be repaired: .*Denied")
+    output = patient.swarmctl("network doctor; test $? = 1")
     node.shell("umount $(command -v wg)")
-    assert not command
+    assert re.fullmatch(
+        r"n2: The router can't .*Denied.\nn2: .* WireGuard isn't set up.*\n", output
+    )
     wait_for_no_faults(patient)
 
 
@@ -87,20 +88,6 @@ def test_forward_policy_of_iptables_needs_no_repair(patient: Lab):
     assert patient.outside.ask(node.address, 8080)
 
 
-def test_loss_of_tcp_data_points_to_the_offloads(patient: Lab):
-    """A rule stands in for a broken network card. It lets TCP segments without data pass."""
-    node, *others = patient.nodes
-    sender = inner_address(patient.client.nodes.get(node.name).node.number)
-    rule = f"INPUT -s {sender} -p tcp -m length --length 200: -j DROP"
-    for other in others:
-        other.run_in_router(f"iptables -A {rule}")
-    command = find_repair(patient, node, "Pings get through but TCP doesn't")
-    for other in others:
-        other.run_in_router(f"iptables -D {rule}")
-    assert command == "ethtool -K eth0 tx off"
-    node.shell(command)
-
-
 def test_deleted_task_interface_is_found_and_replaced(patient: Lab):
     task = patient.wait_for_tasks("web", 3)[0]
     task.run("ip link delete eth0")
@@ -109,11 +96,12 @@ def test_deleted_task_interface_is_found_and_replaced(patient: Lab):
     wait_for_no_faults(patient)
 
 
-def test_small_mtu_on_the_way_is_measured_and_adopted(patient: Lab):
+@pytest.mark.parametrize(("limit", "advised"), [(1400, 1388), (1280, 1280)])
+def test_small_mtu_on_the_way_is_measured_and_adopted(patient: Lab, limit: int, advised: int):
     node = patient.nodes[2]
     # Like a switch with a smaller MTU, this rule drops large packets without telling the sender.
-    node.shell("iptables -A INPUT -p udp -m length --length 1401: -j DROP")
-    command = find_repair(patient, node, "Packets above 1400 bytes get lost")
+    node.shell(f"iptables -I INPUT -p udp -m length --length {limit + 1}: -j DROP")
+    command = find_repair(patient, node, f"Packets above about {advised} bytes get lost")
     node.shell(command.removesuffix(" && systemctl restart swarmd"))
     node.signal_processes("swarm.worker.main", "TERM")  # The machine has no systemd.
     wait_for_no_faults(patient)

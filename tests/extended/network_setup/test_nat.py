@@ -65,9 +65,9 @@ def test_remedies_of_join_lead_to_working_cluster() -> None:
 
         with pytest.raises(SwarmError, match=f"so join with `--data-path-addr {worker.address}`"):
             join(worker, tokens.worker_token, worker.address, "eth0")
-        rules = "type filter hook input priority 0; tcp dport 2382 drop; udp dport 2378 drop;"
+        rules = "type filter hook input priority 0; tcp dport 2382 drop; udp dport 2377 drop;"
         worker.run(f"nft 'table ip wall {{ chain in {{ {rules} }}; }}'")
-        with pytest.raises(SwarmError, match="Open TCP port 2382 and UDP port 2378 in"):
+        with pytest.raises(SwarmError, match="Open TCP port 2382 and UDP port 2377 in"):
             join(worker, tokens.worker_token, worker.address)
         worker.run("nft delete table ip wall")
         join(worker, tokens.worker_token, worker.address)
@@ -83,16 +83,12 @@ def check_cluster(lab: Lab) -> None:
     write_image(archive)
     lab.swarmctl(f"image load <{archive}")
     lab.swarmctl("network create --driver overlay plain")
-    lab.swarmctl("network create --driver overlay --opt encrypted hidden")
-    lab.create_service("all", "--mode global --network plain --network hidden")
+    lab.create_service("all", "--mode global --network plain")
     lab.create_service("web", "--constraint node.hostname==n3 -p 8080:80 --mount src=data,dst=/d")
     tasks = lab.wait_for_tasks("all", 3)
     lab.wait_for_tasks("web", 1)
     paths = [(lab.outside, node.address, 8080) for node in lab.nodes] + [
-        (caller, task.address_by_network[network], 80)
-        for caller in tasks
-        for task in tasks
-        for network in ("plain", "hidden")
+        (caller, task.address_by_network["plain"], 80) for caller in tasks for task in tasks
     ]
     until(
         lambda: all(who.try_asking(host, port) for who, host, port in paths),

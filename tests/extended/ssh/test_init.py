@@ -69,14 +69,14 @@ def test_init_through_sudo_and_jump_host_then_node_add() -> None:
 def test_init_continues_after_kills_and_a_closed_port() -> None:
     with start_site("n1", "n2", "n3") as site:
         n1, n2, n3 = site.nodes.values()
-        with dropping(n3, "udp dport 2378"), ExitStack() as second_run:
+        with dropping(n3, "udp dport 2377"), ExitStack() as second_run:
             with pausing(n2, "sync") as is_paused:
                 with site.running(INIT, signal.SIGKILL) as job:
                     job.await_step(is_paused, "n2 installs")
                 job = second_run.enter_context(site.running(INIT))
                 job.await_output("n2: Waiting for an earlier run")
             assert job.process.wait() == 1
-            assert "n1, n2 can't reach UDP port 2378 of n3" in job.output.read_text()
+            assert "n1, n2 can't reach UDP port 2377 of n3" in job.output.read_text()
 
         # n3 passes the test of the ports and gets its certificate, but not the leader's log.
         handshakes = "tcp dport 2378 meta length > 200"

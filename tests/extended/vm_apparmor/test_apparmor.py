@@ -137,8 +137,8 @@ def test_database_is_restored_and_copied_to_its_standby(manager: Machine, worker
     worker.await_output(f"{copies} | xargs -r cat", "copied")
 
 
-def test_encrypted_network_joins_the_nodes(manager: Machine, worker: Machine) -> None:
-    network = manager.run("swarmctl network create --opt encrypted safe$$")
+def test_wireguard_joins_the_nodes(manager: Machine, worker: Machine) -> None:
+    network = manager.run("swarmctl network create safe$$")
     manager.create_service("near", manager, f"--network {network}")
     manager.create_service("far", worker, f"--network {network}")
     manager.await_output("swarmctl exec near wget -qO- far:8000", f"node: {worker.name}")

@@ -47,7 +47,7 @@ def test_restore_brings_back_a_volume(manager: Machine, node: Machine, other: Ma
 
 
 def test_networks_work_behind_firewalld(manager: Machine, worker: Machine) -> None:
-    ports = ("2377-2378/tcp", "2382/tcp", "2377-2378/udp", "8080/tcp")
+    ports = ("2377-2378/tcp", "2382/tcp", "2377/udp", "8080/tcp")
     openings = " ".join(f"--add-port={port}" for port in ports)
     try:
         for node in (manager, worker):

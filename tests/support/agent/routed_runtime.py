@@ -67,7 +67,7 @@ async def node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
     engine = {"docker": "dockerd", "podman": "podman"}.get(request.param)
     host = str(request.getfixturevalue(engine)) if engine else ""
     identity = driver.Identity(secrets.token_hex(8), "n1")
-    router = await Router.open(identity, "127.0.0.1", "127.0.0.1")
+    router = await Router.open(identity, "127.0.0.1", "127.0.0.1", key=bytes(32))
     node = RoutedRuntime(driver.RuntimeConfig(tmp_path, identity, host), router)
     try:
         assert await node.runtime.use_router(router) == ""

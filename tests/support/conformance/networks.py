@@ -8,6 +8,8 @@ from functools import partial
 
 import pytest
 
+from swarm.worker.core.network.facts import DNS_ADDRESS, wireguard_address
+from swarm.worker.core.network.rules import VXLAN_PORT
 from tests.support.networks.callers import LookupFailedError
 from tests.support.networks.lab import IMAGE, OUTSIDE_NAME, Lab, deploy
 from tests.support.networks.packets import (
@@ -25,8 +27,6 @@ from tests.support.networks.traffic import (
     wait_until_balanced,
 )
 from tests.support.waiting import until
-
-VXLAN_PORT = 2378
 
 
 @pytest.mark.usefixtures("refusing_machines")
@@ -69,15 +69,16 @@ def test_forged_packets_reach_no_task(lab: Lab) -> None:
     with open_inbox(victim) as inbox:
         for attacker in attackers:
             send_raw(attacker, address, forged)
-            send_vxlan(attacker, victim.node.address, VXLAN_PORT, number, forged)
-        send_vxlan(lab.outside, victim.node.address, VXLAN_PORT, number, forged)
+            for router in (DNS_ADDRESS, wireguard_address(number)):
+                send_vxlan(attacker, router, VXLAN_PORT, number, forged)
+        # Another node's address gives no right either, so a stranger gains nothing by forging it.
+        senders = (*attackers, lab.outside, friend.node)
+        for sender, port in itertools.product(senders, (2377, 2378, VXLAN_PORT)):
+            send_vxlan(sender, victim.node.address, port, number, forged)
 
-        # The same packets arrive from senders with the right, which shows that they are valid.
+        # The same packet arrives from a sender with the right, which shows that it is valid.
         send_raw(friend, address, genuine)
         assert inbox.recv(100) == b"genuine"
-        if friend.node.machine is not victim.node.machine:
-            send_vxlan(friend.node, victim.node.address, VXLAN_PORT, number, genuine)
-            assert inbox.recv(100) == b"genuine"
 
 
 def test_internal_network_reaches_nothing_outside(lab: Lab) -> None:

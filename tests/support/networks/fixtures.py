@@ -12,13 +12,11 @@ from tests.support.networks.lab import SLOW_HEARTBEAT, STATE, Lab, Node, start_l
 
 
 def start_node(node: Node, runtime: str) -> None:
-    """Start swarmd. The machine n4 has a smaller MTU than the others, and n5 lacks wireguard-go."""
+    """Start swarmd. The machines n4 and n5 have smaller MTUs than the others."""
     # With offloads, virtual links carry packets of any size and hide mistakes with the MTU.
     node.run("ethtool --offload eth0 tx off gso off")
-    if node.name == "n4":
-        node.run("ip link set eth0 mtu 1400")
-    if node.name == "n5":
-        node.shell("rm -f /usr/bin/wireguard /usr/bin/wireguard-go")
+    if mtu := {"n4": 1400, "n5": 1280}.get(node.name):
+        node.run(f"ip link set eth0 mtu {mtu}")
     node.start_swarmd(runtime)
 
 
