@@ -11,7 +11,6 @@ import pytest
 
 from tests.support.https.images import load_images
 from tests.support.https.site import DOMAIN, replace_internet
-from tests.support.needs import find_program
 from tests.support.networks.lab import Node
 from tests.support.pages import HTTPS_PAGE, blocks_of
 from tests.support.ssh.site import SshSite, start_site
@@ -57,9 +56,6 @@ def site() -> Iterator[SshSite]:
         machines = (site.others["outside"], site.laptop, *site.nodes.values())
         outside, laptop, *nodes = map(Node.on_machine, machines)
         root = replace_internet(outside, nodes, visitor=laptop)
-        # Debian's kernel has WireGuard, but these machines share the kernel that runs the tests.
-        for node in nodes:
-            shutil.copy(find_program("wireguard-go"), node.path("/usr/bin/wireguard-go"))
         site.run(init)
         load_images(load_image, root, is_bare=True)
         assert "swarmctl addon enable https" in refuse_stack(site, DOMAIN)
