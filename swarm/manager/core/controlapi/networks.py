@@ -16,7 +16,6 @@ from swarm.manager.core.controlapi.annotations import check_labels, check_name
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Draft, Ids, View
 from swarm.manager.core.store.address_index import network_conflict, subnets_overlap
-from swarm.manager.core.store.claims import Resource
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, by_route
 from swarm.model.calls.rejections import NEEDED_BY_RELEASE
 from swarm.model.limits import (
@@ -134,7 +133,7 @@ def resolve_references(view: View, spec: api.ServiceSpec) -> None:
     for reference in spec.task.networks:
         network = find_network(view, reference.network_id or reference.network_name)
         reference.network_id, reference.network_name = network.id, network.spec.annotations.name
-        reference.encrypted, reference.internal = network.spec.encrypted, network.spec.internal
+        reference.internal = network.spec.internal
         if network.id in joined:
             raise InvalidRequest(f"service is already attached to network {reference.network_name}")
         joined.add(network.id)
@@ -190,7 +189,6 @@ def update(network: api.Network, spec: api.NetworkSpec, who: str) -> api.Transac
         "ip_range": spec.ip_range != network.spec.ip_range,
         "aux_addresses": spec.aux_addresses != network.spec.aux_addresses,
         "internal": spec.internal != network.spec.internal,
-        "encrypted": spec.encrypted != network.spec.encrypted,
     }
     if changed := [setting for setting, is_changed in differs.items() if is_changed]:
         raise FailedPrecondition(
@@ -226,8 +224,8 @@ def _check_spec(spec: api.NetworkSpec) -> None:
     check_labels("network labels", spec.annotations.labels)
     if name in networks.PREDEFINED:
         raise InvalidRequest(f"{name} is a pre-defined network. Choose another name.")
-    if spec.ingress and (spec.attachable or spec.internal or spec.encrypted):
-        raise InvalidRequest("the ingress network can't be attachable, internal or encrypted")
+    if spec.ingress and (spec.attachable or spec.internal):
+        raise InvalidRequest("the ingress network can't be attachable or internal")
     if option := networks.find_protective_option(spec.options):
         raise InvalidRequest(
             f"The option {option} is not supported. {networks.PROTECTIVE_OPTION_REMEDY}"
@@ -277,8 +275,7 @@ def _require_subnet(setting: str, text: str) -> IPv4Network:
 def _check_limit(view: View) -> None:
     if len(view.rows(api.Network)) >= NETWORKS_MAX:
         raise FailedPrecondition(
-            f"A cluster can have at most {NETWORKS_MAX} networks. Most go to "
-            f"{view.claims.name_largest(Resource.NETWORKS)}. Run `swarmctl network prune`."
+            f"A cluster can have at most {NETWORKS_MAX} networks. Run `swarmctl network prune`."
         )
 
 
