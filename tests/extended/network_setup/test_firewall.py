@@ -10,7 +10,7 @@ from tests.support.waiting import WAIT_S, until
 pytestmark = needs(*TRANSFERS, "ip", "nft")
 
 # This matches a row of the table "Ports and firewall" if nodes are the port's clients.
-PORT_ROW = re.compile(r"\| (\d+)/(tcp|udp) \| (managers|all nodes) \| (?:all nodes|machines that)")
+PORT_ROW = re.compile(r"\| (\d+)/(tcp|udp)(, on managers)? \| the other nodes")
 FIREWALL = """table inet office {{
   chain input {{
     type filter hook input priority 0; policy drop;
@@ -25,8 +25,8 @@ def start_behind_firewall(node: Node, runtime: str) -> None:
     rows = PORT_ROW.findall((ROOT / "docs/reference/settings.md").read_text())
     rules = "\n".join(
         f"{protocol} dport {port} accept"
-        for port, protocol, open_on in rows
-        if open_on == "all nodes" or node.name == "n1"
+        for port, protocol, only_managers in rows
+        if not only_managers or node.name == "n1"
     )
     node.machine.run("nft", "-f", "-", stdin=FIREWALL.format(rules=rules))
     node.start_swarmd(runtime)
