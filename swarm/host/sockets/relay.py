@@ -23,11 +23,10 @@ _KEEPALIVE = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 15), (socket.TCP
 class Relay:
     """Connects a client to a backend. Both sockets must be non-blocking."""
 
-    __slots__ = ("_client", "_end", "_finished", "_loop", "_spoke_at", "_spoke_last", "_stalled")
-
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._end = asyncio.Event()
+        self._is_closed = False
         self._client: socket.socket | None = None
         self._spoke_last: socket.socket | None = None
         self._spoke_at = time.monotonic()
@@ -35,7 +34,10 @@ class Relay:
         self._finished = self._stalled = 0
 
     async def run(self, client: socket.socket, backend: socket.socket) -> None:
-        """Relay until both sides have finished, one fails or `close` is called. Close both."""
+        """Relay until both sides have finished, one fails or `close` is called. Close both.
+
+        After a failure or a cancellation, both get a reset. Half of an answer must not look whole.
+        """
         self._client = client
         try:
             for source, target in ((client, backend), (backend, client)):
@@ -46,9 +48,10 @@ class Relay:
             for sock in (client, backend):
                 self._loop.remove_reader(sock)
                 self._loop.remove_writer(sock)
-                sock.close()
+                sock.close() if self._is_closed else reset(sock)
 
     def close(self) -> None:
+        self._is_closed = True
         self._end.set()
 
     @property
@@ -69,7 +72,7 @@ class Relay:
             self._loop.remove_reader(source)
             self._loop.add_writer(target, self._resume, source, target)
         except OSError:
-            self.close()
+            self._end.set()
 
     def _resume(self, source: socket.socket, target: socket.socket) -> None:
         self._stalled -= 1

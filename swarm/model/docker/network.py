@@ -36,7 +36,6 @@ from swarm.model.services.containers import Container
 from swarm.model.services.tasks import container_name_of, is_terminal
 
 OVERLAY = "overlay"
-# As in Docker, the presence of this driver option enables encryption, regardless of its value.
 
 
 def driver_of(network: api.Network) -> str:

@@ -76,6 +76,8 @@ class Topology:
         here, there = own.data_path, other.data_path
         if here.machine == there.machine:
             return facts.LAN
+        if not (here.wireguard_key and there.wireguard_key):
+            return None  # A row that 0.4.0 has sent may lack the key.
         # An IPv4 host can't reach an IPv6 host.
         return facts.VXLAN if (":" in here.address) == (":" in there.address) else None
 
