@@ -69,6 +69,7 @@ class RouterFaults:
         self._visitor_count += 1
         name, address = f"visitor{self._visitor_count}", f"198.51.100.{self._visitor_count}"
         path = api.DataPath(address=address, port=DEFAULT_DATA_PATH_PORT, mtu=1500, machine=name)
+        path.wireguard_key = self._rng.randbytes(32)
         description = api.NodeDescription(hostname=name, data_path=path)
 
         def join_node(view: View, _ids: Ids, now_ns: int) -> api.Transaction:

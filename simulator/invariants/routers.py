@@ -96,7 +96,7 @@ def _list_links(cluster: Cluster, *, with_unstarted: bool = False) -> list[_Link
 
 def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
     """Yield a message for each routing error that remains after the cluster has converged."""
-    routers = _index_routers(cluster)
+    routers = index_routers(cluster)
     links = _list_links(cluster)
     for name, machine in cluster.machines.items():
         for task in filter(None, map(store.task, machine.containers.running_ids())):
@@ -127,7 +127,7 @@ def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
         yield from _walk_to_service(routers, service, backends, links, store, limit)
 
 
-def _index_routers(cluster: Cluster) -> Routers:
+def index_routers(cluster: Cluster) -> Routers:
     routers: dict[str, RouterFacts] = {}
     for name, machine in cluster.machines.items():
         router = machine.router
@@ -142,7 +142,7 @@ def check_domains(cluster: Cluster) -> None:
     """Check what each task reaches at each domain's address, after the cluster has converged."""
     leader = cluster.leader()
     assert leader is not None, "the cluster is at rest"
-    store, routers, links = leader.store, _index_routers(cluster), _list_links(cluster)
+    store, routers, links = leader.store, index_routers(cluster), _list_links(cluster)
     network = store.get_by_name(api.Network, PROXY_NETWORK) or api.Network()
     for service in store.services():
         if not (ports := {domain.port for domain in store.current_spec(service.id).domains}):
@@ -168,7 +168,7 @@ def _is_entrance(link: _Link, store: Store) -> bool:
     """Return True if the proxy must reach the interface. A task may be older than the domain."""
     task, network = store.task(link.task_id) or api.Task(), store.get(api.Network, link.network_id)
     spec = store.spec(task.service_id, task.revision) or api.ServiceSpec()
-    return link.primary and bool(spec.domains or (network and not network.spec.encrypted))
+    return link.primary and bool(spec.domains or network)
 
 
 def _list_backends(
@@ -237,9 +237,6 @@ def _walk_to_tasks(
         outcomes = walk_from_task(routers, source.node_id, source.address, target.address)
         if (outcomes == [target.arrival]) != is_allowed:
             yield f"a packet from {source} to {target} ends as {outcomes}"
-        device = routers[source.node_id].find_route(target.address).device
-        if is_allowed and network.spec.encrypted and device == facts.VXLAN:
-            yield f"a packet from {source} to {target} isn't encrypted"
     # An outside host may have an address that is also in the subnet of another network.
     others = [row.gateway for row in store.rows(api.Network) if row.id != network.id]
     for address in (OUTSIDE_ADDRESS, *others):
@@ -278,8 +275,7 @@ def _walk_to_service(
         chosen = own if own and PORTS_PREFER_SAME_NODE.value_in(spec) else primaries
         # After a paused update, some tasks may predate the service's published port. In that case
         # the agent's proxy serves the port instead of the kernel.
-        rows = [store.get(api.Network, link.network_id) for link in chosen]
-        uses_proxy = any(row is None or row.spec.encrypted for row in rows)
+        uses_proxy = any(store.get(api.Network, link.network_id) is None for link in chosen)
         tasks_by_node[name] = [] if uses_proxy else sorted(link.arrival for link in chosen)
     for port in service.ports:
         yield from _walk_to_port(routers, service, port, tasks_by_node, store, limit)

@@ -105,7 +105,5 @@ def _describe_container(spec: api.ServiceSpec) -> object:
         (p.target_port, p.host_ip, p.publish_mode == api.PUBLISH_MODE_HOST and p.published_port)
         for p in spec.endpoint.ports
     }
-    # The proxy reaches a task in clear text. It prefers a network with a way out.
-    preferred = [network for network in task.networks if not network.internal] or task.networks
-    joins_ingress = bool(spec.domains) and all(network.encrypted for network in preferred)
+    joins_ingress = bool(spec.domains) and not task.networks
     return task, spec.endpoint.mode, ports, joins_ingress

@@ -12,7 +12,6 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.networks.networks import wireguard_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import (
     Element,
@@ -28,7 +27,7 @@ from swarm.worker.core.network.facts import (
 from swarm.worker.core.network.reservations import Published
 
 OUTSIDE_ADDRESS = "203.0.113.1"  # RFC 5737 reserves this address for examples.
-_TUNNELS = (facts.VXLAN, facts.ENCRYPTED_VXLAN, facts.LAN)
+_TUNNELS = (facts.VXLAN, facts.LAN)
 
 
 class Outcome(NamedTuple):
@@ -173,10 +172,6 @@ def _filter_packet(
     is_here = device not in (*_TUNNELS, facts.UPLINK)
     if is_here and router.find_value("leaving", target) is not None:
         return f"the task at {target} is stopping"
-    if device == facts.VXLAN and any(
-        router.find_by_subnet("secret", address) is not None for address in (source, target)
-    ):
-        return f"the route to {target} isn't encrypted"
     if device == facts.VOID:
         return f"there is no route to {target}"
     if device.startswith(facts.LINK_PREFIX) and Port(device) not in router.facts:
@@ -206,23 +201,15 @@ def _find_tunnel_fault(sender: RouterFacts, receiver: RouterFacts, device: str) 
         return f"{device} has no neighbour entry for {name}"
     if device == facts.LAN:
         return "" if here.machine == there.machine else f"{name} is on another machine"
-    underlay = there.address if device == facts.VXLAN else facts.wireguard_address(number)
-    if Forward(mac, underlay, number, device) not in sender.facts:
-        return f"{device} has no forwarding entry for {name}"
-    if device == facts.ENCRYPTED_VXLAN:
-        is_mutual = _has_peer(sender, receiver.node) and _has_peer(receiver, sender.node)
-        return "" if is_mutual else f"this node and {name} lack each other's WireGuard keys"
-    if (
-        receiver.find_value("machines6" if ":" in here.address else "machines", here.address)
-        is None
-    ):
-        return f"{name} refuses VXLAN packets from {here.address}"
-    return ""
+    if Forward(mac, facts.wireguard_address(number), number, device) not in sender.facts:
+        return f"{device} has no forwarding entry that leads to {name} through WireGuard"
+    is_mutual = _has_peer(sender, receiver.node) and _has_peer(receiver, sender.node)
+    return "" if is_mutual else f"this node and {name} lack each other's WireGuard keys"
 
 
 def _has_peer(router: RouterFacts, node: api.PeerNode) -> bool:
     path = node.data_path
-    endpoint = (path.address, wireguard_port(path.port))
+    endpoint = (path.address, path.port)
     return Peer(path.wireguard_key, endpoint, facts.wireguard_address(node.number)) in router.facts
 
 

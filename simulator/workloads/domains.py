@@ -18,11 +18,9 @@ STACK = "domains"
 SERVICES = (f"{STACK}_web", f"{STACK}_api")
 _NETWORKS = [
     api.NetworkSpec(
-        annotations=api.Annotations(name=f"{STACK}_{kind}"),
-        internal=kind == "internal",
-        encrypted=kind == "encrypted",
+        annotations=api.Annotations(name=f"{STACK}_{kind}"), internal=kind == "internal"
     )
-    for kind in ("open", "internal", "encrypted")
+    for kind in ("open", "internal")
 ]
 
 

@@ -41,7 +41,6 @@ def draw_request(
         annotations=api.Annotations(name=name),
         subnet=rng.choice(_SUBNETS_BY_NAME[name]),
         internal=rng.random() < 0.25,
-        encrypted=rng.random() < 0.25,
     )
     return f"creates {name}", lambda view, ids, _ns: networks.create(view, spec, ids, who), False
 

@@ -19,12 +19,14 @@ from swarm.worker.core.network.facts import (
     LINK_PREFIX,
     Element,
     Fact,
+    Forward,
     Port,
     Route,
     Step,
     identify_fact,
     link_device,
     strip_prefix,
+    wireguard_address,
 )
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.runtime.driver import TaskNetwork, TaskRun
@@ -32,6 +34,7 @@ from swarm.worker.runtime.driver import TaskNetwork, TaskRun
 if TYPE_CHECKING:
     from simulator.world.machine import Machine
 
+ONLY_WIREGUARD = "no packet crosses machines outside WireGuard"
 _PING_PERIOD_S = 0.5
 
 
@@ -163,12 +166,11 @@ class Router:
         return self._epoch_by_build.get(build_id) == self.machine.agent.epoch
 
     def cut_power(self) -> None:
-        """Simulate a power cut, which loses all router entries and the WireGuard key."""
+        """Simulate a power cut, which loses all router entries. The WireGuard key stays."""
         self.facts_by_key.clear()
         self.task_id_by_link.clear()
         self.end_by_link.clear()
         self.node_number = 0
-        self.data_path.wireguard_key = self._rng.randbytes(32)
 
     def delete_random_facts(self) -> None:
         """Delete random router entries, as another program might, and notify the agent."""
@@ -227,6 +229,8 @@ class Router:
                 del self.facts_by_key[identify_fact(fact)]
         added = [fact for fact in step.added if self._has_interface_for(fact)]
         for fact in added:
+            if isinstance(fact, Forward) and fact.underlay != wireguard_address(fact.vni):
+                raise Violation(ONLY_WIREGUARD, f"{fact} on {self.machine.name}")
             self._add_fact(fact)
         if added or step.removed:
             self.step_count += 1

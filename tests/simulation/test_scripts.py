@@ -14,6 +14,8 @@ from simulator.faults.agents import AgentFaults
 from simulator.faults.new_cluster import force_new_cluster
 from simulator.invariants import CheckedCluster
 from simulator.invariants.convergence import why_not_converged
+from simulator.invariants.routers import index_routers
+from simulator.invariants.walk import walk_from_outside
 from simulator.mutants import MUTANTS
 from simulator.patching import patched
 from simulator.scenario import FAULTS, WORKLOADS, Scenario
@@ -313,6 +315,26 @@ def run_task_on_internal_network(cluster: CheckedCluster, user: Client) -> Steps
     yield from await_convergence(cluster)
 
 
+def reboot_without_quorum(cluster: CheckedCluster, user: Client) -> Steps:
+    """Reboot a node that no manager answers. Its port must lead to another machine's task again."""
+    worker = first_worker(cluster)
+    host = worker.router.data_path.machine
+    other = next(one for one in cluster.machines.values() if one.router.data_path.machine != host)
+    spec = new_spec_on(other)
+    spec.endpoint.ports.add(target_port=80, published_port=8080)
+    yield from user.create_service(spec)
+    yield 2.0
+    for manager in cluster.managers():
+        manager.crash()
+    worker.power_off()
+    worker.power_on()
+    yield 5.0
+    assert cluster.leader() is None
+    (outcome,) = walk_from_outside(index_routers(cluster), worker.name, "tcp", 8080)
+    assert outcome.node_id == other.name, outcome.fault
+    assert not outcome.fault
+
+
 def roll_back_to_host_access(cluster: CheckedCluster, user: Client) -> Steps:
     """Let a deployer roll back to a spec that only an administrator may write."""
     spec = new_spec(replicas=0)
@@ -370,6 +392,7 @@ SCRIPTS = [
     end_container_after_its_start,
     start_two_containers_on_one_port,
     run_task_on_internal_network,
+    reboot_without_quorum,
     roll_back_to_host_access,
     fail_with_endless_restart_delay,
     place_tasks_on_the_only_fitting_node,
@@ -413,6 +436,17 @@ def test_script_finds_its_planted_bug(name: str) -> None:
     with patched(MUTANTS[name]), pytest.raises(Violation) as raised:
         run_script(script)
     assert raised.value.invariant == invariant, raised.value
+
+
+def test_new_key_at_reboot_would_cut_the_node_off(monkeypatch: pytest.MonkeyPatch) -> None:
+    def change_key(machine: Machine) -> None:
+        machine.router.data_path.wireguard_key = b"k" * 32
+        power_on(machine)
+
+    power_on = Machine.power_on
+    monkeypatch.setattr(Machine, "power_on", change_key)
+    with pytest.raises(AssertionError, match="lack each other's WireGuard keys"):
+        run_script(reboot_without_quorum)
 
 
 def test_every_planted_bug_has_a_recipe_or_a_script() -> None:

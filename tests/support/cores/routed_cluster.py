@@ -11,7 +11,8 @@ PUBLISHED = api.EndpointSpec(ports=[api.PortConfig(target_port=80)])
 
 
 def report_path(cluster, name, **fields):
-    path = api.DataPath(**{"address": f"192.0.2.{ord(name)}", "port": 2378, "mtu": 1500} | fields)
+    usual = {"address": f"192.0.2.{ord(name)}", "port": 2377, "mtu": 1500}
+    path = api.DataPath(**usual | {"wireguard_key": name.encode().ljust(32)} | fields)
     cluster.change_node(name, lambda node: node.description.data_path.CopyFrom(path))
 
 

@@ -61,7 +61,7 @@ class StacksWithUsers(SmallCluster):
         super().__init__()
         self._numbers = itertools.count(1)
         self.add_node("n1")
-        path = api.DataPath(address="192.0.2.1", port=2378, mtu=1500, machine="m")
+        path = api.DataPath(address="192.0.2.1", port=2377, mtu=1500, wireguard_key=b"k" * 32)
         self.change_node("n1", lambda node: node.description.data_path.CopyFrom(path))
         for name in ("proxy", "other"):
             spec = api.NetworkSpec(annotations=named(name))

@@ -53,7 +53,6 @@ def test_network_keys_reach_the_spec(files):
             gateway="10.9.0.9",
             internal=True,
             attachable=True,
-            encrypted=True,
             options={"encrypted": ""},
         )
     ]

@@ -135,10 +135,10 @@ def test_sandbox_without_capabilities_is_a_warning(
 def test_wg_that_cant_set_a_key_is_a_warning(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert check.check_encryption().severity is Severity.OK
+    assert check.check_wireguard().severity is Severity.OK
     refuse = '[ $1 != set ] || { echo "fopen: Permission denied" >&2; exit 1; }; exec $real "$@"'
     wrap_program(tmp_path, monkeypatch, "wg", refuse)
-    finding = check.check_encryption()
+    finding = check.check_wireguard()
     assert finding.severity is Severity.WARNING
     assert "fopen: Permission denied" in finding.text
 

@@ -12,7 +12,7 @@ from swarm.host.disk import Disk, FatalDiskError, NoSpaceError
 from swarm.security import certificates
 from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError
-from swarm.security.node_keys import NodeBundle, NodeKeys
+from swarm.security.node_keys import NodeBundle, NodeKeys, derive_wireguard_key
 from tests.support.bundles import issue_bundle
 
 NOW = datetime(2026, 11, 23, tzinfo=UTC)
@@ -147,3 +147,12 @@ def test_a_lost_file_is_named(tmp_path: Path, root: certificates.KeyPair) -> Non
 
 def test_keys_are_hidden_in_repr(root: certificates.KeyPair) -> None:
     assert "PRIVATE" not in repr(bundle(root))
+
+
+def test_wireguard_key_depends_on_only_tls_key_and_address() -> None:
+    one, other = (certificates.create_request().key_pem for _ in range(2))
+    renewed = certificates.create_request(one).key_pem
+    key = derive_wireguard_key(one, "192.0.2.1")
+    assert len(key) == 32
+    assert derive_wireguard_key(renewed, "192.0.2.1") == key
+    assert derive_wireguard_key(one, "192.0.2.2") != key != derive_wireguard_key(other, "192.0.2.1")

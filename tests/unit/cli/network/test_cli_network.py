@@ -39,7 +39,6 @@ def test_network_create_sends_every_flag(cluster, swarmctl):
         gateway="10.9.0.9",
         internal=True,
         attachable=True,
-        encrypted=True,
         options={"encrypted": ""},
     )
 

@@ -10,7 +10,7 @@ from swarm.model.docker.service import service_spec_from_json
 
 def test_network_spec_survives_a_round_trip():
     addresses = {"subnet": "10.9.0.0/24", "gateway": "10.9.0.9"}
-    flags = dict.fromkeys(("attachable", "internal", "ingress", "encrypted"), True)
+    flags = dict.fromkeys(("attachable", "internal", "ingress"), True)
     annotations = api.Annotations(name="back", labels={"a": "b"})
     spec = api.NetworkSpec(annotations=annotations, options={"encrypted": ""}, **addresses, **flags)
     spec.ip_range, spec.aux_addresses["printer"] = "10.9.0.0/25", "10.9.0.7"

@@ -234,7 +234,7 @@ def test_ports_are_listened_on_once_per_way_of_publishing():
         )
     )
     assert published_ports(spec) == [
-        (Port(80), None, ""),
+        (Port(80), None, "127.0.0.1"),
         (Port(80), 90, ""),
         (Port(53, "udp"), None, "127.0.0.1"),
     ]

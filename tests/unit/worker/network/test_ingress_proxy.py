@@ -421,19 +421,23 @@ async def test_previous_port_is_reused_if_it_is_free(nodes):
         assert again.port == first.port
 
 
-async def test_node_without_router_uses_port_of_tasks_node(nodes):
-    here, _ = nodes
-    port = free_port()
-    address = api.NetworkAddress(network_id="ingress", address="10.0.1.5/24", primary=True)
-    service = build_routes(
-        "s1",
-        ports=[api.PortConfig(target_port=80, published_port=port)],
-        backends=[api.IngressBackend(node_id="n2", ready=True, addresses=[address])],
-    )
-    async with serving(names_itself("n2"), "127.0.0.9", port):
-        here.feed.send(service, networks=[api.Network(id="ingress")])
-        here.feed.send(nodes=[api.PeerNode(node_id="n2", data_path={"address": "127.0.0.9"})])
-        assert await ask(port) == "n2"
+async def test_full_proxy_evicts_the_greediest_of_all_ports(inline_proxy, monkeypatch):
+    monkeypatch.setattr(task_ports, "PROXY_CONNECTIONS_MAX", 3)
+    async with serving(echo) as endpoint, contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback((node := Node()).close)
+        node.publish(published := free_port(), {"a": await node.run_task("a", endpoint)})
+        await node.run_task("b", endpoint, host_port := free_port())
+        readers = []
+        for port, host in ((published, 1), (host_port, 2), (published, 2), (published, 3)):
+            source = (f"127.0.0.{host}", 0)
+            reader, writer = await asyncio.open_connection(LOOPBACK, port, local_addr=source)
+            stack.callback(writer.close)
+            writer.write(b"x")
+            assert await reader.read(1) == b"x"
+            readers.append(reader)
+        with pytest.raises(ConnectionResetError):
+            await readers[1].read()
+        assert [bool(one.at_eof() or one.exception()) for one in readers] == [0, 1, 0, 0]
 
 
 async def test_connection_ends_when_its_task_loses_its_route(nodes, monkeypatch):

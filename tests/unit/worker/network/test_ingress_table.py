@@ -29,11 +29,11 @@ def service(*tasks, service_id="s1", published=8080, target=80):
                 task_id=task_id,
                 ready=True,
                 endpoints=[
-                    api.PortEndpoint(target_port=443, host="10.0.0.1", port=1),
+                    api.PortEndpoint(target_port=443, host="127.0.0.1", port=1),
                     api.PortEndpoint(
-                        target_port=80, protocol=api.PROTOCOL_UDP, host="10.0.0.1", port=2
+                        target_port=80, protocol=api.PROTOCOL_UDP, host="127.0.0.1", port=2
                     ),
-                    api.PortEndpoint(target_port=80, host="10.0.0.1", port=5000 + n),
+                    api.PortEndpoint(target_port=80, host="127.0.0.1", port=5000 + n),
                 ],
             )
             for n, task_id in enumerate(tasks)
@@ -43,7 +43,9 @@ def service(*tasks, service_id="s1", published=8080, target=80):
 
 @pytest.fixture
 def table():
-    return IngressTable()
+    table = IngressTable()
+    table.set_paths(Paths(shares_loopback=True))
+    return table
 
 
 @pytest.fixture
@@ -113,7 +115,7 @@ def test_a_service_may_take_over_a_port_in_one_change(table, feed):
 def test_preferred_task_comes_first_until_it_fails(table, feed):
     web = service(*(f"t{number}" for number in range(3 * Scale().balanced_tasks_max)))
     web.services[0].prefers_same_node, web.backends[7].node_id = True, "here"
-    table.set_paths(Paths(node_id="here"))
+    table.set_paths(Paths(node_id="here", shares_loopback=True))
     feed.send(web)
     assert {order(table)[0] for _ in range(3)} == {"t7"}
     table.failed(next(table.candidates(WEB, 0)), 0)
@@ -147,13 +149,24 @@ def test_large_service_has_few_backends_and_others_keep_clients(table, feed):
     assert table.is_replaced(WEB, old)
 
 
-def test_loopback_endpoint_of_another_machine_is_not_used(table, feed):
-    endpoints = [api.PortEndpoint(target_port=80, host="127.0.0.1", port=9)]
-    tasks = [
-        api.IngressBackend(task_id=name, node_id=name, ready=True, endpoints=endpoints)
-        for name in ("n1", "n2")
-    ]
-    port = api.PortConfig(target_port=80, host_ip="127.0.0.1")
-    table.set_paths(Paths(node_id="n1"))
-    feed.send(build_routes("s1", tasks, ports=[port]))
-    assert [each.task_id for each in table.candidates(Published.of(port), 0)] == ["n1"]
+@pytest.mark.parametrize(
+    ("paths", "ways"),
+    [
+        (Paths(node_id="n1"), {"n1": Via.FORWARDER}),
+        (Paths(node_id="n1", shares_loopback=True), {"n1": Via.FORWARDER, "n2": Via.FORWARDER}),
+        (
+            Paths(RouterLocation("router", ""), node_id="n1"),
+            {"n1": Via.FORWARDER, "n3": Via.ROUTER},
+        ),
+    ],
+)
+def test_only_a_router_leads_to_another_machine(table, feed, paths, ways):
+    web = service("n1", "n2", "n3")
+    for task in web.backends:
+        task.node_id = task.task_id
+    web.backends[1].endpoints[2].host = "192.0.2.2"  # Agents of 0.4.0 report such forwarders.
+    del web.backends[2].endpoints[:]
+    web.backends[2].addresses.add(network_id="front", address="10.0.1.3/24", primary=True)
+    table.set_paths(paths)
+    feed.send(web, networks=[api.Network(id="front")])
+    assert {each.task_id: each.via for each in table.candidates(WEB, 0)} == ways

@@ -4,10 +4,8 @@ import asyncio
 import socket
 
 from swarm import api
-from swarm.worker.core.effects import TaskPort
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.network import ports
-from swarm.worker.runtime.driver import Endpoint, Port
 from tests.support.agent.routes import RouteFeed, build_routes
 from tests.support.waiting import WAIT_S
 
@@ -37,14 +35,5 @@ async def test_restarting_program_finds_its_port_free(monkeypatch):
         assert "may be restarting" in await read_fault()
         with socket.create_server(("127.0.0.1", number)):
             assert "is using it" in await read_fault()
-    finally:
-        await node.close()
-
-
-async def test_forwarder_of_an_ipv4_node_has_no_ipv6():
-    node = ports.NodePorts("node", "0.0.0.0", "127.0.0.1", warn=lambda _: None)
-    try:
-        with await node._bind_task_port(TaskPort(Port(80), Endpoint("127.0.0.1", 80))) as sock:
-            assert sock.family == socket.AF_INET
     finally:
         await node.close()

@@ -235,12 +235,11 @@ def test_tasks_that_came_and_went_hold_no_address(routed, prefix, replicas, roun
         ("", PUBLISHED, "ingress"),
         ("host", PUBLISHED, ""),
         ("y x inner", PUBLISHED, "x y inner"),
-        ("inner secret", None, "secret inner"),
-        ("inner secret", PUBLISHED, "ingress secret inner"),
+        ("inner", PUBLISHED, "ingress inner"),
+        ("y inner secret", PUBLISHED, "secret y inner"),
     ],
 )
 def test_primary_address_is_on_a_non_internal_network(routed, on, endpoint, expected):
-    report_path(routed, "a", wireguard_key=b"k" * 32)
     for name in ("x", "y", "inner", "secret"):
         create_network(routed, name, internal=name == "inner", encrypted=name == "secret")
     web = create_service(routed, "web", on, 1, endpoint)
@@ -306,14 +305,13 @@ def test_unusual_data_path_reaches_other_nodes(routed, fields):
     assert Agent(routed, "b").nodes["a"].HasField("data_path")
 
 
-def test_encrypted_task_waits_for_a_node_with_wireguard(routed):
-    create_network(routed, "back", encrypted=True)
-    web = create_service(routed, "web", "back")
-    assert routed.pending(web) == "no suitable node (network not available on 3 nodes)"
-    (waiting,) = explain(routed.store, api.ExplainRequest(service="web"), 0).waiting
-    assert "no WireGuard" in waiting.refusals[0].reason
-    report_path(routed, "b", wireguard_key=b"k" * 32)
-    assert routed.spread(web) == {"b": 1}
+@pytest.mark.parametrize(
+    ("reported", "sent"),
+    [("2001:db8::1", "2001:db8::1"), ("", ""), ("a.test", ""), ("::1%x }; flush ruleset", "")],
+)
+def test_only_a_valid_node_address_reaches_other_nodes(routed, reported, sent):
+    routed.change_node("a", lambda node: setattr(node.status, "address", reported))
+    assert Agent(routed, "b").nodes["a"].address == sent
 
 
 @pytest.mark.parametrize(
@@ -335,6 +333,7 @@ def test_encrypted_task_waits_for_a_node_with_wireguard(routed):
         {"mtu": 705},
         {"mtu": 65_537},
         {"wireguard_key": b"short"},
+        {"wireguard_key": b""},
         {"machine": 'x"\n'},
         {"address": "; flush ruleset", "lacks": "nothing"},
     ],
@@ -366,7 +365,6 @@ def test_node_cannot_report_another_nodes_wireguard_key(routed):
         (api.PROTOCOL_TCP, 5000),
         (api.PROTOCOL_TCP, 5001),
         (api.PROTOCOL_UDP, 2377),
-        (api.PROTOCOL_UDP, 2378),
     ],
 )
 def test_service_cannot_publish_a_port_of_the_cluster(routed, protocol, number):
@@ -419,12 +417,12 @@ def test_implicit_network_is_large_enough_for_its_stack(routed):
     assert len(addresses_of(routed.tasks(web))) == 300
 
 
-def test_redeploy_may_change_attachable_but_not_encryption(routed):
+def test_redeploy_may_change_attachable_but_not_internal(routed):
     deploy_shop(routed)
     deploy_shop(routed, 4, attachable=True)
     assert routed.store.get_by_name(api.Network, "shop_back").spec.attachable
-    with pytest.raises(InvalidRequest, match="network shop_back: `encrypted` can't be changed"):
-        deploy_shop(routed, encrypted=True)
+    with pytest.raises(InvalidRequest, match="network shop_back: `internal` can't be changed"):
+        deploy_shop(routed, internal=True)
 
 
 @pytest.mark.parametrize(
@@ -483,7 +481,7 @@ def test_restarted_agent_keeps_its_port_for_other_nodes(routed):
     agent = Agent(routed, "b")
     report_path(routed, "a", port=0)
     agent.receive()
-    assert agent.nodes["a"].data_path.port == 2378
+    assert agent.nodes["a"].data_path.port == 2377
 
 
 def test_virtual_address_gives_way_to_a_fixed_one(routed):

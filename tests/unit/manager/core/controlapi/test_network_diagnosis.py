@@ -11,12 +11,12 @@ def build_node(name, state=api.NODE_STATE_READY, address="192.0.2.1", lacks=""):
     return api.Node(id=name, status={"state": state}, description=description)
 
 
-def blame_nodes(peers_by_node, firewalls="", focus="abcd", symptom=api.PATH_SYMPTOM_NO_ANSWER):
+def blame_nodes(peers_by_node, firewalls="", focus="abcd"):
     """Return which of the nodes a to d are blamed if each fails to reach the given peers."""
     reports = {name: api.ExamineNetworkResponse() for name in "abcd"}
     for name, peers in peers_by_node.items():
         fault = api.NetworkFault(command="open" if name in firewalls else "")
-        reports[name].failures.add(symptom=symptom, node_ids=list(peers), fault=fault)
+        reports[name].failures.add(node_ids=list(peers), fault=fault)
     faults = list_faults([build_node(name) for name in reports], reports, set(focus))
     return "".join(fault.hostname for fault in faults)
 
@@ -34,12 +34,6 @@ def blame_nodes(peers_by_node, firewalls="", focus="abcd", symptom=api.PATH_SYMP
 )
 def test_failed_path_is_blamed_on_its_more_suspect_end(peers_by_node, firewalls, blamed):
     assert blame_nodes(peers_by_node, firewalls) == blamed
-
-
-def test_tunnel_that_only_one_end_wants_is_no_fault():
-    symptom = api.PATH_SYMPTOM_NO_ENCRYPTED_ANSWER
-    assert blame_nodes({"a": "b"}, symptom=symptom) == ""
-    assert blame_nodes({"a": "b", "b": "a"}, "a", symptom=symptom) == "a"
 
 
 def test_focus_keeps_only_the_paths_of_its_nodes():

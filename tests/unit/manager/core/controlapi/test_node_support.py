@@ -14,12 +14,12 @@ DEMO = {"image": "swarm/demo"}
 DEFAULT = {"network_id": "shop_default", "implicit": True}
 
 
-def build_store(*runtimes: str, fallback: str = "SKIP_DEFAULT", lacks: str = "no nft") -> Store:
+def build_store(*runtimes: str, fallback="SKIP_DEFAULT", lacks="no nft", address="") -> Store:
     store = Store(check_mutation=True)
     for number, runtime in enumerate(runtimes, start=1):
         path = {"lacks": lacks, "fallback": f"NETWORK_FALLBACK_{fallback}"}
         description = {"hostname": f"n{number}", "engine": {"runtime": runtime}, "data_path": path}
-        node = api.Node(id=f"n{number}", description=description)
+        node = api.Node(id=f"n{number}", description=description, status={"address": address})
         store.apply(number, 1, api.LogPayload(transactions=[objects.create(node, "")]))
     return store
 
@@ -59,6 +59,21 @@ def test_task_without_any_node_gets_a_warning():
     assert node_support.warn_of_waiting(store, build_spec()) == []
     (warning,) = node_support.warn_of_waiting(store, build_spec(networks=[DEFAULT]))
     assert warning.endswith("n1 can't join network shop_default: no nft.")
+
+
+def test_port_that_no_router_carries_gets_a_warning():
+    spec = build_spec()
+    assert node_support.warn_of_unrouted_ports(build_store("oci", "oci"), spec) == []
+    spec.endpoint.ports.add(target_port=80)
+    (warning,) = service._list_own_warnings(build_store("oci", "oci"), spec)
+    assert "ports of n1 lead only to its own tasks" in warning
+    assert warning.endswith("because no nft.")
+    for store in (
+        build_store("oci"),
+        build_store("oci", "oci", lacks=""),
+        build_store("demo", "demo", address="127.0.0.1"),
+    ):
+        assert node_support.warn_of_unrouted_ports(store, spec) == []
 
 
 def test_node_that_has_not_reported_causes_no_warning():

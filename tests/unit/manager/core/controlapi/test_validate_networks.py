@@ -186,7 +186,6 @@ def test_creation_and_removal_are_events(store):
         ({"subnet": "10.1.0.0/24", "aux_addresses": {"a b": "10.1.0.2"}}, "invalid aux-address"),
         ({"ingress": True, "attachable": True}, "ingress network can't be"),
         ({"ingress": True, "internal": True}, "ingress network can't be"),
-        ({"ingress": True, "encrypted": True}, "ingress network can't be"),
     ],
 )
 def test_invalid_network_is_refused(store, fields, message):

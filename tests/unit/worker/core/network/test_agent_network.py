@@ -28,6 +28,7 @@ def on_front(address: str) -> list[api.NetworkAddress]:
 
 def make_node(number: int) -> api.PeerNode:
     path = api.DataPath(address=f"192.0.2.{number}", port=2378, mtu=1500, machine=f"m{number}")
+    path.wireguard_key = bytes([number])
     return api.PeerNode(node_id=f"node{number}", number=number, data_path=path)
 
 
@@ -102,7 +103,7 @@ def test_task_is_created_only_after_its_facts(node) -> None:
     assert not node.of(effects.Prepare)
     node.release(effects.ChangeRouter)
     run = node.of(effects.Prepare)[0].run
-    assert run.networks == (TaskNetwork("n1", "front", "10.0.1.12/24", "10.0.1.254", 1450, True),)
+    assert run.networks == (TaskNetwork("n1", "front", "10.0.1.12/24", "10.0.1.254", 1370, True),)
     assert run.container.dns.nameservers == [DNS_ADDRESS]
 
 

@@ -9,7 +9,7 @@ from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.worker.core.network.names import Asker, NameTable
 from tests.support.agent.routes import RouteFeed
 
-NUMBERS = {"proxy": 1, "shop": 2, "wiki": 3, "zvault": 4}  # The network zvault is encrypted.
+NUMBERS = {"proxy": 1, "shop": 2, "wiki": 3, "zvault": 4}
 READY, STARTING, WAITING, STOPPING = (
     {"ready": True, "desired_state": api.TASK_STATE_RUNNING},
     {"desired_state": api.TASK_STATE_RUNNING},
@@ -54,10 +54,7 @@ def build_table(services):
     """Return a table with these services, and the feed that changes it."""
     table = NameTable()
     feed = RouteFeed(table.apply_changes)
-    networks = [
-        api.Network(id=key, spec={"annotations": {"name": key}, "encrypted": key == "zvault"})
-        for key in NUMBERS
-    ]
+    networks = [api.Network(id=key, spec={"annotations": {"name": key}}) for key in NUMBERS]
     networks[1].spec.annotations.labels[STACK_LABEL] = "shop"
     feed.send(*services, networks=networks)
     return table, feed
@@ -96,7 +93,6 @@ WIKI_DB, PLAIN_DB = build_service("wiki_db", "wiki", 30), build_service("db", "p
         ),
         ("db.proxy", [SHOP_DB, WIKI_DB], ["10.0.1.10"]),
         ("shop_db", [SHOP_DB, WIKI_DB], ["10.0.1.10"]),
-        ("db", [build_service("wiki_db", "proxy zvault", 30)], ["10.0.4.30"]),
     ],
 )
 def test_own_stack_wins_and_then_a_full_name(name, services, expected):

@@ -30,7 +30,7 @@ PORT = api.PortConfig(published_port=8080, target_port=80)
 
 
 def make_node(number: int, **path) -> api.PeerNode:
-    usual = {"address": f"192.0.2.{number}", "port": 2378, "mtu": 1500, "machine": f"m{number}"}
+    usual = {"address": f"192.0.2.{number}", "port": 2377, "mtu": 1500, "machine": f"m{number}"}
     data_path = api.DataPath(**{**usual, "wireguard_key": bytes([number]), **path})
     return api.PeerNode(node_id=f"n{number}", number=number, data_path=data_path)
 
@@ -103,16 +103,11 @@ def walk_to_port(plans: dict[str, Plan]) -> list[Outcome]:
 
 
 @pytest.mark.parametrize(
-    ("path", "encrypted", "device", "mtu"),
-    [
-        ({}, False, "vx0", 1450),
-        ({"mtu": 1400}, False, "vx0", 1350),
-        ({}, True, "vxe", 1390),
-        ({"machine": "m1"}, True, "vxl", 1450),
-    ],
+    ("path", "device", "mtu"),
+    [({}, "vxe", 1370), ({"mtu": 1400}, "vxe", 1270), ({"machine": "m1"}, "vxl", 1370)],
 )
-def test_route_to_a_task_suits_both_nodes(path, encrypted, device, mtu) -> None:
-    plans = make_plans(make_node(2, **path), encrypted=encrypted)
+def test_route_to_a_task_suits_both_nodes(path, device, mtu) -> None:
+    plans = make_plans(make_node(2, **path))
     assert Route("10.0.1.2/32", "198.19.0.2", device, mtu=mtu) in plans["n1"].facts
     assert walk_from_task(index_plans(plans), "n1", "10.0.1.1", "10.0.1.100") == expect_tasks(1, 2)
 
@@ -139,7 +134,7 @@ def test_starting_namesake_is_the_last_resort_of_its_name(
     "path", [{"wireguard_key": b""}, {"address": "fd00::2"}, {"lacks": "VXLAN"}]
 )
 def test_nodes_without_a_common_tunnel_have_no_route(path) -> None:
-    routers = index_plans(make_plans(make_node(2, **path), encrypted=True))
+    routers = index_plans(make_plans(make_node(2, **path)))
     assert routers["n2"].find_route("10.0.1.1").device == "void"
     assert routers["n1"].find_route("10.0.1.2").device == "void"
     assert walk_from_task(routers, "n1", "10.0.1.1", "10.0.1.100") == expect_tasks(1)
@@ -165,8 +160,9 @@ def test_task_reaches_only_what_its_network_allows(flags, reached) -> None:
 def test_walk_notices_each_missing_fact_of_a_tunnel() -> None:
     plans = make_plans()
     assert walk_to_port(plans) == expect_tasks(1, 2)
-    only_for_pings = Route("198.19.0.1/32", "198.19.0.1", "vx0", mtu=1450)
-    for fact in set(plans["n2"].topology.plan_node("n1")) - {only_for_pings}:
+    only_for_pings = Route("198.19.0.1/32", "198.19.0.1", "vxe", mtu=1370)
+    only_for_limits = Element("machines", ("192.0.2.1",))
+    for fact in set(plans["n2"].topology.plan_node("n1")) - {only_for_pings, only_for_limits}:
         assert walk_from_outside(index_plans(plans, fact), "n1", "tcp", 8080)[1].fault, fact
 
 
@@ -232,7 +228,7 @@ def test_nodes_together_balance_over_all_tasks() -> None:
         assert len(pinged) == 12
         assert set(pinged[:4]) == find_balanced(plan)
         assert all(
-            Route(f"10.0.1.{n}/32", f"198.19.0.{n}", "vx0", mtu=1450) in plan.facts
+            Route(f"10.0.1.{n}/32", f"198.19.0.{n}", "vxe", mtu=1370) in plan.facts
             for n in range(1, 13)
         )
     uses = Counter(number for plan in plans for number in find_balanced(plan))
@@ -256,9 +252,9 @@ def test_changed_task_or_node_costs_the_same_in_a_large_service(monkeypatch) -> 
         plan.take_changes()
         calls, choose_device = [], plan.topology.choose_device
 
-        def record_call(node_id: str, **options: bool) -> str | None:
+        def record_call(node_id: str) -> str | None:
             calls.append(node_id)
-            return choose_device(node_id, **options)
+            return choose_device(node_id)
 
         monkeypatch.setattr(plan.topology, "choose_device", record_call)
         plan.send(removed_task_ids=["t1"], nodes=[make_node(2, mtu=1400)])
@@ -287,7 +283,7 @@ def draw_routes(rng: random.Random) -> api.Routes:
         elif rng.random() < 0.03:
             message.removed_node_ids.append(f"n{number}")
         if rng.random() < 0.2:
-            flags = rng.choice([{}, {"internal": True}, {"encrypted": True}])
+            flags = rng.choice([{}, {"internal": True}])
             message.networks.append(make_network(number, **flags))
         elif rng.random() < 0.03:
             message.removed_network_ids.append(f"net{number}")
@@ -412,18 +408,18 @@ def list_keys(plan: Plan, name: str) -> set[facts.Fields]:
     return {fact.key for fact in plan.facts if isinstance(fact, Element) and fact.map == name}
 
 
-@pytest.mark.parametrize("encrypted", [True, False])
-def test_encrypted_network_carries_no_clear_text(encrypted: bool) -> None:
-    plan = make_plans(encrypted=encrypted)["n1"]
-    assert (("10.0.1.0/24",) in list_keys(plan, "secret")) == encrypted
-    assert (not list_keys(plan, "published")) == encrypted
+def test_network_that_0_4_0_encrypted_is_like_any_other() -> None:
+    assert make_plans(encrypted=True)["n1"].facts == make_plans()["n1"].facts
 
 
-def test_only_other_machines_may_send_vxlan_packets() -> None:
-    plan = FedPlan("n1")
-    plan.send(nodes=[make_node(n, address=f"fd00::{n}", machine=f"m{n % 2}") for n in (1, 2, 3)])
+def test_each_address_of_another_node_is_no_stranger() -> None:
+    plan, nodes = FedPlan("n1"), [make_node(1), make_node(2), make_node(3, machine="m1")]
+    nodes[0].address, nodes[1].address = "fd00::1", "fd00::2"
+    plan.send(nodes=[*nodes, api.PeerNode(node_id="no router", number=4, address="192.0.2.2")])
     assert list_keys(plan, "machines6") == {("fd00::2",)}
-    assert Route("198.19.0.2/32", "198.19.0.2", "vx0", mtu=1430) in plan.facts
+    plan.send(removed_node_ids=["n2"])
+    assert list_keys(plan, "machines") == {("192.0.2.2",), ("192.0.2.3",)}
+    assert not list_keys(plan, "machines6")
 
 
 @pytest.mark.parametrize("numbers", [range(80, 81), range(100, 200)])
@@ -469,20 +465,19 @@ def test_service_without_usable_tasks_has_no_entries() -> None:
     assert not list_keys(plan, "vips") | list_keys(plan, "ports")
 
 
-@pytest.mark.parametrize(("encrypted", "reached"), [(False, {1}), (True, set())])
-def test_domain_address_leads_only_its_ports_to_ready_tasks(encrypted, reached) -> None:
+def test_domain_address_leads_only_its_ports_to_ready_tasks() -> None:
     plan, web = FedPlan("n3"), make_web(1, 2)
     row = web.services[0]
     del row.ports[:], row.addresses[:]
     row.domain_address.CopyFrom(make_link(7, network=2))
     row.domain_ports[:], web.backends[1].ready = [80, 81], False
-    networks = [make_network(1, encrypted=encrypted), make_network(2)]
+    networks = [make_network(1), make_network(2)]
     plan.send(web, nodes=map(make_node, (1, 2, 3)), networks=networks)
     elements = [fact for fact in plan.facts if isinstance(fact, Element)]
     assert {(one.map, *one.key) for one in elements if one.map in ("vips", "domain_ports")} == {
-        ("domain_ports", "10.0.2.7", port) for port in (80, 81) if reached
+        ("domain_ports", "10.0.2.7", port) for port in (80, 81)
     }
-    assert find_balanced(plan) == reached
+    assert find_balanced(plan) == {1}
 
 
 def test_proxy_network_opens_neither_its_subnet_nor_the_outside() -> None:

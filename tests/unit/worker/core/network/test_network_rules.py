@@ -38,24 +38,22 @@ def test_step_deletes_by_key_and_adds_with_values() -> None:
 
 
 @pytest.mark.parametrize(
-    ("address", "port", "published_on", "tunnel_ports"),
+    ("address", "port", "published_on"),
     [
-        ("", 2378, "fib daddr type local", "{ 2377, 2378 }"),
-        ("10.0.0.5", 0, "ip daddr 10.0.0.5", "0"),
+        ("", 2377, "fib daddr type local"),
+        ("10.0.0.5", 0, "ip daddr 10.0.0.5"),
     ],
 )
-def test_host_publishes_on_its_address_and_spares_tunnels(
-    address, port, published_on, tunnel_ports
-) -> None:
+def test_host_publishes_on_its_address_and_spares_tunnels(address, port, published_on) -> None:
     text = rules.format_host_rules(
         "a",
         device="swarm0",
         host_address="198.18.0.2",
         router_address="198.18.0.3",
         listen_address=address,
-        vxlan_port=port,
+        tunnel_port=port,
         can_match_sockets=True,
         can_set_timeouts=True,
     )
     assert f"@published {published_on} dnat" in text
-    assert f"udp dport {tunnel_ports} return" in text
+    assert f"udp dport {port} return" in text
