@@ -73,11 +73,22 @@ lock:  ## regenerate requirements*.txt from pyproject.toml, with hashes for all 
 	$(LOCK) --extra=test --constraints=requirements-dev.txt pyproject.toml --output-file=requirements-test.txt
 	$(LOCK) --constraints=requirements-dev.txt pyproject.toml --output-file=requirements.txt
 	$(LOCK) tools/wheel/requirements.in --output-file=tools/wheel/requirements.txt
+	$(LOCK) tools/audit/requirements.in --output-file=tools/audit/requirements.txt
 	$(LOCK) --constraints=requirements-dev.txt deploy/certificates/requirements.in --output-file=deploy/certificates/requirements.txt
 
 # Renovate repeats the command in each file's header. It knows only a few options, in their long form with "=".
 # It regenerates requirements-dev.txt first, so the other files take their versions from that one.
 LOCK = uv pip compile --quiet $(ARGS) --universal --python-version=3.11 --generate-hashes
+
+# The result changes without a commit, so this is no part of the gate.
+.PHONY: audit
+audit:  ## check all lock files against published advisories (needs the internet and npm)
+	"$$(./deploy/python)" -m venv --clear .venv-audit
+	.venv-audit/bin/pip install --quiet --require-hashes --no-deps --only-binary=:all: -r tools/audit/requirements.txt
+	@status=0; for file in requirements*.txt deploy/*/requirements.txt tools/*/requirements.txt; do \
+	  echo "$$file"; .venv-audit/bin/pip-audit --strict --disable-pip -r "$$file" || status=1; \
+	done; \
+	echo tools/ui/package-lock.json; npm audit --prefix tools/ui --package-lock-only && exit $$status
 
 PROTOS = $(sort $(wildcard protos/swarm/api/v1/*.proto))
 

@@ -29,7 +29,7 @@ def read_pins(name: str) -> set[str]:
 
 
 def test_renovate_can_regenerate_each_lock_file() -> None:
-    assert len(LOCK_FILES) == 5
+    assert len(LOCK_FILES) == 6
     for path in LOCK_FILES:
         assert is_watched(path, "pip-compile")
         # Renovate skips a file whose command has any option that it doesn't know.
