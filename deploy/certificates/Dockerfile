@@ -1,4 +1,5 @@
 # The certificate service of deploy/traefik.yml.
+# `addon enable` sets this argument to the tag's newest digest.
 ARG BASE=docker.io/library/python:3.13-slim
 
 FROM ${BASE}

@@ -1,26 +1,31 @@
-"""`swarmctl addon`: deploys and exports the stacks that come with swarmctl."""
+"""`swarmctl addon`: deploys, upgrades and exports the stacks that come with swarmctl."""
 
 from __future__ import annotations
 
 import shlex
 import textwrap
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 import click
 
+from swarm import api
 from swarm.cli.compose.deploy import DeploymentDisplay
+from swarm.cli.compose.releases import roll_back
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
-from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.errors import CliError, print_warnings, try_each
 from swarm.cli.framework.help import describe_commands
 from swarm.cli.framework.pruning import require_consent
 from swarm.cli.framework.session import Session
 from swarm.cli.service.change_flags import plan_flag, wait_timeout_flag
 from swarm.cli.service.plan import print_plan
+from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.addons.addon import (
     Addon,
     Deployed,
+    ForeignStackError,
     Values,
     find_deployed,
     generate_missing_secrets,
@@ -28,10 +33,13 @@ from swarm.client.operations.addons.addon import (
     open_stack,
     write_files,
 )
+from swarm.client.operations.addons.images import pin_base, require_registries
 from swarm.client.operations.addons.known import ADDON_BY_NAME
 from swarm.client.operations.addons.secret_files import merge_secrets
 from swarm.client.operations.deployments import DeployOptions, plan_stack
+from swarm.client.operations.health import list_broken_stacks, visit_sites, wait_for_sites
 from swarm.compose.stack import Stack
+from swarm.model.services.sites import describe_answers, is_working
 
 # With the names of the add-ons, the lines of the help have at most 80 characters.
 _KEYS_WIDTH = 66
@@ -55,6 +63,7 @@ addon = DockerGroup("addon", help="Deploy built-in stacks, such as HTTPS and mon
     epilog=f"{_NAMES}\n\n{_KEYS}\n\nValues are kept for the next run. KEY= restores the default.\n"
     "CERTIFICATE and DNS_CREDENTIALS name files, which become secrets. - is stdin.\n"
     "TRUSTED_PROXIES names your CDN or balancer, so that programs see the visitor.\n"
+    "If a change breaks the add-on or a site, the command takes it back.\n"
     "An add-on is a stack, so `swarmctl stack rm` removes it.",
 )
 @plan_flag
@@ -74,8 +83,49 @@ def enable(
     quiet: bool,
     wait_timeout: int | None,
     yes: bool,
-) -> None:
-    chosen, given, client = _find_addon(name), dict(map(_split, assignments)), session.client
+) -> int:
+    chosen, given = _find_addon(name), dict(map(_split, assignments))
+    return _deploy(session.client, chosen, given, wait_timeout, plan=plan, quiet=quiet, yes=yes)
+
+
+def list_upgradable(client: Client) -> list[str]:
+    """Return the names of the enabled add-ons. Warn of those that run from exported files."""
+    names: list[str] = []
+    for one in _ADDONS:
+        deployed = None
+        with suppress(ForeignStackError):
+            deployed = find_deployed(client, one)
+        if deployed and deployed.is_manual:
+            advice = f"Upgrade it yourself, or run `swarmctl addon enable {one.name}`."
+            print_warnings([f"Skipped stack {one.stack}, which runs from your own files. {advice}"])
+        elif deployed:
+            names.append(one.name)
+    return names
+
+
+def upgrade_addons(client: Client, *, plan: bool) -> int:
+    """Do what `addon enable` does for each enabled add-on, also after one of them has failed."""
+    exit_codes = [0]
+
+    def upgrade(name: str) -> None:
+        click.echo(f"Looking for updates of the add-on {name}")
+        exit_codes.append(_deploy(client, ADDON_BY_NAME[name], {}, None, plan=plan))
+
+    try_each(list_upgradable(client), upgrade)
+    return max(exit_codes)
+
+
+def _deploy(
+    client: Client,
+    chosen: Addon,
+    given: Values,
+    wait_timeout: int | None,
+    *,
+    plan: bool,
+    quiet: bool = False,
+    yes: bool = False,
+) -> int:
+    """Deploy this version's stack with the newest images, and return the exit code."""
     deployed = find_deployed(client, chosen)
     kept = deployed.values if deployed else dict[str, str]()
     values = merge_values(chosen, kept, given)
@@ -85,9 +135,12 @@ def enable(
     display = DeploymentDisplay(client, chosen.stack, quiet=quiet)
     # An add-on's tag names a minor version, and this command is the way to get its fixes.
     options = DeployOptions(resolve="always")
+    safety = _SafetyNet(client, chosen)
 
     def finish_preparing(built: Stack) -> None:
         chosen.check_built(client, built, values, kept)
+        if deployed:
+            safety.record_state()
         for secret in secrets:
             client.secrets.create(secret)
             if chosen.secret_notice:
@@ -95,21 +148,75 @@ def enable(
 
     with open_stack(chosen, values) as stack:
         files.add_to(stack)
+        problems = pin_base(client, stack, deployed)
+        # A user can still change a setting while a registry is down.
+        if deployed and not given:
+            require_registries(client, stack, problems)
+        print_warnings(problems)
         for remark in files.remarks:
             display.on_step(remark)
         # The plan also finds a taken port or a missing right before anything is built or created.
         with_secrets = replace(stack, secrets=[*stack.secrets, *secrets])
         if plan:
             planned = plan_stack(client, with_secrets, options, display)
-            raise click.exceptions.Exit(print_plan(planned, None, can_check_index=False))
+            return print_plan(planned, None, can_check_index=False)
         plan_stack(client, with_secrets, DeployOptions(resolve="never"))
         if not yes and (questions := _list_questions(chosen, values, deployed)):
             require_consent("\n".join(questions), "--yes")
         answer = display.deploy(stack, options, finish_preparing)
-    display.wait(stack.services, answer.changes, wait_timeout)
-    remark = chosen.check_after(client, stack, values) or chosen.next_step
-    if not quiet:
-        click.echo(f"The add-on {name} runs as the stack {stack.name}. {remark}")
+    try:
+        display.wait(stack.services, answer.changes, wait_timeout)
+        remark = chosen.check_after(client, stack, values) or ("" if deployed else chosen.next_step)
+        safety.require_sites()
+    except SwarmError as error:
+        if any(one.action != api.STACK_ACTION_UNCHANGED for one in answer.changes):
+            safety.take_back(error, wait_timeout, quiet=quiet)
+        raise
+    display.on_step(f"The add-on {chosen.name} runs as the stack {stack.name}. {remark}".rstrip())
+    return 0
+
+
+class _SafetyNet:
+    """Records what works before an add-on changes, and goes back if the change breaks that."""
+
+    def __init__(self, client: Client, chosen: Addon) -> None:
+        self._client, self._addon = client, chosen
+        self._has_worked = False
+        self._answering_urls: set[str] = set()
+        self._lost: list[api.SiteAnswer] = []
+        # 0 stands for the last good release.
+        self._release = 0
+
+    def record_state(self) -> None:
+        client, stack = self._client, self._addon.stack
+        self._has_worked = stack not in list_broken_stacks(client)
+        self._answering_urls = {one.url for one in visit_sites(client) if is_working(one.status)}
+        with suppress(NotFoundError):
+            views = client.stacks.history(stack, brief=True)
+            self._release = next((view.release.number for view in views if view.is_serving), 0)
+
+    def require_sites(self) -> None:
+        """Raise CliError if a site that answered before no longer does."""
+        if self._find_lost():
+            raise CliError(f"After the change, {describe_answers(self._lost)}.")
+
+    def _find_lost(self) -> bool:
+        self._lost = wait_for_sites(self._client, self._answering_urls)
+        return bool(self._lost)
+
+    def take_back(self, error: SwarmError, wait_timeout: int | None, *, quiet: bool) -> None:
+        """Roll back and raise CliError, unless `error` has cost nothing that worked before."""
+        if not (self._has_worked or self._lost or self._find_lost()):
+            return
+        click.echo(error.message, err=True)
+        request = api.RollbackStackRequest(name=self._addon.stack, to=self._release)
+        roll_back(self._client, request, wait_timeout, quiet=quiet)
+        still = f" Even so, {describe_answers(self._lost)}." if self._find_lost() else ""
+        raise CliError(
+            f"The change of the add-on {self._addon.name} has failed, so its earlier release runs "
+            f"again.{still} Look for the cause in `swarmctl stack ps {self._addon.stack}` and in "
+            "the services' logs, because the next run tries the same images."
+        )
 
 
 @addon.command("export", help="Write an add-on's files, so that you can change them", epilog=_NAMES)

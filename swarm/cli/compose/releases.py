@@ -21,6 +21,7 @@ from swarm.cli.service.change_flags import (
     warn_of_unused_timeout,
 )
 from swarm.cli.service.plan import show_plan
+from swarm.client import Client
 from swarm.client.operations.history import describe_release, describe_result, describe_role
 from swarm.model.docker.json_values import rfc3339_nano
 from swarm.model.messages import copy_with
@@ -106,12 +107,25 @@ def rollback(
     if plan:
         return show_plan(session.client, [api.PlannedChange(rollback_stack=request)], format)
     warn_of_unused_timeout(wait_timeout, detach=detach)
-    display = DeploymentDisplay(session.client, name, quiet=quiet)
-    answer = session.client.stacks.rollback(request)
+    roll_back(session.client, request, wait_timeout, quiet=quiet, detach=detach)
+    return None
+
+
+def roll_back(
+    client: Client,
+    request: api.RollbackStackRequest,
+    wait_timeout: int | None,
+    *,
+    quiet: bool,
+    detach: bool = False,
+) -> None:
+    """Send a rollback, and show its progress. Raise SwarmError if it fails."""
+    display = DeploymentDisplay(client, request.name, quiet=quiet)
+    answer = client.stacks.rollback(request)
     display.release = answer.release
     restored = copy_with(answer.release, number=answer.rollback_to)
     if any(change.action != api.STACK_ACTION_UNCHANGED for change in answer.changes):
-        display.on_step(f"Returning stack {name} to {name_release(restored)}")
+        display.on_step(f"Returning stack {request.name} to {name_release(restored)}")
     display.print_changes(answer.changes)
     for note in answer.notes:
         click.echo(note, err=True)
@@ -120,4 +134,3 @@ def rollback(
         display.print_detached(answer.release)
     else:
         display.wait(answer.services, answer.changes, wait_timeout)
-    return None

@@ -1,6 +1,7 @@
 """`swarmctl cluster upgrade`: gives every node this swarmctl's version, one node at a time.
 
-It stops at the first failure and never goes back, because an old version may not read new state.
+It stops at the first failure, and no node goes back, because an old version may not read new state.
+The add-ons come last, because their new files may need the new managers.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from functools import partial
 import click
 
 from swarm import api
+from swarm.cli.addon import list_upgradable, upgrade_addons
 from swarm.cli.cluster.backup import no_images_flag, save_backup
 from swarm.cli.cluster.unlock_keys import read_unlock_key
 from swarm.cli.framework.command import docker_command
@@ -39,9 +41,11 @@ _STEADY_S = 3.0  # a new agent needs a moment to report the tasks that it has lo
 
 @docker_command(
     "upgrade",
-    help="Upgrade all nodes to the version of this swarmctl, through SSH",
-    epilog="Name the nodes that have joined by hand. The cluster knows the SSH addresses of the "
-    "others. The command first saves a backup in ~/.swarm/backups. If it stops, run it again.",
+    help="Upgrade all nodes through SSH, and then the add-ons",
+    epilog="Nodes get the version of this swarmctl. Add-ons also get their newest images, even if "
+    "no node needs an upgrade. Name the nodes that have joined by hand. The cluster knows the SSH "
+    "addresses of the others. Before a node changes, the command saves a backup in "
+    "~/.swarm/backups. If it stops, run it again.",
 )
 @no_images_flag
 @click.option(
@@ -78,11 +82,21 @@ def upgrade(
         save_backup(session.client, path, password, without_images=no_images)
         steps.prepare_nodes()
         steps.switch_nodes(unlock_key, force=force)
-    stop_at(steps.skipped, "Run this command again when they are back, or use `swarmctl node rm`.")
     if plan and nodes:
-        return EXIT_CHANGES
-    click.echo(f"All nodes run {steps.version}.")
-    return 0
+        # The old managers may be unable to plan the new files.
+        for name in list_upgradable(session.client):
+            click.echo(f"The add-on {name} is upgraded afterwards.")
+        exit_code = EXIT_CHANGES
+    else:
+        if not steps.skipped:
+            click.echo(f"All nodes run {steps.version}.")
+        try:
+            exit_code = upgrade_addons(session.client, plan=plan)
+        except CliError:
+            print_warnings(steps.skipped)
+            raise
+    stop_at(steps.skipped, "Run this command again when they are back, or use `swarmctl node rm`.")
+    return exit_code
 
 
 def _ask_for_unlock_key(session: Session) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 
 from swarm import api
@@ -12,8 +12,9 @@ from swarm.client import Client, NotFoundError
 from swarm.client.operations.convergence import quote_log
 from swarm.client.operations.deployment_monitor import DeploymentError
 from swarm.model.services.settings import SITE_CHECK
-from swarm.model.services.sites import is_silent, list_failed
+from swarm.model.services.sites import ERRORS_TOLERATED_NS, is_silent, list_failed
 from swarm.model.stacks.stacks import stack_of
+from swarm.model.units import NS_PER_SECOND
 
 # The answer is usually a moment away. If not, each question costs the sites a request.
 _FIRST_PAUSE_S, _PAUSE_MAX_S = 0.02, 1.0
@@ -62,6 +63,25 @@ def list_broken_stacks(client: Client) -> dict[str, str]:
             if result.state in (api.RELEASE_STATE_IN_PROGRESS, api.RELEASE_STATE_FAILED):
                 reason_by_name[name] = result.reason
     return reason_by_name
+
+
+def visit_sites(client: Client) -> Iterator[api.SiteAnswer]:
+    """Send one request to each site of the cluster, and yield the answers."""
+    for view in client.services.list():
+        if view.spec.domains:
+            request = api.CheckHealthRequest(service=view.service.id)
+            with suppress(NotFoundError):
+                yield from client.cluster.check_health(request).sites
+
+
+def wait_for_sites(client: Client, urls: Collection[str]) -> list[api.SiteAnswer]:
+    """Give these sites a moment to answer, and return the failures of those that still don't."""
+    deadline = time.monotonic() + ERRORS_TOLERATED_NS / NS_PER_SECOND
+    while True:
+        failed = list_failed(one for one in visit_sites(client) if one.url in urls)
+        if not failed or time.monotonic() >= deadline:
+            return failed
+        time.sleep(_PAUSE_MAX_S)
 
 
 def _build_error(client: Client, answer: api.CheckHealthResponse) -> DeploymentError:

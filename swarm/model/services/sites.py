@@ -7,7 +7,7 @@ from swarm import api
 from swarm.model.units import NS_PER_SECOND, join_names
 
 # An application may answer with errors until its database accepts clients.
-_ERRORS_TOLERATED_NS = 15 * NS_PER_SECOND
+ERRORS_TOLERATED_NS = 15 * NS_PER_SECOND
 # A task that has stopped waiting for its domain's port may still begin to listen.
 SILENCE_TOLERATED_NS = 60 * NS_PER_SECOND
 # If a task has stopped waiting for its domain's port, its status has this text and the reason.
@@ -62,7 +62,7 @@ def is_silent(answer: api.SiteAnswer) -> bool:
 
 def tolerated_ns(failure: api.SiteFailure) -> int:
     """Return how long a new release's sites may answer like this before the release has failed."""
-    return SILENCE_TOLERATED_NS if all(map(is_silent, failure.answers)) else _ERRORS_TOLERATED_NS
+    return SILENCE_TOLERATED_NS if all(map(is_silent, failure.answers)) else ERRORS_TOLERATED_NS
 
 
 def describe_answers(answers: Sequence[api.SiteAnswer]) -> str:

@@ -1,16 +1,21 @@
-"""A laptop that has only the wheel follows the how-to, with Pebble as Let's Encrypt."""
+"""A laptop that has only the wheel follows the how-to, with a stand-in for the internet."""
 
 from __future__ import annotations
 
 import shlex
 import shutil
 from collections.abc import Iterator
+from contextlib import ExitStack
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
 
-from tests.support.https.images import load_images
+from tests.support.https.images import load_images, write_traefik_image
+from tests.support.https.programs import DOCKER_HUB, REGISTRY_PORT
 from tests.support.https.site import DOMAIN, replace_internet
+from tests.support.images.registry import Registry, publish, serve_registry
+from tests.support.linux.namespaces import enter_network
 from tests.support.needs import find_program
 from tests.support.networks.lab import Node
 from tests.support.pages import HTTPS_PAGE, blocks_of
@@ -45,23 +50,24 @@ def refuse_stack(site: SshSite, domain: str, setting: str = "") -> str:
 
 
 @pytest.fixture(scope="module")
-def site() -> Iterator[SshSite]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SshSite]:
     """Run all commands of the page as they stand. Then leave the laptop only its token."""
     init, enable, *others = (block.text for block in blocks_of(HTTPS_PAGE) if block.is_run)
-    with start_site("n1", "n2", "n3", others=["outside"]) as site:
-
-        def load_image(archive: Path) -> None:
-            shutil.copy(archive, site.laptop.path("/tmp/image.tar"))
-            site.run("swarmctl image load </tmp/image.tar")
-
+    folder = tmp_path_factory.mktemp("hub") / "layout"
+    with start_site("n1", "n2", "n3", others=["outside"]) as site, ExitStack() as cleanup:
         machines = (site.others["outside"], site.laptop, *site.nodes.values())
         outside, laptop, *nodes = map(Node.on_machine, machines)
         root = replace_internet(outside, nodes, visitor=laptop)
+        with enter_network(outside.process):
+            cleanup.enter_context(serve_registry(folder, ("127.0.0.1", REGISTRY_PORT)))
+        for node in nodes:
+            node.shell(f"echo {outside.address} {DOCKER_HUB} >>/etc/hosts")
+            node.shell(f"echo '{root}' >>/etc/ssl/certs/ca-certificates.crt")
         # Debian's kernel has WireGuard, but these machines share the kernel that runs the tests.
         for node in nodes:
             shutil.copy(find_program("wireguard-go"), node.path("/usr/bin/wireguard-go"))
         site.run(init)
-        load_images(load_image, root, is_bare=True)
+        load_images(lambda archive: publish(folder, archive, "library/"), root, is_bare=True)
         assert "swarmctl addon enable https" in refuse_stack(site, DOMAIN)
         screen = site.run(f"echo y | script -qec {shlex.quote(enable)} /dev/null")
         assert "accept the terms of Let's Encrypt" in screen
@@ -111,6 +117,40 @@ def test_second_enable_replaces_no_task(site: SshSite) -> None:
     for output in (site.run(enable), site["n2"].shell(enable)):
         assert "nothing has changed" in output
     assert site.run(list_tasks) == before
+
+
+def test_upgrade_brings_new_images_and_undoes_a_bad_one(site: SshSite, tmp_path: Path) -> None:
+    def release_traefik(patch: str) -> str:
+        write_traefik_image(tmp_path / "image.tar", patch)
+        publish(tmp_path / "hub", tmp_path / "image.tar", "library/")
+        return f"traefik:v3.7@{Registry.tags['library/traefik:v3.7']}"
+
+    def check_served_by(image: str) -> None:
+        running = "--no-trunc --filter desired-state=running --format '{{.Image}}' traefik_traefik"
+        assert site.run(f"swarmctl service ps {running}").split() == 3 * [image]
+        test_three_commands_give_https_on_every_node(site)
+
+    upgrade, good = "swarmctl cluster upgrade", release_traefik("/^accessLog/d")
+    # A space gives the base a new digest.
+    kind, manifest = Registry.blobs[Registry.tags[base := "library/python:3.13-slim"]]
+    Registry.tags[base] = f"sha256:{sha256(manifest + b' ').hexdigest()}"
+    Registry.blobs[Registry.tags[base]] = kind, manifest + b" "
+    site.run(f"{upgrade} --plan", exit_code=2)
+    assert "Building image swarm-certificates" in site.run(upgrade)
+    check_served_by(good)
+
+    # The first Traefik is healthy on a wrong port. The second can't read its settings.
+    for patch, cause in (("s/:443/:444/", f"https://{DOMAIN}"), ("s/^ping:/[/", "traefik_traefik")):
+        release_traefik(patch)
+        said = site.run(upgrade, exit_code=1)
+        assert cause in said
+        assert "its earlier release runs again. Look" in said
+        check_served_by(good)
+
+    for node in site.nodes.values():
+        node.shell(f"sed -i /{DOCKER_HUB}/d /etc/hosts")
+    assert "can't be reached" in site.run(upgrade, exit_code=1)
+    check_served_by(good)
 
 
 @pytest.mark.parametrize(

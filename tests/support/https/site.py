@@ -15,6 +15,7 @@ from tests.support.https.programs import (
     DIRECTORY_URL,
     LETS_ENCRYPT,
     PEBBLE_AS_LETS_ENCRYPT,
+    REGISTRY_AS_DOCKER_HUB,
     Authority,
 )
 from tests.support.https.visitor import Visitor
@@ -117,7 +118,7 @@ def replace_internet(outside: Node, nodes: Sequence[Node], visitor: Node) -> str
     for machine in (outside, visitor):
         _add_hosts(machine, DOMAIN, nodes)
     authority = Authority(outside)
-    authority.start(PEBBLE_AS_LETS_ENCRYPT)
+    authority.start(PEBBLE_AS_LETS_ENCRYPT + REGISTRY_AS_DOCKER_HUB)
     visitor.path("/etc/ssl/certs/ca-certificates.crt").write_text(authority.start_pebble())
     # On a busy machine, Traefik can load a certificate after the deployment has ended.
     for home in (visitor.path("/root"), *visitor.path("/home").glob("anna")):

@@ -96,6 +96,18 @@ class Registry(BaseHTTPRequestHandler):
         pass
 
 
+def publish(folder: Path, archive: Path, *prefixes: str) -> None:
+    """Serve the archive's image under its name with each prefix. `folder` is for scratch files."""
+    store = ImageStore(Layout(folder))
+    (image,) = asyncio.run(store.load(archive))
+    for blob in image.blobs:
+        kind = "application/octet-stream"
+        if blob.digest == image.id:
+            kind = "application/vnd.oci.image.manifest.v1+json"
+        Registry.blobs[blob.digest] = (kind, store.layout.blob_path(blob.digest).read_bytes())
+    Registry.tags.update({prefix + image.names[0]: image.id for prefix in prefixes})
+
+
 @contextmanager
 def serve_registry(
     folder: Path, address: tuple[str, int] = ("127.0.0.1", 0), certificate: Path | None = None
@@ -106,14 +118,7 @@ def serve_registry(
     """
     archive = folder.with_name("app.tar")
     asyncio.run(write_demo_image(archive, "app:1"))
-    store = ImageStore(Layout(folder))
-    (image,) = asyncio.run(store.load(archive))
-    for blob in image.blobs:
-        kind = "application/octet-stream"
-        if blob.digest == image.id:
-            kind = "application/vnd.oci.image.manifest.v1+json"
-        Registry.blobs[blob.digest] = (kind, store.layout.blob_path(blob.digest).read_bytes())
-    Registry.tags.update({"public/app:1": image.id, "private/app:1": image.id})
+    publish(folder, archive, "public/", "private/")
     server = ThreadingHTTPServer(address, Registry)
     if certificate is not None:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -4,15 +4,19 @@ import io
 import json
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import grpc
 import pytest
 
 from swarm import api
 from swarm.cli import addon
+from swarm.cli.machines import upgrade
+from swarm.client import SwarmError
+from swarm.client.operations import health
 from swarm.client.operations.addons.floating_ip import judge_address
 from swarm.gateways.certificates.pem import read_own
-from swarm.manager.core.controlapi import secrets_configs
+from swarm.manager.core.controlapi import images, secrets_configs, stack_rollback
 from swarm.manager.core.controlapi.certificates import withdraws_addresses
 from swarm.manager.core.errors import InvalidRequest
 from tests.support.fakes.builder import Builder
@@ -20,9 +24,25 @@ from tests.support.https.own_certificates import INTERMEDIATE, ROOT, issue
 
 HTTPS = ("addon", "enable", "https")
 OWN_AUTHORITY = "https://ca.example.com/acme"
+UPGRADE = ("cluster", "upgrade")
+TRAEFIK, PYTHON = "traefik:v3.7", "docker.io/library/python:3.13-slim"
+FIRST, GOOD, BAD = (f"sha256:{64 * digit}" for digit in "123")
 
 
 class Managers(Builder):
+    """With the image BAD, Traefik runs, but no site answers."""
+
+    def __init__(self, swarmctl) -> None:
+        super().__init__(swarmctl)
+        # The registry has FIRST for all other tags. "" makes it fail.
+        self.digest_by_tag = {"swarm-certificates": ""}
+        self.site_status = 200
+        self.stack_state = api.RELEASE_STATE_SUCCEEDED
+
+    def find_image(self, service: str = "traefik_traefik") -> str:
+        store = self.cluster.store
+        return store.current_spec(store.service_by_name(service).id).task.container.image
+
     def list_variables(self) -> set[str]:
         views = self.ListServices(None, None).services
         return {entry for view in views for entry in view.spec.task.container.env}
@@ -51,6 +71,29 @@ class Managers(Builder):
         views = [api.ServiceView(service=r, spec=store.spec(r.id, r.revision)) for r in rows]
         return api.ListServicesResponse(services=views)
 
+    def ResolveImages(self, request, _context):
+        def resolve(tag: str) -> api.ResolvedImage:
+            digest = self.digest_by_tag.get(tag, FIRST)
+            remote = api.ResolvedImage(digest=digest, error="" if digest else "It is down.")
+            return images.resolve_locally(self.cluster.store, tag, "") or remote
+
+        yield api.ResolveImagesResponse(images=[resolve(one.reference) for one in request.queries])
+
+    def CheckHealth(self, _request, _context):
+        status = 502 if BAD in str(self.ListServices(None, None)) else self.site_status
+        sites = [api.SiteAnswer(url="https://shop.example", status=status)]
+        return api.CheckHealthResponse(result={"state": self.stack_state}, sites=sites)
+
+    def StackHistory(self, request, _context):
+        newest = self.cluster.store.releases_of(request.name)[-1:] or [api.Release()]
+        return api.StackHistoryResponse(releases=[{"release": newest[0], "is_serving": True}])
+
+    def RollbackStack(self, request, _context):
+        cluster = self.cluster
+        change, answer = stack_rollback.rollback(cluster.store, request, cluster.ids, 1, "me")
+        cluster.apply([change])
+        return answer
+
     def ListSecrets(self, _request, _context):
         return api.ListSecretsResponse(secrets=self.list_secrets())
 
@@ -75,6 +118,92 @@ def managers(tmp_path, monkeypatch, manager_class, swarmctl, request) -> Manager
     monkeypatch.setattr(addon.DeploymentDisplay, "wait", lambda *_, **__: None)
     monkeypatch.chdir(tmp_path)
     return made
+
+
+@pytest.fixture
+def serving(managers, monkeypatch) -> Managers:
+    """Return a cluster with the add-on https and a site, whose nodes need no upgrade."""
+    managers.run(*HTTPS, "--yes", "DOMAIN_EMAIL=a@example.com")
+    site = managers.cluster.spec()
+    site.domains.add(name="shop.example", port=80)
+    monkeypatch.setattr(health, "ERRORS_TOLERATED_NS", 0)
+    monkeypatch.setattr(upgrade, "_Upgrade", lambda *_: Mock(find_machines=list, skipped=[]))
+    managers.cluster.create_service("shop", site)
+    return managers
+
+
+def test_upgrade_brings_new_images_and_keeps_values(serving, swarmctl):
+    assert serving.run(*UPGRADE) == serving.run(*UPGRADE, "--plan") == []
+    serving.digest_by_tag |= {TRAEFIK: GOOD, PYTHON: GOOD}
+    assert swarmctl(*UPGRADE, "--plan").code == 2
+    assert serving.run(*UPGRADE) == ["swarm-certificates"]
+    assert serving.built[-1].build_args["BASE"] == f"{PYTHON}@{GOOD}"
+    assert serving.find_image() == f"{TRAEFIK}@{GOOD}"
+    assert "DOMAIN_EMAIL=a@example.com" in serving.list_variables()
+
+
+def test_upgrade_keeps_a_pinned_version(serving):
+    serving.run(*HTTPS, "TRAEFIK_VERSION=v3.7.9")
+    serving.digest_by_tag[TRAEFIK] = GOOD
+    serving.run(*UPGRADE)
+    assert serving.find_image() == f"traefik:v3.7.9@{FIRST}"
+
+
+@pytest.mark.parametrize("command", [UPGRADE, HTTPS])
+def test_image_that_silences_a_site_is_taken_back(serving, swarmctl, command):
+    serving.digest_by_tag[TRAEFIK] = BAD
+    done = swarmctl(*command)
+    assert (done.code, serving.find_image()) == (1, f"{TRAEFIK}@{FIRST}")
+    assert "https://shop.example answers 502" in done.err
+    assert "earlier release runs again. Look" in done.err
+
+
+def test_site_that_was_down_before_stops_no_upgrade(serving):
+    serving.site_status, serving.digest_by_tag[TRAEFIK] = 500, BAD
+    serving.run(*UPGRADE)
+    assert serving.find_image() == f"{TRAEFIK}@{BAD}"
+
+
+@pytest.mark.parametrize(
+    ("state_before", "new", "kept"),
+    [
+        (api.RELEASE_STATE_SUCCEEDED, GOOD, FIRST),
+        (api.RELEASE_STATE_FAILED, GOOD, GOOD),
+        (api.RELEASE_STATE_FAILED, BAD, FIRST),
+    ],
+    ids=range(3),
+)
+def test_failed_addon_goes_back_if_it_got_worse(serving, monkeypatch, state_before, new, kept):
+    serving.stack_state, serving.digest_by_tag[TRAEFIK] = state_before, new
+    monkeypatch.setattr(addon.DeploymentDisplay, "wait", Mock(side_effect=[SwarmError("No."), 0]))
+    assert serving.swarmctl(*UPGRADE).code == 1
+    assert serving.find_image() == f"{TRAEFIK}@{kept}"
+
+
+@pytest.mark.parametrize("tag", [TRAEFIK, PYTHON])
+def test_failing_registry_stops_upgrade_but_no_setting(serving, tag):
+    serving.digest_by_tag[tag] = ""
+    assert "It is down.\nThe stack traefik keeps running" in serving.refuse(*UPGRADE)
+    assert serving.run(*HTTPS, "MEMORY_MB=999") == []
+    assert serving.find_image() == f"{TRAEFIK}@{FIRST}"
+
+
+def test_failed_addon_does_not_keep_back_the_others(serving, swarmctl):
+    serving.run("addon", "enable", "monitoring")
+    grafana = serving.find_image("monitoring_grafana").partition("@")[0]
+    serving.digest_by_tag |= {TRAEFIK: "", grafana: GOOD}
+    assert swarmctl(*UPGRADE).code == 1
+    assert serving.find_image("monitoring_grafana") == f"{grafana}@{GOOD}"
+
+
+def test_upgrade_leaves_own_and_exported_stacks_alone(serving, swarmctl):
+    Path("own.yml").write_text("services: {own: {image: own}}")
+    serving.run("stack", "deploy", "-c", "own.yml", "monitoring")
+    serving.run(*swarmctl("addon", "export", "https", "files").out.split("`")[1].split()[1:])
+    serving.digest_by_tag[TRAEFIK], before = GOOD, serving.ListServices(None, None)
+    done = swarmctl(*UPGRADE)
+    assert (done.code, serving.ListServices(None, None)) == (0, before)
+    assert "Skipped stack traefik" in done.err
 
 
 def test_plan_creates_nothing_and_asks_nothing(managers, swarmctl):
@@ -279,6 +408,7 @@ def test_labels_of_a_deployer_give_no_values(managers):
 
 
 def test_exported_stack_is_replaced_only_with_consent(managers, swarmctl, monkeypatch):
+    managers.add_image("python:3.13-slim")
     managers.run(*HTTPS, "--yes")
     _, *deploy = swarmctl("addon", "export", "https", "my/files").out.split("`")[1].split()
     assert "already exists" in managers.refuse("addon", "export", "https", "my/files")

@@ -24,10 +24,16 @@ from swarm.version import VERSION
 _LABEL = "swarm.addon"
 # This label holds the version of the swarmctl that has deployed the add-on, without its commit.
 _VERSION_LABEL = f"{_LABEL}.version"
+# This label holds the base, with its digest, of the image that the add-on has built.
+BASE_LABEL = f"{_LABEL}.base"
 # This is enough for several root certificates.
 _VALUE_LENGTH_MAX = 16 << 10
 
 Values = Mapping[str, str]
+
+
+class ForeignStackError(SwarmError):
+    """A user's own stack has the name of an add-on's stack."""
 
 
 @dataclass(frozen=True)
@@ -110,6 +116,7 @@ class Deployed:
     is_manual: bool = False
     # Maps a file in /run/secrets to the name of its secret.
     secret_by_target: Values = field(default_factory=dict[str, str])
+    base: str = ""
 
 
 def find_deployed(client: Client, addon: Addon) -> Deployed | None:
@@ -129,9 +136,10 @@ def find_deployed(client: Client, addon: Addon) -> Deployed | None:
                     "downgrade it. Use a newer swarmctl."
                 )
             values = {key: labels.get(f"{_LABEL}.{key}", "") for key in addon.variables}
-            return Deployed(_drop_empty(values), secret_by_target=mounted)
+            base = labels.get(BASE_LABEL, "")
+            return Deployed(_drop_empty(values), secret_by_target=mounted, base=base)
     if addon.secret not in mounted.values():
-        raise SwarmError(
+        raise ForeignStackError(
             f"The add-on {addon.name} needs the stack name {addon.stack}, which another stack has. "
             f"To replace that stack, first run `swarmctl stack rm {addon.stack}`."
         )
