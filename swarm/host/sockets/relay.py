@@ -48,7 +48,10 @@ class Relay:
             for sock in (client, backend):
                 self._loop.remove_reader(sock)
                 self._loop.remove_writer(sock)
-                sock.close() if self._is_closed else reset(sock)
+                if self._is_closed:
+                    sock.close()
+                else:
+                    reset(sock)
 
     def close(self) -> None:
         self._is_closed = True

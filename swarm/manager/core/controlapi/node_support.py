@@ -12,7 +12,7 @@ from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.store import View
 from swarm.model.containers.isolation import find_container_need, runs_only_demo
 from swarm.model.images.reference import is_loopback
-from swarm.model.networks.networks import ingress_ports
+from swarm.model.networks.networks import ingress_ports, join_host_port
 from swarm.model.nodes.runtimes import CONTAINERS_HINT
 
 
@@ -48,7 +48,8 @@ def warn_of_unrouted_ports(view: View, spec: api.ServiceSpec) -> list[str]:
     """Return a warning if the service's ports don't lead from each machine to all of its tasks."""
     nodes = view.nodes() if ingress_ports(spec.endpoint.ports) else ()
     for node in nodes if len(nodes) > 1 else ():
-        if (lacks := node.description.data_path.lacks) and not is_loopback(node.status.address):
+        lacks = node.description.data_path.lacks
+        if lacks and not is_loopback(join_host_port(node.status.address, 0)):
             limit = "lead only to its own tasks, and other machines can't reach these"
             name, reason = node.description.hostname, lacks.rstrip(".")
             return [f"The published ports of {name} {limit}, because {reason}."]
