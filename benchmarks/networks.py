@@ -84,8 +84,8 @@ def _start_paths(lab: Lab) -> dict[str, Target]:
         VIRTUAL: Target(neighbour, lab.find_virtual_address("web", "front")),
         HERE: Target(plain, web.node.address, 8080),
         ELSEWHERE: Target(lab.nodes[1], caller.node.address, 8080),
-        # The proxy serves a node's own processes. Its task is on another node.
-        PROXY: Target(caller.node, caller.node.address, 8080),
+        # The proxy serves clients on loopback. Its task is on another node.
+        PROXY: Target(caller.node, "127.0.0.1", 8080),
         DOCKER: Target(plain, outside.address, 8080),
     }
     for client, host, port in targets.values():
