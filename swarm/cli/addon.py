@@ -182,7 +182,7 @@ class _SafetyNet:
     def __init__(self, client: Client, chosen: Addon) -> None:
         self._client, self._addon = client, chosen
         self._has_worked = False
-        self._answering_urls: set[str] = set()
+        self._status_by_url: dict[str, int] = {}
         self._lost: list[api.SiteAnswer] = []
         # 0 stands for the last good release.
         self._release = 0
@@ -190,18 +190,19 @@ class _SafetyNet:
     def record_state(self) -> None:
         client, stack = self._client, self._addon.stack
         self._has_worked = stack not in list_broken_stacks(client)
-        self._answering_urls = {one.url for one in visit_sites(client) if is_working(one.status)}
+        working = (one for one in visit_sites(client) if is_working(one.status))
+        self._status_by_url = {one.url: one.status for one in working}
         with suppress(NotFoundError):
             views = client.stacks.history(stack, brief=True)
             self._release = next((view.release.number for view in views if view.is_serving), 0)
 
     def require_sites(self) -> None:
-        """Raise CliError if a site that answered before no longer does."""
+        """Raise CliError if a site has lost its answer, its page or its password."""
         if self._find_lost():
             raise CliError(f"After the change, {describe_answers(self._lost)}.")
 
     def _find_lost(self) -> bool:
-        self._lost = wait_for_sites(self._client, self._answering_urls)
+        self._lost = wait_for_sites(self._client, self._status_by_url)
         return bool(self._lost)
 
     def take_back(self, error: SwarmError, wait_timeout: int | None, *, quiet: bool) -> None:

@@ -626,9 +626,10 @@ async def test_many_addresses_share_one_limit_and_nodes_pass(
         return client
 
     # This fills the tables of neighbours, so that no packet waits for them.
-    for place in (site.client, first.machine):
-        connect_from(place)
-        listening.accept()[0].close()
+    connect_from(first.machine)
+    user = connect_from(site.client)
+    listening.accept()[0].close()
+    users_end, _ = listening.accept()
     started = time.monotonic()
     for number in range(500):
         source = sources.format(*divmod(number + 1, 256))
@@ -636,14 +637,46 @@ async def test_many_addresses_share_one_limit_and_nodes_pass(
         stranger.setblocking(False)
         stranger.connect_ex((second.address, 2378))
     members = [connect_from(place) for place in (first.machine, second.machine) * 20]
-    flooded = -len(members)
+    flooded = count_waiting(listening) - len(members)
+    assert rate.burst - 1 <= flooded <= rate.burst + rate.per_s * (time.monotonic() - started) + 1
+    with users_end:
+        for _ in range(1000):
+            user.send(b"x")
+            users_end.recv(1)
+    assert not any(map(count_retransmissions, (user, *members)))
+
+
+async def test_stranger_cannot_save_up_handshakes(site: RouterSite) -> None:
+    node, rate = await site.add_node(), CONNECTIONS_OF_STRANGERS
+    node.plan.add_grpc_ports([2378])
+    await site.converge()
+    listening = node.machine.open_socket(socket.SOCK_STREAM, 2378)
+    listening.listen(1024)
+    # The test lifts the limits on SYNs, which a patient stranger never reaches.
+    node.machine.run(
+        f"nft insert rule inet swarm_{node.names.mark} limit_callers tcp flags syn accept"
+    )
+    site.client.run("iptables -A OUTPUT -p tcp ! --syn -j DROP")
+    strangers = [site.client.open_socket(socket.SOCK_STREAM) for _ in range(500)]
+    for stranger in strangers:
+        stranger.connect((node.address, 2378))
+    started = time.monotonic()
+    site.client.run("iptables -F OUTPUT")
+    for stranger in strangers:
+        stranger.send(b"x")
+    accepted = count_waiting(listening)
+    assert rate.burst <= accepted <= rate.burst + rate.per_s * (time.monotonic() - started) + 1
+
+
+def count_waiting(listening: socket.socket) -> int:
+    """Accept and close the connections that wait, and return their number."""
+    count = 0
+    listening.setblocking(False)
     with suppress(BlockingIOError):
-        listening.setblocking(False)
         while True:
             listening.accept()[0].close()
-            flooded += 1
-    assert rate.burst - 1 <= flooded <= rate.burst + rate.per_s * (time.monotonic() - started) + 1
-    assert not any(map(count_retransmissions, members))
+            count += 1
+    return count
 
 
 def count_retransmissions(connection: socket.socket) -> int:

@@ -1,6 +1,6 @@
 """Keeps the context of a cluster that was set up through SSH.
 
-Such a context always uses tunnels, so a firewall may close all other ports at any time.
+It uses tunnels if sshd allows them, so a firewall may close all other ports at any time.
 """
 
 from __future__ import annotations
@@ -34,9 +34,16 @@ def enter_cluster(session: Session, manager: Machine) -> None:
         token = manager.create_admin(_choose_user_name())
         name = _choose_context_name(environment, manager.name)
         context = contexts.Context(name, "", (), token)
-    tunnels = [one.name for one in parse_endpoints(context.hosts) if one.ssh]
-    hosts = dict.fromkeys([_tunnel_to(manager), *tunnels])
-    save_context(environment, context._replace(hosts=tuple(hosts)))
+    tunnel, credentials = _tunnel_to(manager), read_token(context.token, manager.name)
+    try:
+        with Client(parse_endpoints([tunnel]), credentials) as client:
+            client.daemon.info()
+    except SwarmError as error:
+        print_warnings([f"{error.message} Without a tunnel, your laptop needs the managers' port."])
+    else:
+        others = (one.name for one in parse_endpoints(context.hosts) if one.ssh)
+        context = context._replace(hosts=tuple(dict.fromkeys([tunnel, *others])))
+    save_context(environment, context)
     use_context(environment, context.name)
     session.hosts, session.context = (), context.name
 

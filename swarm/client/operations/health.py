@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 
 from swarm import api
@@ -12,7 +12,7 @@ from swarm.client import Client, NotFoundError
 from swarm.client.operations.convergence import quote_log
 from swarm.client.operations.deployment_monitor import DeploymentError
 from swarm.model.services.settings import SITE_CHECK
-from swarm.model.services.sites import ERRORS_TOLERATED_NS, is_silent, list_failed
+from swarm.model.services.sites import ERRORS_TOLERATED_NS, is_silent, is_worse, list_failed
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.units import NS_PER_SECOND
 
@@ -74,11 +74,12 @@ def visit_sites(client: Client) -> Iterator[api.SiteAnswer]:
                 yield from client.cluster.check_health(request).sites
 
 
-def wait_for_sites(client: Client, urls: Collection[str]) -> list[api.SiteAnswer]:
-    """Give these sites a moment to answer, and return the failures of those that still don't."""
+def wait_for_sites(client: Client, before: Mapping[str, int]) -> list[api.SiteAnswer]:
+    """Give these URLs a moment to answer as well as `before`, and return the worse answers."""
     deadline = time.monotonic() + ERRORS_TOLERATED_NS / NS_PER_SECOND
     while True:
-        failed = list_failed(one for one in visit_sites(client) if one.url in urls)
+        known = (one for one in visit_sites(client) if one.url in before)
+        failed = [one for one in known if is_worse(one.status, before[one.url])]
         if not failed or time.monotonic() >= deadline:
             return failed
         time.sleep(_PAUSE_MAX_S)

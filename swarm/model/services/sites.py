@@ -18,7 +18,8 @@ VISIT_USER_AGENT = "swarm-site-check"
 NO_ROUTE_HEADER = "Swarm-No-Route"
 # Every gRPC server answers this call with the HTTP status 200, even if it lacks the method.
 GRPC_CHECK_PATH = "/grpc.health.v1.Health/Check"
-_FIRST_SERVER_ERROR = 500
+_FIRST_CLIENT_ERROR, _FIRST_SERVER_ERROR = 400, 500
+_PROTECTED = (401, 403)
 # A proxy answers with one of these if it can't reach the application.
 _OF_PROXY = (502, 503, 504)
 
@@ -53,6 +54,13 @@ def list_failed(answers: Iterable[api.SiteAnswer]) -> list[api.SiteAnswer]:
 def is_working(status: int) -> bool:
     """Return True if an HTTP status shows a working program. 0 means that none has arrived."""
     return 0 < status < _FIRST_SERVER_ERROR
+
+
+def is_worse(status: int, before: int) -> bool:
+    """Return True if a site that has answered with `before` has lost its page or its protection."""
+    if before in _PROTECTED:
+        return status not in _PROTECTED
+    return not is_working(status) or before < _FIRST_CLIENT_ERROR <= status
 
 
 def is_silent(answer: api.SiteAnswer) -> bool:

@@ -25,6 +25,7 @@ from swarm.model.limits import PROXY_CONNECTIONS_MAX
 from swarm.worker.core.effects import TaskPort
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.network.dialer import Dialer
+from swarm.worker.network.ingress import is_loopback
 from swarm.worker.runtime.driver import Endpoint
 
 READY = b"+"
@@ -80,18 +81,21 @@ class TaskPorts:
         self._dialer = dialer
         self._tasks: dict[str, _Task] = {}
         self._serving = Background()
-        self._clients = ConnectionLimit(PROXY_CONNECTIONS_MAX)
+        # Strangers must not push out the machine's own clients, such as SSH tunnels.
+        self._own_clients = ConnectionLimit(PROXY_CONNECTIONS_MAX)
+        self._strangers = ConnectionLimit(PROXY_CONNECTIONS_MAX)
 
     def listen(
         self, sock: socket.socket, serve: Callable[[socket.socket], Coroutine[None, None, None]]
     ) -> Listener:
-        """Serve each client of a port. All ports of the node share one limit on connections."""
+        """Serve each client of a port. All ports of the node share the limits on connections."""
 
         def on_accept(client: socket.socket) -> None:
             serving = self._serving.spawn(serve(client))
             # A relay has closed its client. Any other one must see an error.
             serving.add_done_callback(lambda _: reset(client))
-            self._clients.add(client, serving)
+            is_own = is_loopback(client.getsockname()[0].removeprefix("::ffff:"))
+            (self._own_clients if is_own else self._strangers).add(client, serving)
 
         return Listener(sock, on_accept)
 

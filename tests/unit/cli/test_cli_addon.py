@@ -36,7 +36,7 @@ class Managers(Builder):
         super().__init__(swarmctl)
         # The registry has FIRST for all other tags. "" makes it fail.
         self.digest_by_tag = {"swarm-certificates": ""}
-        self.site_status = 200
+        self.site_status, self.bad_status = 200, 502
         self.stack_state = api.RELEASE_STATE_SUCCEEDED
 
     def find_image(self, service: str = "traefik_traefik") -> str:
@@ -80,7 +80,7 @@ class Managers(Builder):
         yield api.ResolveImagesResponse(images=[resolve(one.reference) for one in request.queries])
 
     def CheckHealth(self, _request, _context):
-        status = 502 if BAD in str(self.ListServices(None, None)) else self.site_status
+        status = self.bad_status if BAD in str(self.ListServices(None, None)) else self.site_status
         sites = [api.SiteAnswer(url="https://shop.example", status=status)]
         return api.CheckHealthResponse(result={"state": self.stack_state}, sites=sites)
 
@@ -156,6 +156,17 @@ def test_image_that_silences_a_site_is_taken_back(serving, swarmctl, command):
     assert (done.code, serving.find_image()) == (1, f"{TRAEFIK}@{FIRST}")
     assert "https://shop.example answers 502" in done.err
     assert "earlier release runs again. Look" in done.err
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "kept"),
+    [(401, 200, FIRST), (302, 404, FIRST), (401, 403, BAD), (404, 200, BAD), (404, 404, BAD)],
+    ids=range(5),
+)
+def test_lost_page_or_password_is_taken_back(serving, swarmctl, before, after, kept):
+    serving.site_status, serving.bad_status, serving.digest_by_tag[TRAEFIK] = before, after, BAD
+    swarmctl(*UPGRADE)
+    assert serving.find_image() == f"{TRAEFIK}@{kept}"
 
 
 def test_site_that_was_down_before_stops_no_upgrade(serving):

@@ -229,7 +229,8 @@ def warn_of_open_ports(services: Iterable[api.Service]) -> list[str]:
     found: list[str] = []
     for row in sorted(services, key=lambda row: row.name):
         ports = row.port_change.new_ports if row.HasField("port_change") else row.ports
-        if row.name != PROXY_SERVICE and (names := list_open_ports(ports)):
+        expected = ("80", "443") if row.name == PROXY_SERVICE else ()
+        if names := [name for name in list_open_ports(ports) if name not in expected]:
             found.append(f"{', '.join(names)} ({row.name})")
     text = (
         f"Open to everybody, even behind a firewall such as ufw: {', '.join(found)}. "

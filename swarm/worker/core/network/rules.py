@@ -36,6 +36,8 @@ GUARD_TABLE = "ip swarm_forwarding"
 # This rule matches if a program of the machine listens on a packet's destination. The agent marks
 # its own sockets as transparent.
 MACHINE_SOCKET_RULE = "socket transparent 0 return"
+# This matches the packets of a connection whose handshake is complete.
+OPEN_CONNECTION = "socket wildcard 0"
 # VXLAN uses its standard port inside WireGuard. Keep this in sync with the `guard` chain below.
 VXLAN_PORT = 4789
 # The kernel forgets a connection that one side has closed after a minute of silence, and a later
@@ -331,11 +333,14 @@ table {host_table(mark)} {{
     type filter hook input priority filter;
     meta l4proto != tcp accept
     tcp dport != @grpc_ports accept
-    tcp flags & (syn | ack) != syn accept
     # Nodes and SSH tunnels never wait for strangers.
     iifname "lo" accept
     ip saddr @machines tcp sport >= 32768 accept
     ip6 saddr @machines6 accept
+    # The last step of TCP's handshake has its own limit, because a stranger could save them up.
+    tcp flags & syn == 0 {OPEN_CONNECTION if can_match_sockets else ""} accept
+    tcp flags & syn == 0 {_format_excess(CONNECTIONS_OF_STRANGERS)} drop
+    tcp flags & syn == 0 accept
     update @callers {{ ip saddr {is_too_often} }} drop
     # One machine usually has a whole /64.
     update @callers6 {{ ip6 saddr & ffff:ffff:ffff:ffff:: {is_too_often} }} drop

@@ -78,7 +78,6 @@ class KernelRouter:
             self._host = stack.enter_context(closing(Netlink(machine)))
             if not self._host.supports_kind("vxlan"):
                 raise OSError("the kernel has no VXLAN")
-            check_wireguard(self._host)
             self._underlay = host.find_underlay(self._host, data_path_address)
             self._machine_id = host.identify_machine(self._host)
             host_table = rules.host_table(names.mark)
@@ -86,11 +85,12 @@ class KernelRouter:
             self.namespace = stack.enter_context(closing(Namespace.ensure(names.namespace)))
             self._router = stack.enter_context(closing(Netlink(self.namespace)))
             self._table = stack.enter_context(closing(Table(self.namespace, rules.ROUTER_TABLE)))
-            self._wireguard = WireGuard(self._host, self._router, names, key)
             self._router.delete_device(_PLAIN_VXLAN)
+            check_wireguard(self._host)
+            self._wireguard = WireGuard(self._host, self._router, names, key)
             self._forwarding = stack.enter_context(closing(Forwarding(self._host)))
             self._can_match_sockets = self._table.supports_rules(
-                f"chain probe {{ {rules.MACHINE_SOCKET_RULE}; }}"
+                f"chain probe {{ {rules.MACHINE_SOCKET_RULE}; {rules.OPEN_CONNECTION}; }}"
             )
             self._can_set_timeouts = self._host_table.supports_rules(
                 rules.format_timeout_rules("lo")

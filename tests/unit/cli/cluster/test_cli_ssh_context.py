@@ -40,11 +40,16 @@ def change_hosts(session: Session, step, *hosts: str) -> list[str]:
     return list(contexts.load(session.environment, "shop").hosts)
 
 
-def test_new_context_has_a_tunnel(session) -> None:
+@pytest.mark.parametrize(("error", "hosts"), [(None, (A,)), (SwarmError("prohibited"), ())])
+def test_new_context_has_a_tunnel_if_it_works(session, monkeypatch, error, hosts) -> None:
+    client = MagicMock()
+    client().__enter__().daemon.info.side_effect = error
+    monkeypatch.setattr(access, "Client", client)
+    monkeypatch.setattr(access, "read_token", Mock())
     manager = machine(parse_ssh_address(A))
     manager.name, manager.create_admin.return_value = "first", "token"
     access.enter_cluster(session, manager)
-    assert contexts.load(session.environment, "first").hosts == (A,)
+    assert contexts.load(session.environment, "first").hosts == hosts
 
 
 @pytest.mark.parametrize(
