@@ -296,11 +296,7 @@ async def test_traffic_crosses_machines_and_keeps_its_sender(site: RouterSite, m
     await first.router.close()
     assert server.take_call(caller, VIRTUAL_ADDRESS)
     await first.open()
-    # A new agent knows no peer's endpoint, and sets them all again.
-    wrong = await first.router.read_facts() ^ set(first.plan.facts)
-    assert all(isinstance(fact, facts.Peer) for fact in wrong)
-    await first.repair()
-    assert server.take_call(caller, VIRTUAL_ADDRESS)
+    assert await first.router.read_facts() == set(first.plan.facts)
 
     first.forget_plan()
     await first.repair()

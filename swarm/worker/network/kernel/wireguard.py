@@ -68,16 +68,17 @@ class WireGuard:
         self._router.set_device(WIREGUARD, mtu=mtu, state="up")
 
     def read_peers(self) -> Iterator[Peer]:
-        """Yield the device's peers, each with the endpoint that `add_peer` has given it.
+        """Yield the device's peers, each with the endpoint that `add_peer` has given it, if any.
 
         WireGuard replaces that with the source of the peer's packets, which differs behind NAT.
         """
         if not self._router.find_index(WIREGUARD):
             return
-        for line in self._run_wg("show", "allowed-ips").splitlines():
-            encoded, allowed = line.split("\t")
-            key = b64decode(encoded)
-            yield Peer(key, self._endpoint_by_key.get(key, ("", 0)), facts.strip_prefix(allowed))
+        for line in self._run_wg("show", "dump").splitlines()[1:]:
+            encoded, _, endpoint, allowed, *_ = line.split("\t")
+            key, (host, _, port) = b64decode(encoded), endpoint.rpartition(":")
+            found = (host.strip("[]"), int(port) if host else 0)
+            yield Peer(key, self._endpoint_by_key.get(key, found), facts.strip_prefix(allowed))
 
     def add_peer(self, peer: Peer) -> None:
         endpoint = join_host_port(*peer.endpoint)
