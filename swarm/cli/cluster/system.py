@@ -88,6 +88,7 @@ def _swarm_lines(swarm: Json) -> list[str]:
             f"  ClusterID: {cluster['ID']}",
             f"  Managers: {swarm['Managers']}",
             f"  Nodes: {swarm['Nodes']}",
+            f"  Data Path Port: {cluster['DataPathPort']}",
             "  Orchestration:",
             f"   Task History Retention Limit: {history}",
             f"   Failover: {swarm['Failover']}",

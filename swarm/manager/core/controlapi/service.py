@@ -234,8 +234,8 @@ def warn_of_open_ports(services: Iterable[api.Service]) -> list[str]:
             found.append(f"{', '.join(names)} ({row.name})")
     text = (
         f"Open to everybody, even behind a firewall such as ufw: {', '.join(found)}. "
-        "Services on one network reach each other without `ports`. Remove a private port, "
-        "publish it as 127.0.0.1:PORT:PORT, or use x-domains."
+        "If a port is private, remove it or publish it as 127.0.0.1:PORT:PORT. "
+        "Services on one network and sites with a domain need no published port."
     )
     return [text] if found else []
 
