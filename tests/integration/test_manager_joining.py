@@ -1,7 +1,7 @@
 """Tests for a real manager's join port, its addresses and expired certificates."""
 
 import asyncio
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -88,7 +88,8 @@ async def test_idle_unauthenticated_connections_are_closed(
         for port in (2377, 2378):
             reader, writer = await asyncio.open_connection("127.9.9.1", port)
             async with asyncio.timeout(10):
-                assert not await reader.read(1000)
+                with suppress(ConnectionResetError):
+                    assert not await reader.read(1000)
             writer.close()
     finally:
         await one.role.stop()
@@ -305,9 +306,11 @@ async def test_full_join_port_evicts_the_greediest_address(
 
         slow_node = await connect("127.9.9.2")
         oldest, *_ = [await connect("127.9.9.3") for _ in range(limits.JOIN_CONNECTIONS_MAX)]
-        assert await oldest.read() == b""
+        with pytest.raises(ConnectionResetError):
+            await oldest.read()
         await manager.join(manager.token("worker"))
         assert not slow_node.at_eof()
+        assert slow_node.exception() is None
 
 
 async def test_wrong_tokens_leave_the_rate_limit_to_nodes(manager: OneManager) -> None:

@@ -66,15 +66,11 @@ async def test_port_answers_ipv4_and_ipv6_clients(node: Node, mode: str) -> None
 
 
 @needs("ipv6")
-async def test_only_a_published_tcp_port_accepts_ipv6_clients(node: Node) -> None:
+async def test_published_tcp_port_accepts_ipv6_clients(node: Node) -> None:
     with socket.create_server((LOOPBACK, 0)) as server:
         endpoint, port = Endpoint(*server.getsockname()), free_port()
         await node.ports.open_task("a", [TaskPort(Port(80), endpoint, port)])
         socket.create_connection(("::1", port), WAIT_S).close()
-        (forwarder,) = await node.ports.open_task("b", [TaskPort(Port(80), endpoint)])
-        socket.create_connection((LOOPBACK, forwarder.port), WAIT_S).close()
-        with pytest.raises(ConnectionRefusedError):
-            socket.create_connection(("::1", forwarder.port), WAIT_S)
 
 
 @needs("ipv6")

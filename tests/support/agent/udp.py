@@ -64,7 +64,9 @@ class Node:
             each.close()
 
     async def run(self, task_id: str, program: Program) -> list[api.PortEndpoint]:
-        return await self.ports.open_task(task_id, [TaskPort(TARGET, program.endpoint)])
+        return await self.ports.open_task(
+            task_id, [TaskPort(TARGET, program.endpoint, host_ip=LOOPBACK)]
+        )
 
     def publish(self, port: int, backends: Mapping[str, Sequence[api.PortEndpoint]]) -> None:
         self.feed.send(published("s", port, backends))
