@@ -374,3 +374,8 @@ def commit(cluster, change: api.PlannedChange) -> None:
     applied = cluster.apply([transaction])
     assert applied.results[0].code == api.RESULT_OK
     cluster.commit(cluster.handle(applied.changes))
+
+
+def test_plan_names_the_ports_of_each_change(cluster) -> None:
+    changes = (new(f"web{port}", publishing(cluster, f"{port}:80")) for port in (90, 91))
+    assert len(plan_of(cluster, *changes).warnings) == 2
