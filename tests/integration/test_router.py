@@ -384,11 +384,9 @@ async def test_network_is_replaced_by_an_overlapping_one(site: RouterSite) -> No
 async def test_lost_task_resets_clients_of_all_nodes(site: RouterSite) -> None:
     first, second = await site.add_node(), await site.add_node()
     _, server = await site.start_pair(first, second)
-    clients = {node.address: site.client.open_socket(socket.SOCK_STREAM) for node in site.nodes}
-    for address, client in clients.items():
-        client.connect((address, 8080))
+    clients = [server.connect(site.client, node.address, 8080)[0] for node in site.nodes]
     await second.router.delete_link(facts.link_device(server.name, "front"))
-    for client in clients.values():
+    for client in clients:
         client.send(b"x")
         with pytest.raises(ConnectionResetError):
             client.recv(1)
