@@ -86,7 +86,7 @@ HANDSHAKE_BYTES = 44 << 10  # gRPC needs this much memory for each silent connec
 # that exceeds either rate repeats its first packet after a second.
 CONNECTIONS_OF_STRANGERS = Rate(per_s=60, burst=120)
 CONNECTIONS_PER_ADDRESS = Rate(per_s=20, burst=100)
-# The proxy for published ports needs about 6 KiB for each connection, however fast its ends are.
+# The proxy for published ports needs about 6 KiB for each connection, even if a client stalls.
 PROXY_CONNECTIONS_MAX = 10_000
 
 

@@ -72,8 +72,8 @@ class NodeBundle:
 def derive_wireguard_key(key_pem: bytes, address: str) -> bytes:
     """Return the private WireGuard key of the node with this TLS key and data path address.
 
-    It is the same after a reboot, so the node needs no manager to reach its peers. A copy of the
-    node at another address gets another key, because WireGuard would send it the node's packets.
+    It is the same after a reboot, so the node needs no manager to reach its peers. A clone at
+    another address gets another key. With the same key, it would take the original's packets.
     """
     secret = certificates.load_key(key_pem).private_numbers().private_value.to_bytes(32)
     return HKDF(SHA256(), 32, salt=None, info=f"swarm wireguard {address}".encode()).derive(secret)

@@ -49,9 +49,9 @@ def enter_cluster(session: Session, manager: Machine) -> None:
 
 
 def follow_managers(session: Session, machines: Iterable[Machine] = ()) -> None:
-    """Give the context a tunnel to each manager, if it uses SSH. Others learn of them anyway.
+    """Give an SSH context a tunnel to each manager. A direct context finds new managers by itself.
 
-    `machines` are already surveyed, and need no second login.
+    The caller has already surveyed `machines`, so they need no second login.
     """
     context = _load_context(session)
     known = [one for one in parse_endpoints(context.hosts) if one.ssh] if context else []
@@ -72,7 +72,8 @@ def follow_managers(session: Session, machines: Iterable[Machine] = ()) -> None:
 def switch_to_tunnels(session: Session) -> None:
     """Make a context without hosts use SSH, if every manager has a login and tunnels work.
 
-    Version 0.4.0 has stored such a context if `init` could reach the managers' port.
+    `init` creates such a context if sshd forbids tunnels. In 0.4.0, it did so whenever it could
+    reach the managers' port.
     """
     context = _load_context(session)
     if context is None or context.hosts:

@@ -282,7 +282,7 @@ class _Setup:
 
     def _list_ports(self, machine: Machine) -> list[Port]:
         ports = admission.list_tcp_ports(self._role_of(machine), machine.survey.join_port)
-        # The kernel has a node's UDP port, so only `network doctor` can test it.
+        # WireGuard already holds a node's UDP port, so only `network doctor` can test it.
         is_testable = machine in self._newcomers and not self._ctx.params["data_path_addr"]
         return [*ports, self._udp_port] if is_testable else ports
 

@@ -23,7 +23,7 @@ _IP_MTU_DISCOVER, _IP_PMTUDISC_PROBE = 10, 3
 
 
 class Prober:
-    """Sends pings through `icmp`, a non-blocking raw socket that it then owns."""
+    """Pings other routers. It takes ownership of `icmp`, a non-blocking raw socket."""
 
     def __init__(self, icmp: socket.socket) -> None:
         self._answered_by_token: dict[bytes, asyncio.Event] = {}

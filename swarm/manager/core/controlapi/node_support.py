@@ -46,8 +46,9 @@ def warn_of_waiting(view: View, spec: api.ServiceSpec) -> list[str]:
 
 def warn_of_unrouted_ports(view: View, spec: api.ServiceSpec) -> list[str]:
     """Return a warning if the service's ports don't lead from each machine to all of its tasks."""
-    nodes = view.nodes() if ingress_ports(spec.endpoint.ports) else ()
-    for node in nodes if len(nodes) > 1 else ():
+    if not ingress_ports(spec.endpoint.ports) or len(nodes := view.nodes()) < 2:
+        return []
+    for node in nodes:
         lacks = node.description.data_path.lacks
         if lacks and not is_loopback(join_host_port(node.status.address, 0)):
             limit = "lead only to its own tasks, and other machines can't reach these"

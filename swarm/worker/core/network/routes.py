@@ -98,7 +98,7 @@ class RouteChanges:
 
 @dataclass
 class RouteRows:
-    """The rows except the nodes, by their IDs. A task's network may no longer be listed."""
+    """The current networks, services and tasks, by ID. A task's network may already be gone."""
 
     networks: dict[str, api.Network] = field(default_factory=dict[str, api.Network])
     services: dict[str, api.IngressService] = field(default_factory=dict[str, api.IngressService])
