@@ -192,6 +192,7 @@ class Probes:
             yield "StackHistory", api.StackHistoryRequest(name=stack), owns(grants, stack)
             yield "DeployStack", deploy, is_own
             yield "Plan", api.PlanRequest(changes=[api.PlannedChange(deploy_stack=deploy)]), is_own
+            yield "RecordAdvice", api.RecordAdviceRequest(name=stack), is_own
             yield "EndCanaries", api.EndCanariesRequest(stack=stack), is_own
             yield "TagImage", api.TagImageRequest(target=f"{stack}/web"), is_own
             yield "PushImage", api.PushImageRequest(reference=f"{stack}.example/web"), False

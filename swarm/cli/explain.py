@@ -12,6 +12,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import failed_times, time_ago, time_left
 from swarm.cli.service.plan import replica_name, waiting_lines
 from swarm.client import Client
+from swarm.client.operations.health import format_verdict, read_verdict
 from swarm.client.operations.history import describe_result, describe_role
 from swarm.client.operations.logs import read_tail
 from swarm.model import units
@@ -24,12 +25,6 @@ from swarm.model.stacks.releases import name_release
 _LOG_LINES = 5
 # Show the logs of at most this many failing replicas.
 _LOGS_MAX = 3
-_WORDS_BY_STATE = {
-    api.RELEASE_STATE_SUCCEEDED: "works",
-    api.RELEASE_STATE_IN_PROGRESS: "isn't ready",
-    api.RELEASE_STATE_FAILED: "doesn't work as deployed",
-    api.RELEASE_STATE_UNFINISHED: "is stopped",
-}
 
 
 explain = DockerGroup("explain", help="Find out why something doesn't run")
@@ -46,18 +41,22 @@ def cluster(session: Session) -> None:
 @click.argument("name", metavar="STACK")
 @click.pass_obj
 def stack(session: Session, name: str) -> None:
-    answer = session.client.cluster.check_health(api.CheckHealthRequest(stack=name))
-    state = _WORDS_BY_STATE[answer.result.state]
-    lines = [": ".join(filter(None, [f"stack {name} {state}", answer.result.reason]))]
-    lines += [f"  {describe_answers([site])}" for site in answer.sites]
+    answer = read_verdict(session.client, name)
+    lines = [*format_verdict(answer.verdict), ""]
+    lines += [describe_answers([site]) for site in answer.sites]
     for view in reversed(answer.releases):
         words = f"{describe_result(view.release)}, {describe_role(view)}"
-        lines.append(f"  {name_release(view.release)}: {words}")
+        lines.append(f"{name_release(view.release)}: {words}")
     for number, problem in enumerate(answer.problems):
         lines += ["", describe_problem(problem)]
         if problem.task_id and number < _LOGS_MAX:
             lines += _last_lines(session.client, problem.task_id)
-    click.echo("\n".join(lines))
+    advice = [f"{line.topic}: {line.remedy}" for line in answer.verdict if line.remedy]
+    stored = (one for view in answer.releases for one in view.release.advice)
+    advice += (": ".join(filter(None, (one.place, one.text))) for one in stored)
+    if advice:
+        lines += ["", "Advice", *(f"  {text}" for text in advice)]
+    click.echo("\n".join(lines).rstrip())
 
 
 @explain.command("service", help="Show where the tasks of a service run, and why others don't")

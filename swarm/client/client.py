@@ -439,6 +439,11 @@ class Stacks(_Calls):
         request = api.StackHistoryRequest(name=name, brief=brief)
         return self._connection.call(lambda s: s.control.StackHistory, request).releases
 
+    def record_advice(self, name: str, advice: Iterable[api.Advice]) -> None:
+        """Replace the warnings that `explain stack` shows, and that a deployment doesn't repeat."""
+        request = api.RecordAdviceRequest(name=name, advice=advice)
+        self._connection.call(lambda s: s.control.RecordAdvice, request)
+
     def list_releases(self) -> Sequence[api.ReleaseView]:
         """Return the serving releases and the newest release of each stack, oldest first."""
         request = api.ListReleasesRequest()

@@ -37,15 +37,20 @@ class Note:
 
 def format_notes(notes: Iterable[Note]) -> list[str]:
     """Return one line for each text, such as "compose.yaml:4,9: These keys are ignored: uts"."""
+    return [": ".join(filter(None, pair)) for pair in merge_notes(notes)]
+
+
+def merge_notes(notes: Iterable[Note]) -> list[tuple[str, str]]:
+    """Return the two parts of each line of `format_notes`, which are the places and the text."""
     notes_by_text: dict[str, list[Note]] = {}
     for note in notes:
         notes_by_text.setdefault(note.text, []).append(note)
-    lines: list[str] = []
+    merged: list[tuple[str, str]] = []
     for text, same in notes_by_text.items():
         places = _format_places([note.place for note in same])
         items = ", ".join(dict.fromkeys(note.item for note in same if note.item))
-        lines.append(": ".join(filter(None, (places, text, items))))
-    return lines
+        merged.append((places, f"{text}: {items}" if items else text))
+    return merged
 
 
 def _format_places(places: list[Place]) -> str:

@@ -385,6 +385,8 @@ PROBLEMS_MAX = 1_000
 # A visit waits this long for the answers of a service's domains.
 VISIT_TIMEOUT_S = 10.0
 COMMIT_SUBJECT_LENGTH_MAX = 200
+# A stack's newest release keeps this many warnings of this length.
+ADVICE_MAX, ADVICE_LENGTH_MAX = 50, 1 << 10
 
 FROM_USER = FieldLimits(
     # Leave room for the longest argument or environment variable that Linux allows (128 KiB).
@@ -410,6 +412,8 @@ FROM_USER = FieldLimits(
         "TokenRequest.description": 100,
         "GitCommit.subject": COMMIT_SUBJECT_LENGTH_MAX,
         "DeployStackRequest.files": 1 << 10,
+        "Advice.place": ADVICE_LENGTH_MAX,
+        "Advice.text": ADVICE_LENGTH_MAX,
         "LeaveVolumesRequest.service": 1 << 10,
         "CreateChannelRequest.url": CHANNEL_URL_LENGTH_MAX,
         # These are stored, or quoted by errors.
@@ -438,6 +442,7 @@ FROM_USER = FieldLimits(
         "PlanRequest.image_names": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.unselected_services": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.files": 100,
+        "RecordAdviceRequest.advice": ADVICE_MAX,
         "DeployStackRequest.secrets": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.configs": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.networks": NETWORKS_PER_STACK_MAX,

@@ -39,9 +39,13 @@ def test_each_deployment_names_its_open_ports(daemons: Daemons, tmp_path: Path) 
     daemon.start().init()
     file.write_text(COMPOSE)
     deploy = f"stack deploy -c {file} shop"
-    for line in (f"{deploy} --plan", f"{deploy} -d", f"compose -f {file} -p shop up -d"):
-        assert run(daemon, line).count("ufw: 46379 (shop_cache). ") == 1
+    for line in (f"{deploy} --plan", f"{deploy} -d", "explain stack shop"):
+        assert run(daemon, line).count("ufw: 46379 (shop_cache). If a port is private") == 1
+    # The advice isn't new any more, but the verdict always names the port.
+    again = run(daemon, f"compose -f {file} -p shop up -d")
+    assert "Open to the internet: port 46379 (shop_cache), even" in again
+    assert "warning" not in again
     assert "ufw" not in run(daemon, "service scale -d shop_cache=2")
     update = "service update -d --publish-add 46381:81 shop_cache"
-    assert "ufw: 46379, 46381 (shop_cache)" in run(daemon, update)
+    assert "ufw: 46379 (shop_cache), 46381 (shop_cache)" in run(daemon, update)
     assert "ufw: 46382 (web)" in run(daemon, "service create -d --name web -p 46382:80 swarm/demo")

@@ -42,7 +42,7 @@ METHODS_BY_REASON = {
     "It adds a link to running tasks, and touches no volume.": "ConnectNetwork",
     "It changes who has access, or who is told.": """
         CreateUser UpdateUser RemoveUser CreateToken RemoveToken JoinTokens UnlockKey RotateRoot
-        AppendAudit CreateChannel RemoveChannel TestChannel
+        AppendAudit CreateChannel RemoveChannel TestChannel RecordAdvice
     """,
     "It is RemoveNode and RotateRoot, and needs real certificates.": "RemoveStolenNode",
 }

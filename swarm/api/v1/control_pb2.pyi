@@ -55,6 +55,25 @@ REACHABILITY_UNREACHABLE: Reachability.ValueType  # 1
 REACHABILITY_REACHABLE: Reachability.ValueType  # 2
 Global___Reachability: _TypeAlias = Reachability  # noqa: Y015
 
+class _VerdictLevel:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _VerdictLevelEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_VerdictLevel.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    VERDICT_LEVEL_GOOD: _VerdictLevel.ValueType  # 0
+    VERDICT_LEVEL_WEAK: _VerdictLevel.ValueType  # 1
+    """The stack could be safer, but nothing has gone wrong."""
+    VERDICT_LEVEL_BAD: _VerdictLevel.ValueType  # 2
+
+class VerdictLevel(_VerdictLevel, metaclass=_VerdictLevelEnumTypeWrapper): ...
+
+VERDICT_LEVEL_GOOD: VerdictLevel.ValueType  # 0
+VERDICT_LEVEL_WEAK: VerdictLevel.ValueType  # 1
+"""The stack could be safer, but nothing has gone wrong."""
+VERDICT_LEVEL_BAD: VerdictLevel.ValueType  # 2
+Global___VerdictLevel: _TypeAlias = VerdictLevel  # noqa: Y015
+
 class _StackAction:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -1739,17 +1758,21 @@ class CheckHealthRequest(_message.Message):
 
     STACK_FIELD_NUMBER: _builtins.int
     SERVICE_FIELD_NUMBER: _builtins.int
+    WITH_VERDICT_FIELD_NUMBER: _builtins.int
     stack: _builtins.str
     service: _builtins.str
+    with_verdict: _builtins.bool
+    """Ask for a stack's verdict too. That takes a drill, so a caller that polls asks only at the end."""
     def __init__(
         self,
         *,
         stack: _builtins.str = ...,
         service: _builtins.str = ...,
+        with_verdict: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["reference", b"reference", "service", b"service", "stack", b"stack"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["reference", b"reference", "service", b"service", "stack", b"stack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["reference", b"reference", "service", b"service", "stack", b"stack", "with_verdict", b"with_verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_reference: _TypeAlias = _typing.Literal["stack", "service"]  # noqa: Y015
     _WhichOneofArgType_reference: _TypeAlias = _typing.Literal["reference", b"reference"]  # noqa: Y015
@@ -1765,6 +1788,7 @@ class CheckHealthResponse(_message.Message):
     SITES_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
     RELEASES_FIELD_NUMBER: _builtins.int
+    VERDICT_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def result(self) -> _release_pb2.ReleaseResult:
         """The present state, whatever result a release has stored. It has succeeded if everything works."""
@@ -1779,6 +1803,10 @@ class CheckHealthResponse(_message.Message):
     def releases(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReleaseView]:
         """The stack's serving releases and its newest one, as in ListReleasesResponse."""
 
+    @_builtins.property
+    def verdict(self) -> _containers.RepeatedCompositeFieldContainer[Global___VerdictLine]:
+        """The first line says whether visitors get answers. Managers of 0.4.0 send no lines."""
+
     def __init__(
         self,
         *,
@@ -1786,14 +1814,46 @@ class CheckHealthResponse(_message.Message):
         sites: _abc.Iterable[_site_pb2.SiteAnswer] | None = ...,
         problems: _abc.Iterable[_problem_pb2.Problem] | None = ...,
         releases: _abc.Iterable[Global___ReleaseView] | None = ...,
+        verdict: _abc.Iterable[Global___VerdictLine] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["problems", b"problems", "releases", b"releases", "result", b"result", "sites", b"sites"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["problems", b"problems", "releases", b"releases", "result", b"result", "sites", b"sites", "verdict", b"verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CheckHealthResponse: _TypeAlias = CheckHealthResponse  # noqa: Y015
+
+@_typing.final
+class VerdictLine(_message.Message):
+    """It is shown as "TOPIC: TEXT", such as "Last backup: 9 hours ago, in offsite." """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
+    REMEDY_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    text: _builtins.str
+    level: Global___VerdictLevel.ValueType
+    remedy: _builtins.str
+    """What would improve this line. A deployment leaves it out, because it rarely changes."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        text: _builtins.str = ...,
+        level: Global___VerdictLevel.ValueType = ...,
+        remedy: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["level", b"level", "remedy", b"remedy", "text", b"text", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VerdictLine: _TypeAlias = VerdictLine  # noqa: Y015
 
 @_typing.final
 class CreateSecretRequest(_message.Message):
@@ -2626,15 +2686,20 @@ class DeployStackResponse(_message.Message):
     CHANGES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     RELEASE_FIELD_NUMBER: _builtins.int
+    ADVICE_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackChange]: ...
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Warnings about the specs, each prefixed with the service's name."""
+        """Warnings about this change."""
 
     @_builtins.property
     def release(self) -> _release_pb2.Release:
         """The stack's newest release. It is an earlier one if the deployment has changed nothing."""
+
+    @_builtins.property
+    def advice(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Warnings about the stack as it now is. The next deployment gets them again."""
 
     def __init__(
         self,
@@ -2642,14 +2707,58 @@ class DeployStackResponse(_message.Message):
         changes: _abc.Iterable[Global___StackChange] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         release: _release_pb2.Release | None = ...,
+        advice: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["release", b"release"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "release", b"release", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "changes", b"changes", "release", b"release", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DeployStackResponse: _TypeAlias = DeployStackResponse  # noqa: Y015
+
+@_typing.final
+class RecordAdviceRequest(_message.Message):
+    """Replaces the advice of the stack's newest release."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    ADVICE_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    name: _builtins.str
+    @_builtins.property
+    def advice(self) -> _containers.RepeatedCompositeFieldContainer[_release_pb2.Advice]: ...
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        name: _builtins.str = ...,
+        advice: _abc.Iterable[_release_pb2.Advice] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "name", b"name", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordAdviceRequest: _TypeAlias = RecordAdviceRequest  # noqa: Y015
+
+@_typing.final
+class RecordAdviceResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordAdviceResponse: _TypeAlias = RecordAdviceResponse  # noqa: Y015
 
 @_typing.final
 class StackHistoryRequest(_message.Message):
@@ -2813,6 +2922,7 @@ class RollbackStackResponse(_message.Message):
     SERVICES_FIELD_NUMBER: _builtins.int
     NOTES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    ADVICE_FIELD_NUMBER: _builtins.int
     rollback_to: _builtins.int
     """The number of the restored release."""
     @_builtins.property
@@ -2830,7 +2940,11 @@ class RollbackStackResponse(_message.Message):
         """Sentences about what the rollback doesn't do, such as running jobs or restoring data."""
 
     @_builtins.property
-    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """These two are as in DeployStackResponse."""
+
+    @_builtins.property
+    def advice(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -2840,10 +2954,11 @@ class RollbackStackResponse(_message.Message):
         services: _abc.Iterable[_service_pb2.ServiceSpec] | None = ...,
         notes: _abc.Iterable[_builtins.str] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        advice: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["release", b"release"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "notes", b"notes", "release", b"release", "rollback_to", b"rollback_to", "services", b"services", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "changes", b"changes", "notes", b"notes", "release", b"release", "rollback_to", b"rollback_to", "services", b"services", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -328,6 +328,11 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.DeployStackRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.DeployStackResponse.FromString,
                 _registered_method=True)
+        self.RecordAdvice = channel.unary_unary(
+                '/swarm.api.v1.Control/RecordAdvice',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RecordAdviceRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RecordAdviceResponse.FromString,
+                _registered_method=True)
         self.StackHistory = channel.unary_unary(
                 '/swarm.api.v1.Control/StackHistory',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.StackHistoryRequest.SerializeToString,
@@ -970,6 +975,12 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DeployStack(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RecordAdvice(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1630,6 +1641,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.DeployStack,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.DeployStackRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.DeployStackResponse.SerializeToString,
+            ),
+            'RecordAdvice': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecordAdvice,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RecordAdviceRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RecordAdviceResponse.SerializeToString,
             ),
             'StackHistory': grpc.unary_unary_rpc_method_handler(
                     servicer.StackHistory,
@@ -3444,6 +3460,33 @@ class Control:
             '/swarm.api.v1.Control/DeployStack',
             swarm_dot_api_dot_v1_dot_control__pb2.DeployStackRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.DeployStackResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RecordAdvice(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/RecordAdvice',
+            swarm_dot_api_dot_v1_dot_control__pb2.RecordAdviceRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.RecordAdviceResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -109,6 +109,7 @@ class ControlStub:
     ConnectNetwork: _grpc.UnaryUnaryMultiCallable[_control_pb2.ConnectNetworkRequest, _control_pb2.ConnectNetworkResponse]
     DiagnoseNetworks: _grpc.UnaryUnaryMultiCallable[_control_pb2.DiagnoseNetworksRequest, _control_pb2.DiagnoseNetworksResponse]
     DeployStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.DeployStackRequest, _control_pb2.DeployStackResponse]
+    RecordAdvice: _grpc.UnaryUnaryMultiCallable[_control_pb2.RecordAdviceRequest, _control_pb2.RecordAdviceResponse]
     StackHistory: _grpc.UnaryUnaryMultiCallable[_control_pb2.StackHistoryRequest, _control_pb2.StackHistoryResponse]
     ListReleases: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListReleasesRequest, _control_pb2.ListReleasesResponse]
     RollbackStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.RollbackStackRequest, _control_pb2.RollbackStackResponse]
@@ -249,6 +250,7 @@ class ControlAsyncStub(ControlStub):
     ConnectNetwork: _aio.UnaryUnaryMultiCallable[_control_pb2.ConnectNetworkRequest, _control_pb2.ConnectNetworkResponse]  # type: ignore[assignment]
     DiagnoseNetworks: _aio.UnaryUnaryMultiCallable[_control_pb2.DiagnoseNetworksRequest, _control_pb2.DiagnoseNetworksResponse]  # type: ignore[assignment]
     DeployStack: _aio.UnaryUnaryMultiCallable[_control_pb2.DeployStackRequest, _control_pb2.DeployStackResponse]  # type: ignore[assignment]
+    RecordAdvice: _aio.UnaryUnaryMultiCallable[_control_pb2.RecordAdviceRequest, _control_pb2.RecordAdviceResponse]  # type: ignore[assignment]
     StackHistory: _aio.UnaryUnaryMultiCallable[_control_pb2.StackHistoryRequest, _control_pb2.StackHistoryResponse]  # type: ignore[assignment]
     ListReleases: _aio.UnaryUnaryMultiCallable[_control_pb2.ListReleasesRequest, _control_pb2.ListReleasesResponse]  # type: ignore[assignment]
     RollbackStack: _aio.UnaryUnaryMultiCallable[_control_pb2.RollbackStackRequest, _control_pb2.RollbackStackResponse]  # type: ignore[assignment]
@@ -722,6 +724,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.DeployStackRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.DeployStackResponse, _abc.Awaitable[_control_pb2.DeployStackResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def RecordAdvice(
+        self,
+        request: _control_pb2.RecordAdviceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.RecordAdviceResponse, _abc.Awaitable[_control_pb2.RecordAdviceResponse]]: ...
 
     @_abc_1.abstractmethod
     def StackHistory(

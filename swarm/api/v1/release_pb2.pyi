@@ -124,6 +124,31 @@ class GitCommit(_message.Message):
 Global___GitCommit: _TypeAlias = GitCommit  # noqa: Y015
 
 @_typing.final
+class Advice(_message.Message):
+    """A warning that each deployment gives until the user acts on it. It is printed only when it is new."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PLACE_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    place: _builtins.str
+    """The lines of the Compose files that it is about, such as "compose.yaml:4,9". It may be empty."""
+    text: _builtins.str
+    def __init__(
+        self,
+        *,
+        place: _builtins.str = ...,
+        text: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["place", b"place", "text", b"text"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Advice: _TypeAlias = Advice  # noqa: Y015
+
+@_typing.final
 class Release(_message.Message):
     """The services of a stack after a deployment or a rollback."""
 
@@ -140,6 +165,7 @@ class Release(_message.Message):
     COMMIT_FIELD_NUMBER: _builtins.int
     WAS_UP_FIELD_NUMBER: _builtins.int
     FILES_FIELD_NUMBER: _builtins.int
+    ADVICE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """The table's key, in the form "<stack>.<number>"."""
     stack: _builtins.str
@@ -175,6 +201,10 @@ class Release(_message.Message):
         such as a rollback, has those of the release before it.
         """
 
+    @_builtins.property
+    def advice(self) -> _containers.RepeatedCompositeFieldContainer[Global___Advice]:
+        """The advice of the stack's latest deployment. Only the newest release has it."""
+
     def __init__(
         self,
         *,
@@ -189,10 +219,11 @@ class Release(_message.Message):
         commit: Global___GitCommit | None = ...,
         was_up: _builtins.bool = ...,
         files: _abc.Iterable[_builtins.str] | None = ...,
+        advice: _abc.Iterable[Global___Advice] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "meta", b"meta", "result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "files", b"files", "id", b"id", "meta", b"meta", "number", b"number", "result", b"result", "rollback_to", b"rollback_to", "services", b"services", "stack", b"stack", "was_up", b"was_up", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "commit", b"commit", "files", b"files", "id", b"id", "meta", b"meta", "number", b"number", "result", b"result", "rollback_to", b"rollback_to", "services", b"services", "stack", b"stack", "was_up", b"was_up", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import shutil
 import sys
-import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -13,31 +12,31 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.compose.files import print_notes
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import docker_bool_option, list_option, metavar
 from swarm.cli.framework.session import Session
 from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.wait import explain_interrupt, new_display
 from swarm.client import Client, SwarmError
+from swarm.client.operations.advice import AdviceMemory
 from swarm.client.operations.builds import BuildError
-from swarm.client.operations.deployment_monitor import DeploymentError
 from swarm.client.operations.deployments import (
     DeployOptions,
     Observer,
     deploy_stack,
     wait_for_deployment,
 )
+from swarm.client.operations.health import describe_verdict, format_verdict, read_verdict
 from swarm.client.operations.plans import NOUN_BY_TABLE, is_sent_file
 from swarm.client.operations.progress import Convergence, describe_problem, describe_status
 from swarm.client.registry_logins import registry_auth
-from swarm.compose.project import Note
+from swarm.compose.project import Note, merge_notes
 from swarm.compose.stack import Stack
-from swarm.model.networks.domains import list_sites
+from swarm.model.messages import copy_with
 from swarm.model.services.health import Phase
-from swarm.model.services.tasks import is_terminal
-from swarm.model.stacks.releases import describe_serving, name_release
-from swarm.model.units import join_names, name_all
+from swarm.model.services.sites import list_failed
+from swarm.model.stacks.releases import name_release
+from swarm.model.units import name_all
 
 _VERB_BY_ACTION = {
     api.STACK_ACTION_CREATED: "Creating",
@@ -75,10 +74,10 @@ class DeploymentDisplay(Observer):
 
     def __init__(self, client: Client, stack: str, *, quiet: bool) -> None:
         self._client, self._stack, self._quiet = client, stack, quiet
-        self._began = time.monotonic()
+        self._advice = AdviceMemory(client, stack)
+        # Only a command that reads the Compose files knows which advice has ended.
+        self._has_all_advice = False
         self._live = new_display(quiet=quiet or not sys.stdout.isatty())
-        # The release that the command has made. If it is unknown, the newest one is taken.
-        self.release: api.Release | None = None
         self._has_changes = False
         self._shown_names: set[str] = set()
         # The services and their steps that the log has.
@@ -91,14 +90,29 @@ class DeploymentDisplay(Observer):
         before_send: Callable[[Stack], object] = lambda _: None,
     ) -> api.DeployStackResponse:
         """Call `deploy_stack`, and print its changes or the output of the build that has failed."""
+        self._advice.load()
         try:
             answer = deploy_stack(self._client, stack, options, self, before_send)
         except BuildError as error:
             self.on_build_output("")
             click.echo(error.output, nl=False, err=True)
             raise
-        self.release = answer.release if answer.HasField("release") else None
+        self._has_all_advice = True
         self.print_changes(answer.changes)
+        return answer
+
+    def roll_back(self, request: api.RollbackStackRequest) -> api.RollbackStackResponse:
+        """Send a rollback, and print its changes."""
+        self._advice.load()
+        answer = self._client.stacks.rollback(request)
+        restored = copy_with(answer.release, number=answer.rollback_to)
+        if any(change.action != api.STACK_ACTION_UNCHANGED for change in answer.changes):
+            self.on_step(f"Returning stack {request.name} to {name_release(restored)}")
+        self.print_changes(answer.changes)
+        for note in answer.notes:
+            click.echo(note, err=True)
+        self.on_warnings(answer.warnings)
+        self.on_advice(answer.advice)
         return answer
 
     def print_changes(self, changes: Iterable[api.StackChange]) -> None:
@@ -113,11 +127,16 @@ class DeploymentDisplay(Observer):
         for (verb, noun), names in names_by_kind.items():
             self.on_step(f"{verb} {name_all(noun, names, len(names))}")
 
-    def print_detached(self, release: api.Release) -> None:
-        """Print the last line of a command that doesn't wait."""
-        hint = f"Check it with `swarmctl stack history {self._stack}`."
+    def detach(self, release: api.Release) -> None:
+        """End a command that doesn't wait, and so has no verdict."""
+        self.save_advice()
+        hint = f"Check it with `swarmctl explain stack {self._stack}`."
         text = f"{name_release(release)} continues in the background. {hint}"
         self.on_step(f"{self._stack}: {text if self._has_changes else 'nothing has changed'}")
+
+    def save_advice(self) -> None:
+        """Let the cluster remember this command's advice, so that the next one leaves it out."""
+        self._advice.save(replaces=self._has_all_advice)
 
     def wait(
         self,
@@ -128,10 +147,9 @@ class DeploymentDisplay(Observer):
         domains: Collection[str] = (),
         forgives_broken_checks: bool = True,
     ) -> None:
-        """Call `wait_for_deployment`, and end with the release that serves, also in an error."""
-        release = self.release or next((view.release for view in self._read_history()[-1:]), None)
+        """Call `wait_for_deployment`, and end with the stack's verdict, also in an error."""
         try:
-            with explain_interrupt(f"stack ps {self._stack}"):
+            with explain_interrupt(f"explain stack {self._stack}"):
                 progress_by_name = wait_for_deployment(
                     self._client,
                     self._stack,
@@ -142,24 +160,55 @@ class DeploymentDisplay(Observer):
                     timeout_s=wait_limit_s(timeout_ns),
                     forgives_broken_checks=forgives_broken_checks,
                 )
+            for one in progress_by_name.values():
+                self.on_warnings(one.warnings)
+                self.on_advice(one.advice)
         except SwarmError as error:
-            lines = (
-                _describe_failure(self._read_history(), release.number, error) if release else ()
-            )
+            lines = format_verdict(self._read_verdict().verdict)
             raise CliError("\n".join([error.message, *lines]), error.exit_code) from None
         finally:
             self._live.keep_lines()
-        print_warnings(text for one in progress_by_name.values() for text in one.warnings)
-        subject = name_release(release) if release else "the stack"
+            self.save_advice()
         canaries = [one.canary for one in progress_by_name.values() if one.canary]
         for text in canaries:
             click.echo(text, err=self._quiet)
-        self.on_step(f"{self._stack}: {self._describe_success(subject, specs, bool(canaries))}")
+        if not self._has_changes:
+            self.on_step("Nothing has changed")
+        self._print_verdict(has_canary=bool(canaries))
+
+    def _print_verdict(self, *, has_canary: bool) -> None:
+        """Raise CliError instead if the stack has broken since the wait."""
+        answer = self._read_verdict()
+        text = "\n".join(format_verdict(answer.verdict))
+        has_failed = answer.result.state == api.RELEASE_STATE_FAILED or list_failed(answer.sites)
+        if has_failed and not has_canary:
+            raise CliError(text)
+        if self._quiet:
+            bad = [line for line in answer.verdict if line.level == api.VERDICT_LEVEL_BAD]
+            print_warnings(describe_verdict(bad))
+        elif text:
+            click.echo(text)
+
+    def _read_verdict(self) -> api.CheckHealthResponse:
+        # The stack may be empty, and this error must not hide a deployment's own.
+        with suppress(SwarmError):
+            return read_verdict(self._client, self._stack)
+        return api.CheckHealthResponse()
 
     def on_notes(self, notes: Sequence[Note]) -> None:
-        print_notes(notes)
+        self._print_advice(api.Advice(place=place, text=text) for place, text in merge_notes(notes))
+
+    def on_advice(self, advice: Sequence[str]) -> None:
+        self._print_advice(api.Advice(text=text) for text in advice)
+
+    def _print_advice(self, advice: Iterable[api.Advice]) -> None:
+        for one in self._advice.select_new(advice):
+            self._live.keep_lines()
+            click.echo(f"{one.place or 'warning'}: {one.text}", err=True)
 
     def on_warnings(self, warnings: Sequence[str]) -> None:
+        if warnings:
+            self._live.keep_lines()
         print_warnings(warnings)
 
     def on_step(self, text: str) -> None:
@@ -209,49 +258,3 @@ class DeploymentDisplay(Observer):
                 names_by_text.setdefault(text, []).append(name)
         for text, names in names_by_text.items():
             self.on_step(f"{', '.join(names)}: {text}")
-
-    def _describe_success(
-        self, subject: str, specs: Iterable[api.ServiceSpec], has_canary: bool
-    ) -> str:
-        if has_canary:
-            return (
-                f"{subject} waits at a canary. Run `swarmctl stack promote {self._stack}` or "
-                f"`swarmctl stack abort {self._stack}`."
-            )
-        # We know that a site serves only if the managers have visited it.
-        visited = (domain for spec in specs if list_sites(spec) for domain in spec.domains)
-        urls = sorted(f"https://{domain.name}" for domain in visited if domain.port)
-        text = f"{subject} serves {join_names(urls, 3)}" if urls else f"{subject} runs"
-        if not self._has_changes:
-            return f"nothing has changed, and {text}"
-        return f"{text} after {time.monotonic() - self._began:.0f} s"
-
-    def _read_history(self) -> Sequence[api.ReleaseView]:
-        # Docker's own client records no releases, and this error must not hide a deployment's own.
-        with suppress(SwarmError):
-            return self._client.stacks.history(self._stack)
-        return ()
-
-
-def _describe_failure(
-    history: Sequence[api.ReleaseView], number: int, error: SwarmError
-) -> Iterator[str]:
-    """Yield a line that says why the release with this number doesn't work, and what serves."""
-    for release in (view.release for view in history if view.release.number == number):
-        others = [view for view in history if view.release.number != number]
-        subject = f"{release.stack}: {name_release(release)}"
-        if release.result.state == api.RELEASE_STATE_SUCCEEDED:
-            yield f"{subject} is deployed, but has the problem above."
-            return
-        has_failed = release.result.state == api.RELEASE_STATE_FAILED
-        # An error about a task that has ended already says how it has ended.
-        task = error.task if isinstance(error, DeploymentError) else None
-        is_told = has_failed and task is not None and is_terminal(task)
-        reason = "" if is_told else release.result.reason
-        because = f", because {reason}" if reason else ""
-        yield f"{subject} {'failed' if has_failed else 'is unfinished'}{because}."
-        serving = [view.release for view in history if view.is_serving]
-        has_good = any(view.release.result.state == api.RELEASE_STATE_SUCCEEDED for view in others)
-        said = describe_serving(release, release.result.state, serving, offers_rollback=has_good)
-        if text := " ".join(said):
-            yield text

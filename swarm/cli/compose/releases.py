@@ -9,7 +9,6 @@ import click
 from swarm import api
 from swarm.cli.compose.deploy import DeploymentDisplay
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import print_warnings
 from swarm.cli.framework.flags import UINT, Value, format_option, no_trunc_option, quiet_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, time_ago
@@ -24,8 +23,7 @@ from swarm.cli.service.plan import show_plan
 from swarm.client import Client
 from swarm.client.operations.history import describe_release, describe_result, describe_role
 from swarm.model.docker.json_values import rfc3339_nano
-from swarm.model.messages import copy_with
-from swarm.model.stacks.releases import name_commit, name_release
+from swarm.model.stacks.releases import name_commit
 from swarm.model.units import ellipsis
 
 _TABLE = (
@@ -121,16 +119,8 @@ def roll_back(
 ) -> None:
     """Send a rollback, and show its progress. Raise SwarmError if it fails."""
     display = DeploymentDisplay(client, request.name, quiet=quiet)
-    answer = client.stacks.rollback(request)
-    display.release = answer.release
-    restored = copy_with(answer.release, number=answer.rollback_to)
-    if any(change.action != api.STACK_ACTION_UNCHANGED for change in answer.changes):
-        display.on_step(f"Returning stack {request.name} to {name_release(restored)}")
-    display.print_changes(answer.changes)
-    for note in answer.notes:
-        click.echo(note, err=True)
-    print_warnings(answer.warnings)
+    answer = display.roll_back(request)
     if detach:
-        display.print_detached(answer.release)
+        display.detach(answer.release)
     else:
         display.wait(answer.services, answer.changes, wait_timeout)

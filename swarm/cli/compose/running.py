@@ -100,7 +100,8 @@ def wait_until_started(
         verify_s=QUICK_VERIFY_S,
         forgives_broken_checks=not must_run,
     )
-    print_warnings(text for progress in progress_by_name.values() for text in progress.warnings)
+    for progress in progress_by_name.values():
+        print_warnings([*progress.warnings, *progress.advice])
 
 
 @docker_command(

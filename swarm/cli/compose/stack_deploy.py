@@ -82,7 +82,7 @@ def deploy(session: Session, name: str, resolve_image: str | None, **flags: Any)
     warn_of_unused_timeout(flags["wait_timeout"], detach=flags["detach"])
     answer = display.deploy(stack, options)
     if flags["detach"]:
-        display.print_detached(answer.release)
+        display.detach(answer.release)
     else:
         domains = list_awaited_domains(stack)
         display.wait(stack.services, answer.changes, flags["wait_timeout"], domains=domains)

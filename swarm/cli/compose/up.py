@@ -141,6 +141,7 @@ def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
     foreground = _foreground(session, stack, named or stack.names, flags) if is_attached else None
     answer = display.deploy(stack, chosen)
     if foreground is not None:
+        display.save_advice()
         return foreground.run()
     if not flags["no_start"]:
         display.wait(

@@ -109,7 +109,7 @@ def _finish_display(
     display.finish(progress.canary or progress.view.schedule or done)
     if quiet and (message := progress.canary or progress.view.message):
         click.echo(f"service {name}: {message}", err=True)
-    print_warnings(progress.warnings)
+    print_warnings([*progress.warnings, *progress.advice])
 
 
 @contextmanager

@@ -170,7 +170,9 @@ class DeploymentMonitor:
         if state.view.service.stable_revision or in_progress(state.view.service):
             self._updated_names.add(state.name)
         if progress.converged and state.name in self._updated_names:
-            warnings += _describe_ignored_signal(state)
+            progress = progress._replace(
+                advice=[*progress.advice, *_describe_ignored_signal(state)]
+            )
         if progress.health.phase is Phase.ON_TRIAL:
             left_s = (progress.health.trial_ends_ns - criteria.now_ns) / NS_PER_SECOND
             self.trial_left_s = min(self.trial_left_s, left_s)

@@ -48,7 +48,6 @@ from swarm.compose.persistent_paths import Import
 from swarm.compose.project import Note
 from swarm.compose.project_files import ProjectFiles
 from swarm.compose.stack import Build, Stack
-from swarm.model.cluster.problems import describe_problem
 from swarm.model.images.reference import UNBUILT_ID
 from swarm.model.messages import copy_with
 from swarm.model.networks.ports import is_server
@@ -95,8 +94,11 @@ class Observer:
     def on_notes(self, notes: Sequence[Note]) -> None:
         """Receive warnings about lines of the Compose files."""
 
+    def on_advice(self, advice: Sequence[str]) -> None:
+        """Receive the other warnings that each deployment gives until the user acts on them."""
+
     def on_warnings(self, warnings: Sequence[str]) -> None:
-        """Receive the other warnings."""
+        """Receive warnings about this change."""
 
     def on_step(self, text: str) -> None:
         """Receive a line such as "Building image shop-web" when that step begins."""
@@ -168,6 +170,7 @@ def deploy_stack(
     with locate_errors(stack):
         answer = client.stacks.deploy(request)
     observer.on_warnings(answer.warnings)
+    observer.on_advice(answer.advice)
     return answer
 
 
@@ -230,8 +233,7 @@ def wait_for_deployment(
     # A release with a canary has no result until somebody promotes or aborts it.
     if views and not any(has_canary(view.service) for view in views):
         request, left_s = api.CheckHealthRequest(stack=stack), deadline - time.monotonic()
-        problems = wait_until_working(client, request, left_s, observer.on_waiting).problems
-        observer.on_warnings([describe_problem(one) for one in problems if not one.is_warning])
+        wait_until_working(client, request, left_s, observer.on_waiting)
     list(wait_for_certificates(client, domains, timeout_s, observer.on_step))
     return progress_by_name
 
@@ -279,7 +281,7 @@ def _select_builds(
         elif has_context(one) or not has_image(client, one.image, one.own_image):
             builds.append(replace(one, is_lazy=True))
         else:
-            observer.on_warnings(
+            observer.on_advice(
                 [f"{one.context} is missing, so image {one.image} is used as it is."]
             )
     return replace(stack, builds=builds, own_images=own_images)
@@ -314,7 +316,7 @@ def _resolve_images(
     if options.pull == "never":
         require_stored_images(client, keep_images(stack, running), "--pull never")
     login = options.login if options.sends_login else None
-    observer.on_warnings(
+    observer.on_advice(
         resolve_images(
             client, stack, running, when, login, pulled=pulled, upgrade_hint=options.upgrade_hint
         )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from swarm import api
@@ -14,7 +14,7 @@ from swarm.client.operations.deployment_monitor import DeploymentError
 from swarm.model.services.settings import SITE_CHECK
 from swarm.model.services.sites import ERRORS_TOLERATED_NS, is_silent, is_worse, list_failed
 from swarm.model.stacks.stacks import stack_of
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.units import NS_PER_SECOND, blank_unprintable
 
 # The answer is usually a moment away. If not, each question costs the sites a request.
 _FIRST_PAUSE_S, _PAUSE_MAX_S = 0.02, 1.0
@@ -51,6 +51,27 @@ def wait_until_working(
                 on_waiting(answer.result.reason)
             time.sleep(pause_s)
             pause_s = min(2 * pause_s, _PAUSE_MAX_S)
+
+
+def read_verdict(client: Client, stack: str) -> api.CheckHealthResponse:
+    """Return the stack's present state, with a verdict of at least one line."""
+    answer = client.cluster.check_health(api.CheckHealthRequest(stack=stack, with_verdict=True))
+    if not answer.verdict:
+        # Managers of 0.4.0 know only whether the stack works.
+        level = api.VERDICT_LEVEL_WEAK if answer.result.reason else api.VERDICT_LEVEL_GOOD
+        answer.verdict.add(topic=stack, text=f"{answer.result.reason or 'works'}.", level=level)
+    return answer
+
+
+def describe_verdict(lines: Sequence[api.VerdictLine]) -> list[str]:
+    """Return a text such as "Last backup: never." for each line."""
+    return [blank_unprintable(f"{line.topic}: {line.text}") for line in lines]
+
+
+def format_verdict(lines: Sequence[api.VerdictLine]) -> list[str]:
+    """Return the lines for a terminal, where those after the first are indented."""
+    texts = describe_verdict(lines)
+    return [*texts[:1], *(f"  {text}" for text in texts[1:])]
 
 
 def list_broken_stacks(client: Client) -> dict[str, str]:

@@ -61,8 +61,9 @@ class Convergence(NamedTuple):
 
     `failure` is the latest error from a replica that isn't running. `ended` says why the service
     will never converge, for example because a job has given up. Both may be empty. `warnings` say
-    what is amiss even if the service converges. `canary` isn't empty if the update has only come as
-    far as a canary lets it, and says how to continue.
+    what is amiss even if the service converges, and `advice` what could be better in its spec.
+    `canary` isn't empty if the update has only come as far as a canary lets it, and says how to
+    continue.
     """
 
     view: ServiceProgress
@@ -71,6 +72,7 @@ class Convergence(NamedTuple):
     failure: str = ""
     ended: str = ""
     warnings: Sequence[str] = ()
+    advice: Sequence[str] = ()
     canary: str = ""
 
 
@@ -103,6 +105,7 @@ def progress_of(criteria: Criteria, tasks: Sequence[api.Task]) -> Convergence:
         failure=next(filter(None, failures), ""),
         ended=_why_hopeless(criteria, health),
         warnings=list(_find_warnings(criteria, health)),
+        advice=list(_describe_broken_check(service.name, health)),
     )
 
 
@@ -137,12 +140,16 @@ def _why_hopeless(criteria: Criteria, health: ServiceHealth) -> str:
     return ""
 
 
+def _describe_broken_check(name: str, health: ServiceHealth) -> Iterable[str]:
+    if health.phase is Phase.CONVERGED and any(runs_unhealthy(one.task) for one in health.replicas):
+        hint = f"See `swarmctl explain service {name}`."
+        yield f"Service {name} runs, but fails its health check. {hint}"
+
+
 def _find_warnings(criteria: Criteria, health: ServiceHealth) -> Iterable[str]:
     service = criteria.view.service
     advice = f"See `swarmctl explain service {service.name}`."
     yield from describe_port_faults(criteria.view)
-    if health.phase is Phase.CONVERGED and any(runs_unhealthy(one.task) for one in health.replicas):
-        yield f"Service {service.name} runs, but fails its health check. {advice}"
     if any(criteria.is_left_as_is(replica.task) for replica in health.replicas):
         yield (
             f"Some nodes keep the old version of service {service.name}, because they can't take "

@@ -17,6 +17,7 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.errors import OutdatedPlanError
+from swarm.client.operations.health import read_verdict
 from swarm.client.operations.history import author_of
 from swarm.client.operations.volumes import list_volumes
 from swarm.gateways.dashboard.changes import Change, plan_change
@@ -29,6 +30,7 @@ from swarm.gateways.dashboard.rows import (
     loss_row,
     release_row,
     user_row,
+    verdict_rows,
     volume_row,
 )
 from swarm.gateways.dashboard.threads import Question, SharedAnswers
@@ -160,6 +162,10 @@ def _list_releases(call: Call) -> Iterator[Json]:
     yield {"releases": list(map(release_row, reversed(views)))}
 
 
+def _read_verdict(call: Call) -> Iterator[Json]:
+    yield {"lines": verdict_rows(read_verdict(call.client, call.request["stack"]).verdict)}
+
+
 def _load_definition(call: Call) -> Iterator[Json]:
     stack = call.request["stack"]
     yield {"text": write_definition(stack, read_deployed_specs(call.client, stack))}
@@ -228,6 +234,7 @@ METHODS: dict[str, Callable[[Call], Iterator[Json]]] = {
     "Usage": _get_usage,
     "History": _list_history,
     "Releases": _list_releases,
+    "Verdict": _read_verdict,
     "Definition": _load_definition,
     "Volumes": partial(_share_answer, _list_volumes),
     "Coverage": partial(_share_answer, _sum_up_coverage),

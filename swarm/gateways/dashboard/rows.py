@@ -6,10 +6,11 @@ Times are Unix milliseconds, and 0 means never. static/store.js describes the ro
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from swarm import api
+from swarm.client.operations.health import describe_verdict
 from swarm.client.operations.history import describe_result, describe_role, find_differences
 from swarm.client.operations.plans import VERB_BY_ACTION
 from swarm.model.cluster.users import describe_rights, role_name
@@ -64,6 +65,11 @@ WATCHED_TABLES = (
 )
 # Thousands of tasks may fail with the same long error, so rows hold only its beginning.
 _ERROR_WIDTH_MAX = 300
+_LEVEL_OF_VERDICT = {
+    api.VERDICT_LEVEL_GOOD: "good",
+    api.VERDICT_LEVEL_WEAK: "busy",
+    api.VERDICT_LEVEL_BAD: "bad",
+}
 _RAFT_ROLE = EnumNames(api.RaftRole, separator="_")
 
 # Maps a table's name to its rows by id. In a list of changes, None stands for a deleted row.
@@ -256,6 +262,13 @@ def backup_row(backup: api.VolumeBackup) -> Json:
         "volumes": list(backup.volumes),
         "release": backup.release,
     }
+
+
+def verdict_rows(lines: Sequence[api.VerdictLine]) -> list[Json]:
+    return [
+        {"level": _LEVEL_OF_VERDICT[line.level], "text": text}
+        for line, text in zip(lines, describe_verdict(lines), strict=True)
+    ]
 
 
 def release_row(view: api.ReleaseView) -> Json:

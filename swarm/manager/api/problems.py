@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
+from functools import partial
 
 from swarm import api
 from swarm.host.background import run_cooperatively
@@ -15,8 +16,13 @@ from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.alerts.problems import DRILL, kind_of
 from swarm.manager.core.controlapi import channels, resolve
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
+from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.planning.health_check import HealthCheck
-from swarm.manager.core.store import redacted
+from swarm.manager.core.planning.verdict import judge_stack
+from swarm.manager.core.requests import rights
+from swarm.manager.core.store import Store, redacted
+from swarm.manager.dry_runner import DryRunner, IsAwaited
+from swarm.manager.resolver import resolve_domains
 from swarm.model.limits import PROBLEMS_MAX
 
 # The dashboard should show a problem about as soon as it shows the change that caused it.
@@ -27,6 +33,7 @@ _WATCH_PERIOD_S = 0.5
 class ProblemMethods(ControlRequests):
     problems: ProblemMonitor
     agents: Agents
+    dry_runner: DryRunner
 
     async def CheckHealth(
         self, request: api.CheckHealthRequest, context: CallContext
@@ -35,7 +42,30 @@ class ProblemMethods(ControlRequests):
         check = HealthCheck(self.store, request, time.time_ns())
         await run_cooperatively(check.examine_tasks())
         visits = (visit_sites(self.agents, visit) for visit in check.judgement.visits)
-        return check.conclude([one for answers in await asyncio.gather(*visits) for one in answers])
+        answer = check.conclude([one for each in await asyncio.gather(*visits) for one in each])
+        if request.with_verdict and request.stack:
+            answer.verdict.extend(await self._judge_stack(request.stack, answer, context.caller))
+        return answer
+
+    async def _judge_stack(
+        self, stack: str, health: api.CheckHealthResponse, caller: api.Caller
+    ) -> list[api.VerdictLine]:
+        user = rights.user_of(self.store, caller)
+        problems = rights.select_visible(self.store, user, await self._list_problems())
+        services = self.store.services_of_stack(stack)
+        addresses = await resolve_domains([name for row in services for name in row.domain_names])
+
+        def judge(store: Store, is_awaited: IsAwaited) -> list[api.VerdictLine]:
+            ids, now_ns = self.dry_runner.ids, time.time_ns()
+            drill = partial(
+                Drill, store, api.DrillRequest(), ids, now_ns, is_awaited, addresses, stack
+            )
+            return judge_stack(store, stack, health, problems, drill, now_ns)
+
+        return await self.dry_runner.run_on_copy(judge)
+
+    async def _list_problems(self) -> list[api.Problem]:
+        return [one for one in await self.problems.list_problems() if kind_of(one.id) != DRILL]
 
     async def WatchProblems(
         self, request: api.WatchProblemsRequest, context: CallContext
@@ -43,7 +73,7 @@ class ProblemMethods(ControlRequests):
         await self.read(context)
         previous = None
         while True:
-            found = [p for p in await self.problems.list_problems() if kind_of(p.id) != DRILL]
+            found = await self._list_problems()
             drill = self.problems.get_drill() if request.with_drill else None
             response = api.WatchProblemsResponse(problems=found[:PROBLEMS_MAX], drill=drill)
             if response != previous:

@@ -7,6 +7,7 @@ from swarm.host.background import cooperative_iter
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.controlapi import canaries, releases, stack, stack_copies, stack_rollback
+from swarm.manager.core.controlapi.interruptions import list_gaps
 from swarm.manager.core.controlapi.node_support import warn_of_missing_names
 from swarm.manager.core.controlapi.release_result import specs_of
 from swarm.manager.core.controlapi.service import find_warnings_of_all, warn_of_open_ports
@@ -27,6 +28,17 @@ class StackMethods(ControlRequests):
             self.check_dry_run(context.caller, transaction)
             return api.DeployStackResponse(changes=changes)
         return await self.forwarding.on_leader(context, request, self._deploy_stack, "DeployStack")
+
+    @on_leader
+    async def RecordAdvice(
+        self, request: api.RecordAdviceRequest, caller: api.Caller
+    ) -> api.RecordAdviceResponse:
+        await self.commit(
+            caller,
+            request.request_id,
+            lambda: releases.record_advice(self.store, request, caller.who),
+        )
+        return api.RecordAdviceResponse()
 
     async def StackHistory(
         self, request: api.StackHistoryRequest, context: CallContext
@@ -63,10 +75,11 @@ class StackMethods(ControlRequests):
             return transaction
 
         warnings = await self.change_services(caller, request.request_id, build)
-        warnings += warn_of_open_ports(self.store.services_of_stack(request.name))
+        advice = self._list_advice(request.name)
         newest = releases.require_releases(self.store, request.name)[-1]
         if answers:
-            answers[-1].warnings.extend(warnings)
+            answers[-1].warnings.extend(text for text in warnings if text not in advice)
+            answers[-1].advice.extend(advice)
             answers[-1].release.CopyFrom(newest)
             return answers[-1]
         # The client has retried a rollback that had already succeeded.
@@ -150,17 +163,28 @@ class StackMethods(ControlRequests):
         spec_by_name = {row.name: self.store.current_spec(row.id) for row in rows}
         sent = [spec for spec in request.services if spec.annotations.name in spec_by_name]
         specs = [spec_by_name[spec.annotations.name] for spec in sent]
-        warnings += find_warnings_of_all(self.store, specs)
+        advice = self._list_advice(request.name)
         for given, stored in zip(sent, specs, strict=True):
-            warnings += warn_of_ignored_count(given, REPLICAS, replicas_in(stored))
-        warnings += warn_of_missing_names(self.store, sent)
-        warnings += warn_of_open_ports(rows)
+            advice += warn_of_ignored_count(given, REPLICAS, replicas_in(stored))
+        advice += warn_of_missing_names(self.store, sent)
         await self.retry_certificates(specs)
         return api.DeployStackResponse(
             changes=changes or self._current_services(request.name),
-            warnings=warnings,
+            warnings=[text for text in warnings if text not in advice],
+            advice=advice,
             release=next(reversed(self.store.releases_of(request.name)), None),
         )
+
+    def _list_advice(self, name: str) -> list[str]:
+        """Return the warnings about all services of a stack, whether they have changed or not."""
+        store, rows = self.store, self.store.services_of_stack(name)
+        rows = sorted(rows, key=lambda row: row.name)
+        specs = [store.current_spec(row.id) for row in rows]
+        return [
+            *find_warnings_of_all(store, specs),
+            *list_gaps(store, rows),
+            *warn_of_open_ports(rows),
+        ]
 
     def _current_services(self, name: str) -> list[api.StackChange]:
         """List the stack's services.

@@ -27,6 +27,7 @@ _ACTION_BY_METHOD = {
     "ReadBackup": "backup cp",
     "ReadFiles": "cp",
     "ReadRoot": "export",
+    "RecordAdvice": "record advice",
     "RemoveStolenNode": "node rm --stolen",
     "RotateRoot": "ca --rotate",
     "SendArchive": "volume create --from",

@@ -73,11 +73,16 @@ def tolerated_ns(failure: api.SiteFailure) -> int:
     return SILENCE_TOLERATED_NS if all(map(is_silent, failure.answers)) else ERRORS_TOLERATED_NS
 
 
+def name_site(answer: api.SiteAnswer) -> str:
+    """Return the URL that was visited, without a path that the user hasn't chosen."""
+    return answer.url.removesuffix(GRPC_CHECK_PATH).removesuffix("/")
+
+
 def describe_answers(answers: Sequence[api.SiteAnswer]) -> str:
     """Return a text such as "https://shop.example.com answers 500". The first answer decides."""
     first = answers[0]
     alike = (one for one in answers if one.status == first.status)
-    urls = [one.url.removesuffix(GRPC_CHECK_PATH).removesuffix("/") for one in alike]
+    urls = list(map(name_site, alike))
     if first.status:
         return f"{join_names(urls)} {'answers' if len(urls) == 1 else 'answer'} {first.status}"
     verb = "doesn't" if len(urls) == 1 else "don't"

@@ -6,9 +6,10 @@ from swarm.manager.core.planning.health_check import HealthCheck
 from swarm.model.services.sites import Visit
 from tests.support.cores.releases import ReleaseCluster, spec
 from tests.support.cores.routed_cluster import allow_domains
+from tests.support.cores.small_cluster import SmallCluster
 
 
-class SiteCluster(ReleaseCluster):
+class VisitedCluster(SmallCluster):
     """A task with the image "answers-500" answers that. Other images answer 200."""
 
     def __init__(self) -> None:
@@ -40,7 +41,8 @@ class SiteCluster(ReleaseCluster):
     def _answer(self, visit: Visit) -> list[api.SiteAnswer]:
         if not visit.node_ids:
             return visit.answer_with_error()
-        image = next(map(self.image_of, self.running(visit.service_id)), "answers-502")
+        specs = (self.store.spec(t.service_id, t.revision) for t in self.running(visit.service_id))
+        image = next((one.task.container.image for one in specs), "answers-502")
         status = self.forced_status or int(image.partition("answers-")[2] or 200)
         return [api.SiteAnswer(url=url, status=status) for url in visit.request.urls]
 
@@ -52,6 +54,10 @@ class SiteCluster(ReleaseCluster):
         check = HealthCheck(self.store, request, self.now_ns)
         list(check.examine_tasks())
         return check.conclude([a for visit in check.judgement.visits for a in self._answer(visit)])
+
+
+class SiteCluster(VisitedCluster, ReleaseCluster):
+    """Deploys releases of the stack "shop" on one node."""
 
 
 def site(

@@ -9,6 +9,7 @@ from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store, is_down
 from swarm.model.messages import copy_with
 from tests.support.cores.small_cluster import SmallCluster
+from tests.support.cores.verdicts import check_stack
 from tests.support.dashboard.made_up_cluster import MadeUpCluster
 
 BLOG = """
@@ -89,6 +90,7 @@ def freeze_cluster(cluster: SmallCluster, stack_name: str) -> MadeUpCluster:
     made_up.reachable_by_manager = {node.id: not is_down(node) for node in store.nodes()}
     history = releases.history(store, stack_name, cluster.now_ns)
     made_up.answer_by_method["StackHistory"] = api.StackHistoryResponse(releases=history)
+    made_up.answer_by_method["CheckHealth"] = check_stack(cluster, stack_name)
     return made_up
 
 

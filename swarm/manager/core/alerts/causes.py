@@ -49,7 +49,7 @@ def describe_releases(view: View, stack: str, now_ns: int) -> Iterator[str]:
         if has_failed:
             yield f"R{name_release(newest)[1:]} has failed."
         can_undo = has_failed and rollback_target(view, stack) is not None
-        serving = serving_releases(view, stack)
+        serving = serving_releases(view, stack, now_ns)
         yield from describe_serving(newest, state, serving, offers_rollback=can_undo)
 
 

@@ -89,7 +89,7 @@ _UPGRADE_ALERT_DELAY_NS = NS_PER_HOUR
 _ERROR_WIDTH_MAX = 300
 # The ids of these kinds of problems start with these words.
 DOWN, TASKS, UPDATE, SITE, DRILL, STANDBY = "down", "tasks", "update", "site", "drill", "standby"
-_RUN = "run"
+BACKUP, CANARY, _RUN = "backup", "canary", "run"
 
 
 def problems_of_node(view: View, node: api.Node) -> list[api.Problem]:
@@ -281,7 +281,7 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
         problem.task_id = blamed.id if blamed is not None else ""
         yield problem
     if awaits_promotion(service):
-        problem = _warning("canary", describe_canary(service), 0, service.canary.running_since_ns)
+        problem = _warning(CANARY, describe_canary(service), 0, service.canary.running_since_ns)
         problem.episode = service.task_revision
         yield problem
     yield from _examine_runs(service)
@@ -345,12 +345,12 @@ def _examine_backups(view: View, service: api.Service) -> Iterator[api.Problem]:
             f"add the label {BACKUP_FOLDERS.label}={local[0]}. If its files don't matter, add "
             f"{SHARED_VOLUMES.label}={local[0]}."
         )
-        yield _warning("backup", text, SERVICE_ALERT_DELAY_NS)
+        yield _warning(BACKUP, text, SERVICE_ALERT_DELAY_NS)
     elif labelled_target(spec) and not (
         rows.of_service(view, service) or rows.of_owner(view, stack)
     ):
         text = "Nothing is backed up, because this service has no volume on its node's disk"
-        yield _warning("backup", text, SERVICE_ALERT_DELAY_NS)
+        yield _warning(BACKUP, text, SERVICE_ALERT_DELAY_NS)
 
 
 def _describe_worst(judged: Iterable[api.Coverage]) -> Iterator[api.Problem]:
@@ -358,7 +358,7 @@ def _describe_worst(judged: Iterable[api.Coverage]) -> Iterator[api.Problem]:
     if worst is not None:
         # A user who deploys before adding the target, or moves a volume, needs no message.
         delay_ns = SERVICE_ALERT_DELAY_NS if worst.is_warning else 0
-        yield (_warning if worst.is_warning else _problem)("backup", worst.problem, delay_ns)
+        yield (_warning if worst.is_warning else _problem)(BACKUP, worst.problem, delay_ns)
 
 
 def _examine_standby(view: View, dataset: api.Dataset) -> Iterator[api.Problem]:

@@ -1,6 +1,6 @@
 """Tell a user if an update will leave a site without a task."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from swarm import api
 from swarm.manager.core.allocator.revision import run_the_same
@@ -36,10 +36,11 @@ def warn_of_interruptions(view: View, transaction: api.Transaction) -> Iterator[
         old = {domain.name for domain in view.current_spec(row.service_id).domains}
         kept = [domain.name for domain in row.spec.domains if domain.port and domain.name in old]
         service = after.service(row.service_id)
-        if kept and service and (reason := _why_interrupted(after, service, row.spec)):
-            yield f"The update of {service.name} interrupts {min(kept)}, because {reason}."
+        if service and _replaces_tasks(after, service, row.spec):
+            yield from _describe_gap(after, service, row.spec, kept)
     services = ((after.service(row.service_id), row.spec) for row in others)
-    if stopped := [spec for one, spec in services if one and _why_interrupted(after, one, spec)]:
+    replaced = ((one, spec) for one, spec in services if one and _replaces_tasks(after, one, spec))
+    if stopped := [spec for one, spec in replaced if _why_interrupted(after, one, spec)]:
         names = join_names([spec.annotations.name for spec in stopped])
         has_writer = any(exclusive_mounts(view, spec) for spec in stopped)
         yield (
@@ -47,6 +48,22 @@ def warn_of_interruptions(view: View, transaction: api.Transaction) -> Iterator[
             "that for a web server or a proxy, add `deploy: {update_config: {order: start-first}}`."
             + (_WRITER_HINT if has_writer else "")
         )
+
+
+def list_gaps(view: View, services: Iterable[api.Service]) -> Iterator[str]:
+    """Yield a warning for each of the services whose site any update would interrupt."""
+    for service in services:
+        spec = view.current_spec(service.id)
+        yield from _describe_gap(
+            view, service, spec, [one.name for one in spec.domains if one.port]
+        )
+
+
+def _describe_gap(
+    view: View, service: api.Service, spec: api.ServiceSpec, domains: Collection[str]
+) -> Iterator[str]:
+    if domains and (reason := _why_interrupted(view, service, spec)):
+        yield f"An update of {service.name} interrupts {min(domains)}, because {reason}."
 
 
 def _may_need_order(view: View, row: api.ServiceRevision) -> bool:
@@ -85,16 +102,20 @@ def _apply_to_services(view: View, transaction: api.Transaction) -> View:
     return draft
 
 
+def _replaces_tasks(view: View, service: api.Service, spec: api.ServiceSpec) -> bool:
+    revisions = {task.revision for task in view.running_tasks(service.id)}
+    # If only the placement changes, the tasks may stay.
+    return service.task_revision not in revisions and not any(
+        run_the_same(view.spec(service.id, number) or spec, spec) for number in revisions
+    )
+
+
 def _why_interrupted(view: View, service: api.Service, spec: api.ServiceSpec) -> str:
     config, tasks = config_of(service, spec), view.running_tasks(service.id)
     is_in_turns = 0 < config.parallelism < len(tasks) or service.HasField("canary")
-    if is_in_turns or is_scaled_to_zero(spec) or config.order == api.UPDATE_ORDER_START_FIRST:
+    is_start_first = config.order == api.UPDATE_ORDER_START_FIRST
+    if not tasks or is_in_turns or is_start_first or is_scaled_to_zero(spec):
         return ""
-    revisions = {task.revision for task in tasks}
-    if not tasks or service.task_revision in revisions:
-        return ""
-    if any(run_the_same(view.spec(service.id, number) or spec, spec) for number in revisions):
-        return ""  # Only the placement changes, so the tasks may stay.
     old = tasks[0]
     reason = why_stop_first(view, service, old, old.status)
     return reason or ("" if _has_room(view, old, spec) else _NO_ROOM)

@@ -83,16 +83,26 @@ def is_news(before: View, after: View, release: api.Release, names: Collection[s
 
 def record(before: View, release: api.Release, now_ns: int) -> list[api.Change]:
     """Return the changes that add a release, store the last one's result and delete old ones."""
-    changes = [api.Change(create=wrap(release))]
     earlier = before.releases_of(release.stack)
     if not earlier:
-        return changes
+        return [api.Change(create=wrap(release))]
     last = _with_final_result(before, earlier[-1], now_ns)
-    changes.append(replacement_of(last))
+    release.advice.extend(last.advice)
+    last.ClearField("advice")
+    changes = [api.Change(create=wrap(release)), replacement_of(last)]
     # However many bad releases follow, there must be a way back to the last good one.
     good = next(filter(_has_succeeded, _walk_back([*earlier[:-1], last, release])), None)
     expired = [old for old in earlier[: 1 - KEPT_RELEASES] if old != good]
     return changes + [deletion_of(api.TABLE_RELEASE, old.id) for old in expired]
+
+
+def record_advice(view: View, request: api.RecordAdviceRequest, who: str) -> api.Transaction:
+    """Replace the newest release's advice. Raise InvalidRequest if the stack has no release."""
+    newest = copy_with(require_releases(view, request.name)[-1])
+    newest.ClearField("advice")
+    for one in request.advice:
+        newest.advice.add(place=blank_unprintable(one.place), text=blank_unprintable(one.text))
+    return api.Transaction(who=who, changes=[replacement_of(newest)])
 
 
 def preserve_results(view: View, transaction: api.Transaction, now_ns: int) -> None:
@@ -186,7 +196,7 @@ def require_releases(view: View, stack: str) -> list[api.Release]:
 def history(view: View, stack: str, now_ns: int) -> Iterator[api.ReleaseView]:
     """Yield the stack's releases with their results and changes, oldest first."""
     specs_by_number: dict[int, dict[str, api.ServiceSpec]] = {0: {}}
-    serving = serving_releases(view, stack)
+    serving = serving_releases(view, stack, now_ns)
     for release in require_releases(view, stack):
         specs = specs_by_number[release.number] = specs_of(view, release)
         previous = specs_by_number.get(release.number - 1)
@@ -197,7 +207,7 @@ def history(view: View, stack: str, now_ns: int) -> Iterator[api.ReleaseView]:
 
 def summarize(view: View, stack: str, now_ns: int) -> Iterator[api.ReleaseView]:
     """Yield the stack's serving releases and its newest one, oldest first, without services."""
-    kept, serving = view.releases_of(stack), serving_releases(view, stack)
+    kept, serving = view.releases_of(stack), serving_releases(view, stack, now_ns)
     for release in kept:
         if release in serving or release is kept[-1]:
             shown = _view_of(view, release, serving, now_ns)

@@ -1,34 +1,95 @@
-"""Find the releases that a stack's running tasks belong to.
+"""Find the release from which a stack's visitors get their answers.
 
 A release's result doesn't tell. A release that has failed serves if it has replaced the tasks, and
-the release before it serves if it hasn't.
+the release before it serves if it hasn't. None serves if a service that visitors need is down.
 """
 
 from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
 
 from swarm import api
 from swarm.manager.core.allocator.revision import run_the_same
 from swarm.manager.core.controlapi.release_result import specs_of, without_restarts
 from swarm.manager.core.orchestrator.depends_on import is_migration
+from swarm.manager.core.orchestrator.health_criteria import criteria_of
 from swarm.manager.core.store import View
-from swarm.model.services.modes import is_job
+from swarm.model.networks.domains import list_sites
+from swarm.model.networks.ports import is_server
+from swarm.model.services.health import Phase, ReplicaState, judge_replica, judge_service
+from swarm.model.services.modes import is_job, is_scaled_to_zero
+from swarm.model.services.tasks import slot_key
+from swarm.model.services.updates import is_paused
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL
 
 # A service's id, and the revision that some of its tasks run.
 _Version = tuple[str, int]
+_UP = (ReplicaState.ON_TRIAL, ReplicaState.HEALTHY)
 
 
-def serving_releases(view: View, stack: str) -> list[api.Release]:
+def serving_releases(view: View, stack: str, now_ns: int) -> list[api.Release]:
+    """Return the releases that run, or none if a site or a service that visitors need is down."""
+    running = find_running_releases(view, stack)
+    is_site_down = any(row.site_failure.answers for row in view.services_of_stack(stack))
+    return [] if is_site_down or list_missing_services(view, stack, running, now_ns) else running
+
+
+def list_missing_services(
+    view: View, stack: str, running: Sequence[api.Release], now_ns: int
+) -> list[str]:
+    """Name the services that visitors need, and that have no working replica.
+
+    A visit shows whether a site needs the services behind it. Without one, all of them count. A
+    service that the releases in `running` don't have yet isn't needed.
+    """
+    released = {name: spec for one in running for name, spec in specs_of(view, one).items()}
+    services = [row for row in view.services_of_stack(stack) if _is_lasting(view, row)]
+    specs = {row.name: view.current_spec(row.id) for row in services}
+    spec_by_name = {name: released[name] for name in specs if name in released} or specs
+    is_visited = any(list_sites(specs[name]) for name in spec_by_name)
+    missing: list[str] = []
+    for row in services:
+        spec = spec_by_name.get(row.name)
+        if spec is None or is_scaled_to_zero(spec) or (is_visited and not spec.domains):
+            continue
+        # Somebody may stop a worker on purpose, but a stopped server always turns visitors away.
+        is_stopped = is_scaled_to_zero(specs[row.name])
+        if is_server(spec) if is_stopped else _lacks_replicas(view, row, now_ns):
+            missing.append(row.name)
+    return sorted(missing)
+
+
+def _lacks_replicas(view: View, service: api.Service, now_ns: int) -> bool:
+    """Return True if no replica of any version works, although the service isn't finished."""
+    criteria = criteria_of(view, service, now_ns)
+    criteria = replace(criteria, any_version=True, forgives_broken_checks=True)
+    for task in filter(view.is_serving, view.tasks_of_service(service.id)):
+        # During an update, the slot's newest task may be a successor that doesn't run.
+        older = [
+            other
+            for other in view.tasks_of_slot(*slot_key(task))
+            if other.meta.created_at_ns <= task.meta.created_at_ns
+        ]
+        replica = judge_replica(criteria, older)
+        # A task that has paused an update by crashing runs for a moment after each restart.
+        is_crashing = replica.is_broken or (replica.streak.failures and is_paused(service))
+        if replica.state in _UP and not is_crashing:
+            return False
+    health = judge_service(criteria, view.tasks_of_service(service.id))
+    return health.phase is not Phase.CONVERGED or any(one.is_broken for one in health.replicas)
+
+
+def find_running_releases(view: View, stack: str) -> list[api.Release]:
     """Return the fewest releases that account for the stack's running tasks, the main one first.
 
-    There are several while an update has reached only some tasks, and none if the stack is down.
+    There are several while an update has reached only some tasks, and none if no task runs.
     """
     kept = view.releases_of(stack)
-    servers = [row for row in view.services_of_stack(stack) if _is_server(view, row)]
+    lasting = [row for row in view.services_of_stack(stack) if _is_lasting(view, row)]
     tasks_by_version = Counter(
-        (row.id, task.revision) for row in servers for task in view.running_tasks(row.id)
+        (row.id, task.revision) for row in lasting for task in view.running_tasks(row.id)
     )
-    if servers and not tasks_by_version:
+    if lasting and not tasks_by_version:
         return []
     matches = {one.number: _match_versions(view, one, set(tasks_by_version)) for one in kept}
 
@@ -46,7 +107,7 @@ def serving_releases(view: View, stack: str) -> list[api.Release]:
     return serving
 
 
-def _is_server(view: View, service: api.Service) -> bool:
+def _is_lasting(view: View, service: api.Service) -> bool:
     spec = view.current_spec(service.id)
     is_one_off = ONE_OFF_OF_LABEL in spec.annotations.labels
     return not (is_job(spec) or is_one_off or is_migration(view, service))

@@ -21,10 +21,11 @@ from swarm.manager.core.datasets.policy import (
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.model.messages import copy_with
-from swarm.model.services.settings import BACKUP, NO_BACKUP
+from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS, NO_BACKUP
 from swarm.model.time.cron import second_time_ns
 from swarm.model.transfers import describe_backup
 from swarm.model.units import NS_PER_HOUR
+from swarm.model.volumes import is_folder
 
 # A backup of this age is recent under any schedule. An older one may have missed one time.
 _RECENT_NS = 48 * NS_PER_HOUR
@@ -160,6 +161,17 @@ def advise_on_loss(view: View, dataset: api.Dataset) -> tuple[str, str]:
             f"`swarmctl {abandon}` instead."
         )
     return "from the last backup", command
+
+
+def advise_on_backup(coverage: api.Coverage) -> str:
+    """Say how a volume or a folder that has no backup gets one."""
+    if coverage.planned_target:
+        return f"Run `swarmctl backup create {coverage.owner.name}`."
+    if coverage.is_excluded:
+        return f"Remove the label {BACKUP.label}={NO_BACKUP}."
+    if is_folder(coverage.name):
+        return f"Add the label {BACKUP_FOLDERS.label}={coverage.name} and a backup target."
+    return "Add a default target with `swarmctl backup target add`."
 
 
 def _judge_status(

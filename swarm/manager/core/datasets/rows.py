@@ -60,6 +60,12 @@ def of_service(view: View, service: api.Service) -> list[api.Dataset]:
     ]
 
 
+def of_stack(view: View, stack: str) -> list[api.Dataset]:
+    """Return the datasets that the stack's services have used, also those of other owners."""
+    used = (row for one in view.services_of_stack(stack) for row in of_service(view, one))
+    return sorted({row.id: row for row in used}.values(), key=lambda row: row.id)
+
+
 def of_task(view: View, task: api.Task) -> list[api.Dataset]:
     ids = dict.fromkeys(volume.dataset_id for volume in task.volumes)
     return list(filter(None, (view.get(api.Dataset, key) for key in ids)))

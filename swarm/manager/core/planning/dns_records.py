@@ -40,7 +40,9 @@ class DnsRecords:
                 yield self._stays_down(service, problem, "Add a record for each node.")
             elif hit and not self._is_withdrawn:
                 problem = f"DNS still sends some visitors of {join_names(hit)} to the lost machine."
-                yield self._stays_down(service, problem, _REMEDY)
+                finding = self._stays_down(service, problem, _REMEDY)
+                finding.spares_some_visitors = True
+                yield finding
 
     def describe_limits(self) -> Iterator[str]:
         """Name the domains that lead to no node that we know."""

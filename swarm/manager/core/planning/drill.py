@@ -42,7 +42,8 @@ class Drill:
     """A drill on a disposable copy of the store.
 
     Creating it lets unfinished work end. `losses` then holds the losses to try, busiest first.
-    Raise InvalidRequest if the request is invalid, or if the cluster doesn't come to rest.
+    With `stack`, only the findings that concern this stack are reported. Raise InvalidRequest if
+    the request is invalid, or if the cluster doesn't come to rest.
     """
 
     def __init__(
@@ -53,8 +54,12 @@ class Drill:
         now_ns: int,
         is_awaited: Callable[[], bool] = lambda: True,
         addresses_by_domain: Mapping[str, Collection[str]] | None = None,
+        stack: str = "",
     ) -> None:
         self._store, self._ids, self._started_at_ns = store, ids, now_ns
+        self._is_awaited = is_awaited
+        services = store.services_of_stack(stack) if stack else store.services()
+        self._service_ids = {row.id for row in services}
         self.losses = _choose_losses(store, request)
         self._now_ns = _run_to_rest(store, ids, now_ns, is_awaited)
         self._image = store.snapshot(store.applied_index, 0, api.ConfState())
@@ -92,9 +97,13 @@ class Drill:
         tried.findings.extend(findings)
         return tried
 
+    def try_all(self) -> list[api.Loss]:
+        """Return each of `losses` with its result and findings."""
+        return [self.try_loss(loss, self._is_awaited) for loss in self.losses]
+
     def _tasks_on(self, node_ids: Collection[str]) -> list[api.Task]:
-        view = self._store
-        return [task for key in node_ids for task in running_tasks(view, view.tasks_of_node(key))]
+        tasks = (task for key in node_ids for task in self._store.tasks_of_node(key))
+        return running_tasks(self._store, (t for t in tasks if t.service_id in self._service_ids))
 
 
 def _counted_result(finding: api.DrillFinding) -> api.DrillResult.ValueType:

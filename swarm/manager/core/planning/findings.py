@@ -9,7 +9,7 @@ from functools import cached_property
 from swarm import api
 from swarm.manager.core.cluster.quorum import advise_on_managers, count_voters
 from swarm.manager.core.datasets import rows
-from swarm.manager.core.datasets.coverage import has_living_copy, judge_volumes
+from swarm.manager.core.datasets.coverage import advise_on_backup, has_living_copy, judge_volumes
 from swarm.manager.core.datasets.standbys import policy_of
 from swarm.manager.core.dispatcher.image_peers import can_get_pulled
 from swarm.manager.core.orchestrator.image_placement import find_holders, serves_images
@@ -23,13 +23,13 @@ from swarm.manager.core.scheduler.volume_affinity import VolumeAffinity, affinit
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.image_names import find_image_of
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.transfers.failovers import judge_standby, why_no_failover
+from swarm.manager.core.transfers.failovers import is_being_copied, judge_standby, why_no_failover
 from swarm.model.failover import describe_seconds
 from swarm.model.images.reference import display_image, is_demo
 from swarm.model.networks.networks import fixed_addresses_of
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job, is_per_node
-from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS, DRILL, NO_BACKUP, SHARED_VOLUMES
+from swarm.model.services.settings import DRILL, SHARED_VOLUMES
 from swarm.model.services.tasks import data_of, is_desired_running
 from swarm.model.transfers import describe_backup
 from swarm.model.units import join_names
@@ -200,12 +200,13 @@ class Aftermath:
         # A backup doesn't make up for a failover that the user counts on.
         if judge_standby(self.before, dataset).problem:
             finding.result = api.DRILL_RESULT_STAYS_DOWN
+        finding.is_temporary = is_being_copied(self.before, nodes, dataset)
         return finding
 
     def _explain_backup(self, name: str, dataset: api.Dataset, problem: str) -> api.DrillFinding:
         coverage = judge_volumes(self.before, dataset, self.now_ns)[name]
         if not coverage.last_target:
-            return _stays_down(problem, _advise_on_backup(coverage))
+            return _stays_down(problem, _advise_on_loss(coverage))
         target = self.before.get_by_name(api.BackupTarget, coverage.last_target)
         if target is not None and target.node_id in self.lost_ids:
             remedy = f"Its backups in {target.name} are lost too. Use a target elsewhere."
@@ -240,6 +241,7 @@ class Aftermath:
             "The cluster is copying it. Try again in a minute."
             if is_copied
             else "Run a replica on another node.",
+            is_temporary=is_copied,
         )
 
     def _check_pulled_image(
@@ -267,6 +269,7 @@ class Aftermath:
             f"its image {display_image(image)} would have to come from the registry, because no "
             "other node can supply it.",
             remedy,
+            is_temporary=bool(lacking),
         )
 
     def _describe_gap(self, spec: api.ServiceSpec, moved: Sequence[api.Task]) -> api.DrillFinding:
@@ -319,18 +322,11 @@ def _worst(findings: Iterable[api.DrillFinding]) -> api.DrillFinding:
     return seen[0]
 
 
-def _advise_on_backup(coverage: api.Coverage) -> str:
-    """Say how data that has no backup gets one."""
-    if coverage.planned_target:
-        return f"It has no backup yet. Run `swarmctl backup create {coverage.owner.name}`."
-    if coverage.is_excluded:
-        return f"It has no backup. Remove the label {BACKUP.label}={NO_BACKUP}, or {_ACCEPT}."
-    if is_folder(coverage.name):
-        return (
-            f"Back it up with the label {BACKUP_FOLDERS.label}={coverage.name} and a backup "
-            f"target, keep it on a file server, or {_ACCEPT}."
-        )
-    return "It has no backup. Add a default target with `swarmctl backup target add`."
+def _advise_on_loss(coverage: api.Coverage) -> str:
+    advice = f"It has no backup. {advise_on_backup(coverage)}"
+    if is_folder(coverage.name) and not coverage.is_excluded and not coverage.planned_target:
+        return f"{advice} Or keep it on a file server, or {_ACCEPT}."
+    return f"{advice} Or {_ACCEPT}." if coverage.is_excluded else advice
 
 
 def _explain_placement(
@@ -382,8 +378,11 @@ def _lost_last_task() -> api.DrillFinding:
     return _stays_down("it is a global service, and runs on no other node.", remedy)
 
 
-def _stays_down(problem: str, remedy: str) -> api.DrillFinding:
-    return api.DrillFinding(result=api.DRILL_RESULT_STAYS_DOWN, problem=problem, remedy=remedy)
+def _stays_down(problem: str, remedy: str, *, is_temporary: bool = False) -> api.DrillFinding:
+    result = api.DRILL_RESULT_STAYS_DOWN
+    return api.DrillFinding(
+        result=result, problem=problem, remedy=remedy, is_temporary=is_temporary
+    )
 
 
 def _gap(problem: str, remedy: str) -> api.DrillFinding:

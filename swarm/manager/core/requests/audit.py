@@ -152,6 +152,8 @@ def _join_parts(parts: Iterable[str]) -> str:
 def _describe_change(view: View, change: RowChange, new_specs: Mapping[str, Any]) -> str:
     old, new = change
     row = new if new is not None else old
+    if isinstance(old, api.Release) and isinstance(new, api.Release) and new.advice:
+        return f"advice of release {new.number}" if old.advice != new.advice else ""
     if row is None or isinstance(row, api.ServiceRevision | api.Release | api.Member):
         return ""
     if isinstance(row, api.Image):

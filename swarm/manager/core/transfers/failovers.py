@@ -49,6 +49,18 @@ def why_no_failover(view: View, nodes: NodeSet, dataset: api.Dataset) -> str:
     return _why_no_quorum(view, dataset) or f"{name} hasn't confirmed its lease yet."
 
 
+def is_being_copied(view: View, nodes: NodeSet, dataset: api.Dataset) -> bool:
+    """Return True if the dataset only needs its standby's next copy to be able to fail over."""
+    if is_down(view.node(dataset.standby_node_id)) or _find_copy_error(view, dataset):
+        return False
+    if _first(_list_lease_obstacles(view, dataset)) or _why_no_quorum(view, dataset):
+        return False
+    if standbys.find_copy(view, dataset) is None:
+        return not Destinations(view, nodes, dataset).why_not_standby(dataset.standby_node_id)
+    is_possible = not why_no_lease(Destinations(view, nodes, dataset))
+    return is_possible and bool(why_no_failover(view, nodes, dataset))
+
+
 def judge_standby(view: View, dataset: api.Dataset) -> api.StandbyView:
     """Return what a user sees of a dataset's standby, without its copy's age."""
     standby, mode = view.node(dataset.standby_node_id), standbys.policy_of(view, dataset).mode

@@ -23,6 +23,7 @@ COMPOSE_FILES = sorted(
 )
 OLD, NEW = (f"sha256:{digit * 64}" for digit in "12")
 SUCCEEDED = {"state": api.RELEASE_STATE_SUCCEEDED}
+VERDICT = ["shop: release 12 runs.", "  Last backup: never."]
 SHOP = """\
 name: shop
 services:
@@ -42,6 +43,23 @@ class Managers(Builder):
         super().__init__(swarmctl)
         self.fake, self.digest = fake, OLD
         self.requests: list[api.DeployStackRequest] = []
+        self.advice, self.recorded, self.backup_level = (), 0, api.VERDICT_LEVEL_WEAK
+
+    def CheckHealth(self, _request, _context):
+        first = {"topic": "shop", "text": "release 12 runs."}
+        backup = {"topic": "Last backup", "text": "never.", "level": self.backup_level}
+        releases = self.fake.releases
+        return api.CheckHealthResponse(result=SUCCEEDED, verdict=[first, backup], releases=releases)
+
+    def RecordAdvice(self, request, _context):
+        self.recorded += 1
+        for view in self.fake.releases[-1:]:
+            view.release.ClearField("advice")
+            view.release.advice.extend(request.advice)
+        return api.RecordAdviceResponse()
+
+    def RollbackStack(self, _request, _context):
+        return api.RollbackStackResponse(advice=self.advice)
 
     def ResolveImages(self, request, _context):
         yield api.ResolveImagesResponse(images=[{"digest": self.digest} for _ in request.queries])
@@ -51,7 +69,7 @@ class Managers(Builder):
 
     def DeployStack(self, request, _context):
         self.requests.append(request)
-        answer, fake = api.DeployStackResponse(), self.fake
+        answer, fake = api.DeployStackResponse(advice=self.advice), self.fake
         ids = {service.name: service.id for service in fake.services.values()}
         for spec in request.services:
             change = answer.changes.add(table=api.TABLE_SERVICE, name=spec.annotations.name)
@@ -109,70 +127,60 @@ def test_data_folder_is_a_volume_on_a_nodes_own_socket(managers):
 @pytest.mark.parametrize("command", ["stack deploy shop", "compose up -d"])
 def test_log_has_each_step_once_and_nothing_unchanged(managers, cluster, swarmctl, command):
     assert "Sending ./site" in swarmctl(*command.split()).out
-    commit = {"id": "3f2a81c" + "0" * 33, "subject": "Add notes"}
-    cluster.releases = [api.ReleaseView(release={"number": 12, "commit": commit})]
     Path("main.py").write_text("2")
     done = swarmctl(*command.split())
     assert (done.code, done.err) == (0, "")
-    assert re.sub(r"\d+ s$", "0 s", done.out).splitlines() == [
+    assert done.out.splitlines() == [
         "Building image shop-migrate:latest",
         "Updating services shop_migrate, shop_web",
         "shop_migrate: 1 of 1 completed",
         "shop_web: 1 of 1 running",
-        'shop: release 12 (3f2a81c "Add notes") runs after 0 s',
+        *VERDICT,
     ]
     again = swarmctl(*command.split()).out
-    assert again == 'shop: nothing has changed, and release 12 (3f2a81c "Add notes") runs\n'
+    assert again.splitlines() == ["Nothing has changed", *VERDICT]
 
 
-@pytest.mark.parametrize(
-    ("is_serving", "last_line"),
-    [
-        (True, "Release 11 still serves."),
-        (False, "No release is serving now. To go back, run `swarmctl stack rollback shop`."),
-    ],
-)
-def test_failure_ends_with_the_release_that_serves(
-    managers, cluster, swarmctl, is_serving, last_line
-):
-    failed = {"state": api.RELEASE_STATE_FAILED, "reason": "shop_migrate failed"}
-    cluster.releases = [
-        api.ReleaseView(release={"stack": "shop", "number": 11, "result": SUCCEEDED}),
-        api.ReleaseView(release={"stack": "shop", "number": 12, "result": failed}),
-    ]
-    cluster.releases[0].is_serving = is_serving
+def test_failure_ends_with_the_verdict(managers, cluster, swarmctl):
     cluster.place = lambda *args: finish_migrations(*args, api.TASK_STATE_FAILED)
     done = swarmctl("stack", "deploy", "shop")
-    assert (done.code, done.err.splitlines()[-2:]) == (
-        1,
-        ["shop: release 12 failed.", last_line],
-    )
+    assert (done.code, done.err.splitlines()[-2:]) == (1, VERDICT)
     assert "Service shop_migrate: a task ended" in done.err
     assert "shop_migrate: " not in done.out
 
 
-def test_unfinished_release_is_not_said_to_serve(managers, cluster, swarmctl):
-    """Only its database runs, for example."""
-    cluster.releases = [api.ReleaseView(release={"stack": "shop", "number": 1}, is_serving=True)]
-    cluster.place = lambda *args: finish_migrations(*args, api.TASK_STATE_FAILED)
-    assert swarmctl("stack", "deploy", "shop").err.splitlines()[-2:] == [
-        "shop: release 1 is unfinished.",
-        "The unfinished release stays deployed.",
-    ]
+def test_quiet_deployment_prints_only_what_is_bad(managers, swarmctl):
+    assert swarmctl("stack", "deploy", "-q", "shop").err == ""
+    managers.backup_level = api.VERDICT_LEVEL_BAD
+    done = swarmctl("stack", "deploy", "-q", "shop")
+    assert (done.code, done.out, done.err) == (0, "", "warning: Last backup: never.\n")
 
 
-@pytest.mark.parametrize(
-    ("check", "said"), [("/", "serves https://a.example.com"), ("off", "runs")]
-)
-def test_last_line_names_only_a_visited_site(managers, cluster, swarmctl, monkeypatch, check, said):
-    monkeypatch.setattr("swarm.client.operations.stacks.require_https", lambda *_: None)
-    monkeypatch.setattr("swarm.cli.compose.stack_deploy.list_awaited_domains", lambda _: [])
-    Path("compose.yaml").write_text(f"""services:
-  web:
-    image: web
-    x-domains: [a.example.com:80]
-    deploy: {{labels: [swarm.site.check={check}]}}""")
-    assert f"shop: the stack {said} after" in swarmctl("stack", "deploy", "shop").out
+def test_advice_is_printed_when_it_is_new(managers, cluster, swarmctl):
+    def deploy(text: str, *advice: str) -> list[str]:
+        Path("compose.yaml").write_text(text)
+        managers.advice = advice
+        return swarmctl("stack", "deploy", "shop").err.splitlines()
+
+    cluster.releases = [api.ReleaseView(release={"number": 1})]
+    one, two = (f"\n  {name}: {{image: db, uts: host}}" for name in ("one", "two"))
+    note, port = deploy(f"services:{one}", "A port is open.")
+    assert (note.startswith("compose.yaml:2: "), port) == (True, "warning: A port is open.")
+    assert deploy(f"# The lines move.\nservices:{one}", "A port is open.") == []
+    explained = swarmctl("explain", "stack", "shop").out
+    assert f"Advice\n  {note.replace(':2:', ':3:')}\n  A port is open." in explained
+    assert deploy(f"services:{one}{two}") == [note.replace(":2:", ":2,3:")]
+    assert "A port is open." not in swarmctl("explain", "stack", "shop").out
+    assert deploy(f"services:{one}{two}", "A port is open.") == [port]
+    recorded = managers.recorded
+    assert (deploy(f"services:{one}{two}", "A port is open."), managers.recorded) == ([], recorded)
+
+
+def test_rollback_keeps_the_advice_about_the_files(managers, cluster, swarmctl):
+    cluster.releases = [api.ReleaseView(release={"advice": [{"text": "Old."}, {"text": "File."}]})]
+    managers.advice = ["Old.", "New."]
+    assert swarmctl("stack", "rollback", "shop").err == "warning: New.\n"
+    assert [one.text for one in cluster.releases[0].release.advice] == ["Old.", "File.", "New."]
 
 
 def test_failure_keeps_its_cause_if_the_task_is_gone():

@@ -3,13 +3,14 @@
 import { addressesOf, statusOf } from "../applications.js";
 import { html, navigate } from "../hooks.js";
 import { RestoreOffer, StackBackups } from "../parts/backups.js";
-import { AddressLinks, Badge, NotFound, Problems, ServiceLink, Summary } from "../parts/basics.js";
+import { AddressLinks, Badge, NotFound, Problems, ServiceLink } from "../parts/basics.js";
 import { Canaries } from "../parts/canaries.js";
 import { Releases } from "../parts/history.js";
 import { Job } from "../parts/job.js";
 import { Standbys } from "../parts/standbys.js";
 import { Table } from "../parts/table.js";
 import { MEASURED_MAX, UsageCharts } from "../parts/usage.js";
+import { Verdict } from "../parts/verdict.js";
 import { date, sentence } from "../format.js";
 import {
   canChangeStack,
@@ -42,8 +43,6 @@ export function StackPage({ name }) {
   const problems = (cluster.problems ?? []).filter(
     (problem) => ids.includes(problem.subjectId) && !/^(canary|standby):/.test(problem.id),
   );
-  const standbys = html`<${Standbys} stack=${name} volumes=${volumes.own} />`;
-  const lacksStandby = volumes.own.some((volume) => volume.standby?.isMissing);
   const rows = listServices(services).map((row) =>
     row.health.level === "bad"
       ? { ...row, health: { ...row.health, text: "It needs attention. See above." } }
@@ -57,10 +56,9 @@ export function StackPage({ name }) {
       ${isOwnStack(name) && cluster.user.hasAudit && html`<a href="/audit?stack=${encodeURIComponent(name)}">Audit log</a>`}
       ${canChangeStack(name) && html`<button onClick=${() => navigate(`${pathOfStack(name)}/edit`)}>Edit</button>`}
     </div>
-    ${lacksStandby && standbys}
-    <${Summary} health=${{ level: status.level, text: `${status.word}. ${status.text}` }} />
+    <${Verdict} key=${name} stack=${name} status=${status} />
     <${Canaries} services=${services} stack=${name} />
-    ${!lacksStandby && standbys}
+    <${Standbys} stack=${name} volumes=${volumes.own} />
     ${problems.length > 0 && html`<section><h2>Needs attention</h2><${Problems} problems=${problems} showsLogs=${isOwnStack(name)} /></section>`}
     <${RestoreOffer} stack=${name} volumes=${volumes.own} />
     <section>

@@ -12,7 +12,7 @@ from swarm.manager.core.requests.rights.callers import (
 )
 from swarm.manager.core.requests.rights.calls import check_call, stacks_named_by
 from swarm.manager.core.requests.rights.transactions import check_transaction
-from swarm.manager.core.requests.rights.visible_fields import hide_fields
+from swarm.manager.core.requests.rights.visible_fields import hide_fields, select_visible
 
 __all__ = [
     "check_call",
@@ -21,6 +21,7 @@ __all__ = [
     "identify_name",
     "identify_token",
     "is_admin",
+    "select_visible",
     "stacks_named_by",
     "user_of",
 ]

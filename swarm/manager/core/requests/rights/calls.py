@@ -49,7 +49,7 @@ _METHODS_BY_ROLE = {
     """,
     api.USER_ROLE_DEPLOYER: """
         CreateService UpdateService RunService RemoveService Plan
-        DeployStack RollbackStack CopyStack EndCanaries RemoveStack
+        DeployStack RecordAdvice RollbackStack CopyStack EndCanaries RemoveStack
         CreateSecret UpdateSecret RemoveSecret CreateConfig UpdateConfig RemoveConfig
         CreateNetwork RemoveNetwork
         TagImage RemoveImage PruneImages RegisterImages LoadImage SaveImage PullImage PushImage
@@ -168,6 +168,8 @@ def _find_named(view: View, request: Message) -> Iterator[_Named]:
                 for _, planned in change.ListFields():
                     yield from _find_named(view, planned)
         case api.DeployStackRequest() | api.RollbackStackRequest() | api.RemoveStackRequest():
+            yield _Named(request.name, f"change stack {request.name}")
+        case api.RecordAdviceRequest():
             yield _Named(request.name, f"change stack {request.name}")
         case api.CopyStackRequest():
             yield _Named(request.stack, f"copy stack {request.stack}")

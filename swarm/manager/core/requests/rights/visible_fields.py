@@ -4,7 +4,7 @@ People put passwords into most fields of a spec, and error messages quote these 
 tables list what is shown of other stacks, and a new field is hidden until somebody adds it here.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache, partial
 
 from google.protobuf.message import Message
@@ -16,6 +16,7 @@ from swarm.manager.core.controlapi.ownership import (
     stack_of_service_name,
     stack_of_volume,
 )
+from swarm.manager.core.requests.rights.callers import is_admin
 from swarm.manager.core.store import View
 from swarm.model.docker.original_settings import ORIGINAL_SETTINGS_LABEL
 from swarm.model.messages import copy_with
@@ -139,6 +140,13 @@ def hide_fields(view: View, user: api.User, answer: Message) -> Iterator[None]:
             yield
 
 
+def select_visible(
+    view: View, user: api.User, problems: Iterable[api.Problem]
+) -> list[api.Problem]:
+    """Return the problems whose text the user may read."""
+    return list(problems if is_admin(user) else filter(_Reader(view, user).is_own, problems))
+
+
 def _clear_fields(message: Message, *, is_answer: bool = False) -> Iterator[Message]:
     """Clear the fields that aren't public, and yield the remaining parts that may have more."""
     hidden, opened = _split_fields(type(message), is_answer)
@@ -239,7 +247,8 @@ class _Reader:
                 stack = self._stack_of_service(message.subject_id, 0)
             case api.Problem():
                 kind = message.id.partition(":")[0]
-                return kind != "quarantine" and (message.subject == "node" or kind in _PUBLIC_KINDS)
+                known = (*_PUBLIC_KINDS, *(f"token-{one.id}" for one in self._user.tokens))
+                return kind != "quarantine" and (message.subject == "node" or kind in known)
             case api.ClusterEvent():
                 stack = self._stack_of_event(message)
             case api.ExplainResponse():

@@ -684,7 +684,7 @@ def test_release_keeps_serving_after_a_manual_update(shop):
     shop.deploy(spec("web"))
     shop.deploy(spec("web", "bad"))
     shop.update(spec("web", "hotfix"))
-    assert [one.number for one in serving_releases(shop.store, "shop")] == [1]
+    assert [one.number for one in serving_releases(shop.store, "shop", shop.now_ns)] == [1]
 
 
 def test_unproved_release_that_crashes_later_is_no_target(shop):

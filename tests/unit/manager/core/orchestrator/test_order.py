@@ -167,7 +167,7 @@ def test_site_that_stops_first_gets_one_warning(reason: str) -> None:
     project = Project(*INTERRUPTED[reason])
     assert project.redeploy() == ""
     (warning,) = project.update().splitlines()
-    assert warning.startswith(f"The update of g_web interrupts shop.example.com, because {reason}")
+    assert warning.startswith(f"An update of g_web interrupts shop.example.com, because {reason}")
     assert project.list_states() == STOPS_FIRST
 
 

@@ -1,0 +1,265 @@
+"""Sum up a stack in a few lines (docs/design/deployments.md).
+
+A deployment ends with these lines. `explain stack` and the stack's page begin with them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+
+from swarm import api
+from swarm.manager.core.alerts import problems as kinds
+from swarm.manager.core.controlapi.release_result import result_of
+from swarm.manager.core.controlapi.releases import rollback_target
+from swarm.manager.core.controlapi.service import name_open_ports
+from swarm.manager.core.controlapi.serving import find_running_releases, list_missing_services
+from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets.coverage import advise_on_backup, judge_volumes
+from swarm.manager.core.datasets.standbys import describe_takeover, policy_of
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.planning.drill import Drill
+from swarm.manager.core.store import View
+from swarm.model.cluster.problems import describe_problem, drop_effects
+from swarm.model.failover import COPY_PERIOD_S, describe_seconds
+from swarm.model.messages import copy_with
+from swarm.model.services.sites import describe_answers, list_failed, name_site
+from swarm.model.services.updates import awaits_promotion
+from swarm.model.stacks.releases import name_release
+from swarm.model.units import human_duration, join_names, name_all
+from swarm.model.volumes import short_volume_name
+
+_GOOD, _WEAK, _BAD = api.VERDICT_LEVEL_GOOD, api.VERDICT_LEVEL_WEAK, api.VERDICT_LEVEL_BAD
+# A drill copies all rows for each node that runs the stack. This many copies take two seconds.
+_DRILLED_ROWS_MAX = 10_000
+# More names wouldn't fit into a line.
+_NAMES_SHOWN = 3
+# The other lines already say what a stack's problems of these kinds mean.
+_KINDS_OF_VISITORS = (kinds.TASKS, kinds.UPDATE, kinds.SITE, kinds.CANARY)
+_KINDS_OF_DATA = (kinds.STANDBY, kinds.BACKUP)
+# The answers to "Survives a dead machine", worst first.
+_NO, _BY_HAND, _NOT_YET, _PARTLY = "no", "only with your help", "not yet", "partly"
+_ACCEPTED = "no, as you have accepted"
+_WITH_FAILOVER, _WITH_GAP = "yes, with a failover", "yes, with a gap"
+_ANSWERS = (_NO, _BY_HAND, _NOT_YET, _PARTLY, _ACCEPTED, _WITH_FAILOVER, _WITH_GAP)
+
+
+def judge_stack(
+    view: View,
+    stack: str,
+    health: api.CheckHealthResponse,
+    problems: Sequence[api.Problem],
+    begin_drill: Callable[[], Drill],
+    now_ns: int,
+) -> list[api.VerdictLine]:
+    """Return the verdict's lines.
+
+    `health` is the answer of a `HealthCheck`. `problems` are those of the whole cluster that the
+    reader may see, worst first. `begin_drill` returns a drill of the stack. It is called when
+    nothing else needs `view`, so it may change that.
+    """
+    releases = find_running_releases(view, stack)
+    missing = list_missing_services(view, stack, releases, now_ns)
+    visitors = _judge_visitors(view, stack, health, releases, missing, now_ns)
+    backups = _judge_backups(view, stack, health.problems, now_ns)
+    exposure = _judge_exposure(view, stack)
+    is_complete = bool(releases or not view.releases_of(stack)) and not missing
+    survival = _judge_survival(view, stack, problems, begin_drill, is_complete=is_complete)
+    covered = (*_KINDS_OF_DATA, *(() if visitors.level == _GOOD else _KINDS_OF_VISITORS))
+    return [
+        copy_with(visitors, topic=stack),
+        copy_with(survival, topic="Survives a dead machine"),
+        copy_with(backups, topic="Last backup"),
+        copy_with(exposure, topic="Open to the internet"),
+        *_sum_up_problems(stack, problems, covered),
+    ]
+
+
+def _line(level: api.VerdictLevel.ValueType, *parts: str, remedy: str = "") -> api.VerdictLine:
+    return api.VerdictLine(level=level, text=" ".join(filter(None, parts)), remedy=remedy)
+
+
+def _judge_visitors(
+    view: View,
+    stack: str,
+    health: api.CheckHealthResponse,
+    releases: Sequence[api.Release],
+    missing: Sequence[str],
+    now_ns: int,
+) -> api.VerdictLine:
+    """Say whether visitors get answers, from which release, and what became of the newest one."""
+    result, failed = health.result, list_failed(health.sites)
+    if result.state == api.RELEASE_STATE_UNFINISHED:
+        return _line(_WEAK, "is stopped.")
+    reasons = [describe_answers(failed)] if failed else []
+    if missing:
+        verb = "isn't" if len(missing) == 1 else "aren't"
+        reasons.append(f"{join_names(missing, _NAMES_SHOWN)} {verb} running")
+    newest = next(reversed(view.releases_of(stack)), None)
+    outcome = result_of(view, newest, now_ns) if newest else api.ReleaseResult()
+    # A user may have repaired the release with `service update` after its result was stored.
+    is_repaired = result.state == api.RELEASE_STATE_SUCCEEDED and newest in releases
+    is_failed = outcome.state == api.RELEASE_STATE_FAILED and not is_repaired
+    if reasons:
+        head = f"doesn't work, because {' and '.join(reasons)}."
+    else:
+        head = _describe_service(releases, newest, health.sites)
+    if newest and is_failed:
+        because = "" if outcome.reason in head else f", because {outcome.reason}"
+        # A rollback would change nothing for visitors while earlier releases serve them.
+        can_undo = (reasons or newest in releases) and rollback_target(view, stack) is not None
+        undo = f"To go back, run `swarmctl stack rollback {stack}`." if can_undo else ""
+        return _line(_BAD, head, f"R{name_release(newest)[1:]} has failed{because}.", undo)
+    if reasons:
+        return _line(_BAD, head)
+    if any(map(awaits_promotion, view.services_of_stack(stack))):
+        commands = f"`swarmctl stack promote {stack}` or `swarmctl stack abort {stack}`"
+        return _line(_WEAK, head, f"The release waits at a canary. Run {commands}.")
+    if result.state == api.RELEASE_STATE_SUCCEEDED:
+        return _line(_GOOD, head)
+    level = _BAD if result.state == api.RELEASE_STATE_FAILED else _WEAK
+    return _line(level, head, f"But {result.reason}.")
+
+
+def _describe_service(
+    releases: Sequence[api.Release], newest: api.Release | None, sites: Sequence[api.SiteAnswer]
+) -> str:
+    """Return a sentence such as "release 11 still serves https://shop.example.com."."""
+    oldest_first = sorted(releases, key=lambda release: release.number)
+    # Docker's own client records no releases.
+    subject = " and ".join(map(name_release, oldest_first)) or "the stack"
+    still = " still" if releases and newest not in releases else ""
+    # We know that a site serves only if it was visited.
+    urls = join_names(sorted(map(name_site, sites)), _NAMES_SHOWN)
+    verb = ("serve" if urls else "run") + ("" if len(releases) > 1 else "s")
+    return f"{subject}{still} {verb} {urls}".rstrip() + "."
+
+
+def _judge_survival(
+    view: View,
+    stack: str,
+    problems: Sequence[api.Problem],
+    begin_drill: Callable[[], Drill],
+    *,
+    is_complete: bool,
+) -> api.VerdictLine:
+    datasets = rows.of_stack(view, stack)
+    for dataset in datasets:
+        if takeover := describe_takeover(view, dataset):
+            return _line(_BAD, f"{rows.node_name(view, dataset)} is down. The data {takeover}")
+    if len(view.nodes()) == 1:
+        remedy = "Add two more machines as managers (docs/how-to/add-and-remove-nodes.md)."
+        return _line(_WEAK, "no, because the cluster has only one.", remedy=remedy)
+    services = view.services_of_stack(stack)
+    node_ids = {task.node_id for row in services for task in view.running_tasks(row.id)}
+    if (len(node_ids) + 1) * (len(view.tasks()) + len(view.nodes())) > _DRILLED_ROWS_MAX:
+        return _line(_WEAK, "unknown, because the cluster is large. Run `swarmctl drill`.")
+    wait_ns = max((policy_of(view, row).wait_ns for row in datasets), default=0)
+    try:
+        losses = begin_drill().try_all()
+    except InvalidRequest:
+        return _line(_WEAK, "unknown until the cluster's updates have ended.")
+    own = (problem for problem in problems if problem.stack == stack)
+    standby = next((one for one in own if kinds.kind_of(one.id) == kinds.STANDBY), None)
+    return _sum_up_drill(losses, standby, wait_ns, is_complete=is_complete)
+
+
+def _sum_up_drill(
+    losses: Sequence[api.Loss], standby: api.Problem | None, wait_ns: int, *, is_complete: bool
+) -> api.VerdictLine:
+    """Describe the worst finding. `standby` is the problem of the stack's standby, if any."""
+    found = [(finding, loss.name) for loss in losses for finding in loss.findings]
+    found.sort(key=lambda pair: (_ANSWERS.index(_answer_for(pair[0])), pair[1]))
+    answer, remedy = (_answer_for(found[0][0]), found[0][0].remedy) if found else ("", "")
+    if answer == _NOT_YET:
+        text = f"{answer}, because its images or its data are still being copied."
+        return _line(_WEAK, text, remedy=remedy)
+    if standby is not None and answer != _ACCEPTED:
+        return _line(_WEAK if standby.is_warning else _BAD, f"{_NO}.", standby.text)
+    if answer in (_NO, _BY_HAND, _PARTLY):
+        return _line(_WEAK, f"{answer}.", _describe_finding(*found[0]), remedy=remedy)
+    if not is_complete:
+        # The drill asks only what becomes of the tasks that run.
+        return _line(_WEAK, "unknown until its services run.")
+    if answer == _WITH_FAILOVER:
+        loss = f"It would lose about the last {COPY_PERIOD_S:g} s of writes."
+        return _line(_GOOD, f"{answer} after {describe_seconds(wait_ns)}.", loss)
+    if found:
+        return _line(_GOOD, f"{answer}.", _describe_finding(*found[0]), remedy=remedy)
+    return _line(_GOOD, "yes.")
+
+
+def _answer_for(finding: api.DrillFinding) -> str:
+    if finding.result == api.DRILL_RESULT_SURVIVES:
+        return _WITH_FAILOVER
+    if finding.result == api.DRILL_RESULT_GAP:
+        return _WITH_GAP
+    if finding.accepted:
+        return _ACCEPTED
+    if finding.is_temporary:
+        return _NOT_YET
+    if finding.spares_some_visitors:
+        return _PARTLY
+    return _BY_HAND if finding.result == api.DRILL_RESULT_NEEDS_RESTORE else _NO
+
+
+def _describe_finding(finding: api.DrillFinding, node: str) -> str:
+    if finding.service_name:
+        return f"If {node} dies, that affects {finding.service_name}: {finding.problem}"
+    return f"If {node} dies, too few managers are left, and no task is replaced."
+
+
+def _judge_backups(
+    view: View, stack: str, problems: Sequence[api.Problem], now_ns: int
+) -> api.VerdictLine:
+    """Say how old the oldest of the volumes' latest backups is, and what is wrong with them."""
+    judged = [
+        coverage
+        for dataset in rows.of_stack(view, stack)
+        for name, coverage in judge_volumes(view, dataset, now_ns).items()
+        if any(rows.list_users(view, volume) for volume in dataset.volumes if volume.name == name)
+    ]
+    wanted = [coverage for coverage in judged if not coverage.is_excluded]
+    lacking = [coverage for coverage in wanted if not coverage.last_target]
+    level, remedy = _GOOD, ""
+    if not wanted:
+        text = "none, as its labels ask." if judged else "none, because it has no volume on a node."
+    elif lacking:
+        names = join_names([short_volume_name(one.name) for one in lacking], _NAMES_SHOWN)
+        text = "never." if len(lacking) == len(wanted) else f"never for {names}."
+        level, remedy = _WEAK, advise_on_backup(lacking[0])
+    else:
+        oldest = min(wanted, key=lambda coverage: coverage.last.taken_at_ns)
+        age = human_duration(now_ns - oldest.last.taken_at_ns).lower()
+        text, level = f"{age} ago, in {oldest.last_target}.", _GOOD if oldest.is_recent else _WEAK
+    for problem in (one for one in problems if kinds.kind_of(one.id) == kinds.BACKUP):
+        return _line(_WEAK if problem.is_warning else _BAD, text, _first_sentence(problem.text))
+    return _line(level, text, remedy=remedy)
+
+
+def _judge_exposure(view: View, stack: str) -> api.VerdictLine:
+    services = view.services_of_stack(stack)
+    domains = [one for row in services for one in view.current_spec(row.id).domains]
+    names = sorted(one.name + " (protected)" * bool(one.passwords or one.allow) for one in domains)
+    parts = [join_names(names, _NAMES_SHOWN)] if names else []
+    if ports := name_open_ports(services):
+        parts.append(f"{name_all('port', ports)}, even behind a firewall such as ufw")
+    return _line(_WEAK if ports else _GOOD, f"{', and '.join(parts) or 'nothing'}.")
+
+
+def _sum_up_problems(
+    stack: str, problems: Sequence[api.Problem], covered: Sequence[str]
+) -> Iterator[api.VerdictLine]:
+    others = [
+        problem
+        for problem in drop_effects(problems)
+        if problem.stack != stack or kinds.kind_of(problem.id) not in covered
+    ]
+    if others:
+        first = min(others, key=lambda problem: (problem.is_warning, problem.stack != stack))
+        topic = "One other problem" if len(others) == 1 else f"{len(others)} other problems"
+        text = f"{_first_sentence(describe_problem(first))} See `swarmctl explain cluster`."
+        yield api.VerdictLine(topic=topic, text=text, level=_WEAK if first.is_warning else _BAD)
+
+
+def _first_sentence(text: str) -> str:
+    return f"{text.partition('. ')[0].rstrip('.')}."

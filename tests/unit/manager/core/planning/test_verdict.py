@@ -1,0 +1,146 @@
+"""The rules of a stack's verdict. tests/unit/cli/compose/test_verdict.py has whole stories."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.controlapi import service
+from swarm.manager.core.planning import verdict
+from swarm.model.messages import copy_with
+from tests.support.cores.data_cluster import db
+from tests.support.cores.releases import ReleaseCluster, spec, web
+from tests.support.cores.verdicts import Shop, check_stack
+
+
+@pytest.fixture
+def shop() -> Shop:
+    return Shop()
+
+
+def texts(cluster, stack="shop") -> list[str]:
+    return [line.text for line in check_stack(cluster, stack).verdict]
+
+
+def scale(shop: Shop, name: str, replicas: int) -> None:
+    row = shop.row(name)
+    scaled = copy_with(shop.store.current_spec(row.id))
+    scaled.replicated.replicas = replicas
+    shop.submit(service.update(shop.store, row.id, 0, scaled, "ann"))
+
+
+def test_one_machine_without_data_or_ports():
+    cluster = ReleaseCluster()
+    cluster.deploy(spec("web"))
+    assert texts(cluster) == [
+        "release 1 runs.",
+        "no, because the cluster has only one.",
+        "none, because it has no volume on a node.",
+        "nothing.",
+    ]
+
+
+def test_without_a_site_every_service_must_run(shop):
+    files = db("g_files:/d", name="g_web")
+    shop.deploy(db("g_data:/d"), files)
+    files.task.container.image = "crashes"
+    shop.deploy(db("g_data:/d"), files)
+    assert texts(shop, "g")[0].startswith("doesn't work, because g_web isn't running. Release 3")
+    assert not any(view.is_serving for view in check_stack(shop, "g").releases)
+
+
+def test_crashing_task_counts_as_down_while_it_runs(shop):
+    shop.release("crashes", has_data=True)
+    while not shop.running(shop.row("g_web").id):
+        shop.pass_time(0.5)
+    assert "g_web isn't running" in shop.verdict()[0]
+
+
+def test_new_service_that_crashes_leaves_the_old_release():
+    cluster = ReleaseCluster()
+    cluster.deploy(spec("web"))
+    cluster.deploy(spec("web"), spec("worker", "bad"))
+    assert texts(cluster)[0].startswith("release 1 still runs. Release 2 has failed, because")
+    assert "rollback" not in texts(cluster)[0]
+
+
+def test_site_that_answers_serves_although_a_worker_crashes(shop):
+    shop.release("v2", spec("g_worker", "crashes"))
+    first = texts(shop, "g")[0]
+    assert first.startswith("release 2 serves https://shop.example.com. Release 2 has failed")
+    assert first.endswith("`swarmctl stack rollback g`.")
+
+
+def test_stopped_site_is_down_but_a_stopped_worker_is_not(shop):
+    shop.release("v1", spec("g_worker"))
+    scale(shop, "g_worker", 0)
+    assert texts(shop, "g")[0] == "release 2 serves https://shop.example.com."
+    scale(shop, "g_web", 0)
+    assert texts(shop, "g")[0] == "doesn't work, because g_web isn't running."
+    scale(shop, "g_db", 0)
+    assert texts(shop, "g")[0] == "is stopped."
+
+
+def test_canary_names_both_releases_and_both_commands():
+    cluster = ReleaseCluster()
+    cluster.deploy(web("v1"), seconds=60)
+    cluster.deploy(web("v2"), seconds=60)
+    assert texts(cluster)[0] == (
+        "release 1 and release 2 run. The release waits at a canary. Run "
+        "`swarmctl stack promote shop` or `swarmctl stack abort shop`."
+    )
+
+
+def test_first_copy_is_no_alarm(shop):
+    shop.is_copying = False
+    shop.deploy(db("new_data:/d", name="new_db"), name="new")
+    line = check_stack(shop, "new").verdict[1]
+    assert line.text == "not yet, because its images or its data are still being copied."
+    assert line.level == api.VERDICT_LEVEL_WEAK
+    shop.is_copying = True
+    shop.pass_time(12)
+    assert texts(shop, "new")[1].startswith("yes, with a failover")
+
+
+def test_other_stacks_findings_are_left_out(shop):
+    pinned = spec("other_web")
+    pinned.task.placement.constraints.append("node.id==a")
+    shop.deploy(pinned, name="other")
+    shop.deploy(spec("third_web"), name="third")
+    assert texts(shop, "other")[1].startswith("no. If a dies, that affects other_web: no other")
+    assert "Let another node meet it" in check_stack(shop, "other").verdict[1].remedy
+    assert texts(shop, "third")[1].startswith("yes, with a gap.")
+    assert texts(shop, "g")[1].startswith("yes, with a failover")
+
+
+def test_records_of_a_dead_machine_lose_only_some_visitors(shop):
+    for number, name in enumerate("abm", 1):
+        shop.change_node(name, lambda row, n=number: setattr(row.status, "address", f"11.0.0.{n}"))
+    addresses = {"shop.example.com": {f"11.0.0.{number}" for number in (1, 2, 3)}}
+    assert "machine: partly. If a dies" in shop.verdict(addresses)[1]
+    assert "machine: no. If a dies" in shop.verdict({"shop.example.com": {"11.0.0.1"}})[1]
+
+
+def test_large_cluster_is_not_drilled(shop, monkeypatch):
+    monkeypatch.setattr(verdict, "_DRILLED_ROWS_MAX", 10)
+    assert texts(shop, "g")[1] == "unknown, because the cluster is large. Run `swarmctl drill`."
+
+
+def test_data_without_a_backup_says_how_to_get_one(shop):
+    shop.deploy(db("new_data:/d", name="new_db"), name="new")
+    line = check_stack(shop, "new").verdict[2]
+    assert (line.text, line.remedy) == ("never.", "Run `swarmctl backup create new`.")
+
+
+def test_old_backup_is_a_weakness(shop):
+    shop.skip_hours(48)
+    line = check_stack(shop, "g").verdict[2]
+    assert (line.text, line.level) == ("2 days ago, in offsite.", api.VERDICT_LEVEL_WEAK)
+
+
+def test_only_ports_for_everybody_are_open(shop):
+    cache = spec("g_cache")
+    cache.endpoint.ports.add(published_port=6379, target_port=6379)
+    cache.endpoint.ports.add(published_port=6380, target_port=80, host_ip="127.0.0.1")
+    shop.release("v1", cache)
+    assert texts(shop, "g")[3] == (
+        "shop.example.com, and port 6379 (g_cache), even behind a firewall such as ufw."
+    )
