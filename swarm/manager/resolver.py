@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Sequence
 from importlib import import_module
 
-# A drill must not hang on a silent name server.
-_TIMEOUT_S = 3.0
+# Each deployment's drill would wait this long for a silent name server.
+_TIMEOUT_S = 1.0
 
 
 async def resolve_domains(names: Sequence[str]) -> dict[str, set[str]]:

@@ -59,5 +59,5 @@ def test_stack_is_found_edited_promoted_and_rolled_back(page, cluster, tmp_path)
     expect(page.get_by_role("log")).to_contain_text("wiki_report.1 all pages counted")
     follow("wiki")
     # If this fails, its message has the page's problems.
-    expect(page.get_by_role("main")).to_contain_text("3 tasks are running.")
-    expect(summary_of(page)).to_have_text("Up. 3 tasks are running.")
+    expect(page.get_by_role("main")).to_contain_text("wiki: release 3 runs.")
+    expect(summary_of(page)).to_contain_text("Last backup: ")

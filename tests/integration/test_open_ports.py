@@ -47,5 +47,5 @@ def test_each_deployment_names_its_open_ports(daemons: Daemons, tmp_path: Path) 
     assert "warning" not in again
     assert "ufw" not in run(daemon, "service scale -d shop_cache=2")
     update = "service update -d --publish-add 46381:81 shop_cache"
-    assert "ufw: 46379 (shop_cache), 46381 (shop_cache)" in run(daemon, update)
+    assert "ufw: 46379, 46381 (shop_cache)" in run(daemon, update)
     assert "ufw: 46382 (web)" in run(daemon, "service create -d --name web -p 46382:80 swarm/demo")

@@ -182,14 +182,14 @@ def test_pasted_compose_file_is_planned_then_deployed(page, cluster):
     expect(page.get_by_role("dialog")).to_contain_text("Create service shop_web")
     assert cluster.rows("service", "ls") == []
     press(page, "Do it")
-    expect(summary_of(page)).to_have_text("Up. 1 task is running.")
+    expect(summary_of(page)).to_contain_text("shop: release 1 runs.")
 
 
 def test_release_that_was_rolled_back_is_not_green(page, cluster, tmp_path):
     deploy_wiki(cluster, tmp_path)
     page.goto("/stacks/wiki/edit")
     edit_definition(page, "working_dir: /etc", "command: [sh, -c, exit 1]")
-    expect(summary_of(page)).to_contain_text("Up. web was rolled back")
+    expect(summary_of(page)).to_contain_text("Release 2 has failed, because wiki_web was")
     expect(page.locator(".history > li").first.locator(".badge.bad")).to_have_text("failed")
     expect(page.get_by_role("row", name="wiki_web").locator(".badge.busy")).to_have_text("2/2")
 

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 import pytest
 from playwright.sync_api import expect
 
+from tests.support.dashboard.browser import summary_of
 from tests.support.https.site import DOMAIN, start_site
 from tests.support.linux.namespaces import enter_network
 from tests.support.loopback.webhook import serve_webhook
@@ -110,7 +111,8 @@ def look(shop, open_dashboard, tmp_path):
             expect(page.locator("ul.problems > li")).to_have_count(1)
             for text in texts:
                 expect(page.locator("ul.problems > li")).to_contain_text(text)
-            expect(page.get_by_role("list", name="Releases")).to_contain_text("serving")
+            verdict = shop.lab.swarmctl("explain stack shop").partition("\n")[0]
+            expect(summary_of(page).locator("p").first).to_have_text(verdict.replace("`", ""))
             page.screenshot(path=tmp_path / f"{picture}.png", full_page=True)
             return page
 
@@ -121,7 +123,7 @@ def look(shop, open_dashboard, tmp_path):
 def test_site_that_answers_below_500_is_fine(shop, status):
     code, output = shop.deploy(status)
     assert code == 0
-    assert f"serves {URL} after" in output.splitlines()[-1]
+    assert f"serves {URL}.\n  Survives" in output
     assert f"{URL} answers {status}" in shop.lab.swarmctl("explain stack shop")
 
 
@@ -136,9 +138,9 @@ def test_old_task_stays_if_the_new_one_answers_500(shop):
 def test_release_that_answers_500_fails(shop, look):
     code, output = shop.deploy(500, order="stop-first")
     assert code == 1
-    assert f"failed, because {URL} answers 500." in output
+    assert f"shop: doesn't work, because {URL} answers 500." in output
     assert '"GET / HTTP/1.1" 500' in output
-    look("answers-500", f"{URL} answers 500.", "has failed.", "stays deployed", "GET / HTTP/1.1")
+    look("answers-500", f"{URL} answers 500.", "has failed.", "No release is", "GET / HTTP/1.1")
     assert shop.deploy(500, order="stop-first")[0] == 1
     assert f"serves {URL}" in shop.lab.swarmctl("stack rollback shop")
     assert "shop" not in shop.lab.swarmctl("explain cluster")
@@ -147,7 +149,7 @@ def test_release_that_answers_500_fails(shop, look):
 def test_failed_migration_is_one_problem(shop, look):
     code, output = shop.deploy(migration="echo column notes exists; exit 1")
     assert code == 1
-    assert "still serves" in output.splitlines()[-1]
+    assert f"still serves {URL}." in output
     page = look("failed-release", "still serves", "column notes exists", "shop_web, shop_worker")
     expect(page.get_by_role("list", name="Releases").locator("li").first).to_contain_text(
         "only tried"
@@ -170,7 +172,7 @@ def test_domain_that_misses_its_program_fails(shop, change, reason):
 def test_stopped_database_sends_a_message_with_the_domain(shop, look):
     shop.lab.swarmctl("service scale shop_db=0")
     assert "Service shop_db is stopped." in shop.await_message(f"{URL} answers 500")
-    look("site-down", f"{URL} answers 500.", "shop_db is stopped", "is serving")
+    look("site-down", f"{URL} answers 500.", "shop_db is stopped")
     explained = shop.lab.swarmctl("explain stack shop")
     print(explained)
     assert "can't reach the database" in explained
@@ -181,5 +183,5 @@ def test_stopped_database_sends_a_message_with_the_domain(shop, look):
 def test_dead_machine_is_named_as_the_cause(shop, look):
     with shop.lab.nodes[-1].cut_off(*shop.lab.managers):
         assert "shop_db, whose node n4 is down." in shop.await_message(f"{URL} answers 500")
-        look("machine-down", "shop_db, whose node n4 is down.", "is serving")
+        look("machine-down", "shop_db, whose node n4 is down.")
         print(shop.lab.swarmctl("explain stack shop"))

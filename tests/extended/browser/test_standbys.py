@@ -71,8 +71,8 @@ def test_failover_is_shown_while_it_runs_and_afterwards(shop, show):
     with show() as page:
         expect(page.get_by_text("g has failed over from a to b")).to_be_visible()
         page.goto("/stacks/g")
-        expect(page.get_by_text("g has failed over from a to b")).to_be_visible()
-        first = page.locator(".summary").first
+        expect(page.get_by_text("g has failed over from a to b").first).to_be_visible()
+        first = page.locator(".verdict .badge").first
         expect(first).to_contain_text("has no current standby. Its standby a is down.")
         expect(first).to_contain_class("bad")
 

@@ -67,7 +67,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SshSite]:
         screen = site.run(f"echo y | script -qec {shlex.quote(enable)} /dev/null")
         assert "accept the terms of Let's Encrypt" in screen
         assert "Building image swarm-certificates" in screen
-        assert f"serves https://{DOMAIN} after" in site.run("".join(others))
+        assert f"serves https://{DOMAIN}." in site.run("".join(others))
         site.run("""swarmctl user create ben --role admin >token
             rm -r .ssh
             swarmctl context create direct --token-stdin <token

@@ -116,7 +116,7 @@ def _merge_sites(
             cause.cause_id = heads[0].id
         elif any(cause.subject_id == site.subject_id for site in sites):
             # The other service is only a guess, so it must not hide the site's own failure.
-            heads[0].text += f" {cause.text}"
+            heads[0].text += "" if cause.text in heads[0].text else f" {cause.text}"
             cause.cause_id = heads[0].id
     return heads
 

@@ -1,14 +1,15 @@
 """What a deployment means for the certificates of its domains."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.manager.core.store.kinds import by_retriable_domain
+from swarm.manager.core.store.kinds import by_certificate, by_retriable_domain
 from swarm.manager.core.store.objects import replacement_of
 from swarm.model.docker import certificate_configs
 from swarm.model.messages import copy_with
 from swarm.model.networks.proxy import CERTIFICATE_SERVICE, list_hosts
+from swarm.model.units import NS_PER_MS
 
 _WILDCARD_SECRETS = ("DNS_CREDENTIALS", "CERTIFICATE")
 _DNS_FAILOVER = "DNS_FAILOVER=true"
@@ -39,6 +40,14 @@ def warn_of_wildcards(view: View, spec: api.ServiceSpec) -> Iterator[str]:
             f"{wildcards[0]} gets no certificate without your DNS provider. "
             "As an admin, run `swarmctl addon enable https DNS_PROVIDER=NAME DNS_CREDENTIALS=FILE`."
         )
+
+
+def list_uncertified(view: View, domains: Collection[str], now_ns: int) -> list[str]:
+    """Return the domains for which the certificate service reports no valid certificate."""
+    owned = (row.spec.annotations for row in view.find(api.Config, by_certificate, True))
+    reports = filter(None, map(certificate_configs.describe_certificate, owned))
+    expired = (one["domain"] for one in reports if one["validUntil"] * NS_PER_MS <= now_ns)
+    return sorted(domain for domain in expired if domain in domains)
 
 
 def withdraws_addresses(view: View) -> bool:

@@ -1,6 +1,6 @@
 """Transactions that create, update, roll back, run and remove services."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from swarm import api
 from swarm.manager.core.allocator.entry_order import keep_entry_order
@@ -224,19 +224,23 @@ def find_warnings_of_all(view: View, specs: Sequence[api.ServiceSpec]) -> list[s
     ]
 
 
-def name_open_ports(services: Iterable[api.Service]) -> list[str]:
-    """Return a text such as "6379 (shop_cache)" for each port that strangers can reach."""
+def name_open_ports(services: Iterable[api.Service], of_proxy: Collection[str] = ()) -> list[str]:
+    """Return a text such as "6379, 53/udp (shop_cache)" for each service that strangers can reach.
+
+    The proxy's ports in `of_proxy` are left out.
+    """
     found: list[str] = []
     for row in sorted(services, key=lambda row: row.name):
         ports = row.port_change.new_ports if row.HasField("port_change") else row.ports
-        found += (f"{name} ({row.name})" for name in list_open_ports(ports))
+        expected = of_proxy if row.name == PROXY_SERVICE else ()
+        if names := [name for name in list_open_ports(ports) if name not in expected]:
+            found.append(f"{', '.join(names)} ({row.name})")
     return found
 
 
 def warn_of_open_ports(services: Iterable[api.Service]) -> list[str]:
     """Return one line with the ports that strangers can reach, except those of the add-on https."""
-    expected = (f"80 ({PROXY_SERVICE})", f"443 ({PROXY_SERVICE})")
-    found = [name for name in name_open_ports(services) if name not in expected]
+    found = name_open_ports(services, of_proxy=("80", "443"))
     text = (
         f"Open to everybody, even behind a firewall such as ufw: {', '.join(found)}. "
         "If a port is private, remove it or publish it as 127.0.0.1:PORT:PORT. "

@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterator, Sequence
 
 from swarm import api
 from swarm.manager.core.alerts import problems as kinds
+from swarm.manager.core.controlapi.certificates import list_uncertified
 from swarm.manager.core.controlapi.release_result import result_of
 from swarm.manager.core.controlapi.releases import rollback_target
-from swarm.manager.core.controlapi.service import name_open_ports
+from swarm.manager.core.controlapi.service import name_open_ports, warn_of_open_ports
 from swarm.manager.core.controlapi.serving import find_running_releases, list_missing_services
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.coverage import advise_on_backup, judge_volumes
@@ -25,7 +26,7 @@ from swarm.model.messages import copy_with
 from swarm.model.services.sites import describe_answers, list_failed, name_site
 from swarm.model.services.updates import awaits_promotion
 from swarm.model.stacks.releases import name_release
-from swarm.model.units import human_duration, join_names, name_all
+from swarm.model.units import human_duration, join_names
 from swarm.model.volumes import short_volume_name
 
 _GOOD, _WEAK, _BAD = api.VERDICT_LEVEL_GOOD, api.VERDICT_LEVEL_WEAK, api.VERDICT_LEVEL_BAD
@@ -99,8 +100,13 @@ def _judge_visitors(
     # A user may have repaired the release with `service update` after its result was stored.
     is_repaired = result.state == api.RELEASE_STATE_SUCCEEDED and newest in releases
     is_failed = outcome.state == api.RELEASE_STATE_FAILED and not is_repaired
+    domains = {name for row in view.services_of_stack(stack) for name in row.domain_names}
+    uncertified = join_names(list_uncertified(view, domains, now_ns), _NAMES_SHOWN)
     if reasons:
         head = f"doesn't work, because {' and '.join(reasons)}."
+    elif uncertified:
+        # A visit accepts any certificate, but a browser doesn't.
+        head = f"{_describe_service(releases, newest, ())} But {uncertified} has no certificate."
     else:
         head = _describe_service(releases, newest, health.sites)
     if newest and is_failed:
@@ -109,7 +115,7 @@ def _judge_visitors(
         can_undo = (reasons or newest in releases) and rollback_target(view, stack) is not None
         undo = f"To go back, run `swarmctl stack rollback {stack}`." if can_undo else ""
         return _line(_BAD, head, f"R{name_release(newest)[1:]} has failed{because}.", undo)
-    if reasons:
+    if reasons or uncertified:
         return _line(_BAD, head)
     if any(map(awaits_promotion, view.services_of_stack(stack))):
         commands = f"`swarmctl stack promote {stack}` or `swarmctl stack abort {stack}`"
@@ -148,7 +154,7 @@ def _judge_survival(
             return _line(_BAD, f"{rows.node_name(view, dataset)} is down. The data {takeover}")
     if len(view.nodes()) == 1:
         remedy = "Add two more machines as managers (docs/how-to/add-and-remove-nodes.md)."
-        return _line(_WEAK, "no, because the cluster has only one.", remedy=remedy)
+        return _line(_WEAK, "no, because the cluster has only one node.", remedy=remedy)
     services = view.services_of_stack(stack)
     node_ids = {task.node_id for row in services for task in view.running_tasks(row.id)}
     if (len(node_ids) + 1) * (len(view.tasks()) + len(view.nodes())) > _DRILLED_ROWS_MAX:
@@ -242,8 +248,9 @@ def _judge_exposure(view: View, stack: str) -> api.VerdictLine:
     names = sorted(one.name + " (protected)" * bool(one.passwords or one.allow) for one in domains)
     parts = [join_names(names, _NAMES_SHOWN)] if names else []
     if ports := name_open_ports(services):
-        parts.append(f"{name_all('port', ports)}, even behind a firewall such as ufw")
-    return _line(_WEAK if ports else _GOOD, f"{', and '.join(parts) or 'nothing'}.")
+        parts.append(f"port {join_names(ports, len(ports))}, even behind a firewall such as ufw")
+    level = _WEAK if warn_of_open_ports(services) else _GOOD
+    return _line(level, f"{', and '.join(parts) or 'nothing'}.")
 
 
 def _sum_up_problems(

@@ -255,7 +255,7 @@ def test_killed_old_tasks_cause_one_hint_about_init(shop, exit_code, count):
     shop.deploy("web", "two", replicas=2)
     shop.begin_wait()
     assert shop.wait(20, "web")
-    assert " ".join(shop.monitor.progress_by_name["web"].warnings).count("`init: true`") == count
+    assert " ".join(shop.monitor.progress_by_name["web"].advice).count("`init: true`") == count
     shop.begin_wait()
     assert shop.wait(1, "web")
-    assert not shop.monitor.progress_by_name["web"].warnings
+    assert not shop.monitor.progress_by_name["web"].advice

@@ -668,8 +668,9 @@ RELABELLED.annotations.labels["port"] = "81"
         (with_migration("bad", "v2"), "1 (2 failed)"),
         ([spec("db", "bad", update=BACK)], "1 (2 failed)"),
         ([spec("mail", "bad")], "1 (2 failed)"),
-        ([spec("db", "v2"), spec("mail", "bad")], "2 (failed)"),
-        ([RELABELLED, spec("mail", "bad")], "2 (failed)"),
+        ([spec("db", "v2"), spec("mail", "bad")], "none (2 failed)"),
+        ([RELABELLED, spec("mail", "bad")], "none (2 failed)"),
+        ([spec("db", "v2"), spec("mail", "bad", replicas=0)], "2"),
         ([spec("db", "v2"), spec("web", "bad")], "1 and 2 (2 failed)"),
         ([spec("db", replicas=0), spec("web", replicas=0)], "none"),
     ],
@@ -693,3 +694,15 @@ def test_unproved_release_that_crashes_later_is_no_target(shop):
     shop.deploy(spec("db"))
     shop.report(*shop.running(shop.store.service_by_name("web").id), api.TASK_STATE_FAILED)
     assert shop.rollback().rollback_to == 1
+
+
+def test_only_the_newest_release_has_the_advice(shop):
+    shop.deploy(spec("web"))
+    request = api.RecordAdviceRequest(name="shop", advice=[{"text": "A\x1bport is open."}])
+    shop.submit(releases.record_advice(shop.store, request, "ann"))
+    shop.deploy(spec("web", "v2"))
+    shop.rollback()
+    stored = [[one.text for one in row.advice] for row in shop.store.releases_of("shop")]
+    assert stored == [[], [], ["A port is open."]]
+    with pytest.raises(InvalidRequest, match="has no releases"):
+        releases.record_advice(shop.store, api.RecordAdviceRequest(name="bank"), "ann")

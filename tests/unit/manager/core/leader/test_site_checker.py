@@ -60,8 +60,7 @@ def test_release_that_answers_500_fails_and_is_undone(shop):
     shop.pass_time(10)
     assert shop.check().result == api.ReleaseResult(state=FAILED, reason=DOWN)
     undo = "To go back, run `swarmctl stack rollback shop`."
-    stays = "The failed release stays deployed."
-    assert texts(shop) == [f"{DOWN}. Release 2 has failed. {stays} {undo}"]
+    assert texts(shop) == [f"{DOWN}. Release 2 has failed. No release is serving now. {undo}"]
     assert shop.check().problems[0].task_id == shop.running(shop.row("web").id)[0].id
     assert shop.rollback().rollback_to == 1
     assert (shop.results(), texts(shop)) == ({1: SUCCEEDED, 2: FAILED, 3: SUCCEEDED}, [])
@@ -70,7 +69,7 @@ def test_release_that_answers_500_fails_and_is_undone(shop):
 def test_problem_doesnt_say_that_an_unfinished_release_serves(shop):
     shop.deploy(site("web", "answers-502"), seconds=30)
     said = describe_releases(shop.store, "shop", shop.now_ns)
-    assert list(said) == ["The unfinished release stays deployed."]
+    assert list(said) == []
 
 
 def test_program_gets_a_minute_to_start_listening(shop):
@@ -150,7 +149,7 @@ def test_message_names_the_site_within_two_minutes(shop, offset_s):
         list(tracker.refresh(shop.store, shop.now_ns))
         message = notifications.write_message(api.Channel(), tracker.list_problems(), shop.now_ns)
     assert message is not None
-    assert message.body == f"Service web: {DOWN}. Release 1 is serving."
+    assert message.body == f"Service web: {DOWN}."
     assert (shop.results(), shop.check().result.state) == ({1: SUCCEEDED}, FAILED)
 
 
@@ -158,7 +157,7 @@ def test_stopped_database_is_named_as_the_cause(shop):
     shop.forced_status = 500
     shop.update(spec("db", replicas=0))
     start = "Start it with `swarmctl service scale db=1`."
-    assert texts(shop) == [f"{DOWN}. Service db is stopped. {start} Release 1 is serving."]
+    assert texts(shop) == [f"{DOWN}. Service db is stopped. {start}"]
 
 
 def test_sites_with_one_cause_are_one_problem(shop):
@@ -177,7 +176,7 @@ def test_sites_with_one_cause_are_one_problem(shop):
     assert DOWN in text
     assert "https://api.example.com answers 500" in text
     assert "The likely cause is db, whose node b is down. 1 task is without a node" in text
-    assert text.endswith("Start b, or see `swarmctl explain service db`. Release 2 is serving.")
+    assert text.endswith("Start b, or see `swarmctl explain service db`.")
 
 
 def test_failed_migration_is_one_problem_and_names_both_releases():

@@ -6,7 +6,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi import service, stack
-from swarm.manager.core.controlapi.interruptions import warn_of_interruptions
+from swarm.manager.core.controlapi.interruptions import list_gaps, warn_of_interruptions
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import MULTI_WRITER
 from swarm.model.services.tasks import is_desired_running, is_terminal
@@ -166,7 +166,10 @@ def test_update_that_adds_ro_gets_no_advice() -> None:
 def test_site_that_stops_first_gets_one_warning(reason: str) -> None:
     project = Project(*INTERRUPTED[reason])
     assert project.redeploy() == ""
+    advice = list(list_gaps(project.store, project.store.services_of_stack("g")))
     (warning,) = project.update().splitlines()
+    # A deployment remembers the advice, and so doesn't repeat the warning.
+    assert advice == [warning]
     assert warning.startswith(f"An update of g_web interrupts shop.example.com, because {reason}")
     assert project.list_states() == STOPS_FIRST
 

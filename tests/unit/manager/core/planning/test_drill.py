@@ -321,7 +321,7 @@ def test_fixed_address_has_a_remedy_of_its_own(cluster):
     ("source", "has_target", "labels", "remedy"),
     [
         ("data", False, {}, "Add a default target"),
-        ("data", True, {}, "It has no backup yet."),
+        ("data", True, {}, "It has no backup. Run"),
         ("data", True, {BACKUP.label: NO_BACKUP}, "Remove the label"),
         ("/srv", False, {}, "keep it on a file server"),
     ],

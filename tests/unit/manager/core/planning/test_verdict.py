@@ -32,7 +32,7 @@ def test_one_machine_without_data_or_ports():
     cluster.deploy(spec("web"))
     assert texts(cluster) == [
         "release 1 runs.",
-        "no, because the cluster has only one.",
+        "no, because the cluster has only one node.",
         "none, because it has no volume on a node.",
         "nothing.",
     ]
@@ -144,3 +144,18 @@ def test_only_ports_for_everybody_are_open(shop):
     assert texts(shop, "g")[3] == (
         "shop.example.com, and port 6379 (g_cache), even behind a firewall such as ufw."
     )
+
+
+@pytest.mark.parametrize(
+    ("status", "text"),
+    [
+        ("Attempt 3 failed.", "release 1 runs. But shop.example.com has no certificate."),
+        ("Valid until 2020-01-01 00:00:00 UTC.", "release 1 runs. But shop.example.com has no"),
+        ("Valid until 2040-01-01 00:00:00 UTC.", "release 1 serves https://shop.example.com."),
+    ],
+)
+def test_site_without_a_certificate_is_not_served(shop, status, text):
+    labels = {"swarm.certificate": "shop.example.com", "status": status}
+    annotations = {"name": "certificates.shop.example.com", "labels": labels}
+    shop.propose(lambda draft: draft.create(api.Config(id="c", spec={"annotations": annotations})))
+    assert texts(shop, "g")[0].startswith(text)

@@ -129,6 +129,7 @@ def test_call_that_names_another_stack_is_refused(cluster: StacksWithUsers) -> N
         api.UpdateServiceRequest(service_id=key),
         api.RemoveServiceRequest(reference=key[:6]),
         api.EndCanariesRequest(stack="bank"),
+        api.RecordAdviceRequest(name="bank"),
         api.EndCanariesRequest(service="bank_db"),
         api.StackHistoryRequest(name="bank"),
         api.ServiceHistoryRequest(reference="bank_db"),
@@ -489,6 +490,12 @@ def test_viewer_reads_problems_of_nodes_and_the_quorum(cluster: StacksWithUsers)
     rows = [api.Problem(id=key, subject=one, text="Why") for key, one in subject_by_id.items()]
     shown = cluster.show(cluster.viewer, api.WatchProblemsResponse(problems=rows))
     assert [row.text.split()[0] for row in shown.problems] == ["Why"] * 2 + ["Something"] * 2
+
+
+def test_user_hears_only_of_their_own_token(cluster: StacksWithUsers) -> None:
+    user = api.User(spec={"role": api.USER_ROLE_DEPLOYER}, tokens=[{"id": "own"}])
+    rows = [api.Problem(id=f"token-{key}:", subject="cluster") for key in ("own", "other")]
+    assert visible_fields.select_visible(cluster.store, user, rows) == rows[:1]
 
 
 def fill_texts(message: Message, path: tuple[Descriptor, ...] = ()) -> None:
