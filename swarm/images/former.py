@@ -11,16 +11,19 @@ from contextlib import suppress
 
 from swarm import api
 from swarm.images.description import describe_image
-from swarm.images.layout import MALFORMED, NAME, Descriptor, ImageDamaged, Layout, is_pinned
+from swarm.images.layout import (
+    FORMER,
+    MALFORMED,
+    NAME,
+    Descriptor,
+    ImageDamaged,
+    Layout,
+    is_former,
+    is_pinned,
+)
 
 # This annotation of a cluster image is JSON. It maps each name to its digest in a registry, or "".
 _NAMES = "swarm.names"
-# This annotation marks one name of an image from a former cluster. Its value is that digest.
-_FORMER = "swarm.former"
-
-
-def is_former(descriptor: Descriptor) -> bool:
-    return _FORMER in descriptor.get("annotations", {})
 
 
 def record_names(layout: Layout, images: Iterable[api.Image]) -> None:
@@ -49,7 +52,7 @@ def leave_cluster(layout: Layout) -> bool:
         if is_former(entry):
             entry_by_name.setdefault(entry["annotations"][NAME], entry)
         for name, digest in json.loads(entry.get("annotations", {}).get(_NAMES, "{}")).items():
-            entry_by_name[name] = {**entry, "annotations": {NAME: name, _FORMER: digest}}
+            entry_by_name[name] = {**entry, "annotations": {NAME: name, FORMER: digest}}
     if entry_by_name:
         layout.keep_only(list(entry_by_name.values()))
     return bool(entry_by_name)
@@ -62,7 +65,7 @@ def list_former(layout: Layout) -> list[api.Image]:
         with suppress(ImageDamaged, *MALFORMED):
             image = image_by_id.get(entry["digest"]) or describe_image(layout, entry, ())
             image_by_id[image.id] = image
-            name, digest = entry["annotations"][NAME], entry["annotations"][_FORMER]
+            name, digest = entry["annotations"][NAME], entry["annotations"][FORMER]
             image.names.append(name)
             if digest:
                 image.registry_digests[name] = digest

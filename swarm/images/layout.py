@@ -30,6 +30,9 @@ from swarm.model.limits import IMAGE_CONFIG_BYTES_MAX, IMAGE_LAYERS_MAX
 NAME = "org.opencontainers.image.ref.name"
 # This annotation marks images that are shared across the cluster, not just pulled by this node.
 PINNED = "swarm.cluster"
+# This annotation marks one name of an image from a former cluster. Its value is the digest that the
+# name has in a registry, or "".
+FORMER = "swarm.former"
 COPY_BYTES = 1024 * 1024
 # Blobs above this size are never parsed as a manifest or index.
 MANIFEST_BYTES_MAX = 1024 * 1024
@@ -262,14 +265,42 @@ class Layout:
             for descriptor in removed:
                 with suppress(ImageDamaged, *MALFORMED):
                     layers.update(self.read_image(descriptor).layers)
-            layers -= self.reachable_blobs(kept)
-            freed = sum(self._remove_blob(self.blob_path(layer)) for layer in layers)
+            freed = self.remove_blobs(layers - self.reachable_blobs(kept))
             self.write_index(kept)
         return freed + self.remove_unreachable()
 
     def pinned_digests(self) -> list[str]:
         """Return the digests of the cluster-wide images stored on this node."""
         return [descriptor["digest"] for descriptor in self.read_index() if is_pinned(descriptor)]
+
+    def pulled_images(self) -> list[StoredImage]:
+        """Return the images that only this node's tasks need, except damaged ones.
+
+        Their layers may have no blobs, because the runtime holds them (`ImageStore.drop_layers`).
+        """
+        images: list[StoredImage] = []
+        for descriptor in filter(_is_pulled, self.read_index()):
+            with suppress(ImageDamaged, *MALFORMED):
+                images.append(self.read_image(descriptor))
+        return images
+
+    def pulled_layer_sizes(self) -> dict[str, int]:
+        """Map the digest of each layer of the pulled images to its size in bytes."""
+        return {
+            layer["digest"]: layer["size"]
+            for image in self.pulled_images()
+            for layer in self.read_children(image.digest)[1:]
+        }
+
+    def private_layers(self, image: StoredImage) -> set[str]:
+        """Return the image's uncompressed layers that have a blob which only pulled images use."""
+        layers = set(filter(self.has_blob, set(image.layers) & set(image.diff_ids)))
+        shared = [one for one in self.read_index() if layers and not _is_pulled(one)]
+        return layers - self.reachable_blobs(shared)
+
+    def remove_blobs(self, digests: Iterable[str]) -> int:
+        """Delete the blobs that aren't protected, and return the bytes freed."""
+        return sum(self._remove_blob(self.blob_path(digest)) for digest in digests)
 
     def find_image(self, text: str) -> Descriptor | None:
         """Look up an image by digest if the reference contains one, and otherwise by name."""
@@ -445,3 +476,11 @@ def _sync_folder(folder: Path) -> None:
 def is_pinned(descriptor: Descriptor) -> bool:
     """Return True if the image is marked as shared across the cluster."""
     return PINNED in (descriptor.get("annotations") or {})
+
+
+def is_former(descriptor: Descriptor) -> bool:
+    return FORMER in descriptor.get("annotations", {})
+
+
+def _is_pulled(descriptor: Descriptor) -> bool:
+    return not (is_pinned(descriptor) or is_former(descriptor))

@@ -36,27 +36,28 @@ SECURE = InsecureRegistries()
 
 
 async def test_pull_stores_images_and_explains_failures(registry: str, tmp_path: Path) -> None:
-    runtime = FakeRuntime()
-    archive = tmp_path / "pulled.tar"
-    await pull(runtime, f"{registry}/public/app:1", "", archive, SECURE)
     store = ImageStore(Layout(tmp_path / "images"))
-    (image,) = await store.load(archive, ["app:1"])
+
+    async def pull_image(reference: str, auth: str = "") -> list[api.Image]:
+        request = api.PullImageRequest(reference=reference, registry_auth=auth)
+        return await pull(FakeRuntime(), store, request, SECURE, ["app:1"])
+
+    (image,) = await pull_image(f"{registry}/public/app:1")
     config = store.read_config(image.id)
     assert f"sha256:{hashlib.sha256(config).hexdigest()}" in Registry.blobs
 
     login = json.dumps({"username": "me", "password": "secret"}).encode()
     auth = base64.urlsafe_b64encode(login).decode().rstrip("=")
-    await pull(runtime, f"{registry}/private/app:1", auth, tmp_path / "private.tar", SECURE)
-    assert (tmp_path / "private.tar").stat().st_size > 100_000
+    assert await pull_image(f"{registry}/private/app:1", auth) == [image]
 
     for name, error, words in (
         ("private/app:1", RuntimeRefused, "refused the login"),
         ("public/app:2", RuntimeRefused, "is not in the registry"),
     ):
         with pytest.raises(error, match=words):
-            await pull(runtime, f"{registry}/{name}", "", tmp_path / "nothing.tar", SECURE)
+            await pull_image(f"{registry}/{name}")
     with pytest.raises(RuntimeFailed, match="can't be reached"):
-        await pull(runtime, "127.0.0.1:9/app:1", "", tmp_path / "nothing.tar", SECURE)
+        await pull_image("127.0.0.1:9/app:1")
 
 
 async def test_cluster_image_is_preferred_to_registry(registry: str, tmp_path: Path) -> None:

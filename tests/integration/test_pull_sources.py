@@ -1,33 +1,54 @@
-"""Tests for pulls with zstd, without TLS and from peers, with real skopeo and Docker."""
+"""Tests for pulls of new layers, with zstd, without TLS and from peers, with skopeo and Docker."""
 
 from __future__ import annotations
 
 import asyncio
+import gzip
+import hashlib
+import io
+import json
+import platform
 import secrets
 import shutil
 import socket
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack
+import tarfile
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import AsyncExitStack, nullcontext
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from swarm import api
+from swarm.host.trees import tree_bytes
+from swarm.images.compression import zstd
 from swarm.images.layout import Layout
+from swarm.model.images.architectures import go_architecture
 from swarm.model.images.login import Login
+from swarm.model.images.manifests import LAYER_TYPE
 from swarm.model.images.reference import image_key
 from swarm.security.certificates import Role, create_root
 from swarm.security.tickets import issue_ticket
 from swarm.worker.api.guard import Guard
 from swarm.worker.api.image_peers import ImagePeer
 from swarm.worker.api.server import AgentServer
+from swarm.worker.images.archive import Loaded, load_uncompressed, write_manifest
+from swarm.worker.images.commit import commit_container
 from swarm.worker.images.fetcher import UnknownImage
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.push import push
-from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
+from swarm.worker.images.registry import pull
+from swarm.worker.runtime.builtin_images.archive import Entry, add_entry, write_archive
 from swarm.worker.runtime.docker.runtime import DockerRuntime
-from swarm.worker.runtime.driver import Identity, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.driver import (
+    Identity,
+    LocalImage,
+    RuntimeFailed,
+    RuntimeRefused,
+    Snapshot,
+)
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from tests.support.agent.builder import Builder
 from tests.support.agent.image_node import a_node_bundle
@@ -40,6 +61,8 @@ pytestmark = needs("root", "skopeo", "dockerd")
 
 # Only the key of a ticket's signer counts, and not its root.
 _MANAGER_ID, _MANAGER = a_node_bundle(create_root("cluster", now=datetime.now(UTC)), Role.MANAGER)
+_BASE_BYTES = 1 << 20
+_COMPRESS_BY_SUFFIX = {"": bytes, "+gzip": partial(gzip.compress, mtime=0), "+zstd": zstd.compress}
 
 
 class Node(NodeImages):
@@ -50,6 +73,7 @@ class Node(NodeImages):
     port = 0
 
     def __init__(self, folder: Path, root, docker: Path | None) -> None:
+        self.folder = folder
         self.id, bundle = a_node_bundle(root)
         layout, identity = Layout(folder / "images"), Identity("cluster", self.id)
         self.runtime = (
@@ -79,20 +103,28 @@ class Node(NodeImages):
         image = (await self.provide_image(make_run("t", "t", reference))).container.image
         if isinstance(self.runtime, OciRuntime):
             stored = await self.runtime.images.get_image(image)
-            (layer,) = await self.runtime.images.unpack_layers(stored)
+            *_, layer = await self.runtime.images.unpack_layers(stored)
             assert (layer / "version").is_file()
         else:
             assert await self.runtime.images.has(image)
+        await self.store.drop_layers()
+
+    async def keep_new_image(self, reference: str) -> None:
+        archive = self.folder.parent / "new.tar"
+        write_archive(archive, "app:1", [Entry("version", secrets.token_bytes(16))], {})
+        await self.store.keep_pulled(
+            lambda: load_uncompressed(self.store.layout, archive), reference
+        )
 
 
 @pytest.fixture
 async def start_node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator:
     root = create_root("cluster", now=datetime.now(UTC))
 
-    async def start(runtime: str = "oci") -> Node:
+    async def start(runtime: str = "oci", folder: Path | None = None) -> Node:
         is_docker = runtime == "docker"
         docker = await asyncio.to_thread(request.getfixturevalue, "dockerd") if is_docker else None
-        node = Node(tmp_path / secrets.token_hex(4), root, docker)
+        node = Node(folder or tmp_path / secrets.token_hex(4), root, docker)
         stack.push_async_callback(node.runtime.close)
         stack.push_async_callback(node.close)
         stack.push_async_callback(node.server.stop)
@@ -125,6 +157,10 @@ def write_image(folder: Path, compression: str = "gzip") -> Path:
 async def publish(node: Node, archive: Path, name: str) -> str:
     """Push an image with unchanged layers, and return its name with the digest."""
     (image,) = await node.store.load(archive)
+    return await push_image(node, image, name)
+
+
+async def push_image(node: Node, image: api.Image, name: str) -> str:
     request = api.PushImageRequest(reference=name, digest=image.id)
     async for _ in push(node.store, request, node.insecure):
         pass
@@ -218,7 +254,7 @@ async def test_tag_comes_from_a_manager_while_registry_is_silent(
     holder, asker = await start_node(), await start_node()
     with socket.create_server(("127.0.0.1", 0)) as silent:
         tag = f"127.0.0.1:{silent.getsockname()[1]}/app:1"
-        await holder.store.keep_pulled(write_image(tmp_path), tag)
+        await holder.keep_new_image(tag)
         asker.peers = (holder.as_peer(is_manager=True),)
         await asker.unpack(tag)
 
@@ -257,16 +293,175 @@ async def test_worker_cannot_pass_off_another_image(
     hub.stop()
     asker.peers = (liar.as_peer(),)
     honest = liar.store.layout.read_image(liar.store.layout.read_index()[0])
-    with liar.store.layout.blob_path(honest.layers[0]).open("r+b") as layer:
-        layer.write(b"evil")
+    liar.store.layout.blob_path(honest.layers[0]).write_bytes(b"evil")
     with pytest.raises(RuntimeFailed, match="No other node"):
         await asker.unpack(reference)
 
     for name in (reference, tag):
-        await liar.store.keep_pulled(write_image(tmp_path), name)
+        await liar.keep_new_image(name)
         with pytest.raises(RuntimeFailed, match="No other node"):
             await asker.unpack(name)
     assert not await asker.store.list_images()
 
     asker.peers = (liar.as_peer(is_manager=True),)
     await asker.unpack(tag)
+
+
+def a_layer(size_bytes: int = 16) -> bytes:
+    with tarfile.open(fileobj=(packed := io.BytesIO()), mode="w") as tar:
+        add_entry(tar, Entry("version", secrets.token_bytes(size_bytes)))
+    return packed.getvalue()
+
+
+def digest_of(content: bytes) -> str:
+    return f"sha256:{hashlib.sha256(content).hexdigest()}"
+
+
+async def release(
+    node: Node, name: str, layers: Sequence[bytes], suffix: str = "", claimed: Sequence[bytes] = ()
+) -> str:
+    """Push an image. Its configuration names the layers `claimed`, or else its real ones."""
+    layout, blobs = node.store.layout, []
+    config = {
+        "architecture": go_architecture(platform.machine()),
+        "os": "linux",
+        "rootfs": {"type": "layers", "diff_ids": [*map(digest_of, claimed or layers)]},
+    }
+
+    def write() -> list[Loaded]:
+        for layer in layers:
+            digest, size = layout.write_blob(io.BytesIO(_COMPRESS_BY_SUFFIX[suffix](layer)))
+            blobs.append({"mediaType": LAYER_TYPE + suffix, "digest": digest, "size": size})
+        return [Loaded(write_manifest(layout, io.BytesIO(json.dumps(config).encode()), blobs), [])]
+
+    (image,) = await node.store.add_images(write)
+    return await push_image(node, image, name)
+
+
+def count_base_downloads(hub: DockerRegistry) -> int:
+    """Count the large answers in the registry's access log. Nine words precede the size."""
+    rows = (line.split() for line in hub.log.read_text().splitlines() if '] "GET /v2/' in line)
+    return sum(int(row[9]) >= _BASE_BYTES for row in rows)
+
+
+@pytest.mark.parametrize("suffix", _COMPRESS_BY_SUFFIX)
+@pytest.mark.parametrize("runtime", ["oci", "docker"])
+async def test_release_downloads_and_stores_only_new_layers(
+    start_node, hub: DockerRegistry, runtime: str, suffix: str
+) -> None:
+    ci, node, base = await start_node(), await start_node(runtime), a_layer(_BASE_BYTES)
+    await node.unpack(await release(ci, f"{hub.address}/web:1", [base, a_layer()], suffix))
+    downloads = count_base_downloads(hub)
+    await node.close()
+    node = await start_node(runtime, node.folder)
+    for name in ("web:2", "worker:1"):
+        await node.unpack(await release(ci, f"{hub.address}/{name}", [base, a_layer()], suffix))
+    assert count_base_downloads(hub) == downloads > 0
+    assert tree_bytes(node.folder) // _BASE_BYTES == (runtime == "oci")
+
+
+async def test_layers_of_0_4_0_are_reused_and_stored_once(start_node, hub: DockerRegistry) -> None:
+    ci, node, base = await start_node(), await start_node(), a_layer(_BASE_BYTES)
+    node.store.drop_layers = lambda: asyncio.sleep(0)
+    await node.unpack(await release(ci, f"{hub.address}/web:1", [base, a_layer()], "+gzip"))
+    await node.close()
+    shutil.rmtree(node.store.layout.directory / "sources")
+    assert tree_bytes(node.folder) // _BASE_BYTES == 2
+    node = await start_node("oci", node.folder)
+    await node.unpack(await release(ci, f"{hub.address}/web:2", [base, a_layer()], "+gzip"))
+    assert (count_base_downloads(hub), tree_bytes(node.folder) // _BASE_BYTES) == (1, 1)
+
+
+async def test_cluster_image_gets_the_blobs_of_pulled_layers(
+    start_node, hub: DockerRegistry
+) -> None:
+    ci, node, base = await start_node(), await start_node(), a_layer(_BASE_BYTES)
+    reference = await release(ci, f"{hub.address}/web:1", [base], "+gzip")
+    await node.unpack(reference)
+
+    async def changes() -> AsyncIterator[bytes]:
+        yield a_layer()
+
+    snapshot = Snapshot(changes(), node.store.pulled_digest(reference))
+    contents = Mock(take_snapshot=lambda pause: nullcontext(snapshot))
+    request = api.CommitContainerRequest(settings_json=b"{}")
+    committed = await commit_container(node.store, contents, request)
+    assert digest_of(base) in [blob.digest for blob in committed.blobs]
+    await node.store.remove_local([LocalImage(committed.id)])
+    await node.store.drop_layers()
+
+    newer = await release(ci, f"{hub.address}/web:2", [base, a_layer()], "+gzip")
+    await pull(node.runtime, node.store, api.PullImageRequest(reference=newer), node.insecure, [])
+    await node.store.drop_layers()
+    assert node.store.layout.has_blob(digest_of(base))
+    assert count_base_downloads(hub) == 1
+
+
+@pytest.mark.parametrize(("first", "second"), [("oci", "docker"), ("docker", "oci")])
+async def test_peer_sends_only_new_layers(
+    start_node, hub: DockerRegistry, first: str, second: str
+) -> None:
+    ci, holder, asker = await start_node(), await start_node(first), await start_node(second)
+    base, top, sizes = a_layer(_BASE_BYTES), a_layer(), []
+    # The layer on top stays, so Docker asks again for a layer that the node has dropped.
+    releases = [await release(ci, f"{hub.address}/web:{n}", [base, a_layer(), top]) for n in "12"]
+    spool_upload = asker.store.spool_upload
+
+    async def measure_upload(portions, target: Path, *others) -> None:
+        await spool_upload(portions, target, *others)
+        sizes.append(tree_bytes(target.parent))
+
+    asker.store.spool_upload, asker.peers = measure_upload, (holder.as_peer(),)
+    for reference in releases:
+        await holder.unpack(reference)
+    hub.stop()
+    for reference in releases:
+        await asker.unpack(reference)
+    assert [size // _BASE_BYTES for size in sizes] == [1, 0]
+    assert not any(node.store.layout.has_blob(digest_of(base)) for node in (holder, asker))
+
+
+@pytest.mark.parametrize("runtime", ["oci", "docker"])
+async def test_lost_layer_is_downloaded_again(
+    start_node, hub: DockerRegistry, runtime: str
+) -> None:
+    ci, node, base = await start_node(), await start_node(runtime), a_layer()
+    # An old Docker can't pull zstd, so it gets these images through the node's store.
+    first = await release(ci, f"{hub.address}/web:1", [base, a_layer()], "+zstd")
+    second = await release(ci, f"{hub.address}/web:2", [base, a_layer()], "+zstd")
+    await node.unpack(first)
+    if runtime == "docker":
+        await node.runtime.images.remove_added(await node.runtime.images.list_added())
+    else:
+        shutil.rmtree(node.folder / "oci" / "layers")
+        with pytest.raises(RuntimeRefused, match="no longer on this node"):
+            await node.unpack(second)
+    await node.unpack(second)
+    await node.unpack(first)
+
+
+async def test_image_cannot_take_or_spoil_a_layer_by_a_claim(
+    start_node, hub: DockerRegistry
+) -> None:
+    ci, node, private, own = await start_node(), await start_node(), a_layer(), a_layer()
+    await node.unpack(await release(ci, f"{hub.address}/thief:1", [own]))
+    spoiler = await release(ci, f"{hub.address}/thief:2", [own], claimed=[private])
+    with pytest.raises(RuntimeRefused, match="is damaged"):
+        await node.unpack(spoiler)
+    await node.unpack(await release(ci, f"{hub.address}/victim:1", [private]))
+    with pytest.raises(RuntimeRefused, match="is damaged"):
+        await node.unpack(spoiler)
+
+
+async def test_other_registry_must_send_a_known_layer(
+    start_node, hub: DockerRegistry, tmp_path: Path
+) -> None:
+    ci, node, base = await start_node(), await start_node(), a_layer(_BASE_BYTES)
+    other = DockerRegistry(tmp_path / "other")
+    other.start()
+    try:
+        for registry in (hub, other):
+            await node.unpack(await release(ci, f"{registry.address}/web:1", [base, a_layer()]))
+            assert count_base_downloads(registry) == 1
+    finally:
+        other.stop()

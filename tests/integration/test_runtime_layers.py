@@ -20,12 +20,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import swarm
+from swarm.host.trees import tree_bytes
 from swarm.images.compression import zstd
+from swarm.images.layout import ImageDamaged, Layout, StoredImage
 from swarm.images.room import NoRoom
 from swarm.worker.runtime import jail
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.monitored.contents import copier_command
-from swarm.worker.runtime.oci.images import unpack_layer
+from swarm.worker.runtime.oci.images import OciImages, layer_name, unpack_layer
 from swarm.worker.runtime.oci.rootfs import (
     bind_folder,
     copy_up,
@@ -114,6 +116,39 @@ def test_owner_mode_time_and_digest(tmp_path: Path):
     assert (found.st_uid, found.st_gid, found.st_mode & 0o7777) == (12, 34, 0o4755)
     assert found.st_nlink == 2
     assert (tmp_path / "a" / "d").stat().st_mtime == 1_000_000
+
+
+async def test_layer_is_rebuilt_from_its_unpacked_files(tmp_path: Path):
+    large = os.urandom(3 << 20)
+    data = layer(
+        ("large", large),
+        ("hard", "=large"),
+        ("twice", b"old"),
+        ("twice", b"new"),
+        ("escape", "->/../.."),
+        ("escape/inside", b"stays in the layer"),
+        ("was-a-file", b"x"),
+        ("was-a-file", "->/large"),
+        (".wh.gone", b"a whiteout with content"),
+        ("long" * 50, b"\xff"),
+    )
+    layout = Layout(tmp_path / "images")
+    diff_id, _ = layout.write_blob(io.BytesIO(data))
+    image = StoredImage("", "", {"rootfs": {"diff_ids": [diff_id]}}, (diff_id,))
+    images = OciImages(tmp_path, set, layout)
+    assert await images.hold_layers(image)
+    assert tree_bytes(tmp_path / "outlines") < len(large) // 100
+    # After a reboot, a layer with a mark would be deleted.
+    assert not list((tmp_path / "unsettled").iterdir())
+    layout.remove_blobs([diff_id])
+    await images.return_layers(image, [diff_id], layout, tmp_path)
+    assert layout.blob_path(diff_id).read_bytes() == data
+
+    (images.layer_path(layer_name(diff_id)) / "twice").write_text("rot")
+    with pytest.raises(ImageDamaged):
+        await images.return_layers(image, [diff_id], layout, tmp_path)
+    await images.prune()
+    assert not list((tmp_path / "outlines").iterdir())
 
 
 def test_image_may_have_the_same_layer_twice(mounted):

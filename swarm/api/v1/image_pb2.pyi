@@ -1503,12 +1503,19 @@ class PulledImageRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    PRESENT_LAYERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def present_layers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The `diff_id` of each layer that the caller has. `SavePulled` may leave these out."""
+
     def __init__(
         self,
+        *,
+        present_layers: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["present_layers", b"present_layers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -116,12 +116,14 @@ class ImagePeer(image_pb2_grpc.ImagePeerServicer):
         return await asyncio.to_thread(self._pulled.read_manifests, key)
 
     async def SavePulled(self, request: api.PulledImageRequest, context: Context) -> None:  # type: ignore[override]
+        if len(request.present_layers) > IMAGE_BLOBS_MAX:
+            raise RuntimeRefused(f"a request names at most {IMAGE_BLOBS_MAX} layers")
         image = await self._pulled.find(self._guard.read_ticket(context).pulled_key)
         async with (
             self._copies,
             asyncio.timeout(PULLED_COPY_S_MAX),
             self._store.scratch_dir() as folder,
         ):
-            await self._pulled.save(image, folder / "archive.tar")
+            await self._pulled.save(image, folder / "archive.tar", set(request.present_layers))
             async for data in read_chunks(folder / "archive.tar"):
                 await context.write(api.SaveImageResponse(data=data))

@@ -66,24 +66,19 @@ class ImageNode(image_pb2_grpc.ImageNodeServicer):
         self, request: api.PullImageRequest, context: Context
     ) -> AsyncIterator[api.ImageProgress]:
         yield api.ImageProgress(text=f"Pulling {request.reference}\n")
-        async with self._store.scratch_dir() as folder:
-            archive, source = folder / "archive.tar", api.ResolvedImage()
-            # Compose tries to pull missing images, but the demo image isn't in any registry.
-            if is_demo(request.reference):
-                await write_demo_image(archive, request.reference)
-            else:
-                query = api.ImageQuery(
-                    reference=request.reference, registry_auth=request.registry_auth
-                )
-                source = await self._resolver.resolve(query)
-                await pull(
-                    self._runtime, request.reference, request.registry_auth, archive, self._insecure
-                )
-            has_tag = parse(request.reference).with_default_tag().tag
-            names = [short_name(request.reference)] if has_tag else []
-            images = await self._store.load(archive, names)
-        if source.digest:
-            images[0].registry_digests.update(dict.fromkeys(names, source.digest))
+        has_tag = parse(request.reference).with_default_tag().tag
+        names = [short_name(request.reference)] if has_tag else []
+        # Compose tries to pull missing images, but the demo image isn't in any registry.
+        if is_demo(request.reference):
+            async with self._store.scratch_dir() as folder:
+                await write_demo_image(folder / "archive.tar", request.reference)
+                images = await self._store.load(folder / "archive.tar", names)
+        else:
+            query = api.ImageQuery(reference=request.reference, registry_auth=request.registry_auth)
+            source = await self._resolver.resolve(query)
+            images = await pull(self._runtime, self._store, request, self._insecure, names)
+            if source.digest:
+                images[0].registry_digests.update(dict.fromkeys(names, source.digest))
         yield api.ImageProgress(images=images)
 
     async def Push(

@@ -9,14 +9,13 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 
 from swarm import api
 from swarm.images.insecure import InsecureRegistries
-from swarm.images.layout import StoredImage
+from swarm.images.layout import Descriptor, ImageDamaged, StoredImage
 from swarm.images.platforms import automatic_arguments
 from swarm.model.images.reference import InvalidReference, is_demo, parse
-from swarm.worker.images.archive import load_archive
+from swarm.worker.images.archive import load_uncompressed
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.registry import can_pull, pull_with_skopeo
 from swarm.worker.images.resolver import Resolver
@@ -64,7 +63,7 @@ class Bases:
             image = await asyncio.to_thread(layout.read_image, descriptor, wanted.split("/")[1])
             return await self._copy_image(name, image, wanted)
         if is_demo(name):
-            return await self._copy_archive(name, wanted, write_demo_image)
+            return await self._copy_demo(name, wanted)
         if self.engine.sandbox_network and can_pull():
             return await self._pull_for_sandbox(name, wanted, login, is_renewed=is_renewed)
         if is_renewed or (is_parser and not await self.engine.has(name)):
@@ -84,26 +83,35 @@ class Bases:
         if not (digest and await self.engine.has(version)):
             await self.show(f"Pulling {parse(name).familiar_name}\n")
             source = f"{name.partition('@')[0]}@{digest}" if digest else name
-            pull = partial(pull_with_skopeo, source, login, insecure=self.insecure, platform=wanted)
-            await self.engine.add_tag(await self._copy_archive(name, wanted, pull), version)
+            async with (
+                pull_with_skopeo(self.store, source, login, self.insecure, wanted) as download,
+                self.store.restore_layers(download.reused),
+            ):
+                copied = await self._copy_new(name, wanted, download.write)
+            await self.engine.add_tag(copied, version)
         await self.engine.add_tag(version, tag)
         return tag
 
-    async def _copy_archive(
-        self, name: str, wanted: str, write: Callable[[Path], Awaitable[None]]
-    ) -> str:
+    async def _copy_demo(self, name: str, wanted: str) -> str:
+        async with self.store.scratch_dir() as folder:
+            await write_demo_image(folder / "base.tar")
+            write = partial(load_uncompressed, self.store.layout, folder / "base.tar")
+            return await self._copy_new(name, wanted, write)
+
+    async def _copy_new(self, name: str, wanted: str, write: Callable[[], Descriptor]) -> str:
         """Copy an image through the store, which then has its layers for the build's result."""
         layout = self.store.layout
 
-        def load(archive: Path) -> StoredImage:
-            (loaded,) = load_archive(layout, archive)
-            stack.enter_context(layout.protect_blobs(layout.needed_blobs(loaded.descriptor)))
-            return layout.read_image(loaded.descriptor)
+        def load() -> StoredImage:
+            descriptor = write()
+            stack.enter_context(layout.protect_blobs(layout.needed_blobs(descriptor)))
+            return layout.read_image(descriptor)
 
         with ExitStack() as stack:
-            async with self.store.scratch_dir() as folder:
-                await write(folder / "base.tar")
-                image = await layout.run_locked(lambda: load(folder / "base.tar"))
+            try:
+                image = await layout.run_locked(load)
+            except ImageDamaged as error:
+                raise RuntimeRefused(f"Image {name} can't be used: {error}.") from None
             return await self._copy_image(name, image, wanted)
 
     async def _copy_image(self, name: str, image: StoredImage, wanted: str) -> str:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import gzip
 import io
 import json
 import tarfile
 import tempfile
-from collections.abc import AsyncIterator, Generator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,20 +24,18 @@ from swarm.images.layout import (
     Descriptor,
     ImageDamaged,
     Layout,
-    StoredImage,
 )
 from swarm.images.room import DISK_FULL_HINT, NoRoom, check_more, check_room, room_bytes
 from swarm.model.images import reference as references
 from swarm.model.images.manifests import (
     CONFIG_TYPE,
-    CONFIG_TYPES,
     CONTAINERD_NAME,
     INDEX_TYPES,
     LAYER_TYPE,
     MANIFEST_TYPE,
     blob_name,
 )
-from swarm.model.limits import IMAGE_CONFIG_BYTES_MAX, IMAGES_PER_ARCHIVE_MAX
+from swarm.model.limits import IMAGE_CONFIG_BYTES_MAX, IMAGE_LAYERS_MAX, IMAGES_PER_ARCHIVE_MAX
 from swarm.worker.runtime.builtin_images.archive import Entry, add_entry
 
 
@@ -58,24 +57,29 @@ def load_archive(
 
     Raise ImageDamaged for an invalid archive, or OSError for a disk error.
     """
+    with _open_archive(archive) as source:
+        # Newer `docker save` archives contain both Docker and OCI manifests. Prefer OCI, which
+        # preserves the registry's digests.
+        if "index.json" in source.names and "oci-layout" in source.names:
+            return _load_oci(layout, source, images_max)
+        if "manifest.json" in source.names:
+            return _load_docker(layout, source, images_max)
+    raise ImageDamaged("it is neither a `docker save` archive nor an OCI archive")
+
+
+@contextmanager
+def _open_archive(archive: Path) -> Generator[_Archive]:
+    """Yield an archive's files. Raise ImageDamaged if the block finds it invalid."""
     try:
         with (
             archive.open("rb") as file,
             _ImageTarFile.open(fileobj=open_decompressed(file), mode="r:") as tar,
         ):
-            source = _Archive(tar, _list_members(tar, archive.parent))
-            names = source.names
-            # Newer `docker save` archives contain both Docker and OCI manifests. Prefer OCI, which
-            # preserves the registry's digests.
-            if "index.json" in names and "oci-layout" in names:
-                return _load_oci(layout, source, images_max)
-            if "manifest.json" in names:
-                return _load_docker(layout, source, images_max)
+            yield _Archive(tar, _list_members(tar, archive.parent))
     except tarfile.ReadError:
         raise ImageDamaged("it is not a tar archive, or it is incomplete") from None
     except (tarfile.TarError, *DAMAGED_STREAM, *MALFORMED) as error:
         raise ImageDamaged(f"it is damaged ({type(error).__name__}: {error})") from None
-    raise ImageDamaged("it is neither a `docker save` archive nor an OCI archive")
 
 
 class _ImageTarFile(BoundedTarFile):
@@ -110,6 +114,11 @@ class _Archive:
 
     def read_json(self, name: str) -> Any:
         return json.loads(self.open(name).read(IMAGE_CONFIG_BYTES_MAX))
+
+    def read_only_image(self) -> tuple[bytes, list[str]]:
+        """Return the configuration of a `docker save` archive's image, and its layers' names."""
+        (image,) = self.read_json("manifest.json")
+        return self.open(image["Config"]).read(IMAGE_CONFIG_BYTES_MAX), image["Layers"] or []
 
 
 def _load_docker(layout: Layout, source: _Archive, images_max: int) -> list[Loaded]:
@@ -160,30 +169,65 @@ def write_pushed(layout: Layout, manifest: dict[str, Any]) -> Descriptor:
         return write_manifest(layout, file, layers)
 
 
-def write_uncompressed(layout: Layout, image: StoredImage) -> Descriptor:
+def read_diff_ids(config: bytes) -> list[str]:
+    """Return the digests that an image's configuration gives its uncompressed layers."""
+    diff_ids: list[str] = json.loads(config)["rootfs"]["diff_ids"] or []
+    if len(diff_ids) > IMAGE_LAYERS_MAX:
+        raise ImageDamaged(f"it has more than {IMAGE_LAYERS_MAX} layers")
+    return diff_ids
+
+
+def write_uncompressed(
+    layout: Layout,
+    config: bytes,
+    names: Sequence[str],
+    open_file: Callable[[str], BinaryIO],
+    reused: Collection[str],
+) -> Descriptor:
     """Store an image with uncompressed layers, and return the descriptor of its new manifest.
 
-    Raise ImageDamaged unless each layer has the digest that the configuration names.
+    `open_file` gets one of the layers' `names`. The node must have the layers whose `diff_id` is in
+    `reused`. Raise ImageDamaged unless all others have the digest that the configuration names.
     """
-    layers: list[Descriptor] = []
-    for blob, diff_id in zip(image.layers, image.diff_ids, strict=True):
-        if not layout.has_blob(diff_id):
-            with _open_layer(layout, blob, diff_id) as layer:
+    diff_ids, sizes = read_diff_ids(config), layout.pulled_layer_sizes()
+    for diff_id, name in dict(zip(diff_ids, names, strict=True)).items():
+        if diff_id not in reused:
+            with open_file(name) as file, _decompress_layer(file, diff_id) as layer:
                 layout.write_blob(layer, diff_id)
-        size = layout.blob_path(diff_id).stat().st_size
-        layers.append({"mediaType": LAYER_TYPE, "digest": diff_id, "size": size})
-    with layout.blob_path(image.config_digest).open("rb") as config:
-        return write_manifest(layout, config, layers)
+        if layout.has_blob(diff_id):
+            sizes[diff_id] = layout.blob_path(diff_id).stat().st_size
+        elif diff_id not in sizes:
+            raise ImageDamaged(f"layer {diff_id} was removed during the download")
+    layers = [{"mediaType": LAYER_TYPE, "digest": one, "size": sizes[one]} for one in diff_ids]
+    return write_manifest(layout, io.BytesIO(config), layers)
+
+
+def load_uncompressed(layout: Layout, archive: Path, reused: Collection[str] = ()) -> Descriptor:
+    """Call `write_uncompressed` for the only image of a `docker save` archive."""
+    with _open_archive(archive) as source:
+        return write_uncompressed(layout, *source.read_only_image(), source.open, reused)
+
+
+def omit_layers(archive: Path, diff_ids: Collection[str]) -> None:
+    """Remove these layers from the `docker save` archive of one image."""
+    smaller = archive.with_suffix(".new")
+    with _open_archive(archive) as source, tarfile.open(smaller, "w") as tar:
+        config, names = source.read_only_image()
+        layers = zip(names, read_diff_ids(config), strict=True)
+        omitted = {name for name, diff_id in layers if diff_id in diff_ids}
+        for name, member in source.names.items():
+            if name not in omitted:
+                tar.addfile(member, source.open(name) if member.isreg() else None)
+    smaller.rename(archive)
 
 
 @contextmanager
-def _open_layer(layout: Layout, blob: str, diff_id: str) -> Generator[BinaryIO]:
+def _decompress_layer(file: BinaryIO, diff_id: str) -> Generator[BinaryIO]:
     """Yield a layer's uncompressed contents. Raise ImageDamaged if they can't be read."""
     try:
-        with layout.blob_path(blob).open("rb") as file:
-            yield cast("BinaryIO", LayerReader(file, diff_id))
-    except (*DAMAGED_STREAM, ValueError) as error:
-        raise ImageDamaged(f"layer {blob} can't be decompressed ({error})") from None
+        yield cast("BinaryIO", LayerReader(file, diff_id))
+    except (*DAMAGED_STREAM, gzip.BadGzipFile, ValueError) as error:
+        raise ImageDamaged(f"layer {diff_id} can't be decompressed ({error})") from None
 
 
 def _load_oci(layout: Layout, source: _Archive, images_max: int) -> list[Loaded]:
@@ -280,38 +324,14 @@ def save_archives(
                 _add_file(tar, blob_name(digest), file)
         for diff_id in sorted(blob_by_diff_id.keys() - blobs.keys()):
             with (
-                _open_layer(layout, blob_by_diff_id[diff_id], diff_id) as layer,
+                layout.blob_path(blob_by_diff_id[diff_id]).open("rb") as compressed,
+                _decompress_layer(compressed, diff_id) as layer,
                 tempfile.TemporaryFile(dir=archive.parent) as file,
             ):
                 while data := layer.read(COPY_BYTES):
                     check_more(archive.parent, file.tell() + len(data), "the image archive")
                     file.write(data)
                 _add_file(tar, blob_name(diff_id), file)
-
-
-def pack_folder(folder: Path, archive: Path) -> None:
-    """Move an image from skopeo's format `dir` into a `docker save` archive.
-
-    Raise ImageDamaged if it is no container image or has an unsupported layer.
-    """
-    manifest = json.loads((folder / "manifest.json").read_bytes())
-    if manifest.get("config", {}).get("mediaType") not in CONFIG_TYPES:
-        raise ImageDamaged("it is no container image, or it has Docker's obsolete schema 1")
-    for kind in (str(layer.get("mediaType")) for layer in manifest["layers"]):
-        if not kind.endswith(("tar", "gzip", "zstd")):
-            raise ImageDamaged(f"layers of the type {kind[:100]} are not supported")
-    config, *layers = (
-        blob["digest"].partition(":")[2] for blob in (manifest["config"], *manifest["layers"])
-    )
-    with tarfile.open(archive, "w") as tar:
-        listing = json.dumps([{"Config": config, "Layers": layers}])
-        add_entry(tar, Entry("manifest.json", listing.encode(), mode=0o644))
-        for path in sorted(folder.iterdir()):
-            if path.name in (config, *layers):
-                check_more(folder, path.stat().st_size, "the image")
-                with path.open("rb") as file:
-                    _add_file(tar, path.name, file)
-            path.unlink()
 
 
 def _add_file(tar: tarfile.TarFile, name: str, file: IO[bytes]) -> None:

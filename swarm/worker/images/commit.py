@@ -11,7 +11,7 @@ from typing import Any
 
 from swarm import api
 from swarm.images.image_settings import apply_changes, merge_settings
-from swarm.images.layout import Descriptor, Layout
+from swarm.images.layout import Descriptor, ImageDamaged, Layout
 from swarm.model.images.manifests import LAYER_TYPE
 from swarm.model.limits import IMAGE_BYTES_MAX
 from swarm.model.units import bytes_size
@@ -36,10 +36,18 @@ async def commit_container(
         archive = folder / "archive.tar"
         async with contents.take_snapshot(pause=request.pause) as snapshot:
             await store.spool_upload(_limit_size(snapshot.chunks), archive, 0, "the image")
-        [image] = await store.add_images(
-            lambda: [_write_image(store.layout, snapshot, archive, request)]
-        )
+        async with store.restore_layers(_list_base_layers(store.layout, snapshot)):
+            [image] = await store.add_images(
+                lambda: [_write_image(store.layout, snapshot, archive, request)]
+            )
     return image
+
+
+def _list_base_layers(layout: Layout, snapshot: Snapshot) -> tuple[str, ...]:
+    try:
+        return layout.read_image({"digest": snapshot.base_digest}).layers
+    except ImageDamaged:
+        return ()  # The snapshot has no base, or `_write_image` will report the damage.
 
 
 async def _limit_size(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:

@@ -71,7 +71,9 @@ class NodeImages:
     ) -> None:
         self.managers: Callable[[], list[str]] = list
         self.insecure = InsecureRegistries()
-        self.store = ImageStore(layout, changed, lambda: self.keep(self._to_keep, ()))
+        self.store = ImageStore(
+            layout, changed, lambda: self.keep(self._to_keep, ()), runtime.images
+        )
         self._to_keep: Sequence[str] = ()
         self._bundle = bundle
         self._runtime = runtime
@@ -259,6 +261,7 @@ class NodeImages:
                 await self.store.prune(_PARTIAL_KEPT_S)
                 await self._runtime.images.prune()
                 await self._pulled.prune_manifests()
+                await self.store.drop_layers()
             except (OSError, RuntimeFailed) as error:
                 log.warning("Unfinished images can't be deleted here: %s", error)
             await asyncio.sleep(_GC_INTERVAL_S)
@@ -314,7 +317,11 @@ class NodeImages:
         container = api.ContainerSpec(image=reference)
         run = TaskRun("", "", container, registry_auth=registry_auth, is_confined=True)
         image = (await self.provide_image(run)).container.image
-        await self._runtime.images.unpack(image)
+        try:
+            await self._runtime.images.unpack(image)
+        except RuntimeRefused:
+            await self.evict_if_damaged(image)  # The next attempt downloads it again.
+            raise
         return image
 
     async def evict_if_damaged(self, reference: str) -> bool:
@@ -327,10 +334,12 @@ class NodeImages:
         if descriptor is None:
             return False
         try:
-            return await self.store.evict_damaged(
-                await asyncio.to_thread(layout.needed_blobs, descriptor)
-            )
-        except (OSError, ImageDamaged) as error:
+            blobs = await asyncio.to_thread(layout.needed_blobs, descriptor)
+            async with self.store.restore_layers(blobs):
+                return await self.store.evict_damaged(blobs)
+        except RuntimeRefused:
+            return True
+        except (OSError, ImageDamaged, RuntimeFailed) as error:
             log.warning("Image %s can't be checked: %s", reference, error)
             return False
 
@@ -347,13 +356,24 @@ class NodeImages:
             raise RuntimeFailed(f"cannot find out where image {reference} is: {error}") from None
         return found.image.id
 
-    async def _from_registry(self, run: TaskRun) -> TaskRun:
-        digest = await self._puller.ensure_image(run.container.image, run.registry_auth)
+    async def _from_registry(self, run: TaskRun, *, may_retry: bool = True) -> TaskRun:
+        reference = run.container.image
+        is_new = not self.store.pulled_digest(reference)
+        digest = await self._puller.ensure_image(reference, run.registry_auth)
         if not digest:
             return run
-        name, is_pinned, _ = run.container.image.partition("@")
-        # A pull by digest gives no tag in Docker, because the tag may belong to a newer image.
-        return await self._use_stored(run, digest, tag="" if is_pinned else name)
+        name, is_pinned, _ = reference.partition("@")
+        try:
+            # A pull by digest gives no tag in Docker, because the tag may belong to a newer image.
+            provided = await self._use_stored(run, digest, tag="" if is_pinned else name)
+        except RuntimeRefused:
+            if self.store.pulled_digest(reference) or not may_retry:
+                raise
+            # The image was evicted, because somebody had removed its layers from the engine.
+            return await self._from_registry(run, may_retry=False)
+        if is_new:
+            self._background.spawn(self.store.drop_layers())
+        return provided
 
     async def load_into(self, engine: ImageEngine, name: str, digest: str) -> str:
         """Load an image into a container engine such as Docker, and return its image ID."""

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import json
 import logging
 import platform
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import grpc.aio
@@ -20,16 +22,19 @@ from google.protobuf.message import DecodeError
 from swarm import api
 from swarm.api.v1.image_pb2_grpc import ImagePeerStub
 from swarm.host.background import cancel_and_wait
+from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.insecure import InsecureRegistries
-from swarm.images.layout import replace_file
+from swarm.images.layout import MALFORMED, NAME, ImageDamaged, StoredImage, replace_file
 from swarm.images.registry_client import RegistryError
 from swarm.model.images.architectures import go_architecture
 from swarm.model.images.manifests import proven_configs
 from swarm.model.images.reference import image_key, parse
-from swarm.model.limits import PULLED_COPY_S_MAX
+from swarm.model.limits import IMAGE_BLOBS_MAX, PULLED_COPY_S_MAX
 from swarm.worker.actions import CONTAINER_ACTIONS
+from swarm.worker.images.archive import load_uncompressed, omit_layers
 from swarm.worker.images.engine import image_engine
 from swarm.worker.images.fetcher import TICKET, OpenChannel, UnknownImage
+from swarm.worker.images.layer_sources import read_sources, record_sources
 from swarm.worker.images.registry import (
     RegistryUnreachable,
     can_pull,
@@ -87,11 +92,42 @@ class PulledImages:
     def has_proof(self, key: str) -> bool:
         return bool(self.read_manifests(key).manifests)
 
-    async def save(self, image: LocalImage, archive: Path) -> None:
+    async def save(self, image: LocalImage, archive: Path, omitted: Collection[str]) -> None:
+        """Write an image to an archive, without the layers whose `diff_id` is in `omitted`."""
         if image.in_engine and self._engine:
             await self._engine.save(image.id, archive)
         else:
-            await self._store.save([(image.id, [])], archive)
+            await self._store.save_pulled(image.id, archive, omitted)
+        if omitted:
+            await finish_in_thread(omit_layers, archive, omitted)
+
+    def list_layers(self, reference: str) -> list[str]:
+        """Return the layers of the stored images of this repository, newest first. This blocks."""
+        layers = {
+            layer: None
+            for name, image in reversed(self._list_stored())
+            if parse(name).name == parse(reference).name
+            for layer in image.layers
+        }
+        return list(layers)[:IMAGE_BLOBS_MAX]
+
+    def record_proven_sources(self) -> None:
+        """Record the layers of images that came from a peer or from version 0.4.0. This blocks."""
+        for name, image in self._list_stored():
+            for content in self.read_manifests(image_key(name)).manifests:
+                with suppress(ImageDamaged, OSError, *MALFORMED):
+                    manifest = json.loads(content)
+                    if manifest["config"]["digest"] == image.config_digest:
+                        record_sources(self._store.layout, name, manifest["layers"], image.diff_ids)
+
+    def _list_stored(self) -> list[tuple[str, StoredImage]]:
+        layout = self._store.layout
+        image_by_digest = {image.digest: image for image in layout.pulled_images()}
+        return [
+            (one["annotations"][NAME], image_by_digest[one["digest"]])
+            for one in layout.read_index()
+            if one["digest"] in image_by_digest and NAME in one.get("annotations", {})
+        ]
 
     def read_manifests(self, key: str) -> api.PulledManifests:
         return _read_file(self._path_of(key))
@@ -175,7 +211,7 @@ class Puller:
         if peers_first and (digest := await self._copy_from_peers(reference)):
             return digest
         try:
-            digest = await self._pull_image(reference, registry_auth)
+            digest = await self._pull_image(reference, registry_auth, manifests)
         except (RuntimeRefused, RuntimeFailed) as error:
             if not peers_first and (digest := await self._copy_from_peers(reference)):
                 return digest
@@ -188,13 +224,19 @@ class Puller:
         await self._keep_manifests(reference, manifests)
         return digest
 
-    async def _pull_image(self, reference: str, registry_auth: str) -> str:
-        if self._engine and await pull_into_engine(self._engine, reference, registry_auth):
+    async def _pull_image(
+        self, reference: str, registry_auth: str, manifests: Sequence[bytes]
+    ) -> str:
+        await asyncio.to_thread(self._pulled.record_proven_sources)
+        known = await asyncio.to_thread(read_sources, self._store.layout, reference)
+        # Docker would download a layer again that it has got from our store, as it is uncompressed.
+        is_ours = any(blob.encode() in manifest for blob, _ in known for manifest in manifests)
+        engine = None if is_ours and can_pull() else self._engine
+        if engine and await pull_into_engine(engine, reference, registry_auth):
             return ""
-        async with self._store.scratch_dir() as folder:
-            archive = folder / "archive.tar"
-            await pull_with_skopeo(reference, registry_auth, archive, self._insecure)
-            return await self._store.keep_pulled(archive, reference)
+        store = self._store
+        async with pull_with_skopeo(store, reference, registry_auth, self._insecure) as download:
+            return await store.keep_pulled(download.write, reference)
 
     async def _keep_manifests(self, reference: str, manifests: Sequence[bytes]) -> None:
         if manifests:
@@ -238,10 +280,13 @@ class Puller:
                     if digest := self._store.pulled_digest(reference):
                         return digest
                     archive = folder / "archive.tar"
+                    present = await asyncio.to_thread(self._pulled.list_layers, reference)
+                    request.present_layers.extend(present)
                     call = stub.SavePulled(request, timeout=PULLED_COPY_S_MAX, metadata=shown)
                     portions = (answer.data async for answer in call)
                     await self._store.spool_upload(portions, archive, 0, "the image")
-                    digest = await self._store.keep_pulled(archive, reference, configs)
+                    write = partial(load_uncompressed, self._store.layout, archive, set(present))
+                    digest = await self._store.keep_pulled(write, reference, configs)
                     await self._keep_manifests(reference, offer.manifests if configs else ())
         except grpc.aio.AioRpcError as error:
             if error.code() != grpc.StatusCode.NOT_FOUND:

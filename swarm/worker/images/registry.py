@@ -7,21 +7,25 @@ import json
 import os
 import re
 import shutil
-import tempfile
 from asyncio.subprocess import PIPE
-from collections.abc import Generator, Mapping
-from contextlib import contextmanager
+from collections.abc import AsyncGenerator, Generator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
+from typing import BinaryIO
 
+from swarm import api
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.insecure import InsecureRegistries, plain_http_message, untrusted_message
-from swarm.images.layout import MALFORMED, ImageDamaged
+from swarm.images.layout import MALFORMED, Descriptor, ImageDamaged, Layout
 from swarm.images.room import DISK_FULL_HINT, room_bytes
 from swarm.model.images.login import Login
+from swarm.model.images.manifests import CONFIG_TYPES
 from swarm.model.images.reference import parse
 from swarm.model.nodes.runtimes import needs_containers_message
-from swarm.worker.images.archive import pack_folder
+from swarm.worker.images.archive import Loaded, read_diff_ids, write_uncompressed
 from swarm.worker.images.engine import ImageEngine, image_engine
+from swarm.worker.images.layer_sources import Source, read_sources, record_sources
+from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused
 
 LOGIN_WORDS = (
@@ -66,28 +70,33 @@ def can_pull() -> bool:
 
 async def pull(
     runtime: Runtime,
-    reference: str,
-    registry_auth: str,
-    archive: Path,
+    store: ImageStore,
+    request: api.PullImageRequest,
     insecure: InsecureRegistries,
-) -> None:
-    """Pull an image from its registry into an archive.
+    names: Sequence[str],
+) -> list[api.Image]:
+    """Pull an image from its registry, and store it under `names` as one of the cluster's.
 
     Raise RuntimeRefused for a missing image or refused login, and RuntimeFailed for an unreachable
     registry.
     """
-    engine = image_engine(runtime)
-    if engine and await pull_into_engine(engine, reference, registry_auth):
-        await engine.save(reference, archive)
-    elif runtime.capabilities.runs_only_demo:
+    engine, reference, auth = image_engine(runtime), request.reference, request.registry_auth
+    if engine and await pull_into_engine(engine, reference, auth):
+        async with store.scratch_dir() as folder:
+            await engine.save(reference, folder / "archive.tar")
+            return await store.load(folder / "archive.tar", names)
+    if runtime.capabilities.runs_only_demo:
         raise RuntimeFailed(needs_containers_message("pull images"))
-    elif can_pull():
-        await pull_with_skopeo(reference, registry_auth, archive, insecure)
-    else:
+    if not can_pull():
         raise RuntimeFailed(
             "This node can't pull images. Install skopeo on it, or load the image with "
             "`swarmctl image load`."
         )
+    async with (
+        pull_with_skopeo(store, reference, auth, insecure) as download,
+        store.restore_layers(download.reused),
+    ):
+        return await store.add_images(lambda: [Loaded(download.write(), [])], names)
 
 
 async def pull_into_engine(engine: ImageEngine, reference: str, registry_auth: str) -> bool:
@@ -101,23 +110,82 @@ async def pull_into_engine(engine: ImageEngine, reference: str, registry_auth: s
     return True
 
 
+@asynccontextmanager
 async def pull_with_skopeo(
+    store: ImageStore,
     reference: str,
     registry_auth: str,
-    archive: Path,
     insecure: InsecureRegistries,
     platform: str = "",
-) -> None:
-    """Pull an image into an archive. `platform` is OS/ARCHITECTURE[/VARIANT], or "" for ours."""
-    # skopeo's own archive formats either refuse zstd or change the image's configuration.
-    with tempfile.TemporaryDirectory(dir=archive.parent) as name:
-        await _skopeo_copy(reference, registry_auth, Path(name), insecure, platform)
-        try:
-            await finish_in_thread(pack_folder, Path(name), archive)
-        except (ImageDamaged, *MALFORMED) as error:
-            raise RuntimeRefused(f'Image "{reference}" can\'t be used: {error}.', "image") from None
-        except OSError as error:
-            raise RuntimeFailed(f'cannot store image "{reference}": {error.strerror}') from None
+) -> AsyncGenerator[Download]:
+    """Download the layers that the node lacks. `platform` is OS/ARCHITECTURE[/VARIANT] or ""."""
+    known = await asyncio.to_thread(read_sources, store.layout, reference)
+    # If the image contradicts what we know of a layer, the second attempt skips nothing.
+    for sources in (known, set[Source]()):
+        async with store.scratch_dir() as scratch:
+            download = Download(store.layout, reference, scratch / "image", sources)
+            try:
+                await finish_in_thread(download.add_placeholders)
+                await _skopeo_copy(reference, registry_auth, scratch / "image", insecure, platform)
+                is_complete = await finish_in_thread(download.read_image)
+            except (ImageDamaged, *MALFORMED) as error:
+                why = f'Image "{reference}" can\'t be used: {error}.'
+                raise RuntimeRefused(why, "image") from None
+            except OSError as error:
+                raise RuntimeFailed(f'cannot store image "{reference}": {error.strerror}') from None
+            if is_complete:
+                yield download
+                return
+
+
+class Download:
+    """An image that skopeo copies into the OCI layout `folder`. All methods block."""
+
+    def __init__(self, layout: Layout, reference: str, folder: Path, known: set[Source]) -> None:
+        self._layout = layout
+        self._reference = reference
+        self._copy = Layout(folder)
+        self._known = known
+        self._config = b""
+        self._layers: list[Descriptor] = []
+        # The `diff_id` of each layer that wasn't downloaded, because the node has it.
+        self.reused: set[str] = set()
+
+    def add_placeholders(self) -> None:
+        """Create an empty file for each known blob. skopeo skips a blob whose file exists."""
+        for blob, _ in self._known:
+            self._copy.blob_path(blob).parent.mkdir(parents=True, exist_ok=True)
+            self._copy.blob_path(blob).touch()
+
+    def read_image(self) -> bool:
+        """Read what skopeo has copied. Return False if it has skipped a layer that we need."""
+        manifest = self._copy.read_json(self._copy.read_index()[0]["digest"])
+        if manifest.get("config", {}).get("mediaType") not in CONFIG_TYPES:
+            raise ImageDamaged("it is no container image, or it has Docker's obsolete schema 1")
+        self._config = self._copy.blob_path(manifest["config"]["digest"]).read_bytes()
+        self._layers = manifest["layers"] or []
+        skipped = {blob for blob, _ in self._known}
+        for layer, diff_id in zip(self._layers, read_diff_ids(self._config), strict=True):
+            kind = str(layer.get("mediaType"))
+            # A registry doesn't check that the image's author has a layer with its own address.
+            if layer.get("urls") or not kind.endswith(("tar", "gzip", "zstd")):
+                raise ImageDamaged(f"layers of the type {kind[:100]} are not supported")
+            if (layer["digest"], diff_id) in self._known:
+                self.reused.add(diff_id)
+            elif layer["digest"] in skipped:
+                return False
+        return True
+
+    def write(self) -> Descriptor:
+        """Store the image in the node's layout, whose lock the caller must hold."""
+
+        def open_blob(digest: str) -> BinaryIO:
+            return self._copy.blob_path(digest).open("rb")
+
+        layout, blobs = self._layout, [layer["digest"] for layer in self._layers]
+        descriptor = write_uncompressed(layout, self._config, blobs, open_blob, self.reused)
+        record_sources(layout, self._reference, self._layers, read_diff_ids(self._config))
+        return descriptor
 
 
 async def _skopeo_copy(
@@ -133,10 +201,12 @@ async def _skopeo_copy(
     with _auth_file(decode_logins({registry: registry_auth})) as logins:
         process = await asyncio.create_subprocess_exec(
             # Put temporary files beside the folder, so they are removed even if skopeo is killed.
-            "skopeo", "--tmpdir", str(folder.parent), *overrides,
+            "skopeo", "--tmpdir", ".", *overrides,
             "copy", "--quiet", "--retry-times=0", f"--authfile={logins}", *flags,
-            "--dest-decompress", f"docker://{source}", f"dir:{folder}",
-            stdout=PIPE, stderr=PIPE,
+            # A conversion to OCI's format would change the image's configuration.
+            "--preserve-digests", "--remove-signatures", f"docker://{source}", f"oci:{folder.name}",
+            # The path above is relative, because skopeo would split it at a colon.
+            stdout=PIPE, stderr=PIPE, cwd=folder.parent,
         )  # fmt: skip
         talking = asyncio.create_task(process.communicate())
         try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import shutil
 import tempfile
@@ -23,22 +24,34 @@ from swarm import api
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.description import describe_image
-from swarm.images.former import is_former, record_names
-from swarm.images.layout import MALFORMED, NAME, Descriptor, ImageDamaged, Layout, is_pinned
+from swarm.images.former import record_names
+from swarm.images.layout import (
+    MALFORMED,
+    NAME,
+    Descriptor,
+    ImageDamaged,
+    Layout,
+    StoredImage,
+    is_former,
+    is_pinned,
+)
 from swarm.images.pieces import PartialBlob
 from swarm.images.room import check_more, check_room, room_bytes
 from swarm.model.images.reference import parse
 from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.worker.images import file_trees
-from swarm.worker.images.archive import Loaded, load_archive, save_archives, write_uncompressed
-from swarm.worker.runtime.driver import LocalImage, RuntimeFailed, RuntimeRefused
+from swarm.worker.images.archive import Loaded, load_archive, save_archives
+from swarm.worker.images.layer_sources import prune_sources
+from swarm.worker.runtime.driver import Images, LocalImage, RuntimeFailed, RuntimeRefused
+
+log = logging.getLogger(__name__)
 
 
 class ImageStore:
     """Loads, saves and removes the images on this node.
 
     `changed` is called when a cluster image is added or removed. If an image is removed because it
-    is corrupt, `lost` is called too.
+    is corrupt, `lost` is called too. The runtime's images, `holder`, take over pulled layers.
     """
 
     def __init__(
@@ -46,10 +59,13 @@ class ImageStore:
         layout: Layout,
         changed: Callable[[], None] = lambda: None,
         lost: Callable[[], None] = lambda: None,
+        holder: Images | None = None,
     ) -> None:
         self.layout = layout
         self.changed = changed
         self._lost = lost
+        self._holder = holder
+        self._dropping, self._restoring = asyncio.Lock(), asyncio.Lock()
         # This removes some old images, and returns False if none was left.
         self.free_space: Callable[[], Awaitable[bool]] | None = None
         self._examining = asyncio.Lock()
@@ -126,6 +142,7 @@ class ImageStore:
             lambda: self.layout.remove_partial(before) + self.layout.remove_unreachable(before)
         )
         await self.layout.run_locked(lambda: file_trees.remove_unused(self.layout))
+        await self.layout.run_locked(lambda: prune_sources(self.layout))
         return freed
 
     async def load(self, archive: Path, names: Sequence[str] | None = None) -> list[api.Image]:
@@ -186,9 +203,9 @@ class ImageStore:
         return ""
 
     async def keep_pulled(
-        self, archive: Path, reference: str, config_digests: Collection[str] = ()
+        self, write: Callable[[], Descriptor], reference: str, config_digests: Collection[str] = ()
     ) -> str:
-        """Store a pulled image on this node only, and return its local digest.
+        """Call `write` in a thread, keep its image on this node only, and return its local digest.
 
         That digest may differ from the registry's. If `config_digests` are given, the image must
         have one of them. Raise RuntimeRefused for an invalid image, or RuntimeFailed for a disk
@@ -197,17 +214,14 @@ class ImageStore:
 
         def keep() -> str:
             try:
-                (loaded,) = load_archive(self.layout, archive)
-                image = self.layout.read_image(loaded.descriptor)
+                descriptor = write()
+                image = self.layout.read_image(descriptor)
                 if config_digests and image.config_digest not in config_digests:
                     raise ImageDamaged("it is another image than its digest says")
-                descriptor = write_uncompressed(self.layout, image)
             except (ImageDamaged, ValueError, OSError):
                 self.layout.remove_unreachable()
                 raise
             self.layout.tag_image(descriptor, _pulled_name(reference))
-            if descriptor["digest"] != loaded.descriptor["digest"]:
-                self.layout.remove_unreachable()
             return descriptor["digest"]
 
         try:
@@ -216,6 +230,60 @@ class ImageStore:
             raise RuntimeRefused(f'image "{reference}" can\'t be used: {error}', "image") from None
         except OSError as error:
             raise RuntimeFailed(f'cannot store image "{reference}": {error.strerror}') from None
+
+    async def drop_layers(self) -> None:
+        """Delete the blobs of pulled layers that the runtime holds, so that each is stored once."""
+        async with self._dropping:
+            for image in await asyncio.to_thread(self.layout.pulled_images):
+                try:
+                    await self._drop_layers_of(image)
+                except (RuntimeRefused, RuntimeFailed, OSError) as error:
+                    log.warning("The layers of image %s stay stored twice: %s", image.digest, error)
+
+    async def _drop_layers_of(self, image: StoredImage) -> None:
+        layers = await asyncio.to_thread(self.layout.private_layers, image)
+        if layers and self._holder and await self._holder.hold_layers(image):
+            await self._remove_private(image, layers)
+
+    async def _remove_private(self, image: StoredImage, layers: set[str]) -> None:
+        # A cluster image with these layers may have arrived meanwhile.
+        layout = self.layout
+        await layout.run_locked(lambda: layout.remove_blobs(layers & layout.private_layers(image)))
+
+    async def save_pulled(self, digest: str, archive: Path, omitted: Collection[str]) -> None:
+        """Export a pulled image. The archive may lack the layers that are in `omitted`."""
+        image = await asyncio.to_thread(self.layout.read_image, {"digest": digest})
+        dropped = self._list_missing(image.layers)
+        async with self.restore_layers(set(image.layers) - dropped.intersection(omitted)):
+            await self.save([(digest, [])], archive)
+        await self._remove_private(image, dropped)
+
+    @asynccontextmanager
+    async def restore_layers(self, digests: Collection[str]) -> AsyncGenerator[None]:
+        """Get back those of the blobs that were dropped, and protect all of them during the block.
+
+        If a blob is lost, evict its images and raise RuntimeRefused. Raise RuntimeFailed or OSError
+        if the disk is full or the runtime doesn't answer.
+        """
+        with self.layout.protect_blobs(digests):
+            if self._list_missing(digests):
+                async with self._restoring, self.scratch_dir() as folder:
+                    await self._ask_holder(digests, folder)
+            if (lost := self._list_missing(digests)) and await self.evict_damaged(lost):
+                raise RuntimeRefused(f"Layer {min(lost)} is no longer on this node.", "image")
+            yield
+
+    async def _ask_holder(self, digests: Collection[str], folder: Path) -> None:
+        sizes = await asyncio.to_thread(self.layout.pulled_layer_sizes)
+        needed_bytes = sum(sizes.get(digest, 0) for digest in self._list_missing(digests))
+        check_room(folder, needed_bytes, "a copy of the image")
+        for image in await asyncio.to_thread(self.layout.pulled_images):
+            if self._holder and (layers := self._list_missing(set(image.layers) & set(digests))):
+                with suppress(RuntimeRefused, ImageDamaged):
+                    await self._holder.return_layers(image, layers, self.layout, folder)
+
+    def _list_missing(self, digests: Iterable[str]) -> set[str]:
+        return {digest for digest in digests if not self.layout.has_blob(digest)}
 
     async def save(self, images: Sequence[tuple[str, list[str]]], archive: Path) -> None:
         """Export images, given as (digest, names) pairs, to an archive."""

@@ -11,7 +11,7 @@ Timestamps are Unix nanoseconds (`*_ns`), and timeouts are seconds (`*_s`).
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
@@ -26,7 +26,7 @@ from swarm.worker.runtime.pauses import Pauses
 from swarm.worker.runtime.volumes import Volumes
 
 if TYPE_CHECKING:
-    from swarm.images.layout import Layout
+    from swarm.images.layout import Layout, StoredImage
 
 
 class RuntimeRefused(Exception):  # noqa: N818 - it is the verdict REJECTED
@@ -504,6 +504,15 @@ class Images(Protocol):
 
     async def unpack(self, reference: str) -> None:
         """Do the slow part of preparing a task with this image ahead of time."""
+
+    async def hold_layers(self, image: StoredImage) -> bool:  # noqa: ARG002
+        """Return True once the driver has the image's layers, and can return them."""
+        return False
+
+    async def return_layers(
+        self, image: StoredImage, diff_ids: Collection[str], layout: Layout, scratch: Path
+    ) -> None:
+        """Store these layers as blobs. Raise RuntimeRefused or ImageDamaged if one is lost."""
 
     async def prune(self) -> int:
         """Delete unused image data such as unpacked layers, and return the bytes freed."""

@@ -1,11 +1,13 @@
 """Tests for the images that a node keeps when it leaves its cluster."""
 
+from functools import partial
 from pathlib import Path
 
 from swarm import api
 from swarm.images.former import list_former
 from swarm.images.layout import Layout
 from swarm.node.state import StateFolder
+from swarm.worker.images.archive import load_uncompressed
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 
@@ -21,7 +23,8 @@ async def test_named_images_outlive_the_cluster(tmp_path: Path) -> None:
     (loaded,), (tagged,), (dangling,) = [
         await store.load(write_image(tmp_path, name)) for name in ("a:1", "b:1", "c:1")
     ]
-    await store.keep_pulled(write_image(tmp_path, "private:1"), "private:1")
+    write = partial(load_uncompressed, store.layout, write_image(tmp_path, "private:1"))
+    await store.keep_pulled(write, "private:1")
     tagged.names[:] = ["b:2", "nginx:1"]
     tagged.registry_digests["nginx:1"] = "sha256:1"
     await store.record_names([tagged, api.Image(id=dangling.id)])

@@ -15,8 +15,14 @@ from aiodocker import DockerError
 
 from swarm import api
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
-from swarm.images.layout import COPY_BYTES, StoredImage
-from swarm.worker.images.archive import Loaded, read_chunks, save_archives, write_pushed
+from swarm.images.layout import COPY_BYTES, Layout, StoredImage
+from swarm.worker.images.archive import (
+    Loaded,
+    load_uncompressed,
+    read_chunks,
+    save_archives,
+    write_pushed,
+)
 from swarm.worker.images.engine import ImageEngine
 from swarm.worker.images.registry import decode_login
 from swarm.worker.images.store import ImageStore
@@ -183,7 +189,7 @@ class DockerImages(ImageEngine):
         if await self.is_local_docker():
             with suppress(DockerError, aiohttp.ClientError):
                 return await self._pull_from_store(store, image, name)
-        async with store.scratch_dir() as folder:
+        async with store.restore_layers(image.layers), store.scratch_dir() as folder:
             named = (store.layout.describe_manifest(image.digest), [name] if name else [])
             async with errors.engine_errors("save the image"):
                 await finish_in_thread(save_archives, store.layout, [named], folder / "image.tar")
@@ -203,6 +209,18 @@ class DockerImages(ImageEngine):
             if name:
                 await self.add_tag(source, name)
                 references.append(name)
+
+    async def hold_layers(self, image: StoredImage) -> bool:
+        return await self.has(image.config_digest) or await self.has(image.digest)
+
+    async def return_layers(
+        self, image: StoredImage, diff_ids: Collection[str], layout: Layout, scratch: Path
+    ) -> None:
+        # The classic store knows an image by its configuration, and containerd's by its manifest.
+        is_classic = await self.has(image.config_digest)
+        await self.save(image.config_digest if is_classic else image.digest, scratch / "image.tar")
+        others = set(image.diff_ids).difference(diff_ids)
+        await layout.run_locked(lambda: load_uncompressed(layout, scratch / "image.tar", others))
 
     async def copy_out(self, store: ImageStore, tag: str, names: Sequence[str]) -> api.Image:
         """Add an image to the store. Docker pushes the missing layers, or else saves them all."""

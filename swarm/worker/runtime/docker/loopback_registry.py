@@ -12,7 +12,7 @@ import json
 import secrets
 import socket
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
@@ -20,12 +20,13 @@ from aiohttp import web
 
 from swarm.host.sockets.http_server import serve_http, trust_client
 from swarm.host.uninterrupted import finish_in_thread
-from swarm.images.layout import COPY_BYTES, ImageDamaged, Layout, StoredImage
+from swarm.images.layout import COPY_BYTES, ImageDamaged, StoredImage
 from swarm.images.room import check_more
 from swarm.model.images.login import Login
 from swarm.model.limits import HTTP_FROM_STRANGERS
 from swarm.worker.images.store import ImageStore
 from swarm.worker.network.kernel.namespace import Namespace
+from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
 # Docker remembers by address which small layers a registry has, so the port should rarely change.
 # These lie above the ports that Linux and the managers hand out.
@@ -40,10 +41,10 @@ class LoopbackRegistry:
 
     def __init__(
         self,
-        layout: Layout,
+        store: ImageStore,
         port: int,
         uploads: Path,
-        protection: ExitStack,
+        protection: AsyncExitStack,
         offered: StoredImage | None,
     ) -> None:
         self.repository = f"127.0.0.1:{port}/{_NAME}"
@@ -51,7 +52,8 @@ class LoopbackRegistry:
         # The manifest of the pushed image, without any index or attestation around it.
         self.pushed: dict[str, Any] | None = None
         self.disk_error: OSError | None = None
-        self._layout = layout
+        self._store = store
+        self._layout = store.layout
         self._uploads = uploads
         self._protection = protection
         self._offered = [offered.digest, offered.config_digest, *offered.layers] if offered else []
@@ -102,6 +104,14 @@ class LoopbackRegistry:
         if request.method != "HEAD" and digest not in self._offered:
             return web.Response(status=404)
         self._protection.enter_context(self._layout.protect_blobs([digest]))
+        if digest in self._offered and not self._layout.has_blob(digest):
+            # Docker asks for a layer that it has if the layers below it have changed.
+            restoring = self._store.restore_layers(self._offered)
+            try:
+                await self._protection.enter_async_context(restoring)
+            except (RuntimeRefused, RuntimeFailed, OSError):
+                # Docker gives up after wrong content. After an error, it tries again for a minute.
+                return web.Response()
         headers = {_DIGEST_HEADER: digest}
         return web.FileResponse(self._layout.blob_path(digest), COPY_BYTES, headers=headers)
 
@@ -137,12 +147,12 @@ async def open_registry(
     store: ImageStore, network: Namespace | None, offered: StoredImage | None = None
 ) -> AsyncGenerator[LoopbackRegistry]:
     """Serve a registry during the block, in the namespace `network` or else in ours."""
-    with ExitStack() as stack:
+    async with AsyncExitStack() as stack:
         with network.entered() if network else nullcontext():
             listening = stack.enter_context(_listen())
         async with store.scratch_dir() as uploads:
             port = listening.getsockname()[1]
-            registry = LoopbackRegistry(store.layout, port, uploads, stack, offered)
+            registry = LoopbackRegistry(store, port, uploads, stack, offered)
             async with serve_http(registry.app, listening, HTTP_FROM_STRANGERS):
                 yield registry
 

@@ -7,9 +7,11 @@ import contextlib
 import os
 import time
 from asyncio.subprocess import PIPE
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
+from typing import BinaryIO
 
+from swarm.host.disk import fsync_folder
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.layout import ImageDamaged, Layout, StoredImage
@@ -18,7 +20,7 @@ from swarm.worker.images.archive import load_archive, name_loaded
 from swarm.worker.runtime import jail
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.monitor.identity import boot_id
-from swarm.worker.runtime.oci.rootfs import resolve_inside
+from swarm.worker.runtime.oci.rootfs import resolve_inside, sync_file_system
 
 # A layer's directory has this suffix while it is being unpacked.
 TEMP_SUFFIX = ".new"
@@ -48,6 +50,8 @@ class OciImages:
         self._layers = directory / "layers"
         # Holds a marker file named `<layer>.<boot ID>` for each layer not yet synced to disk.
         self._unsynced = directory / "unsettled"
+        # Holds the outline of each layer whose blob may be gone (see outline.py).
+        self._outlines = directory / "outlines"
         self._unpacking: dict[str, asyncio.Lock] = {}
 
     async def has(self, reference: str) -> bool:
@@ -80,6 +84,9 @@ class OciImages:
                 needed |= {
                     layer_name(digest) for digest in self._layout.read_image(descriptor).diff_ids
                 }
+        for path in list(self._outlines.glob("*")):
+            if path.stem not in needed:
+                path.unlink(missing_ok=True)
         for path in self._layers.iterdir() if self._layers.is_dir() else ():
             if path.name.removesuffix(TEMP_SUFFIX) not in needed:
                 freed += tree_bytes(path)
@@ -135,6 +142,47 @@ class OciImages:
             paths.append(path)
         return paths
 
+    async def hold_layers(self, image: StoredImage) -> bool:
+        await self.unpack_layers(image)
+        self._outlines.mkdir(exist_ok=True)
+        blob_by_outline = {
+            self._outlines / f"{layer_name(diff_id)}{TEMP_SUFFIX}": self._layout.blob_path(diff_id)
+            for diff_id in filter(self._layout.has_blob, image.diff_ids)
+            if not (self._outlines / layer_name(diff_id)).exists()
+        }
+        try:
+            for fresh, blob in blob_by_outline.items():
+                await self._run_outline("split", fresh.stem, blob, fresh)
+            await finish_in_thread(self._commit_outlines, {fresh.stem for fresh in blob_by_outline})
+        finally:
+            for fresh in blob_by_outline:
+                fresh.unlink(missing_ok=True)
+        return True
+
+    def _commit_outlines(self, names: Collection[str]) -> None:
+        """Make layers and their new outlines durable, because they will be the only copy."""
+        sync_file_system(self._outlines)
+        for mark in self._list_marks():
+            if mark.stem in names:
+                mark.unlink(missing_ok=True)
+        for name in names:
+            (self._outlines / f"{name}{TEMP_SUFFIX}").rename(self._outlines / name)
+        for folder in filter(Path.is_dir, (self._unsynced, self._outlines)):
+            fsync_folder(folder)
+
+    async def return_layers(
+        self, image: StoredImage, diff_ids: Collection[str], layout: Layout, scratch: Path
+    ) -> None:
+        for diff_id in set(image.diff_ids).intersection(diff_ids):
+            name = layer_name(diff_id)
+            if (self._outlines / name).exists():
+                await self._run_outline("join", name, self._outlines / name, scratch / name)
+                await finish_in_thread(layout.adopt_partial, diff_id, scratch / name)
+
+    async def _run_outline(self, action: str, name: str, source: Path, target: Path) -> None:
+        with await asyncio.to_thread(target.open, "wb") as file:
+            await _run_helper("outline", [str(self.layer_path(name)), action], source, file)
+
     def layer_path(self, name: str) -> Path:
         return self._layers / name
 
@@ -168,13 +216,16 @@ class OciImages:
         if marks:
             os.sync()
         for mark in marks:
-            mark.unlink()
+            mark.unlink(missing_ok=True)
 
     async def _unpack_layer(self, blob: str, diff_id: str, path: Path) -> None:
         fresh = path.with_name(f"{path.name}{TEMP_SUFFIX}")
         await asyncio.to_thread(remove_tree, fresh)
         fresh.mkdir(parents=True, mode=0o755)
+        (self._outlines / path.name).unlink(missing_ok=True)
         try:
+            if not self._layout.has_blob(blob):
+                raise RuntimeRefused("it is no longer on this node")
             found = await unpack_layer(self._layout.blob_path(blob), fresh, diff_id)
             if found != diff_id:
                 raise RuntimeRefused(f"its digest is {found}")
@@ -196,26 +247,32 @@ async def unpack_layer(archive: Path, folder: Path, diff_id: str = "") -> str:
     Raise RuntimeRefused if the layer is damaged, or RuntimeFailed if the disk is full.
     """
     reserve = await asyncio.to_thread(reserve_bytes, folder)
-    command = jail.command_for(
-        "swarm.worker.runtime.oci.unpack", str(folder), str(reserve), diff_id
-    )
-    with await asyncio.to_thread(archive.open, "rb") as source:
+    out = await _run_helper("unpack", [str(folder), str(reserve), diff_id], archive, PIPE)
+    digest, *opaque = os.fsdecode(out).split("\0")
+    if opaque:
+        await finish_in_thread(_mark_opaque, folder, set(opaque))
+    return digest
+
+
+async def _run_helper(
+    module: str, arguments: Sequence[str], source: Path, stdout: BinaryIO | int
+) -> bytes:
+    """Run a jailed helper of this package that reads `source`. With PIPE, return its output."""
+    command = jail.command_for(f"{__package__}.{module}", *arguments)
+    with await asyncio.to_thread(source.open, "rb") as stdin:
         process = await asyncio.create_subprocess_exec(
-            *command, stdin=source, stdout=PIPE, stderr=PIPE
+            *command, stdin=stdin, stdout=stdout, stderr=PIPE
         )
     try:
         out, error = await process.communicate()
     finally:
-        if process.returncode is None:  # The caller was cancelled, so stop unpacking.
+        if process.returncode is None:  # The caller was cancelled, so stop the helper.
             process.kill()
             await process.wait()
     if process.returncode:
         why = error.decode(errors="replace") or f"exit code {process.returncode}"
         raise (RuntimeFailed if process.returncode == jail.EXIT_NO_ROOM else RuntimeRefused)(why)
-    digest, *opaque = os.fsdecode(out).split("\0")
-    if opaque:
-        await finish_in_thread(_mark_opaque, folder, set(opaque))
-    return digest
+    return out
 
 
 def _mark_opaque(layer: Path, names: Iterable[str]) -> None:

@@ -19,7 +19,7 @@ from swarm.images.layout import ImageDamaged, Layout
 from swarm.model.images.manifests import INDEX_TYPES
 from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.worker.api.image_peers import piece_to_send
-from swarm.worker.images.archive import load_archive, name_loaded, save_archives
+from swarm.worker.images.archive import load_archive, load_uncompressed, name_loaded, save_archives
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.archive import Entry, add_entry, write_archive
 from swarm.worker.runtime.driver import RuntimeRefused
@@ -75,7 +75,7 @@ async def test_blobs_of_incomplete_image_expire(archive: Path, layout: Layout):
 async def test_a_pulled_image_that_cannot_be_kept_takes_no_room(archive: Path, layout: Layout):
     archive = rewritten(archive, lambda name, data: None if "layer" in name else data)
     with pytest.raises(RuntimeRefused, match="can't be used"):
-        await ImageStore(layout).keep_pulled(archive, "web:1")
+        await ImageStore(layout).keep_pulled(lambda: load_uncompressed(layout, archive), "web:1")
     assert not [path for path in layout.directory.rglob("*") if path.is_file()]
 
 

@@ -8,9 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from swarm import api
 from swarm.images.insecure import InsecureRegistries
+from swarm.images.layout import Layout
 from swarm.worker.images import registry
 from swarm.worker.images.registry import pull, pull_error
+from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 from tests.support.fakes.runtime import FakeRuntime
 from tests.support.waiting import WAIT_S
@@ -72,8 +75,10 @@ async def test_pull_that_fills_disk_is_aborted_and_cleaned_up(
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{program.parent}:{os.environ['PATH']}")
     monkeypatch.setattr(
-        registry, "room_bytes", lambda _: 0 if (folder / "blob").exists() else 1 << 30
+        registry, "room_bytes", lambda _: 0 if any(folder.rglob("blob")) else 1 << 30
     )
+    store, request = ImageStore(Layout(folder)), api.PullImageRequest(reference="r/x:1")
     async with asyncio.timeout(WAIT_S):
         with pytest.raises(RuntimeFailed, match="doesn't fit on this node's disk"):
-            await pull(FakeRuntime(), "r/x:1", "", folder / "archive.tar", InsecureRegistries())
+            await pull(FakeRuntime(), store, request, InsecureRegistries(), [])
+    assert not any(folder.rglob("blob"))
