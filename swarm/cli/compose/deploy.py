@@ -17,6 +17,7 @@ from swarm.cli.compose.files import print_notes
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import docker_bool_option, list_option, metavar
 from swarm.cli.framework.session import Session
+from swarm.cli.output.long_waits import ImageStepLog, NodeWaitLog
 from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.wait import explain_interrupt, new_display
 from swarm.client import Client, SwarmError
@@ -83,6 +84,8 @@ class DeploymentDisplay(Observer):
         self._shown_names: set[str] = set()
         # The services and their steps that the log has.
         self._logged: set[tuple[str, str]] = set()
+        self._node_waits = NodeWaitLog(client, quiet=quiet)
+        self._image_step: ImageStepLog | None = None
 
     def deploy(
         self,
@@ -97,6 +100,8 @@ class DeploymentDisplay(Observer):
             self.on_build_output("")
             click.echo(error.output, nl=False, err=True)
             raise
+        finally:
+            self._end_image_step()
         self.release = answer.release if answer.HasField("release") else None
         self.print_changes(answer.changes)
         return answer
@@ -167,7 +172,19 @@ class DeploymentDisplay(Observer):
         if not self._quiet:
             click.echo(text)
 
+    def on_image_step(self, text: str) -> None:
+        self.on_step(text)
+        self._image_step = ImageStepLog(text, quiet=self._quiet)
+
+    def _end_image_step(self) -> None:
+        if self._image_step:
+            self._image_step.close()
+
     def on_build_output(self, text: str) -> None:
+        if not text:
+            self._end_image_step()
+        elif self._image_step:
+            self._image_step.ingest_output(text)
         if (lines := text.strip().splitlines()) or not text:
             self._live.update_lines(lines[-1:])
 
@@ -177,6 +194,7 @@ class DeploymentDisplay(Observer):
         shown = {name: one for name, one in progress_by_name.items() if name in self._shown_names}
         if not sys.stdout.isatty():
             self._log_steps(shown)
+            self._node_waits.update({name: one.view for name, one in shown.items()})
             return
         width, rows = max(map(len, shown), default=0), shutil.get_terminal_size().lines - 1
         # Lines that have scrolled out of the window can't be redrawn.

@@ -11,6 +11,7 @@ import click
 
 from swarm import api
 from swarm.cli.framework.errors import print_warnings
+from swarm.cli.output.long_waits import NodeWaitLog
 from swarm.cli.output.progress import ProgressDisplay
 from swarm.cli.service.change_flags import wait_limit_s, warn_of_unused_timeout
 from swarm.client import Client
@@ -18,7 +19,7 @@ from swarm.client.operations.convergence import check_stopped, wait_for_service
 from swarm.client.operations.deployment_monitor import describe_halted_update
 from swarm.client.operations.domains import wait_for_certificates
 from swarm.client.operations.health import wait_until_working
-from swarm.client.operations.progress import Convergence
+from swarm.client.operations.progress import Convergence, ServiceProgress
 from swarm.model.networks.domains import list_sites
 from swarm.model.networks.proxy import CERTIFICATE_SERVICE
 from swarm.model.services.modes import is_scaled_to_zero
@@ -65,7 +66,12 @@ def show_progress(
 
     `wait_for_service` describes `scaling` and the errors.
     """
-    display = new_display(quiet=quiet)
+    display, node_waits = new_display(quiet=quiet), NodeWaitLog(client, quiet=quiet)
+
+    def show(progress: ServiceProgress) -> None:
+        display.update(progress)
+        node_waits.update({view.service.name: progress})
+
     with explain_interrupt(f"service ps {name}"):
         progress = wait_for_service(
             client,
@@ -73,7 +79,7 @@ def show_progress(
             timeout_s=wait_limit_s(timeout_ns),
             rollback_requested=is_rolling_back(view.service),
             scaling=scaling,
-            on_progress=display.update,
+            on_progress=show,
         )
     if scaling and is_scaled_to_zero(view.spec):
         check_stopped(client.tasks.list(service_ids=[view.service.id]))

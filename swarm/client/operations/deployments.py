@@ -99,10 +99,14 @@ class Observer:
         """Receive the other warnings."""
 
     def on_step(self, text: str) -> None:
-        """Receive a line such as "Building image shop-web" when that step begins."""
+        """Receive a line such as "Importing ./data" when that step begins."""
+
+    def on_image_step(self, text: str) -> None:
+        """Receive a line such as "Building image shop-web" when a build or a pull begins."""
+        self.on_step(text)
 
     def on_build_output(self, text: str) -> None:
-        """Receive a piece of the builder's output, and "" at the end of each build."""
+        """Receive a piece of the builder's output, and "" at the end of each build or pull."""
 
     def on_progress(self, progress_by_name: Mapping[str, Convergence]) -> None:
         """Receive the services' progress, each time that it may have changed."""
@@ -138,13 +142,14 @@ def deploy_stack(
     pin_file_images(client, stack, files.listing_by_path, deployed, observer.on_step)
     pulled = _select_pulled(client, stack, options)
     for image in sorted({spec.task.container.image for spec in pulled}):
-        observer.on_step(f"Pulling image {image}")
+        observer.on_image_step(f"Pulling image {image}")
         observer.on_warnings([*warn_of_replaced_build(client, image, running)])
         list(client.images.pull(image, registry_auth=options.login(image)))
+        observer.on_build_output("")
     _resolve_images(
         client, stack, running, options, observer, [spec.annotations.name for spec in pulled]
     )
-    if build_stack(client, stack, observer.on_step, observer.on_build_output) or pulled:
+    if build_stack(client, stack, observer.on_image_step, observer.on_build_output) or pulled:
         running = services_of(client, stack.name)  # Minutes may have passed.
     request = _build_request(client, stack, running, options)
     before_send(stack)

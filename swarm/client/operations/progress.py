@@ -40,7 +40,8 @@ class ServiceProgress(NamedTuple):
     `running` counts running tasks, or completed tasks for a job. `active` counts a job's running
     tasks. `message` explains why tasks are pending, and `rollback_message` why the update is
     rolling back. `verify_seconds` is the time left to check that all tasks stay up. `schedule`
-    describes a scheduled job, whose tasks aren't awaited.
+    describes a scheduled job, whose tasks aren't awaited. The nodes in `preparing_node_ids` are
+    getting the service's `image`, or creating a container from it.
     """
 
     running: int
@@ -54,6 +55,8 @@ class ServiceProgress(NamedTuple):
     active_max: int = 0
     verify_seconds: int | None = None
     schedule: str = ""
+    image: str = ""
+    preparing_node_ids: Sequence[str] = ()
 
 
 class Convergence(NamedTuple):
@@ -88,6 +91,12 @@ def progress_of(criteria: Criteria, tasks: Sequence[api.Task]) -> Convergence:
         job=criteria.must_complete or service.run_skipped,
         verify_seconds=_verify_s(criteria, health),
         schedule=describe_schedule(service),
+        image=criteria.view.spec.task.container.image,
+        preparing_node_ids=[
+            replica.task.node_id
+            for replica in health.replicas
+            if replica.task.status.state == api.TASK_STATE_PREPARING
+        ],
     )
     if view.job and not is_per_node(criteria.view.spec):
         concurrent_max = criteria.view.spec.replicated_job.max_concurrent or health.total

@@ -125,6 +125,24 @@ def test_log_has_each_step_once_and_nothing_unchanged(managers, cluster, swarmct
     assert again == 'shop: nothing has changed, and release 12 (3f2a81c "Add notes") runs\n'
 
 
+@pytest.mark.parametrize("command", ["stack deploy shop", "service create --name shop_db db:17"])
+def test_log_names_a_long_pull(managers, cluster, swarmctl, monkeypatch, command):
+    def prepare(_, service_id: str) -> None:
+        cluster.add_task(cluster.services[service_id], 1, "m1", api.TASK_STATE_PREPARING)
+
+    monkeypatch.setattr("swarm.cli.output.long_waits._FIRST_LINE_S", 0)
+    Path("compose.yaml").write_text("services: {db: {image: 'db:17'}}")
+    cluster.place, words = prepare, command.split()
+    done = swarmctl(*words[:2], "--wait-timeout", "1ms", *words[2:])
+    assert done.out.count("shop_db: waiting for image db:17 on node alpha (0s so far)\n") == 1
+
+
+def test_log_names_a_long_build(managers, swarmctl, monkeypatch):
+    monkeypatch.setattr("swarm.cli.output.long_waits._FIRST_LINE_S", 0)
+    out = swarmctl("stack", "deploy", "shop").out
+    assert out.count("Building image shop-migrate:latest (0s so far)\n") == 1
+
+
 @pytest.mark.parametrize(
     ("is_serving", "last_line"),
     [
