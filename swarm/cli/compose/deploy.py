@@ -1,4 +1,4 @@
-"""Show a deployment or a rollback: its steps, the services that change, and how it has ended."""
+"""Show a deployment or a rollback: its steps, its new advice, and its verdict."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from swarm import api
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import docker_bool_option, list_option, metavar
 from swarm.cli.framework.session import Session
+from swarm.cli.output.long_waits import ImageStepLog, NodeWaitLog, WaitLog
 from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.wait import explain_interrupt, new_display
 from swarm.client import Client, SwarmError
@@ -69,7 +70,8 @@ def read_options(session: Session, flags: Mapping[str, Any], **others: Any) -> D
 class DeploymentDisplay(Observer):
     """Shows a stack's deployment. With `quiet`, it prints only warnings and errors.
 
-    A terminal gets one live line for each service that changes. A log gets each step once.
+    A terminal gets a live line for each service that changes, until the verdict replaces them. A
+    log gets only problems and long waits.
     """
 
     def __init__(self, client: Client, stack: str, *, quiet: bool) -> None:
@@ -80,8 +82,11 @@ class DeploymentDisplay(Observer):
         self._live = new_display(quiet=quiet or not sys.stdout.isatty())
         self._has_changes = False
         self._shown_names: set[str] = set()
-        # The services and their steps that the log has.
+        # The services and their problems that the log has.
         self._logged: set[tuple[str, str]] = set()
+        self._node_waits = NodeWaitLog(client, quiet=quiet)
+        self._other_waits = WaitLog(quiet=quiet)
+        self._image_step: ImageStepLog | None = None
 
     def deploy(
         self,
@@ -97,6 +102,8 @@ class DeploymentDisplay(Observer):
             self.on_build_output("")
             click.echo(error.output, nl=False, err=True)
             raise
+        finally:
+            self._end_image_step()
         self._has_all_advice = True
         self.print_changes(answer.changes)
         return answer
@@ -160,6 +167,7 @@ class DeploymentDisplay(Observer):
                     timeout_s=wait_limit_s(timeout_ns),
                     forgives_broken_checks=forgives_broken_checks,
                 )
+            self._live.update_lines([])
             for one in progress_by_name.values():
                 self.on_warnings(one.warnings)
                 self.on_advice(one.advice)
@@ -216,7 +224,19 @@ class DeploymentDisplay(Observer):
         if not self._quiet:
             click.echo(text)
 
+    def on_image_step(self, text: str) -> None:
+        self.on_step(text)
+        self._image_step = ImageStepLog(text, quiet=self._quiet)
+
+    def _end_image_step(self) -> None:
+        if self._image_step:
+            self._image_step.close()
+
     def on_build_output(self, text: str) -> None:
+        if not text:
+            self._end_image_step()
+        elif self._image_step:
+            self._image_step.ingest_output(text)
         if (lines := text.strip().splitlines()) or not text:
             self._live.update_lines(lines[-1:])
 
@@ -225,7 +245,7 @@ class DeploymentDisplay(Observer):
         self._shown_names |= {name for name, one in progress_by_name.items() if not one.converged}
         shown = {name: one for name, one in progress_by_name.items() if name in self._shown_names}
         if not sys.stdout.isatty():
-            self._log_steps(shown)
+            self._log_progress(shown)
             return
         width, rows = max(map(len, shown), default=0), shutil.get_terminal_size().lines - 1
         # Lines that have scrolled out of the window can't be redrawn.
@@ -239,22 +259,23 @@ class DeploymentDisplay(Observer):
         )
 
     def on_waiting(self, reason: str) -> None:
-        if (self._stack, reason) not in self._logged:
-            self._logged.add((self._stack, reason))
-            self.on_step(f"{self._stack}: waiting, because {reason}")
+        text = f"{self._stack}: waiting, because {reason}"
+        self._live.update_lines([text])
+        self._other_waits.continue_wait(lambda: text)
 
-    def _log_steps(self, progress_by_name: Mapping[str, Convergence]) -> None:
-        names_by_text: dict[str, list[str]] = {}
+    def _log_progress(self, progress_by_name: Mapping[str, Convergence]) -> None:
+        """Print each problem once, and name the services that take long."""
+        names_by_problem: dict[str, list[str]] = {}
         for name, progress in progress_by_name.items():
-            is_held = progress.health.phase is Phase.HELD
             # If waiting is hopeless, the error follows immediately.
-            has_problem = describe_problem(progress) and not progress.ended
-            has_news = is_held or progress.converged or has_problem
-            text = describe_status(progress)
-            # A wait is one step, although its list of dependencies shrinks.
-            step = name, "held" if is_held and not progress.converged else text
-            if has_news and step not in self._logged:
-                self._logged.add(step)
-                names_by_text.setdefault(text, []).append(name)
-        for text, names in names_by_text.items():
-            self.on_step(f"{', '.join(names)}: {text}")
+            problem = "" if progress.ended else describe_problem(progress)
+            if problem and (name, problem) not in self._logged:
+                self._logged.add((name, problem))
+                names_by_problem.setdefault(problem, []).append(name)
+        for problem, names in names_by_problem.items():
+            self.on_step(f"{', '.join(names)}: {problem}")
+        unfinished = {name: one for name, one in progress_by_name.items() if not one.converged}
+        self._node_waits.update({name: one.view for name, one in unfinished.items()})
+        if unfinished and not any(one.view.preparing_node_ids for one in unfinished.values()):
+            name = min(unfinished, key=lambda name: unfinished[name].health.phase is Phase.HELD)
+            self._other_waits.continue_wait(lambda: f"{name}: {describe_status(unfinished[name])}")

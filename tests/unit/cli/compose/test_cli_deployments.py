@@ -133,12 +133,35 @@ def test_log_has_each_step_once_and_nothing_unchanged(managers, cluster, swarmct
     assert done.out.splitlines() == [
         "Building image shop-migrate:latest",
         "Updating services shop_migrate, shop_web",
-        "shop_migrate: 1 of 1 completed",
-        "shop_web: 1 of 1 running",
         *VERDICT,
     ]
     again = swarmctl(*command.split()).out
     assert again.splitlines() == ["Nothing has changed", *VERDICT]
+
+
+@pytest.mark.parametrize("command", ["stack deploy shop", "service create --name shop_db db:17"])
+def test_log_names_a_long_pull(managers, cluster, swarmctl, monkeypatch, command):
+    def prepare(_, service_id: str) -> None:
+        cluster.add_task(cluster.services[service_id], 1, "m1", api.TASK_STATE_PREPARING)
+
+    monkeypatch.setattr("swarm.cli.output.long_waits._FIRST_LINE_S", 0)
+    Path("compose.yaml").write_text("services: {db: {image: 'db:17'}}")
+    cluster.place, words = prepare, command.split()
+    done = swarmctl(*words[:2], "--wait-timeout", "1ms", *words[2:])
+    assert done.out.count("shop_db: waiting for image db:17 on node alpha (0s so far)\n") == 1
+
+
+def test_log_names_a_long_build(managers, swarmctl, monkeypatch):
+    monkeypatch.setattr("swarm.cli.output.long_waits._FIRST_LINE_S", 0)
+    out = swarmctl("stack", "deploy", "shop").out
+    assert out.count("Building image shop-migrate:latest (0s so far)\n") == 1
+
+
+def test_log_names_the_service_that_takes_long(managers, cluster, swarmctl, monkeypatch):
+    monkeypatch.setattr("swarm.cli.output.long_waits._FIRST_LINE_S", 0)
+    cluster.place = lambda *args: finish_migrations(*args, api.TASK_STATE_RUNNING)
+    done = swarmctl("stack", "deploy", "--wait-timeout", "1ms", "shop")
+    assert "shop_migrate: 0 of 1 completed (0s so far)\n" in done.out
 
 
 def test_failure_ends_with_the_verdict(managers, cluster, swarmctl):
