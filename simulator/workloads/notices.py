@@ -46,9 +46,13 @@ class Receiver:
     def find_fault(self, leader: ManagerHost) -> str | None:
         """Return a message if a cluster at rest has a problem that the receiver doesn't know."""
         problems = _list_problems(ProblemTracker(), leader)
-        current, causes = ({one.id for one in some} for some in (problems, drop_effects(problems)))
-        told = {n.problem_id for row in leader.store.rows(api.Channel) for n in row.notices}
-        if causes <= told <= current and told <= self._open.keys():
+        current = {problem.id for problem in problems}
+        notices = [notice for row in leader.store.rows(api.Channel) for notice in row.notices]
+        told = {notice.problem_id for notice in notices if not notice.is_over}
+        incidents = {notice.incident_id for notice in notices if notice.problem_id in told}
+        causes = {one.id for one in drop_effects(problems) if one.incident_id not in incidents}
+        is_settled = all(notice.incident_id in incidents for notice in notices)
+        if is_settled and causes <= told <= current and told <= self._open.keys():
             return None
         return f"the problems are {sorted(current)}, but the receiver has {sorted(self._open)}"
 
@@ -69,7 +73,9 @@ class Receiver:
                 continue
             term = host.live_core.consensus.term
             yield self._rng.uniform(0.01, 0.3)
-            error = self._receive(message, term)
+            error = self._receive(message, term) if message.body else ""
+            if not error:
+                self._forget_ended(message)
             row = notifications.record_result(message, error, host.now_ns())
             if row != channel:
                 yield from _commit(host, objects.replace(row, "notifier"))
@@ -88,6 +94,11 @@ class Receiver:
             self._open.pop(notice.problem_id, None)
             self._cluster.goals.reach("notices", "resolved")
         return ""
+
+    def _forget_ended(self, message: Message) -> None:
+        """Let the problems that have ended without a message be sent again."""
+        lasting = {notice.problem_id for notice in message.notices if not notice.is_over}
+        self._open = {key: value for key, value in self._open.items() if key in lasting}
 
 
 def _list_problems(tracker: ProblemTracker, host: ManagerHost) -> list[api.Problem]:

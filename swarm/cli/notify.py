@@ -79,7 +79,7 @@ def _to_row(channel: api.Channel) -> dict[str, object]:
         "Name": channel.name,
         "Type": channel.scheme,
         "Stack": channel.stack,
-        "Problems": len(channel.notices),
+        "Problems": sum(not notice.is_over for notice in channel.notices),
         "LastSent": time_ago(channel.sent_at_ns[-1]) if channel.sent_at_ns else "never",
         "Error": channel.error,
     }

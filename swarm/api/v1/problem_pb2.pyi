@@ -38,6 +38,7 @@ class Problem(_message.Message):
     EPISODE_FIELD_NUMBER: _builtins.int
     CAUSE_ID_FIELD_NUMBER: _builtins.int
     TASK_ID_FIELD_NUMBER: _builtins.int
+    INCIDENT_ID_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """KIND:SUBJECT_ID. It stays the same for as long as the problem lasts."""
     subject: _builtins.str
@@ -59,6 +60,10 @@ class Problem(_message.Message):
     """The id of a problem that causes this one, and whose text mentions it."""
     task_id: _builtins.str
     """The id of a failed or unhealthy task, whose log may say more."""
+    incident_id: _builtins.str
+    """Problems of one incident share their messages. This is the id of a dead node's problem, or it
+    names a release. If it is empty, the problem's own id names the incident.
+    """
     def __init__(
         self,
         *,
@@ -74,10 +79,11 @@ class Problem(_message.Message):
         episode: _builtins.int = ...,
         cause_id: _builtins.str = ...,
         task_id: _builtins.str = ...,
+        incident_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause_id", b"cause_id", "episode", b"episode", "id", b"id", "is_warning", b"is_warning", "name", b"name", "notify_after_ns", b"notify_after_ns", "since_ns", b"since_ns", "stack", b"stack", "subject", b"subject", "subject_id", b"subject_id", "task_id", b"task_id", "text", b"text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause_id", b"cause_id", "episode", b"episode", "id", b"id", "incident_id", b"incident_id", "is_warning", b"is_warning", "name", b"name", "notify_after_ns", b"notify_after_ns", "since_ns", b"since_ns", "stack", b"stack", "subject", b"subject", "subject_id", b"subject_id", "task_id", b"task_id", "text", b"text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -141,20 +147,35 @@ class Notice(_message.Message):
     PROBLEM_ID_FIELD_NUMBER: _builtins.int
     EPISODE_FIELD_NUMBER: _builtins.int
     SUMMARY_FIELD_NUMBER: _builtins.int
+    INCIDENT_ID_FIELD_NUMBER: _builtins.int
+    IS_WARNING_FIELD_NUMBER: _builtins.int
+    IS_OVER_FIELD_NUMBER: _builtins.int
+    IS_CLOSED_FIELD_NUMBER: _builtins.int
     problem_id: _builtins.str
     episode: _builtins.int
     summary: _builtins.str
     """The line with which the problem will be reported as resolved."""
+    incident_id: _builtins.str
+    """These are the problem's values at the time of the message."""
+    is_warning: _builtins.bool
+    is_over: _builtins.bool
+    """True if the problem has ended, and that news waits for the rest of its incident."""
+    is_closed: _builtins.bool
+    """True if the incident has had its last message, so the problem ends without another one."""
     def __init__(
         self,
         *,
         problem_id: _builtins.str = ...,
         episode: _builtins.int = ...,
         summary: _builtins.str = ...,
+        incident_id: _builtins.str = ...,
+        is_warning: _builtins.bool = ...,
+        is_over: _builtins.bool = ...,
+        is_closed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["episode", b"episode", "problem_id", b"problem_id", "summary", b"summary"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["episode", b"episode", "incident_id", b"incident_id", "is_closed", b"is_closed", "is_over", b"is_over", "is_warning", b"is_warning", "problem_id", b"problem_id", "summary", b"summary"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -59,7 +59,6 @@ class ProblemMonitor:
                     if not response.losses or response.losses[0].findings:
                         drill.MergeFrom(response)
             self._drill = drill
-            self._tracker.record_drill(self._manager.store, drill.losses, time.time_ns())
         except InvalidRequest as error:
             self._drill = None
             log.info("the drill was left out: %s", error)

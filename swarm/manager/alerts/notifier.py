@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 from swarm import api
@@ -11,7 +11,7 @@ from swarm.host.background import Background
 from swarm.manager.alerts.monitor import ProblemMonitor
 from swarm.manager.alerts.sender import send_message
 from swarm.manager.core.alerts.notifications import Message, Notifications
-from swarm.manager.core.alerts.problems import DRILL, problem_without_leader
+from swarm.manager.core.alerts.problems import problem_without_leader
 from swarm.manager.core.controlapi import objects
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
@@ -45,11 +45,9 @@ class Notifier:
                 await self._report_problems()
 
     async def _report_problems(self) -> None:
-        problems, drill = await self._monitor.list_problems(), self._monitor.get_drill()
-        # While a node is down, the drill no longer sees the services that are down with it.
-        unknown = [DRILL] if drill is None or drill.has_down_nodes else []
+        problems = await self._monitor.list_problems()
         for channel in self._manager.store.rows(api.Channel):
-            self._start_message(self._notifications, channel, problems, self._commit_row, unknown)
+            self._start_message(self._notifications, channel, problems, self._commit_row)
 
     def _report_leaderless(self) -> None:
         problems: list[api.Problem] = []
@@ -71,11 +69,10 @@ class Notifier:
         channel: api.Channel,
         problems: Sequence[api.Problem],
         save_row: _SaveRow,
-        unknown_kinds: Collection[str] = (),
     ) -> None:
         if channel.id in self._busy_channel_ids:
             return
-        if message := notifications.write_message(channel, problems, time.time_ns(), unknown_kinds):
+        if message := notifications.write_message(channel, problems, time.time_ns()):
             self._busy_channel_ids.add(channel.id)
             self._background.spawn(self._deliver(notifications, message, save_row))
 
@@ -84,7 +81,9 @@ class Notifier:
     ) -> None:
         channel = message.channel
         try:
-            error = await send_message(channel.url, message.title, message.body, message.kind)
+            error = ""
+            if message.body:
+                error = await send_message(channel.url, message.title, message.body, message.kind)
             if error:
                 log.warning("no message was sent to channel %s: %s", channel.name, error)
             row = notifications.record_result(message, error, time.time_ns())

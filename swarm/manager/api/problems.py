@@ -12,7 +12,6 @@ from swarm.manager.alerts.monitor import ProblemMonitor
 from swarm.manager.alerts.sender import check_url, send_message
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core.alerts.problems import DRILL, kind_of
 from swarm.manager.core.controlapi import channels, resolve
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.planning.health_check import HealthCheck
@@ -43,7 +42,7 @@ class ProblemMethods(ControlRequests):
         await self.read(context)
         previous = None
         while True:
-            found = [p for p in await self.problems.list_problems() if kind_of(p.id) != DRILL]
+            found = await self.problems.list_problems()
             drill = self.problems.get_drill() if request.with_drill else None
             response = api.WatchProblemsResponse(problems=found[:PROBLEMS_MAX], drill=drill)
             if response != previous:

@@ -24,11 +24,15 @@ from swarm.manager.core.store import View
 from swarm.model.services.modes import is_scaled_to_zero, replicas_in
 from swarm.model.services.settings import has_schedule
 from swarm.model.stacks.releases import describe_serving, name_release
-from swarm.model.units import join_names
+from swarm.model.units import NS_PER_MINUTE, join_names
+
+# A service that breaks within this time after a deployment belongs to that release's incident.
+_RELEASE_BLAMED_NS = 5 * NS_PER_MINUTE
 
 
 def link_causes(view: View, stack: str, problems: Sequence[api.Problem]) -> list[api.Problem]:
     """Add causes to the problems of a stack's services, in place. Return the main problems."""
+    _blame_release(view, stack, problems)
     sites = sorted((p for p in problems if kind_of(p.id) == SITE), key=lambda p: (p.since_ns, p.id))
     # A scheduled job's run belongs to no release, and no visitor waits for it.
     lasting = (p for p in problems if not has_schedule(view.current_spec(p.subject_id)))
@@ -51,6 +55,16 @@ def describe_releases(view: View, stack: str, now_ns: int) -> Iterator[str]:
         can_undo = has_failed and rollback_target(view, stack) is not None
         serving = serving_releases(view, stack)
         yield from describe_serving(newest, state, serving, offers_rollback=can_undo)
+
+
+def _blame_release(view: View, stack: str, problems: Sequence[api.Problem]) -> None:
+    """Make one incident of the failures that have followed the newest release."""
+    for release in view.releases_of(stack)[-1:]:
+        for problem in problems:
+            is_soon = 0 <= problem.since_ns - release.meta.created_at_ns < _RELEASE_BLAMED_NS
+            is_broken = kind_of(problem.id) in (SITE, TASKS) and not problem.is_warning
+            if kind_of(problem.id) == UPDATE or (is_broken and is_soon):
+                problem.incident_id = problem.incident_id or f"release:{release.id}"
 
 
 def _find_roots(view: View, problems: Sequence[api.Problem]) -> list[api.Problem]:

@@ -79,8 +79,8 @@ NODE_ALERT_DELAY_NS = NS_PER_MINUTE
 SERVICE_ALERT_DELAY_NS = 2 * NS_PER_MINUTE
 # With the minute between two visits, a site's message still arrives within two minutes.
 SITE_ALERT_DELAY_NS = 30 * NS_PER_SECOND
-# A drill's finding may be gone once a deployment has ended and its images are copied.
-_DRILL_ALERT_DELAY_NS = 10 * NS_PER_MINUTE
+# A site usually answers this long after its data has failed over, so one message says both.
+_FAILOVER_ALERT_DELAY_NS = 2 * NS_PER_MINUTE
 _EXPIRY_WARNING_NS = 14 * 24 * NS_PER_HOUR
 # A transfer that takes longer than this may hang, and holds up the next backups.
 _TRANSFER_ALERT_DELAY_NS = 6 * NS_PER_HOUR
@@ -88,7 +88,8 @@ _TRANSFER_ALERT_DELAY_NS = 6 * NS_PER_HOUR
 _UPGRADE_ALERT_DELAY_NS = NS_PER_HOUR
 _ERROR_WIDTH_MAX = 300
 # The ids of these kinds of problems start with these words.
-DOWN, TASKS, UPDATE, SITE, DRILL, STANDBY = "down", "tasks", "update", "site", "drill", "standby"
+DOWN, TASKS, UPDATE, SITE, STANDBY = "down", "tasks", "update", "site", "standby"
+DNS, FAILED_OVER = "dns", "failed-over"
 _RUN = "run"
 
 
@@ -113,6 +114,8 @@ def problems_of_data(view: View, owner_name: str, now_ns: int) -> list[api.Probl
     """Return the problems of a stack's or a service's datasets. Each kind appears once."""
     datasets = rows.of_owner(view, owner_name)
     found = [*_describe_worst(judge_coverage(view, row, now_ns) for row in datasets)]
+    for problem in found:
+        problem.incident_id = _blame_node(view, (row.node_id for row in datasets))
     found += (
         _problem("data", f"T{describe_doubt(view, row)[1:]}") for row in datasets if row.forks
     )
@@ -132,21 +135,6 @@ def problems_of_data(view: View, owner_name: str, now_ns: int) -> list[api.Probl
     for problem in found:
         problem.id = f"{kind_of(problem.id)}:data of {owner_name}"  # It outlasts the service.
     return found
-
-
-def problems_of_drill(view: View, losses: Iterable[api.Loss]) -> list[api.Problem]:
-    """Return a problem for each service that would stay down, unless the user accepts that."""
-    problem_by_service: dict[str, api.Problem] = {}
-    for loss in losses:
-        for finding in loss.findings:
-            key = finding.service_id
-            if key and finding.result == api.DRILL_RESULT_STAYS_DOWN and not finding.accepted:
-                text = f"It would stay down without {loss.name}: {finding.problem} {finding.remedy}"
-                problem = _warning(DRILL, text, _DRILL_ALERT_DELAY_NS)
-                stack = stack_of(view.current_spec(key).annotations.labels)
-                (problem,) = _about("service", key, finding.service_name, [problem], stack)
-                problem_by_service.setdefault(key, problem)
-    return list(problem_by_service.values())
 
 
 def problem_without_leader(hostname: str, since_ns: int) -> api.Problem:
@@ -187,6 +175,12 @@ def _warning(kind: str, text: str, delay_ns: int = 0, since_ns: int = 0) -> api.
     return problem
 
 
+def _blame_node(view: View, node_ids: Iterable[str]) -> str:
+    """Return the incident of the first of these nodes that is down, or ""."""
+    nodes = filter(None, map(view.node, node_ids))
+    return next((f"{DOWN}:{node.id}" for node in nodes if is_down(node)), "")
+
+
 def _examine_node(view: View, node: api.Node) -> Iterator[api.Problem]:
     if node.HasField("quarantine"):
         yield _problem("quarantine", f"This node is {node.quarantine.reason}")
@@ -203,6 +197,8 @@ def _examine_node(view: View, node: api.Node) -> Iterator[api.Problem]:
     for condition in conditions_of(node):
         make = _problem if condition.effect == api.CONDITION_EFFECT_BLOCK else _warning
         kind = CONDITION_KIND.name_of(condition.kind)
+        # A slow shutdown and the node's absence are one problem.
+        kind = DOWN if condition.kind == api.CONDITION_KIND_SHUTDOWN else kind
         yield make(kind, f"This node {describe_condition(condition)}", NODE_ALERT_DELAY_NS)
 
 
@@ -213,7 +209,9 @@ def _examine_quorum(view: View) -> Iterator[api.Problem]:
             f"The quorum is at risk. {voters.up} of {voters.total} managers are up. If one more "
             f"fails, nothing can be changed and no task is replaced. {advise_on_managers(voters)}"
         )
-        yield _warning("quorum", text, NODE_ALERT_DELAY_NS)
+        problem = _warning("quorum", text, NODE_ALERT_DELAY_NS)
+        problem.incident_id = _blame_node(view, (member.node_id for member in view.voters()))
+        yield problem
 
 
 def _examine_rotation(view: View) -> Iterator[api.Problem]:
@@ -263,7 +261,9 @@ def _examine_certificates(view: View, now_ns: int) -> Iterator[api.Problem]:
             )
             yield _warning(f"certificate-{domain}", text)
         if ERROR_LABEL in labels:
-            yield _warning("dns", ellipsis(labels[ERROR_LABEL], 4 * _ERROR_WIDTH_MAX))
+            problem = _warning(DNS, ellipsis(labels[ERROR_LABEL], 4 * _ERROR_WIDTH_MAX))
+            problem.incident_id = _blame_node(view, (node.id for node in view.nodes()))
+            yield problem
 
 
 def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[api.Problem]:
@@ -299,6 +299,9 @@ def _describe_site(view: View, service: api.Service) -> api.Problem:
     problem = _problem(
         SITE, describe_answers(failure.answers), SITE_ALERT_DELAY_NS, failure.since_ns
     )
+    # A site can also depend on a node through another stack, so only the times connect the two.
+    gaps = ((node.id, abs(node.status.changed_at_ns - failure.since_ns)) for node in view.nodes())
+    problem.incident_id = _blame_node(view, (key for key, ns in gaps if ns < NODE_ALERT_DELAY_NS))
     # If the proxy itself has failed, the application's log says nothing.
     if failure.answers[0].status and (tasks := view.running_tasks(service.id)):
         task = tasks[-1]
@@ -363,7 +366,9 @@ def _describe_worst(judged: Iterable[api.Coverage]) -> Iterator[api.Problem]:
 
 def _examine_standby(view: View, dataset: api.Dataset) -> Iterator[api.Problem]:
     if unmerged := standbys.list_unmerged(view, dataset.failovers):
-        problem = _problem("failed-over", standbys.describe_failover(view, dataset, unmerged[-1]))
+        text = standbys.describe_failover(view, dataset, unmerged[-1])
+        problem = _problem(FAILED_OVER, text, _FAILOVER_ALERT_DELAY_NS)
+        problem.incident_id = f"{DOWN}:{unmerged[-1].old_node_id}"
         # The removal of the latest old generation must not repeat the message of an earlier one.
         problem.episode = dataset.failovers[-1].copied_at_ns
         yield problem
@@ -371,7 +376,9 @@ def _examine_standby(view: View, dataset: api.Dataset) -> Iterator[api.Problem]:
         yield _problem("damage", damage)
     if (shown := judge_standby(view, dataset)).problem:
         make = _problem if shown.is_missing else _warning
-        yield make(STANDBY, shown.problem, SERVICE_ALERT_DELAY_NS)
+        problem = make(STANDBY, shown.problem, SERVICE_ALERT_DELAY_NS)
+        problem.incident_id = _blame_node(view, (dataset.node_id, dataset.standby_node_id))
+        yield problem
 
 
 def _examine_transfer(view: View, transfer: api.Transfer, now_ns: int) -> Iterator[api.Problem]:
@@ -382,7 +389,11 @@ def _examine_transfer(view: View, transfer: api.Transfer, now_ns: int) -> Iterat
             text = f"The {what} began {human_duration(age_ns).lower()} ago, and hasn't ended"
             yield _warning(f"slow-{kind}", text)
     elif transfer.error and not transfer.cancelled and _is_news(view, transfer):
-        yield _problem(kind, f"The {what} failed. {transfer.error}", 0, transfer.ended_at_ns)
+        problem = _problem(kind, f"The {what} failed. {transfer.error}", 0, transfer.ended_at_ns)
+        # The message about the node has promised a failover, so its failure is news.
+        if transfer.kind != api.TRANSFER_KIND_FAILOVER:
+            problem.incident_id = _blame_node(view, (transfer.node_id, transfer.to_node_id))
+        yield problem
 
 
 def _is_news(view: View, failed: api.Transfer) -> bool:
@@ -395,7 +406,7 @@ def _is_news(view: View, failed: api.Transfer) -> bool:
     if failed.by_drain:
         return any(row.id == failed.dataset_id for row in find_unmoved(view, node))
     if failed.kind == api.TRANSFER_KIND_FAILOVER:
-        return is_down(node)
+        return is_down(node) and failed.ended_at_ns >= node.status.changed_at_ns
     # A user waits for each import, and a mistyped folder must not alarm anybody else.
     return failed.kind != api.TRANSFER_KIND_IMPORT
 
@@ -458,7 +469,9 @@ def _examine_global(view: View, criteria: Criteria) -> api.Problem | None:
         text = f"No node can take a new task of this service: {shown.no_node}"
     else:
         return None
-    return _problem(TASKS, text, SERVICE_ALERT_DELAY_NS)
+    problem = _problem(TASKS, text, SERVICE_ALERT_DELAY_NS)
+    problem.incident_id = _blame_node(view, (task.node_id for task in desired))
+    return problem
 
 
 def _describe_broken(view: View, replica: Replica) -> api.Problem:
@@ -492,7 +505,7 @@ def _describe_unplaced(
     text = f"{_count_tasks(waiting)} without a node{reason and ': '}{reason}"
     # The tasks' age doesn't date the problem, because each deployment replaces them.
     problem = (_problem if reason else _warning)(TASKS, text, SERVICE_ALERT_DELAY_NS)
-    problem.cause_id = cause_id
+    problem.cause_id = problem.incident_id = cause_id
     return problem
 
 

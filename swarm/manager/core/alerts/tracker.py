@@ -26,7 +26,6 @@ _RECHECK_NS = 5 * NS_PER_SECOND
 # Names a node, a service or the cluster by its table and id, or datasets by their owner's name.
 _Subject = tuple[api.Table.ValueType, str]
 _CLUSTER: _Subject = (api.TABLE_CLUSTER, "")
-_DRILL: _Subject = (api.TABLE_UNSPECIFIED, "")
 
 
 class ProblemTracker:
@@ -58,7 +57,7 @@ class ProblemTracker:
             self._mark_dirty(_list_owners(store))  # A backup becomes overdue without any change.
         if changes is None or is_new_hour or not 0 <= now_ns - self._rechecked_at_ns < _RECHECK_NS:
             self._rechecked_at_ns = now_ns
-            self._mark_dirty([_CLUSTER, *(s for s in self._problems_by_subject if s != _DRILL)])
+            self._mark_dirty([_CLUSTER, *self._problems_by_subject])
             found = (row for row in store.rows(api.Transfer) if row.error or not has_ended(row))
             self._mark_dirty((api.TABLE_DATASET, row.owner.name) for row in found)
         for change in changes or ():
@@ -75,9 +74,6 @@ class ProblemTracker:
         for stack in list(self._dirty_stacks):
             self._link_stack(store, stack, now_ns)
             yield
-
-    def record_drill(self, view: View, losses: Iterable[api.Loss], now_ns: int) -> None:
-        self._record(_DRILL, problems.problems_of_drill(view, losses), now_ns)
 
     def _mark_dirty(self, subjects: Iterable[_Subject]) -> None:
         self._dirty.update(dict.fromkeys(subjects))

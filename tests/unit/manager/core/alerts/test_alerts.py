@@ -6,46 +6,14 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.alerts.notifications import Message, Notifications
-from swarm.manager.core.alerts.problems import DRILL
-from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.planning.explanation import explain
 from swarm.model.services.containers import new_container_spec
 from swarm.model.stacks.stacks import STACK_LABEL
+from tests.support.cores.listener import Listener
 from tests.support.cores.small_cluster import SECOND, SmallCluster
 
 DAY = 24 * 3600 * SECOND
 spec = SmallCluster.spec
-
-
-class Listener:
-    """A channel whose messages are written once a second, as on a real leader."""
-
-    def __init__(self, cluster, stack: str = "") -> None:
-        self.cluster, self.channel = cluster, api.Channel(id="ops", stack=stack)
-        self.error = ""
-        self.fail_over()
-
-    def fail_over(self) -> None:
-        self.tracker, self.notifications = ProblemTracker(), Notifications()
-
-    def problems(self) -> list[api.Problem]:
-        list(self.tracker.refresh(self.cluster.store, self.cluster.now_ns))
-        return self.tracker.list_problems()
-
-    def texts(self, after_s: float = 0) -> list[str]:
-        self.cluster.clock_set_s += after_s
-        return ["Warning: " * problem.is_warning + problem.text for problem in self.problems()]
-
-    def listen(self, seconds: int, each_second=lambda: None) -> list[str]:
-        bodies = []
-        for _ in range(seconds):
-            each_second()
-            self.cluster.pass_time(1)
-            now_ns = self.cluster.now_ns
-            if message := self.notifications.write_message(self.channel, self.problems(), now_ns):
-                self.channel = self.notifications.record_result(message, self.error, now_ns)
-                bodies.append(message.body)
-        return bodies
 
 
 @pytest.fixture
@@ -210,11 +178,10 @@ def test_event_that_ends_before_its_message_is_still_sent():
     assert notifications.write_message(channel, [], 10 * SECOND).past[0].id == "run:job"
 
 
-def test_finding_is_not_resolved_before_a_new_leader_drills():
-    notifications = Notifications()
-    channel = api.Channel(id="ops", notices=[api.Notice(problem_id=f"{DRILL}:db")])
-    assert not any(notifications.write_message(channel, [], s * SECOND, [DRILL]) for s in range(30))
-    assert any(notifications.write_message(channel, [], s * SECOND) for s in range(30, 60))
+def test_notices_of_the_previous_version_end_as_they_should(cluster, ops):
+    ops.channel.notices.add(problem_id="drill:db", summary="It would stay down")
+    ops.channel.notices.add(problem_id="down:x", summary="Node x")
+    assert (ops.listen(15), *ops.channel.notices) == (["Resolved: Node x"],)
 
 
 def test_each_halt_of_an_update_is_reported_once(cluster, ops):
@@ -270,9 +237,8 @@ def test_problem_that_ends_within_a_batch_is_forgotten():
     notifications, channel = Notifications(), api.Channel(id="ops")
     for second, problems in ((0, [OUTAGE]), (10, []), (20, [WARNING]), (29, [WARNING])):
         assert not notifications.write_message(channel, problems, second * SECOND)
-    assert notifications.write_message(channel, [WARNING], 30 * SECOND) == Message(
-        channel, [WARNING], [], []
-    )
+    message = notifications.write_message(channel, [WARNING], 30 * SECOND)
+    assert (message.begun, message.ended, message.past) == ([WARNING], [], [])
 
 
 @pytest.mark.parametrize(
@@ -338,17 +304,6 @@ def test_quorum_without_a_spare_manager_is_a_warning(cluster, ops):
     assert not promote(3, "c")
     cluster.say_goodbye("c")
     assert ops.texts()[-1].endswith("`swarmctl node add --role manager ssh://USER@HOST`.")
-
-
-def test_drill_warns_until_the_next_drill(cluster, ops):
-    start_database(cluster)
-    loss = api.Loss(name="a")
-    for key, accepted in (("", False), ("web", True), ("db", False)):
-        loss.findings.add(service_id=key, result=api.DRILL_RESULT_STAYS_DOWN, accepted=accepted)
-    ops.tracker.record_drill(cluster.store, [loss], cluster.now_ns)
-    assert [(p.id, p.stack) for p in ops.problems()] == [("drill:db", "shop")]
-    ops.tracker.record_drill(cluster.store, [], cluster.now_ns)
-    assert not ops.problems()
 
 
 def test_tasks_that_do_not_start_are_a_warning(cluster, ops):

@@ -3,7 +3,6 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.alerts.problems import problems_of_drill
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi import service as services
 from swarm.manager.core.controlapi.transfers import plan_transfers
@@ -130,13 +129,12 @@ def back_up_on_a(cluster, location: str = "s3:host/bucket", **placement) -> None
             cluster.change_node(node_id, lambda n, r=result: n.description.step_results.append(r))
 
 
-def test_recent_backup_needs_a_restore_and_is_no_problem(cluster):
+def test_recent_backup_needs_a_restore(cluster):
     back_up_on_a(cluster)
     cluster.clock_set_s += 9 * HOUR_S
     loss = drill(cluster)["a"]
     assert loss.result == api.DRILL_RESULT_NEEDS_RESTORE
     assert loss.findings[0].problem.endswith("It has a backup from 9 hours ago.")
-    assert not problems_of_drill(cluster.store, [loss])
 
 
 def test_old_backup_is_not_enough(cluster):
