@@ -48,7 +48,7 @@ class _LocalGroup(DockerGroup):
         except PermissionError as error:
             raise CliError(
                 f"Permission denied for {error.filename}. If you created the cluster with sudo, "
-                "use sudo for this command too."
+                'begin this command with `sudo "$(command -v swarmctl)"`.'
             ) from error
 
 

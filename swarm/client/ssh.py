@@ -9,6 +9,7 @@ from __future__ import annotations
 import atexit
 import math
 import os
+import pwd
 import re
 import shlex
 import shutil
@@ -20,6 +21,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from threading import RLock, Thread
+from typing import TypedDict
 
 from swarm.client.endpoints import SshAddress
 from swarm.client.errors import SwarmError, UnusableEndpointError
@@ -232,12 +234,33 @@ class _Program:
             self._process.stdout.close()
 
 
-def read_settings(address: SshAddress) -> bytes:
+class Login(TypedDict, total=False):
+    """The arguments with which `subprocess` runs a program as another user."""
+
+    user: int
+    group: int
+    extra_groups: list[int]
+
+
+def find_own_login() -> Login:
+    """Return the arguments that run ssh as the person who has typed the command.
+
+    Under `sudo --preserve-env=HOME`, the context is that person's, and root lacks their SSH keys.
+    """
+    with suppress(KeyError, ValueError):
+        user = pwd.getpwuid(int(os.environ["SUDO_UID"]))
+        if os.geteuid() == 0 and user.pw_dir == os.environ["HOME"]:
+            groups = os.getgrouplist(user.pw_name, user.pw_gid)
+            return {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": groups}
+    return {}
+
+
+def read_settings(address: SshAddress, login: Login | None = None) -> bytes:
     """Return the user's settings of ssh for this machine. Raise UnusableEndpointError."""
     if shutil.which("ssh") is None:
         raise UnusableEndpointError(f"{address} needs the program ssh. Install OpenSSH.")
     command = ["ssh", "-G", *address.to_arguments()]
-    return subprocess.run(command, capture_output=True, check=False).stdout
+    return subprocess.run(command, capture_output=True, check=False, **(login or {})).stdout
 
 
 def choose_options(settings: bytes, timeout_s: int) -> list[str]:

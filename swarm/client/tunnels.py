@@ -39,6 +39,8 @@ class Tunnel:
 
     def __init__(self, address: SshAddress, target: str) -> None:
         self._address, self._target = address, target
+        self._login = ssh.find_own_login()
+        self._uid = self._login.get("user", os.geteuid())
         self._lock = Lock()
         self._is_adopted = self._is_discarded = False
         # True if an earlier command has opened the tunnel. The network may have changed since.
@@ -47,13 +49,13 @@ class Tunnel:
 
     @cached_property
     def _settings(self) -> bytes:
-        return ssh.read_settings(self._address)
+        return ssh.read_settings(self._address, self._login)
 
     @cached_property
     def _socket(self) -> Path:
         # If ~/.ssh/config leads a name to another machine or user, the old tunnel isn't found.
         name = hashlib.sha256(self._settings + self._target.encode()).hexdigest()[:32]
-        return _provide_folder() / name
+        return _provide_folder(self._uid) / name
 
     @property
     def _log(self) -> Path:
@@ -112,6 +114,7 @@ class Tunnel:
         timeout_s = _HASTY_CONNECT_S if is_hasty else _CONNECT_S
         options = ssh.choose_options(self._settings, timeout_s)
         with ssh.private_folder() as folder, (folder / "log").open("ab") as log:
+            os.chown(folder, self._uid, -1)
             # ssh inherits this lock with its stderr, and so holds it for as long as it runs.
             fcntl.flock(log, fcntl.LOCK_EX)
             # With -f, ssh leaves the terminal after the login. Only with -v does it keep stderr.
@@ -122,7 +125,7 @@ class Tunnel:
             forward = ("-O", "forward", "-L", f"{self._socket}:{self._target}")
             for command in (login, ssh.through_master(folder, self._address, *forward)):
                 null = subprocess.DEVNULL
-                if subprocess.call(command, stdin=null, stdout=null, stderr=log):
+                if subprocess.call(command, stdin=null, stdout=null, stderr=log, **self._login):
                     is_cut_short = is_hasty and f"-oConnectTimeout={timeout_s}" in options
                     raise self._record_failure(folder / "log", is_hasty, is_cut_short)
             (folder / "log").replace(self._log)
@@ -140,12 +143,14 @@ class Tunnel:
         return UnusableEndpointError(self._failure)
 
 
-def _provide_folder() -> Path:
-    """Return this user's folder for tunnels. If somebody else has its name, return a new one."""
-    folder = ssh.SOCKETS_ROOT / f"swarm-tunnels-{os.geteuid()}"
+def _provide_folder(uid: int) -> Path:
+    """Return a user's folder for tunnels. If somebody else has its name, return a new one."""
+    folder = ssh.SOCKETS_ROOT / f"swarm-tunnels-{uid}"
     with suppress(FileExistsError):
         folder.mkdir(0o700)
+        os.chown(folder, uid, -1)
     found = folder.lstat()
-    if stat.S_ISDIR(found.st_mode) and found.st_uid == os.geteuid() and not found.st_mode & 0o077:
-        return folder
-    return Path(tempfile.mkdtemp(prefix=f"{folder.name}-", dir=folder.parent))
+    if not stat.S_ISDIR(found.st_mode) or found.st_uid != uid or found.st_mode & 0o077:
+        folder = Path(tempfile.mkdtemp(prefix=f"{folder.name}-", dir=folder.parent))
+        os.chown(folder, uid, -1)
+    return folder

@@ -19,8 +19,11 @@ GIT_FOLDER = ".git"
 _TOPMOST_MAX = 50
 # Folders are often named like conf.d, so .d doesn't count as a file's suffix.
 _FILE_NAME = re.compile(r".+\.(?!d$)[A-Za-z][A-Za-z0-9]*|\.env|\.htpasswd|[A-Z][a-z]+file")
-# The home has the user's contexts, and so their token.
-SUDO_HINT = "Run the command as its owner, or with `sudo --preserve-env=HOME,SWARM_TOKEN`."
+# The home has the user's contexts, and so their token. sudo's own PATH lacks pipx's folder.
+SUDO_HINT = (
+    "Run the command as its owner, or begin it with "
+    '`sudo --preserve-env=HOME,SSH_AUTH_SOCK,SWARM_HOST,SWARM_TOKEN "$(command -v swarmctl)"`.'
+)
 
 
 class Status(NamedTuple):

@@ -63,7 +63,7 @@ def is_possible() -> bool:
 
 def _check_supported(cluster: LocalCluster) -> None:
     if os.geteuid() != 0:
-        raise LocalError("`partition` needs root. Run it with sudo.")
+        raise LocalError('`partition` needs root. Begin it with `sudo "$(command -v swarmctl)"`.')
     if shutil.which("nft") is None:
         raise LocalError("`partition` needs nft. Install the package nftables.")
     if not cluster.block:

@@ -1,6 +1,7 @@
 """A tunnel serves the next commands too, but only while it runs and leads to the same place."""
 
 import os
+import pwd
 import signal
 import stat
 from pathlib import Path
@@ -60,6 +61,15 @@ def test_next_command_needs_no_login(folder):
     assert (first.is_inherited, second.is_inherited) == (False, True)
     assert len(list_logins(folder)) == 1
     assert not any(folder.rglob("control"))
+
+
+@pytest.mark.parametrize(("home", "user"), [("/home/anna", 1234), ("/root", None)])
+def test_sudo_with_the_users_home_logs_in_as_the_user(monkeypatch, home, user):
+    anna = pwd.struct_passwd(("anna", "", 1234, 1234, "", "/home/anna", ""))
+    monkeypatch.setattr(os, "environ", {"SUDO_UID": "1234", "HOME": home})
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(pwd, "getpwuid", {1234: anna}.get)
+    assert tunnels.ssh.find_own_login().get("user") == user
 
 
 def test_ended_tunnel_is_opened_again_at_its_path(folder):
