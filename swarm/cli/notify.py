@@ -46,7 +46,7 @@ def add(session: Session, name: str, stack: str | None) -> None:
     else:
         url = sys.stdin.read(CHANNEL_URL_LENGTH_MAX + 1)
     if not url.strip():
-        raise CliError("No URL was given. Run `swarmctl notify add NAME < FILE`.")
+        raise CliError(f"No URL was given. Run `swarmctl notify add {name} < FILE`.")
     click.echo(client.channels.create(name, url.strip(), stack=stack or "").name)
     stacks = (stack_of(view.spec.annotations.labels) for view in client.services.list())
     if stack and stack not in stacks:

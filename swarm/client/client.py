@@ -116,6 +116,7 @@ class Client(Connection):
                 )
 
         client._on_token_update = adopt_token
+        client._context = "" if name == DEFAULT else name
         if name != DEFAULT and not hosts:
             names, last = [one.name for one in endpoints], read_last_manager(environment, name)
             client._current = client._last_answering = names.index(last) if last in names else 0

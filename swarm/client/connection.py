@@ -130,6 +130,8 @@ class Connection:
         self._accepts_local = False
         # If True, lists of services and tasks show only a part of each large spec.
         self.short_specs = False
+        # The name of the context that has the token, or "".
+        self._context = ""
         self._on_token_update: Callable[[api.Credentials], None] | None = None
         # This gets each endpoint that answers in the place of the one that we have begun with.
         self._on_failover: Callable[[Endpoint], None] | None = None
@@ -177,6 +179,7 @@ class Connection:
         other._acts_as = acts_as or self._acts_as  # noqa: SLF001
         other._accepts_local = accepts_local or self._accepts_local  # noqa: SLF001
         other.short_specs = self.short_specs
+        other._context = self._context  # noqa: SLF001
         other._on_token_update = self._on_token_update  # noqa: SLF001
         return other
 
@@ -407,7 +410,8 @@ class Connection:
         if clock := _clock_problem(endpoints, error.details):
             return SwarmError(f"Cannot connect to swarmd at {names}: {clock}. Set the right time.")
         is_remote = not all(endpoint.is_unix for endpoint in endpoints)
-        if is_remote and self._credentials and (problem := find_token_problem(self._credentials)):
+        token = self._credentials if is_remote else None
+        if token and (problem := find_token_problem(token, self._context, endpoints)):
             return InvalidTokenError(problem)
         if "ssl_error" in details or "certificate" in details:
             return InvalidTokenError(
@@ -520,21 +524,21 @@ def from_rpc_error(error: CallError) -> SwarmError:
         case StatusCode.NOT_FOUND:
             return NotFoundError(f"Error: {_no_such(details)}")
         case StatusCode.INVALID_ARGUMENT if _AMBIGUOUS in details:
-            return AmbiguousError(f"Error response from daemon: {details}")
+            return AmbiguousError(f"Error: {details}")
         case StatusCode.FAILED_PRECONDITION if any(words in details for words in _IN_USE):
-            return InUseError(f"Error response from daemon: {details}")
+            return InUseError(f"Error: {details}")
         case StatusCode.FAILED_PRECONDITION if details == ON_A_WORKER:
-            return WorkerNodeError(f"Error response from daemon: {details}")
+            return WorkerNodeError(f"Error: {details}")
         case StatusCode.PERMISSION_DENIED:
-            return RefusedError(f"Error response from daemon: {details}")
+            return RefusedError(f"Error: {details}")
         case StatusCode.UNAUTHENTICATED:
-            return InvalidTokenError(f"Error response from daemon: {details}")
+            return InvalidTokenError(f"Error: {details}")
         case StatusCode.ABORTED:
-            return OutdatedError(f"Error response from daemon: {details}")
+            return OutdatedError(f"Error: {details}")
         case StatusCode.OUT_OF_RANGE:
-            return OutdatedPlanError(f"Error response from daemon: {details}")
+            return OutdatedPlanError(f"Error: {details}")
         case StatusCode.UNAVAILABLE:
-            return UnavailableError(f"Error response from daemon: {details or error.code.name}")
+            return UnavailableError(f"Error: {details or error.code.name}")
         case StatusCode.UNIMPLEMENTED:
             return UnsupportedError(
                 "swarmd doesn't support this request. If you used -H with port 2377, try port "
@@ -542,11 +546,10 @@ def from_rpc_error(error: CallError) -> SwarmError:
             )
         case StatusCode.RESOURCE_EXHAUSTED if _TOO_LARGE in details:
             return SwarmError(
-                "Error response from daemon: the request is larger than 1.5 MiB. Make it smaller "
-                "or split it."
+                "Error: the request is larger than 1.5 MiB. Make it smaller or split it."
             )
         case _:
-            return SwarmError(f"Error response from daemon: {details or error.code.name}")
+            return SwarmError(f"Error: {details or error.code.name}")
 
 
 def _no_such(details: str) -> str:

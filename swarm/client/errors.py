@@ -12,8 +12,8 @@ class SwarmError(Exception):
 
     @property
     def reason(self) -> str:
-        """The message without Docker's prefix, for callers that add words of their own."""
-        return self.message.removeprefix("Error response from daemon: ").removeprefix("Error: ")
+        """The message without its prefix, for callers that add words of their own."""
+        return self.message.removeprefix("Error: ")
 
 
 class NotFoundError(SwarmError):

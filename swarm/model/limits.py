@@ -365,6 +365,8 @@ class FieldLimits:
 
 USERS_MAX = 1_000
 TOKENS_PER_USER_MAX = 100
+# For this long before a token expires, the cluster warns, and a context takes a new one.
+TOKEN_RENEWAL_NS = 14 * 24 * NS_PER_HOUR
 # A token is about 1,500 bytes. Its contents are limited, because strangers send it as a password.
 TOKEN_BYTES_MAX = 16 << 10
 # Every manager keeps the audit log in memory. It takes about 20 MiB, and at most 60 MiB.

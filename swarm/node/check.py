@@ -411,7 +411,7 @@ def check_pool(config: NodeConfig) -> Finding:
         return _ok("standby", "off, because the setting pool-free-bytes is 0")
     if lacks := pool.describe_support().lacks:
         return _warning("standby", f"Data on this node can't have a standby, because {lacks}.")
-    return _ok("standby", "the node can have a btrfs pool, which data with a standby needs")
+    return _ok("standby", "data on this node can have a standby")
 
 
 def has_module(name: str, root: Path = Path("/")) -> bool:

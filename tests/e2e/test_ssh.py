@@ -32,6 +32,12 @@ def test_one_command_makes_a_cluster() -> None:
         through_tunnel = """export SWARM_TOKEN=$(swarmctl user token create anna 2>/dev/null)
             swarmctl -H ssh://root@n1 node ls --format '{{.Status}}'"""
         assert site.run(through_tunnel) == "Ready\nReady\n"
+        # The error of an expired token names this command, which also renews one that ends soon.
+        renewal = """swarmctl user token create --expiry 1h anna >short 2>/dev/null
+            cp short .swarm/contexts/n1/token
+            swarmctl -c n1 init ssh://root@n1
+            ! cmp short .swarm/contexts/n1/token"""
+        assert "You are the admin anna, in the context n1." in site.run(renewal)
         # The tunnel stays for the next command, but offers no control socket.
         [tunnel] = find_processes(site.laptop, "^ssh")
         assert tunnel.endswith("sleep 600")

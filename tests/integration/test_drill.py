@@ -8,7 +8,7 @@ def test_drill_fails_until_its_finding_is_accepted(cluster: Cluster) -> None:
     cluster.do("service", "create", "--name", "db", *pinned, "swarm/demo")
     done = cluster.run("drill")
     assert done.returncode == 2
-    assert "manager-1   STAYS DOWN   The managers lose their quorum" in done.stdout
+    assert "manager-1   STAYS DOWN   The managers lose their majority" in done.stdout
     assert "worker-1    STAYS DOWN   db: no other node meets node.role==worker." in done.stdout
     assert "The cluster survives 0 of 2 losses." in done.stdout
 

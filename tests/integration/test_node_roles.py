@@ -42,7 +42,7 @@ def test_promoted_demoted_and_promoted_again(daemons: Daemons) -> None:
     until(lambda: settled(first, 3, 3))
     node.kill()
     until(lambda: first.nodes()["n2"].manager.reachability == 1)
-    assert "loss of quorum" in refused(other.set_role, "n1", manager=False)
+    assert "Too few managers" in refused(other.set_role, "n1", manager=False)
     # The dead manager can be demoted, because the others still form a quorum.
     first.set_role("n2", manager=False)
     until(lambda: not first.nodes()["n2"].HasField("manager"))

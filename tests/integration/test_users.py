@@ -40,7 +40,7 @@ def test_token_works_until_it_is_revoked(swarmctl: Swarmctl) -> None:
 
     first, _ = swarmctl("user token ls -q bob", ann)[1].split()
     assert swarmctl(f"user token rm {first}", ann)[0] == 0
-    revoked = "Error response from daemon: Your token has been revoked. Ask an admin for a new one."
+    revoked = "Error: Your token has been revoked. Ask an admin for a new one."
     assert swarmctl("whoami", bob) == (1, "", f"{revoked}\n")
     assert swarmctl("whoami", laptop)[0] == 0
     assert laptop[9:40] not in "".join(swarmctl(f"user inspect {laptop}", ann)[1:])

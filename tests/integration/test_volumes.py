@@ -25,7 +25,7 @@ def test_volumes_of_all_nodes(cluster: Cluster) -> None:
     refused = cluster.run("volume", "rm", "rows-1")
     assert refused.returncode == 1
     assert refused.stderr == (
-        f"Error response from daemon: remove rows-1: volume is in use - [{task}]. "
+        f"Error: remove rows-1: volume is in use - [{task}]. "
         "Remove the service or container that mounts it, or deploy that service without it.\n"
     )
 

@@ -35,8 +35,7 @@ _COLUMNS = (
     Column("Release", "RELEASE"),
     Column("Node", "NODE"),
     Column("Volumes", "VOLUMES"),
-    Column("Series", "SERIES", truncate_id),
-    Column("Ended", "SERIES ENDED"),
+    Column("Series", "SERIES", truncate_id, default=False),
 )
 
 target_flag = click.option(
@@ -114,8 +113,8 @@ def create(
     aliases=("list",),
     help="List the backups of a stack, or the latest backup of each",
     epilog=f"The name {STATE_REPOSITORY} stands for the cluster's state. If you have removed a "
-    "stack's volumes, name the stack to see its backups. A backup expires only older backups of "
-    "its own series. A series that has ended stays until you prune it.",
+    "stack's volumes, name the stack to see its backups. Backups of data that was restored, lost "
+    "or removed are kept until you prune them.",
 )
 @target_flag
 @flags.format_option()
@@ -144,14 +143,15 @@ def ls(
         if not (found or any(name in (one.name, _name_of(one.owner)) for one in coverage)):
             raise CliError(f"{name} has no backups. Name a stack that is or was backed up.")
     rows = map(_to_row, reversed(found))
-    print_list(rows, _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc)
+    ended = Column("Ended", "KEPT UNTIL PRUNED", default=any(b.has_series_ended for b in found))
+    print_list(rows, (*_COLUMNS, ended), format=format, quiet=quiet, no_trunc=no_trunc)
 
 
 @backup.command(
     "prune",
-    help="Delete a stack's backups whose series have ended",
-    epilog="A series ends when its data is restored, lost or removed. Its backups then never "
-    "expire. Without SERIES, all ended series are deleted. `swarmctl backup ls STACK` lists them.",
+    help="Delete a stack's backups that no longer expire",
+    epilog="These are the backups of data that was restored, lost or removed. Backups of the same "
+    "data are a series. Without SERIES, all of them are deleted. --plan lists them.",
 )
 @flags.docker_bool_option("--force", "-f", help="Do not prompt for confirmation")
 @target_flag
@@ -166,7 +166,7 @@ def prune(
     request = api.PruneBackupsRequest(name=name, target=target, series=series)
     found = calls.prune(copy_with(request, dry_run=True))
     if not found:
-        click.echo(f"No series of {name} has ended.")
+        click.echo(f"Nothing to delete. All backups of {name} expire by themselves.")
         return EXIT_NOTHING_TO_DO if plan else None
     ended = list(dict.fromkeys(one.series for one in found))
     lines = [f"This deletes these backups of {name}:"]

@@ -35,8 +35,8 @@ def restore_lost(client: Client) -> None:
     if lost := list_lost(client):
         names = ", ".join(f"{describe_volume(one.name)} of {one.hostname}" for one in lost)
         advice = (
-            "Try again with `swarmctl backup restore STACK`. If a volume has no backup, "
-            "`swarmctl volume abandon VOLUME` lets its service start without it."
+            f"Try again with `swarmctl backup restore {lost[0].owner.name}`. If a volume has no "
+            "backup, `swarmctl volume abandon VOLUME` lets its service start without it."
         )
         raise CliError("\n".join([f"This data wasn't restored: {names}.", *errors, advice]))
     if not (views or errors):

@@ -24,8 +24,8 @@ from swarm.model.stacks.stacks import EMPTY_STACK_NAME
 @docker_command(
     "restore",
     help="Return a stack's volumes to its latest backup, or to BACKUP",
-    epilog="The services stop only after the download. The data that is replaced is kept as an "
-    "older generation. If its node is down, another node gets the volumes. You can also name a "
+    epilog="The services stop only after the download. The data that is replaced is kept, so you "
+    "can undo this. If its node is down, another node gets the volumes. You can also name a "
     "service that has no stack, or one of the volumes.",
 )
 @click.option(
@@ -88,8 +88,8 @@ def restore(
         view.transfer.owner.name for view in preview.views if view.transfer.owner.is_stack
     }:
         if not services_of(client, stack):
-            deploy = f"swarmctl stack deploy -c FILE {stack}"
-            click.echo(f"Stack {stack} has no services. Start them on this data with `{deploy}`.")
+            deploy = f"swarmctl stack deploy {stack}"
+            click.echo(f"Stack {stack} has no services. Run `{deploy}` in its project's folder.")
     return None
 
 

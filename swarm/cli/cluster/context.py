@@ -19,7 +19,7 @@ from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.values import comma_separated
 from swarm.client import contexts
 from swarm.client.endpoints import default_endpoint, parse_endpoints
-from swarm.client.tokens import read_token
+from swarm.client.tokens import cluster_id_of, is_ending, read_token
 from swarm.host import regular_file
 from swarm.model.limits import TOKEN_BYTES_MAX
 
@@ -39,7 +39,12 @@ context = DockerGroup(
 )
 
 
-@context.command("create", help="Create a context", unsupported=("--from",))
+@context.command(
+    "create",
+    help="Create a context",
+    epilog="An existing context gets the new token if its own has less than two weeks left.",
+    unsupported=("--from",),
+)
 @click.option("--description", type=STRING, help="Description of the context")
 @click.option(
     "--docker",
@@ -143,8 +148,19 @@ def _create_context(environment: Mapping[str, str], new: contexts.Context) -> No
             f'"^{contexts.NAME_PATTERN}$"'
         )
     if name in contexts.list_names(environment):
-        raise CliError(f'context "{name}" already exists')
+        old = contexts.load(environment, name)
+        if not (old.token and new.token and _is_renewal(old, new)):
+            raise CliError(f'context "{name}" already exists')
+        new = contexts.Context(
+            name, new.description or old.description, new.hosts or old.hosts, new.token
+        )
     save_context(environment, new)
+
+
+def _is_renewal(old: contexts.Context, new: contexts.Context) -> bool:
+    """Return True if the new token is of the same cluster, and the old one is about to end."""
+    before, after = (read_token(one.token, f"context {one.name}") for one in (old, new))
+    return is_ending(before) and cluster_id_of(before) == cluster_id_of(after)
 
 
 def save_context(environment: Mapping[str, str], new: contexts.Context) -> None:

@@ -207,7 +207,7 @@ class Attachment:
         self._input.put(api.AttachInput(size=api.TerminalSize(rows=rows, columns=columns)))
 
     def _disconnect_error(self, reason: str) -> CliError:
-        reason = reason.removeprefix("Error response from daemon: ").rstrip(".")
+        reason = reason.removeprefix("Error: ").rstrip(".")
         return CliError(
             f"swarmctl: The connection to the container was lost ({reason}). "
             f"{self._disconnect_hint}"

@@ -22,18 +22,23 @@ from swarm.client import Client, InvalidTokenError, SwarmError, contexts
 from swarm.client.endpoints import TUNNEL_TARGET, Endpoint, parse_endpoints, parse_ssh_address
 from swarm.client.machines.machine import SSH_LABEL, Machine
 from swarm.client.machines.upgrades import name_of
-from swarm.client.tokens import cluster_id_of, read_token
+from swarm.client.tokens import cluster_id_of, is_ending, read_token, user_name_of
 from swarm.model.networks.networks import join_host_port, node_port_of
 
 
 def enter_cluster(session: Session, manager: Machine) -> None:
-    """Switch to an admin's context for this manager's cluster. Create it if there is none."""
+    """Switch to an admin's context for this manager's cluster, with a token that lasts.
+
+    Create the context if there is none.
+    """
     environment = session.environment
-    context = _find_context(environment, manager)
+    context = _find_context(session, manager)
     if context is None:
         token = manager.create_admin(_choose_user_name())
         name = _choose_context_name(environment, manager.name)
         context = contexts.Context(name, "", (), token)
+    elif is_ending(old := read_token(context.token, context.name)):
+        context = context._replace(token=manager.create_admin(user_name_of(old)))
     tunnel, credentials = _tunnel_to(manager), read_token(context.token, manager.name)
     try:
         with Client(parse_endpoints([tunnel]), credentials) as client:
@@ -113,12 +118,18 @@ def _find_tunnels(
     )
 
 
-def _find_context(environment: Mapping[str, str], manager: Machine) -> contexts.Context | None:
-    for name in contexts.list_names(environment):
+def _find_context(session: Session, manager: Machine) -> contexts.Context | None:
+    """Return an admin's context for the cluster. The chosen one may have an expired token."""
+    environment = session.environment
+    chosen = contexts.choose_name(environment, session.hosts, session.context)
+    for name in sorted(contexts.list_names(environment), key=lambda name: name != chosen):
         with suppress(SwarmError):
             context = contexts.load(environment, name)
-            is_ours = cluster_id_of(read_token(context.token, name)) == manager.survey.cluster_id
-            if is_ours and _may_be_admin(environment, name, _tunnel_to(manager)):
+            token = read_token(context.token, name)
+            if cluster_id_of(token) == manager.survey.cluster_id and (
+                (name == chosen and is_ending(token))
+                or _may_be_admin(environment, name, _tunnel_to(manager))
+            ):
                 return context
     return None
 

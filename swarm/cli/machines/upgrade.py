@@ -98,7 +98,7 @@ def upgrade(
         except CliError:
             print_warnings(steps.skipped)
             raise
-    stop_at(steps.skipped, "Run this command again when they are back, or use `swarmctl node rm`.")
+    stop_at(steps.skipped, "Run this command again when they are back, or remove those nodes.")
     return exit_code
 
 
@@ -214,7 +214,8 @@ class _Upgrade:
             elif machine:
                 self._failed_logins.append(
                     f"{address} leads to another machine than the node {name_of(view)}. Correct it "
-                    f"with `swarmctl node update --label-add {SSH_LABEL}=ssh://USER@HOST`."
+                    f"with `swarmctl node update --label-add {SSH_LABEL}=ssh://USER@HOST "
+                    f"{name_of(view)}`."
                 )
         return found, problems
 

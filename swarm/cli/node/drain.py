@@ -117,7 +117,8 @@ def _find_remaining(client: Client, node_id: str, name: str) -> tuple[list[api.T
     if found.volumes_to_move and found.node.status.state == api.NODE_STATE_DOWN:
         raise CliError(
             f"Node {name} is down, so {name_volumes(found.volumes_to_move)} can't move until it "
-            "returns. If the node is lost, use `swarmctl backup restore`."
+            "returns. If the node is lost, run `swarmctl backup restore "
+            f"{found.volumes_to_move[0]}`."
         )
     left = [view for view in client.tasks.list(node_ids=[node_id]) if not is_terminal(view.task)]
     keeps_stateful = spec.HasField("drain") and not spec.drain.stop_stateful

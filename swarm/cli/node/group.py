@@ -65,7 +65,7 @@ def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: boo
         if view.node.HasField("quarantine"):
             click.echo(f"WARNING: node {name} is {view.node.quarantine.reason}", err=True)
         for each in () if quiet or format else conditions_of(view.node):
-            click.echo(f"WARNING: node {name} {describe_condition(each)}", err=True)
+            click.echo(f"WARNING: node {name} {describe_condition(view.node, each)}", err=True)
 
 
 def _to_row(view: api.NodeView, own_id: str) -> dict[str, object]:

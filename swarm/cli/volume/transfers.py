@@ -149,8 +149,8 @@ def describe_result(view: api.TransferView) -> str:
     if is_backup(transfer):
         return _describe_backup(view)
     if is_in_place(transfer) and is_move(transfer):
-        place = "into the pool" if transfer.to_pool else "into a plain folder"
-        return f"Moved {data} {place} on {view.hostname}."
+        result = "can now have a standby" if transfer.to_pool else "no longer has a standby"
+        return f"Moved {data} within {view.hostname}. The data {result}."
     if is_move(transfer):
         return f"Moved {data} from {view.hostname} to {view.to_hostname}."
     text = f"Restored {data} on {view.to_hostname}."
@@ -158,7 +158,7 @@ def describe_result(view: api.TransferView) -> str:
         text = f"Abandoned {data} on {view.hostname}."
     if transfer.generation_id and not view.is_lost:
         undo = f"swarmctl volume generation use {truncate_id(transfer.generation_id)}"
-        text += f" To undo this, run `{undo}`."
+        text += f" The replaced data is kept. To return to it, run `{undo}`."
     return text
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from swarm import api
 from swarm.client.machines.survey import Port, Survey
+from swarm.client.machines.upgrades import is_up, name_of
 from swarm.model.calls.rejections import FOREIGN_MACHINE
 from swarm.model.networks.networks import agent_port, node_port_of
 from swarm.model.units import NS_PER_SECOND, bytes_size, human_duration
@@ -26,10 +27,12 @@ def choose_roles(count: int) -> list[str]:
 def warn_of_two_managers(nodes: Sequence[api.NodeView]) -> Iterator[str]:
     """Yield a warning if the cluster has two managers, as after replacing one with a worker."""
     if sum(view.node.spec.role == api.NODE_ROLE_MANAGER for view in nodes) == 2:
+        workers = (v for v in nodes if v.node.spec.role != api.NODE_ROLE_MANAGER and is_up(v))
+        promotions = (f"promote {name_of(view)}" for view in workers)
+        third = next(promotions, "add --role manager ssh://USER@HOST")
         yield (
             "The cluster has two managers. If one fails, nothing can be changed and no task is "
-            "replaced. Get a third with `swarmctl node promote NODE`, or add one with "
-            "--role manager."
+            f"replaced. Get a third with `swarmctl node {third}`."
         )
 
 
@@ -79,7 +82,7 @@ def check_newcomer(
     ):
         yield (
             f"The cluster already has a node with the hostname {survey.hostname}. Rename this "
-            "machine, or remove that node with `swarmctl node rm`."
+            f"machine, or remove that node with `swarmctl node rm {survey.hostname}`."
         )
 
 

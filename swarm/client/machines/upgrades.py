@@ -87,7 +87,8 @@ def find_unmet_preconditions(
 ) -> list[str]:
     """Return why no working node may restart now."""
     problems = [
-        f"{name_of(view)}: This manager is down. Start or unlock it, or run `swarmctl node demote`."
+        f"{name_of(view)}: This manager is down. Start or unlock it, or run "
+        f"`swarmctl node demote {name_of(view)}`."
         for view in others
         if view.HasField("manager") and not is_up(view)
     ]

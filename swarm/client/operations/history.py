@@ -42,13 +42,13 @@ def describe_result(release: api.Release) -> str:
 
 
 def describe_role(view: api.ReleaseView) -> str:
-    """Return "serving", "partly serving", "not serving", "starting" or "only tried"."""
+    """Return "serving", "partly serving", "not serving", "starting" or "never came up"."""
     if view.is_serving:
         return "partly serving" if view.serves_partly else "serving"
     state = view.release.result.state
     if state == api.RELEASE_STATE_SUCCEEDED or view.release.was_up:
         return "not serving"
-    return "starting" if state == api.RELEASE_STATE_IN_PROGRESS else "only tried"
+    return "starting" if state == api.RELEASE_STATE_IN_PROGRESS else "never came up"
 
 
 def summarize_releases(views: Sequence[api.ReleaseView]) -> str:

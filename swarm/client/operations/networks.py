@@ -171,7 +171,7 @@ def _find_by_hostname(client: Client, reference: str, suggested_flag: str) -> Co
     except IsServiceError:
         raise SwarmError(
             f"{reference} is a service. Name one of its containers, or run "
-            f"`swarmctl service update {suggested_flag} SERVICE`."
+            f"`swarmctl service update {suggested_flag} {reference}`."
         ) from None
     except NotFoundError:
         raise NotFoundError(f"No such container: {reference}") from None

@@ -83,7 +83,7 @@ def _describe_replacement(view: api.TransferView) -> str:
     if transfer.kind == api.TRANSFER_KIND_RESET:
         return f"Let {data} start empty."
     if transfer.kind == api.TRANSFER_KIND_RETURN:
-        source = f"generation {truncate_id(transfer.sources[0])}"
+        source = f"the older data {truncate_id(transfer.sources[0])}"
     else:
         backup = transfer.backup
         source = f"{describe_backup(backup, time.time_ns())} ({truncate_id(backup.id)})"

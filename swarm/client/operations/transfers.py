@@ -58,7 +58,7 @@ def _is_finished(view: api.TransferView) -> bool:
 def _get_transfers(client: Client, ids: Sequence[str]) -> Sequence[api.TransferView]:
     views = client.transfers.list(ids, with_progress=True)
     if len(views) < len(ids):
-        raise NotFoundError("The managers no longer know this transfer. See `swarmctl volume ls`.")
+        raise NotFoundError("The managers no longer know the result. See `swarmctl volume ls`.")
     return views
 
 

@@ -93,7 +93,7 @@ def remove_generation(client: Client, found: api.GenerationView, *, dry_run: boo
             "with `swarmctl volume generation ls`."
         )
     if removals and removals[0].refusal:
-        raise SwarmError(f"Error response from daemon: {removals[0].refusal}")
+        raise SwarmError(f"Error: {removals[0].refusal}")
 
 
 def _warn_of_missing(answer: api.ListVolumesResponse) -> list[str]:
@@ -243,7 +243,7 @@ def _try_remove(
         return [], []
     request = api.RemoveVolumesRequest(volumes=map(_place_of, volumes), dangling=dangling)
     removals = client.volumes.remove(request)
-    errors = [f"Error response from daemon: {one.refusal}" for one in removals if one.refusal]
+    errors = [f"Error: {one.refusal}" for one in removals if one.refusal]
     answered = {(removal.node_id, removal.name) for removal in removals}
     errors += [
         f"Node {found.hostname} hasn't confirmed yet that volume {found.name} is removed. "

@@ -97,8 +97,8 @@ class VolumeMethods(ControlRequests):
                 removal.reclaimed_bytes = 0
             elif is_down(node):
                 removal.refusal = (
-                    f"{what} was not removed from {hostname_of(node)}, because the "
-                    "node is down. Start the node, or remove it with `swarmctl node rm`."
+                    f"{what} was not removed from {hostname_of(node)}, because the node is down. "
+                    f"Start the node, or remove it with `swarmctl node rm {hostname_of(node)}`."
                 )
             else:
                 going[place.node_id].volumes.append(place)

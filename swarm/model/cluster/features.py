@@ -46,7 +46,8 @@ def advise_upgrade(nodes: Iterable[api.Node]) -> str:
         return "The last node has just been upgraded, so they turn on in a moment."
     advice = f"Upgrade {_name_nodes(old)} with `swarmctl cluster upgrade`."
     if down := [node for node in old if node.status.state == api.NODE_STATE_DOWN]:
-        advice += f" If {_name_nodes(down)} won't return, use `swarmctl node rm`."
+        remove = f"`swarmctl node rm {down[0].description.hostname or down[0].id}`"
+        advice += f" If {_name_nodes(down)} won't return, use {remove}."
     return advice
 
 

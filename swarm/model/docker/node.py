@@ -24,7 +24,7 @@ def node_to_json(view: api.NodeView, tls_info: Json | None = None) -> Json:
         shown["Status"]["State"] = "disconnected"  # This is the nearest of Docker's four states.
     if conditions := conditions_of(node):
         # The "Conditions" key is an extension to Docker's API.
-        shown["Status"]["Conditions"] = list(map(_condition_to_json, conditions))
+        shown["Status"]["Conditions"] = [_condition_to_json(node, one) for one in conditions]
     if node.HasField("quarantine"):
         shown["Status"]["Message"] = node.quarantine.reason
     if view.HasField("manager"):
@@ -32,11 +32,11 @@ def node_to_json(view: api.NodeView, tls_info: Json | None = None) -> Json:
     return shown
 
 
-def _condition_to_json(condition: api.NodeCondition) -> Json:
+def _condition_to_json(node: api.Node, condition: api.NodeCondition) -> Json:
     return {
         "Kind": CONDITION_KIND.name_of(condition.kind),
         "Effect": CONDITION_EFFECT.name_of(condition.effect),
-        "Message": f"The node {describe_condition(condition)}",
+        "Message": f"The node {describe_condition(node, condition)}",
     }
 
 

@@ -9,13 +9,13 @@ SHUT_DOWN = "its machine shut down"
 _ADVICE_BY_KIND = {
     api.CONDITION_KIND_DISK: "See what uses the space with `swarmctl system df`.",
     api.CONDITION_KIND_MEMORY: "See what uses the memory with `swarmctl stats`.",
-    api.CONDITION_KIND_RUNTIME: "Run `swarmd check` on the node.",
+    api.CONDITION_KIND_RUNTIME: "Run `swarmd check` as root on {node}.",
     api.CONDITION_KIND_NETWORK: "Run `swarmctl network doctor`.",
     api.CONDITION_KIND_CLOCK: "Switch on NTP on both machines.",
-    api.CONDITION_KIND_SHUTDOWN: "See which tasks it waits for with `swarmctl node ps NODE`.",
-    api.CONDITION_KIND_POOL: "Run `swarmd check` on the node, and look at its `dmesg`.",
+    api.CONDITION_KIND_SHUTDOWN: "See which tasks it waits for with `swarmctl node ps {node}`.",
+    api.CONDITION_KIND_POOL: "Run `swarmd check` as root on {node}, and look at its `dmesg`.",
     api.CONDITION_KIND_PYTHON: "Move it to the new Python with `swarmctl cluster upgrade`.",
-    api.CONDITION_KIND_APPARMOR: "Run `swarmd check` on the node.",
+    api.CONDITION_KIND_APPARMOR: "Run `swarmd check` as root on {node}.",
 }
 _CONSEQUENCE_BY_EFFECT = {
     api.CONDITION_EFFECT_AVOID: ", so new tasks prefer other nodes",
@@ -64,7 +64,8 @@ def list_kinds(node: api.Node) -> list[str]:
     return [CONDITION_KIND.name_of(condition.kind) for condition in conditions_of(node)]
 
 
-def describe_condition(condition: api.NodeCondition) -> str:
+def describe_condition(node: api.Node, condition: api.NodeCondition) -> str:
     """Return what is wrong, what follows from it and what to do. The text follows a node's name."""
     consequence = _CONSEQUENCE_BY_EFFECT.get(condition.effect, "")
-    return f"{condition.message}{consequence}. {_ADVICE_BY_KIND[condition.kind]}"
+    advice = _ADVICE_BY_KIND[condition.kind].format(node=node.description.hostname)
+    return f"{condition.message}{consequence}. {advice}"

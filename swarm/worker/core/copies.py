@@ -206,6 +206,6 @@ class Copies:
         if not wanted.lease_id:
             return ""
         if copy.label.lease_id != wanted.lease_id:
-            return "The old node hasn't confirmed its lease, so its tasks may still answer."
+            return "The old node wasn't ready for a failover, so its tasks may still answer."
         missing = (one.name for one in step.volumes if one.created and one.name not in copy.volumes)
         return next((f"The standby's copy lacks {describe_volume(name)}." for name in missing), "")

@@ -193,9 +193,9 @@ class CopyStore:
             record = await finish_in_thread(self.read_record, label.dataset_id)
             stored = record.copy.label
             if not stored.generation_id or stored.generation_id != label.generation_id:
-                raise StepFailed("The standby has no complete copy of this generation.")
+                raise StepFailed("The standby has no complete copy of the current data.")
             if label.lease_id not in ("", stored.lease_id):
-                raise StepFailed("The standby's copy is from before the current lease.")
+                raise StepFailed("The standby's copy is too old for a failover.")
             snapshot = self.pool.copies_of(label.dataset_id) / record.snapshot
             await self._store.adopt_snapshot(next_id, snapshot)
             return api.StepResult(copied_at_ns=record.copy.taken_at_ns)

@@ -81,7 +81,7 @@ class CopyReceiver:
 
     def _check_caller(self, node_id: str, label: api.CopyLabel) -> None:
         if not self._agent.accepts_copy(node_id, label):
-            raise StepFailed("It no longer accepts copies of this dataset from this node.")
+            raise StepFailed("It no longer accepts copies of this data from this node.")
 
     async def _receive_snapshot(
         self, label: api.CopyLabel, folder: Path, stream: CopyStream
@@ -199,7 +199,7 @@ def _list_volumes(snapshot: Path) -> list[str]:
         # A volume's entry has no `_data` while its folder is being created.
         for path in (entry, data):
             if path.is_symlink() or (path.exists() and not path.is_dir()):
-                raise StepFailed(f"The copy's volume {entry.name} is not a plain folder.")
+                raise StepFailed(f"The copy's volume {entry.name} is not an ordinary folder.")
         if data.exists() and not is_hidden:
             names.append(entry.name)
     if len(names) > FROM_NODE.items:

@@ -168,7 +168,7 @@ class CopySender:
             path = name_file(bytes(nested.relative_to(live)))
             raise StepFailed(
                 f"A task has created the btrfs subvolume {path}, whose files a copy would omit. "
-                "Move its files to a plain folder, and delete it."
+                "Move its files to an ordinary folder, and delete it."
             )
         return snapshot, parent
 

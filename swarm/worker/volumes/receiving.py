@@ -102,7 +102,7 @@ class Receiver:
             permit = _Permit(api.VolumeStep())
         if first.HasField("copy"):
             if not self._agent.accepts_copy(caller.node_id, first.copy):
-                await context.abort(grpc.StatusCode.NOT_FOUND, "It isn't this dataset's standby.")
+                await context.abort(grpc.StatusCode.NOT_FOUND, "It isn't this data's standby.")
             permit = _Permit(api.VolumeStep())
         if permit is None:
             await context.abort(

@@ -73,10 +73,10 @@ def test_each_person_sees_and_changes_only_their_own(
 
     def look_at_bank(page):
         views = {"/": "bank_broken", "/services": "bank_web", "/events": "bank_broken.1"}
-        views |= {"/nodes/manager-1": "bank_web.1", "/services/bank_broken": "Slots"}
+        views |= {"/nodes/manager-1": "bank_web.1", "/services/bank_broken": "Replicas"}
         views |= {"/stacks": "bank", "/stacks/bank": "bank_data", "/volumes": "bank_data"}
         views |= {"/images": "bank_web", "/networks": "bank_default", "/secrets": "bank_notes"}
-        for path, text in (views | {"/services/bank_web": "Slots"}).items():
+        for path, text in (views | {"/services/bank_web": "Replicas"}).items():
             page.goto(path)
             expect(page.get_by_role("main")).to_contain_text(text)
 

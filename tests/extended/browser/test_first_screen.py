@@ -53,7 +53,7 @@ def test_dead_node_and_quorum_are_each_told_once(blog, show):
     with show(blog.freeze()) as page:
         expect(page.locator(".applications .badge")).to_have_text("Down")
         expect(page.locator(".problems li")).to_contain_text("This node went down.")
-        for words in ("quorum", "managers are up", "blog_database would stay down"):
+        for words in ("none to spare", "managers are up", "blog_database would stay down"):
             expect(page.get_by_text(words)).to_be_in_viewport(ratio=1)
         expect(page.get_by_role("main")).not_to_contain_text("Term")
         page.get_by_role("link", name="blog", exact=True).click()

@@ -150,7 +150,7 @@ def test_failed_migration_is_one_problem(shop, look):
     assert "still serves" in output.splitlines()[-1]
     page = look("failed-release", "still serves", "column notes exists", "shop_web, shop_worker")
     expect(page.get_by_role("list", name="Releases").locator("li").first).to_contain_text(
-        "only tried"
+        "never came up"
     )
 
 

@@ -1,5 +1,8 @@
 """Tests that the client fails over transparently when managers or leaders are lost."""
 
+import io
+import os
+import re
 import select
 import socket
 import threading
@@ -15,6 +18,7 @@ import pytest
 
 from swarm import api
 from swarm.cli.cluster.context import save_context
+from swarm.cli.main import main
 from swarm.cli.service.logs import LogWriter
 from swarm.client import Client, SwarmError
 from swarm.client.contexts import Context
@@ -199,6 +203,26 @@ def test_expired_or_future_token_gets_a_clear_error(node_listener, days: int, re
         list_with_token(*node_listener, datetime.now(UTC) + timedelta(days=days))
 
 
+def test_expired_token_of_a_job_names_the_user(node_listener) -> None:
+    with pytest.raises(SwarmError, match=r"`swarmctl user token create ann`\. Put it into SWARM_T"):
+        list_with_token(*node_listener, datetime.now(UTC) - timedelta(days=3))
+
+
+def test_advice_for_an_expired_context_works(node_listener, tmp_path, monkeypatch, capsys) -> None:
+    (host, root), long_ago = node_listener, datetime.now(UTC) - timedelta(days=3)
+    monkeypatch.setattr(os, "environ", {"HOME": str(tmp_path)})
+    monkeypatch.setattr("swarm.client.connection._find_tunnel", lambda _: None)
+    monkeypatch.setattr("swarm.client.connection._open_target", lambda _: host)
+    old = Context("shop", "", ("ssh://root@n1",), make_token([host], root, long_ago))
+    save_context(os.environ, old)
+    assert main(["-c", "shop", "service", "ls"]) == 1
+    _, save, init = re.findall("`swarmctl (.*?)`", capsys.readouterr().err)
+    assert init == "-c shop init ssh://root@n1"
+    monkeypatch.setattr("sys.stdin", io.StringIO(make_token(["unreachable:1"], root)))
+    assert main(save.split()) == 0
+    assert main(["-c", "shop", "service", "ls"]) == 0
+
+
 @pytest.mark.parametrize("node_listener", [timedelta(hours=3)], indirect=True)
 def test_error_names_clock_that_differs_from_the_managers(node_listener, monkeypatch) -> None:
     host, root = node_listener
@@ -362,7 +386,7 @@ def test_worker_is_skipped(start, cluster) -> None:
         assert list_services(client) == []
     with client_of(worker.host) as client, pytest.raises(WorkerNodeError) as error:
         list_services(client)
-    assert error.value.message == f"Error response from daemon: {ON_A_WORKER}"
+    assert error.value.message == f"Error: {ON_A_WORKER}"
 
 
 def test_silent_manager_is_skipped(start, sockets: Path) -> None:

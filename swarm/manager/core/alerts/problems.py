@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 
@@ -31,6 +32,7 @@ from swarm.model.cluster import features
 from swarm.model.cluster.ca import is_rotating
 from swarm.model.docker.certificate_configs import ERROR_LABEL, LABEL, WARN_AT_LABEL
 from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
+from swarm.model.limits import TOKEN_RENEWAL_NS
 from swarm.model.networks.ports import is_server
 from swarm.model.nodes.conditions import conditions_of, describe_condition, was_shut_down
 from swarm.model.services.autoscaling import describe_autoscaling
@@ -81,7 +83,6 @@ SERVICE_ALERT_DELAY_NS = 2 * NS_PER_MINUTE
 SITE_ALERT_DELAY_NS = 30 * NS_PER_SECOND
 # A site usually answers this long after its data has failed over, so one message says both.
 _FAILOVER_ALERT_DELAY_NS = 2 * NS_PER_MINUTE
-_EXPIRY_WARNING_NS = 14 * 24 * NS_PER_HOUR
 # A transfer that takes longer than this may hang, and holds up the next backups.
 _TRANSFER_ALERT_DELAY_NS = 6 * NS_PER_HOUR
 # An upgrade that takes longer than this has probably stopped halfway.
@@ -199,15 +200,15 @@ def _examine_node(view: View, node: api.Node) -> Iterator[api.Problem]:
         kind = CONDITION_KIND.name_of(condition.kind)
         # A slow shutdown and the node's absence are one problem.
         kind = DOWN if condition.kind == api.CONDITION_KIND_SHUTDOWN else kind
-        yield make(kind, f"This node {describe_condition(condition)}", NODE_ALERT_DELAY_NS)
+        yield make(kind, f"This node {describe_condition(node, condition)}", NODE_ALERT_DELAY_NS)
 
 
 def _examine_quorum(view: View) -> Iterator[api.Problem]:
     voters = count_voters(view)
     if voters.total > 1 and voters.spare <= 0:
         text = (
-            f"The quorum is at risk. {voters.up} of {voters.total} managers are up. If one more "
-            f"fails, nothing can be changed and no task is replaced. {advise_on_managers(voters)}"
+            f"Only {voters.up} managers are up, so the cluster has none to spare. If another one "
+            f"fails, nothing can be changed and no task is replaced. {advise_on_managers(view)}"
         )
         problem = _warning("quorum", text, NODE_ALERT_DELAY_NS)
         problem.incident_id = _blame_node(view, (member.node_id for member in view.voters()))
@@ -238,13 +239,14 @@ def _examine_tokens(view: View, now_ns: int) -> Iterator[api.Problem]:
         # A token with the same description replaces the older ones.
         for token in {token.description: token for token in user.tokens}.values():
             # A token that was made for a short time is meant to expire.
-            is_lasting = token.expires_at_ns - token.issued_at_ns > 2 * _EXPIRY_WARNING_NS
-            if is_lasting and abs(token.expires_at_ns - now_ns) < _EXPIRY_WARNING_NS:
+            is_lasting = token.expires_at_ns - token.issued_at_ns > 2 * TOKEN_RENEWAL_NS
+            if is_lasting and abs(token.expires_at_ns - now_ns) < TOKEN_RENEWAL_NS:
                 day = datetime.fromtimestamp(token.expires_at_ns // NS_PER_SECOND, UTC).date()
                 name = user.spec.annotations.name
+                flag = token.description and f"--description {shlex.quote(token.description)} "
                 text = (
                     f"Token {token.id} of user {name} is valid only until {day}. Replace it with "
-                    f"`swarmctl user token create {name}`."
+                    f"`swarmctl user token create {flag}{name}`."
                 )
                 yield _warning(f"token-{token.id}", text)
 

@@ -3,6 +3,7 @@
 from collections.abc import Container
 from typing import NamedTuple
 
+from swarm.manager.core.datasets.rows import unique_name
 from swarm.manager.core.store import View, is_down
 
 
@@ -16,16 +17,22 @@ class Voters(NamedTuple):
         return self.up - (self.total // 2 + 1)
 
 
-def advise_on_managers(voters: Voters) -> str:
+def advise_on_managers(view: View) -> str:
     """Return advice if a manager is down or there are fewer than three, and otherwise ""."""
-    if voters.up < voters.total:
+    voter_ids = [member.node_id for member in view.voters()]
+    add = "`swarmctl node add --role manager ssh://USER@HOST`"
+    for node in filter(is_down, filter(None, map(view.node, voter_ids))):
+        name = unique_name(view, node)
         return (
-            "Bring back the managers that are down. To replace one, run `swarmctl node demote "
-            "NODE`, and then `swarmctl node add --role manager ssh://USER@HOST`."
+            f"Start {name} again. To replace it, run `swarmctl node demote {name}`, "
+            f"`swarmctl node rm {name}` and {add}."
         )
-    if voters.total < 3:
-        return "Run three managers. Promote a worker with `swarmctl node promote NODE`."
-    return ""
+    if len(voter_ids) >= 3:
+        return ""
+    for node in (one for one in view.nodes() if one.id not in voter_ids and not is_down(one)):
+        promote = f"`swarmctl node promote {unique_name(view, node)}`"
+        return f"Run three managers. Promote a worker, for example with {promote}."
+    return f"Run three managers. Add one with {add}."
 
 
 def count_voters(view: View, lost_node_ids: Container[str] = ()) -> Voters:

@@ -85,7 +85,7 @@ def choose_backup(found: Sequence[api.VolumeBackup], reference: str) -> api.Volu
         f"cluster {one.cluster_id} on {one.hostname}"
         for one in sorted(latest.values(), key=lambda one: one.taken_at_ns)[-_LISTED_MAX:]
     )
-    advice = "Add an ID to the command. These are the latest backups of each series:"
+    advice = "Add an ID to the command. These are the latest backups of each history:"
     raise FailedPrecondition("\n".join([f"{reason} {advice}", *lines]))
 
 

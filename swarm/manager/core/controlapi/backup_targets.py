@@ -163,7 +163,7 @@ def warn_of_idle_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
     if name and view.get_by_name(api.BackupTarget, name) is None:
         yield (
             f"Nothing is backed up until you add the target {name} with `swarmctl backup target "
-            "add`."
+            f"add {name} LOCATION --password-file FILE`."
         )
     elif has_settings and not (is_excluded(spec) or policy_of(view, [spec, *others])):
         yield "Nothing is backed up until the cluster has a default target."

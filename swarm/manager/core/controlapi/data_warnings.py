@@ -57,7 +57,8 @@ def _describe_inherited(view: View, row: api.ServiceRevision) -> Iterator[str]:
     if inherited:
         yield (
             f"A service of the same name gets back the data in {join_names(sorted(inherited))}. To "
-            "start empty, remove the service, and then the volume with `swarmctl volume rm`."
+            "start empty, remove the service, and then run `swarmctl volume rm "
+            f"{min(inherited)}`."
         )
     if left:
         yield f"An earlier service {name} wrote to {join_names(sorted(left))}. This one doesn't."

@@ -54,9 +54,8 @@ def _advise_on_placement(view: View, service: api.Service, spec: api.ServiceSpec
     per_node = 1 if demand.host_ports else demand.max_replicas_per_node
     if 0 < (places := per_node * reasons.count("")) < most_replicas(spec):
         return f"The managers can take only {places} of the replicas. Run fewer, or add a manager."
-    return (
-        "Move the tasks to a manager with `swarmctl service update --force`." if has_stray else ""
-    )
+    update = f"`swarmctl service update --force {spec.annotations.name}`"
+    return f"Move the tasks to a manager with {update}." if has_stray else ""
 
 
 def _is_drained(view: View, node_id: str) -> bool:

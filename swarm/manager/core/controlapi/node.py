@@ -255,9 +255,8 @@ def _check_demotion(
     reachable = sum(member.raft_id in reachable_raft_ids for member in rest)
     if reachable < len(rest) // 2 + 1:
         raise errors.FailedPrecondition(
-            "can't remove member from the raft: this would result in a loss of quorum. Only "
-            f"{reachable} of the other {len(rest)} managers can be reached. Start another "
-            "manager, or add one."
+            f"Too few managers would be left. Only {reachable} of the other {len(rest)} can be "
+            "reached, and each change needs more than half. Start another manager, or add one."
         )
     return preconditions
 

@@ -102,9 +102,7 @@ def find_latest(
         return (recorded if is_trusted else None) or (own or found)[-1]
     else:
         ends = join_names(list(last_by_series.values()))
-        reason = (
-            f"The backups of {what} are of {len(last_by_series)} series, which end with {ends}."
-        )
+        reason = f"The backups of {what} have different histories, which end with {ends}."
     raise FailedPrecondition(
         f"{reason} Add the ID of a backup from `swarmctl backup ls {dataset.owner.name}`."
     )
@@ -221,7 +219,7 @@ def _choose_backups(
             backup = find_latest(view, dataset, own, target.id)
             if own[-1].series != backup.series and own[-1].taken_at_ns > backup.taken_at_ns:
                 warnings.append(
-                    f"Backup {truncate_id(own[-1].id)} is newer, but of another series."
+                    f"Backup {truncate_id(own[-1].id)} is newer, but has another history."
                 )
             yield dataset, backup
 

@@ -191,7 +191,7 @@ def _list_complaints(
     )
     target = view.get_by_name(api.BackupTarget, name)
     if target is None:
-        remedy = "Add it with `swarmctl backup target add`."
+        remedy = f"Add it with `swarmctl backup target add {name} LOCATION --password-file FILE`."
         yield f"Nothing is backed up, because the target {name} doesn't exist. {remedy}", True
         return
     if target.node_id and view.node(target.node_id) is None:

@@ -110,10 +110,11 @@ def describe_doubt(view: View, dataset: api.Dataset) -> str:
         return awaited
     if (view.node(dataset.node_id) or api.Node()).reported_incarnation != view.incarnation:
         return ""  # The node is down, and users know what that means.
+    reference = rows.reference_to(view, dataset)
     return (
         f"the newest {what} is no longer on {name}. Start the node that has it. If that is lost, "
-        f"run `swarmctl backup restore {rows.reference_to(view, dataset)}`, or see {listing}. "
-        "To start empty, use `swarmctl volume abandon`."
+        f"run `swarmctl backup restore {reference}`, or see {listing}. "
+        f"To start empty, run `swarmctl volume abandon {reference}`."
     )
 
 

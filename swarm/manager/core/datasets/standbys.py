@@ -57,7 +57,7 @@ def why_no_pool(node: api.Node) -> str:
     """Return a sentence that says why the node can't have a standby or be one, or ""."""
     pool, name = node.description.pool, hostname_of(node)
     if not pool.is_supported:
-        return f"{name} has no btrfs pool{pool.lacks and f' ({pool.lacks})'}."
+        return f"{name} can't keep copies of volumes{pool.lacks and f' ({pool.lacks})'}."
     return "" if has_networks(node.description.data_path) else f"{name} has no router."
 
 
@@ -91,7 +91,8 @@ def has_unknown_settings(view: View, dataset: api.Dataset) -> bool:
 
 
 def why_unrouted(spec: api.ServiceSpec) -> str:
-    text = f"Service {spec.annotations.name} uses the host's network, so no lease can silence it."
+    name = spec.annotations.name
+    text = f"Service {name} uses the host's network, so it could keep answering on a lost node."
     return text if predefined_network_of(spec.task) == HOST else ""
 
 
@@ -246,12 +247,13 @@ def describe_failover(view: View, dataset: api.Dataset, failover: api.Failover) 
     if view.node(failover.old_node_id) is None:
         return f"{text} Later writes are only on the removed node."
     key, volumes = truncate_id(failover.old_generation_id), list_created(dataset)
-    volume = volumes[0] if len(volumes) == 1 else "VOLUME"
+    volume = next(iter(volumes), "VOLUME")
     return (
         f"{text} {old} was found down at {format_time(failover.down_at_ns, 'UTC')}. Later writes "
-        f"are only on {old}. To read them while {old} is up, make a copy with `swarmctl volume "
+        f"are only on {old}. To read them while {old} is up, copy a volume as in `swarmctl volume "
         f"create --from {key}/{volume} lost-writes`, and mount that with `swarmctl run -v`. Once "
-        f"you have saved what you need, run `swarmctl volume generation rm {key}`."
+        f"you have saved what you need, delete the old data with `swarmctl volume generation rm "
+        f"{key}`."
     )
 
 

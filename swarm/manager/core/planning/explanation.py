@@ -148,7 +148,7 @@ def _describe_conditions(
     demand = demand_of(spec)
     said = {group.advice for group in waiting}
     sentences = (
-        f"{hostname_of(node)} {describe_condition(condition)}"
+        f"{hostname_of(node)} {describe_condition(node, condition)}"
         for node in view.nodes()
         for condition in conditions_of(node)
         if demand.meets_constraints(node)

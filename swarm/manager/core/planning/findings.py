@@ -78,10 +78,10 @@ class Aftermath:
         replicated = (s.name for s in services if not is_per_node(self._spec_of(s)))
         names = join_names(sorted(replicated))
         quorum = _stays_down(
-            f"The managers lose their quorum, because {voters.up} of {voters.total} "
+            f"The managers lose their majority, because {voters.up} of {voters.total} "
             f"{'is' if voters.up == 1 else 'are'} left. Nothing can be changed"
             + (f", and the lost tasks of {names} aren't replaced." if names else "."),
-            advise_on_managers(count_voters(self.before))
+            advise_on_managers(self.before)
             or "Place the managers so that fewer than half of them can fail together.",
         )
         return [quorum, *findings]
@@ -145,7 +145,7 @@ class Aftermath:
         view, nodes, service_id = self.after, self._nodes, old[0].service_id
         task = next(filter(needs_node, view.tasks_of_slot(service_id, slot)), None)
         if task is None:
-            advice = "See `swarmctl explain service`."
+            advice = f"See `swarmctl explain service {old[0].service_name}`."
             return _stays_down("its task isn't replaced while the node is down.", advice)
         demand = nodes.demand(view, service_id, task.revision)
         if shortage := explain.address_shortage(view, nodes, task):
@@ -257,7 +257,8 @@ class Aftermath:
         if any(can_get_pulled(view, key, image, self.lost_ids) for key in takers):
             return None
         lacking = [n for n in filter(None, map(view.node, left)) if find_kept(n, image) is None]
-        remedy = "Run a replica on another node, or add the image with `swarmctl pull`."
+        pull = f"`swarmctl pull {display_image(image)}`"
+        remedy = f"Run a replica on another node, or add the image with {pull}."
         if lacking:
             remedy = (
                 f"{hostname_of(lacking[0])} is fetching it. If this lasts, see that node's log, or "
@@ -275,7 +276,8 @@ class Aftermath:
             return _gap(problem, "Run it as a service with two replicas.")
         if len(moved) == 1:
             return _gap("its only task starts again on another node.", "Add a replica.")
-        remedy = "If other nodes can run them, spread them with `swarmctl service update --force`."
+        update = f"`swarmctl service update --force {moved[0].service_name}`"
+        remedy = f"If other nodes can run them, spread them with {update}."
         if len(self.lost_ids) > 1:
             # A new preference alone moves no task.
             remedy = "Spread them with --placement-pref-add spread=LABEL and --force."

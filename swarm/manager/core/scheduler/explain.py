@@ -113,7 +113,7 @@ def _condition_advice(view: View, nodes: NodeSet, task: api.Task) -> str:
 
 
 def _describe_blocked(node: api.Node) -> str:
-    return f"{node.description.hostname} {describe_condition(conditions_of(node)[0])}"
+    return f"{node.description.hostname} {describe_condition(node, conditions_of(node)[0])}"
 
 
 def _name_lack(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[Reason]) -> str:

@@ -46,7 +46,7 @@ def why_no_failover(view: View, nodes: NodeSet, dataset: api.Dataset) -> str:
     name = rows.node_name(view, dataset)
     if is_down(view.node(dataset.node_id)):
         return f"The tasks on {name} may still answer. If only swarmd has stopped there, start it."
-    return _why_no_quorum(view, dataset) or f"{name} hasn't confirmed its lease yet."
+    return _why_no_quorum(view, dataset) or f"{name} isn't ready for a failover yet."
 
 
 def judge_standby(view: View, dataset: api.Dataset) -> api.StandbyView:
@@ -148,5 +148,5 @@ def _why_no_quorum(view: View, dataset: api.Dataset) -> str:
     pair = (dataset.node_id, dataset.standby_node_id)
     for key in () if is_down(view.node(dataset.node_id)) else pair:
         if standbys.holds_quorum(view, key):
-            return f"The quorum needs {view.node_name(key)}."
+            return f"Without {view.node_name(key)}, too few managers would be up."
     return ""

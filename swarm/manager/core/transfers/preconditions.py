@@ -147,7 +147,8 @@ def _check_target(view: View, transfer: api.Transfer, node_id: str) -> Iterator[
     if transfer.kind == api.TRANSFER_KIND_BACKUP and target.node_id == node_id:
         yield (
             f"The target {target.name} is on {view.node_name(target.node_id)}, and would be lost "
-            "together with the data. Use another target, or run `swarmctl volume move`."
+            "together with the data. Use another target, or run `swarmctl volume move "
+            f"{transfer.owner.name}`."
         )
     if is_backup(transfer) and is_running(transfer) and any(find_waiting_restores(view, transfer)):
         yield "It has given way to a restore, which needs the same repository."

@@ -147,7 +147,7 @@ def test_restore_takes_the_backup_that_it_showed(answers, manager, swarmctl):
     answers.set_views(restore_of("db"))
     shown = swarmctl("backup", "restore", "--force", "--volume", "db", "blog")
     assert [(one.backup_id, one.volumes) for one in answers.started] == [("db", ["db"])]
-    assert (shown.code, "`swarmctl stack deploy -c FILE blog`" in shown.out) == (0, True)
+    assert (shown.code, "`swarmctl stack deploy blog`" in shown.out) == (0, True)
 
 
 def test_failed_restore_offers_no_undo(answers, manager, swarmctl):

@@ -52,6 +52,22 @@ def test_new_context_has_a_tunnel_if_it_works(session, monkeypatch, error, hosts
     assert contexts.load(session.environment, "first").hosts == hosts
 
 
+@pytest.mark.parametrize("is_ending", [False, True])
+def test_init_renews_only_a_token_that_ends(session, monkeypatch, is_ending) -> None:
+    manager, client = machine(parse_ssh_address(A)), MagicMock()
+    manager.create_admin.side_effect = "new token of {}".format
+    client.from_env().__enter__().users.get_caller().user.spec.role = api.USER_ROLE_ADMIN
+    monkeypatch.setattr(access, "Client", client)
+    monkeypatch.setattr(access, "read_token", Mock())
+    monkeypatch.setattr(access, "cluster_id_of", lambda _: manager.survey.cluster_id)
+    monkeypatch.setattr(access, "user_name_of", lambda _: "ben")
+    monkeypatch.setattr(access, "is_ending", lambda _: is_ending)
+    save_context(session.environment, contexts.Context("shop", "", (B,), "old"))
+    access.enter_cluster(session, manager)
+    token = "new token of ben" if is_ending else "old"
+    assert contexts.load(session.environment, session.context) == ("shop", "", (A, B), token)
+
+
 @pytest.mark.parametrize(
     ("before", "after"),
     [

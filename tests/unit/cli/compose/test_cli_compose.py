@@ -346,7 +346,7 @@ def test_down_removes_volumes_after_tasks_are_gone(
     assert ended.out == "Removing volume shop_rows\nRemoving volume shop_shared\n"
     assert (ended.code, ended.err) == (
         1,
-        "Error response from daemon: remove shop_shared: volume is in use - [t9]\n",
+        "Error: remove shop_shared: volume is in use - [t9]\n",
     )
     assert done[:6] == [*["looked for tasks"] * 3, *["shop_rows"] * 2, "shop_shared"]
 
@@ -455,13 +455,13 @@ def test_manager_error_gets_its_file_and_line(folder):
         raise CliError("Error: secret key: it is too large")
     assert refused.value.message == "parts.yaml:3: secret key: it is too large"
     stack = read_stack(read_project(["compose.yaml"], {}, services=["web"]), "shop")
-    said = "Error response from daemon: service shop_web: invalid cpu limit"
+    said = "Error: service shop_web: invalid cpu limit"
     with pytest.raises(SwarmError) as refused, locate_errors(stack):
         raise CliError(said)
     assert refused.value.message == "compose.yaml:3: service shop_web: invalid cpu limit"
     with pytest.raises(SwarmError) as refused, locate_errors(stack):
-        raise CliError("Error response from daemon: service other: no")
-    assert refused.value.message == "Error response from daemon: service other: no"
+        raise CliError("Error: service other: no")
+    assert refused.value.message == "Error: service other: no"
 
 
 @pytest.mark.parametrize("wish", ["web", "web=", "web=-1", "web=²", "web=9999999999"])

@@ -72,7 +72,7 @@ def test_node_rm(manager, cluster, swarmctl) -> None:
     refused = swarmctl("node", "rm", "beta")
     assert (refused.code, refused.err) == (
         1,
-        "Error response from daemon: node w1 is not down: use --force\n",
+        "Error: node w1 is not down: use --force\n",
     )
     assert swarmctl("node", "rm", "--force", "beta").out == "beta\n"
     assert "w1" not in cluster.nodes
@@ -177,7 +177,7 @@ def test_daemon_rejection_is_printed_in_one_line(manager, swarmctl) -> None:
     result = swarmctl("init")
     assert (result.code, result.err) == (
         1,
-        "Error response from daemon: This node is already part of a swarm. Leave it first.\n",
+        "Error: This node is already part of a swarm. Leave it first.\n",
     )
 
 
@@ -205,7 +205,7 @@ def test_leave(manager, swarmctl) -> None:
     refused = swarmctl("leave")
     assert (refused.code, refused.err) == (
         1,
-        "Error response from daemon: this is the last manager: use --force\n",
+        "Error: this is the last manager: use --force\n",
     )
     assert swarmctl("leave", "-f").out == "Node left the swarm.\n"
 

@@ -131,7 +131,7 @@ def test_a_name_in_use(manager, cluster, swarmctl) -> None:
     result = swarmctl("service", "create", "--name", "web", "nginx")
     assert (result.code, result.err) == (
         1,
-        "Error response from daemon: service web already exists\n",
+        "Error: service web already exists\n",
     )
 
 

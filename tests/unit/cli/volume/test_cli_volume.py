@@ -97,7 +97,7 @@ def test_rm_removes_a_volume_from_all_nodes_or_one(removed, manager, swarmctl):
     everywhere = swarmctl("volume", "rm", "-f", "data", "data2", "data2")
     assert (everywhere.code, everywhere.out) == (1, "data2\n")
     said = (
-        "Error response from daemon: remove data: volume is in use - [t1]. "
+        "Error: remove data: volume is in use - [t1]. "
         "Remove the service or container that mounts it, or deploy that service without it.\n"
     )
     assert everywhere.err == MISSING + said

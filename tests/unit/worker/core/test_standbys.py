@@ -367,7 +367,7 @@ def test_takeover_waits_again_after_a_restart_or_a_cancel(world, is_restarted: b
     ("copy", "error", "is_refused_to_users"),
     [
         ({"generation_id": "g0"}, "The standby has no complete copy.", True),
-        ({"lease_id": "L0"}, "The old node hasn't confirmed its lease", False),
+        ({"lease_id": "L0"}, "The old node wasn't ready for a failover", False),
         ({"volume": "other"}, "The standby's copy lacks volume data.", False),
     ],
 )

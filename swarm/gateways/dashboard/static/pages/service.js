@@ -62,7 +62,7 @@ export function ServicePage({ name }) {
       ["Revision", service.revision],
     ]} />
     <section>
-      <h2>Slots</h2>
+      <h2>Replicas</h2>
       <${Slots} slots=${health.slots} onLogs=${showLogs} onTerminal=${setTerminalTask} />
     </section>
     ${terminalTask && html`<section><${Terminal} key=${terminalTask.id} task=${terminalTask} onClose=${() => setTerminalTask(null)} /></section>`}

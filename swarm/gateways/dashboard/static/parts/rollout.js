@@ -58,7 +58,7 @@ export function Rollout({ service, slots }) {
       <span></span>
       <p class="axis"><span>${timeOfDay(from)}</span><span>${timeOfDay(to)}</span></p>
     </div>
-    ${slots.length > SLOTS_SHOWN && html`<p class="quiet">These are the ${SLOTS_SHOWN} of ${slots.length} slots that changed last.</p>`}
+    ${slots.length > SLOTS_SHOWN && html`<p class="quiet">These are the ${SLOTS_SHOWN} of ${slots.length} replicas that changed last.</p>`}
   `;
 }
 

@@ -35,7 +35,7 @@ export function Slots({ slots, onLogs, onTerminal }) {
   `;
   const columns = [
     {
-      title: "Slot",
+      title: "Replica",
       width: "20%",
       cell: ({ slot, task }) =>
         slot ? nameSlot(slot) : html`<span class="earlier">revision ${task.revision}</span>`,
@@ -52,7 +52,7 @@ export function Slots({ slots, onLogs, onTerminal }) {
     },
   ];
   return html`
-    <${Table} label="Slots" columns=${columns} rows=${rows} empty="This service has no tasks." />
+    <${Table} label="Replicas" columns=${columns} rows=${rows} empty="This service has no tasks." />
     ${explained && html`<${Explanation} task=${explained} onClose=${() => setExplained(null)} />`}
   `;
 }
@@ -77,7 +77,7 @@ function Explanation({ task, onClose }) {
       ${!answer && html`<p class="quiet">${exists ? "Asking the managers…" : "This task no longer exists."}</p>`}
       ${placed.map((one) => html`<p>It is on ${one.hostname}. ${one.reason}</p><${Refusals} refusals=${one.refusals} />`)}
       ${waiting.map((group) => html`<p>No node can run it. ${group.advice}</p><${Refusals} refusals=${group.refusals} />`)}
-      ${failing.map((slot) => html`<p>This slot has failed. ${slot.outlook}</p>`)}
+      ${failing.map((slot) => html`<p>This replica has failed. ${slot.outlook}</p>`)}
       ${answer && !placed.length && !waiting.length && html`<p>This task has ended.</p>`}
       <div class="buttons"><button onClick=${onClose}>Close</button></div>
     <//>

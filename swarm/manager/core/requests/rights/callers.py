@@ -43,19 +43,23 @@ def user_of(view: View, caller: api.Caller, now_ns: int = 0) -> api.User:
         return api.User(spec=api.UserSpec(annotations=api.Annotations(name=caller.who), role=role))
     user = view.get(api.User, caller.user_id)
     if user is None:
-        raise _invalid_token("has been revoked")
+        raise _revoked_token()
     if caller.token_id:
         token = next((token for token in user.tokens if token.id == caller.token_id), None)
         if token is None:
-            raise _invalid_token("has been revoked")
+            raise _revoked_token()
         if token.expires_at_ns <= now_ns:
             end = datetime.fromtimestamp(token.expires_at_ns // NS_PER_SECOND, UTC)
-            raise _invalid_token(f"expired at {end:%Y-%m-%d %H:%M} UTC")
+            message = (
+                f"Your token expired at {end:%Y-%m-%d %H:%M} UTC. An admin, or root on a manager, "
+                f"gets a new one with `swarmctl user token create {user.spec.annotations.name}`."
+            )
+            raise InvalidRequest(message, ErrorCode.UNAUTHENTICATED)
     return user
 
 
-def _invalid_token(reason: str) -> InvalidRequest:
-    message = f"Your token {reason}. Ask an admin for a new one."
+def _revoked_token() -> InvalidRequest:
+    message = "Your token has been revoked. Ask an admin for a new one."
     return InvalidRequest(message, ErrorCode.UNAUTHENTICATED)
 
 

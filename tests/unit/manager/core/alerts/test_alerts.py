@@ -123,6 +123,7 @@ def test_only_lasting_token_without_successor_expires(cluster, ops):
     cluster.propose(lambda draft: draft.create(row))
     (problem,) = ops.problems()
     assert "Token laptop of user anna is valid only until" in problem.text
+    assert problem.text.endswith("`swarmctl user token create --description laptop anna`.")
 
 
 def test_failing_dns_provider_is_reported_immediately(cluster, ops):
@@ -300,10 +301,10 @@ def test_quorum_without_a_spare_manager_is_a_warning(cluster, ops):
         return ops.texts()
 
     assert not promote(1, "a")
-    assert promote(2, "b")[0].endswith("`swarmctl node promote NODE`.")
+    assert promote(2, "b")[0].endswith("`swarmctl node promote c`.")
     assert not promote(3, "c")
     cluster.say_goodbye("c")
-    assert ops.texts()[-1].endswith("`swarmctl node add --role manager ssh://USER@HOST`.")
+    assert "`swarmctl node demote c`, `swarmctl node rm c` and " in ops.texts()[-1]
 
 
 def test_tasks_that_do_not_start_are_a_warning(cluster, ops):

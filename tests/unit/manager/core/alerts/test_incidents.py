@@ -26,7 +26,7 @@ class Machines(StandbyCluster):
         self.create_service("proxy", self.spec(None), ports=[port])
         self.deploy(db("g_data:/d"))
         self.deploy(site(f"{site_stack}_web", replicas=2), name=site_stack)
-        self.pass_time(400)
+        self.skip_hours(1)
         assert self.pair() == ("a", "b")
         self.held.add("take_over")
 
@@ -48,10 +48,10 @@ class Machines(StandbyCluster):
         self.propose(lambda draft: draft.delete(api.TABLE_MEMBER, member.id))
         messages = ops.listen(30)
         self.remove_node(old)
-        messages += ops.listen(700)
+        messages += ops.listen(150)
         self.add_node("n")
         self.propose(lambda draft: draft.create(api.Member(id="9", raft_id=9, node_id="n")))
-        return messages + ops.listen(200)
+        return messages + ops.listen(140)
 
 
 class Forgetful(Listener):
@@ -79,10 +79,10 @@ def test_dead_machine_and_its_replacement_send_two(listener, site_stack):
     ops = listener(cluster)
     cluster.silent.add("a")
     (death,) = ops.listen(300)
-    for words in (DIED, SITE, "The quorum is at risk", "is failing over to b"):
+    for words in (DIED, SITE, "node demote a`", "is failing over to b"):
         assert words in death
     cluster.held.clear()
-    (end,) = ops.listen(300)
+    (end,) = ops.listen(150)
     for words in ("Later writes are only on a", f"_web: {SITE}", "Still open: Node a"):
         assert words in end
     assert not cluster.replace_manager("a", ops)
@@ -94,7 +94,7 @@ def test_replacement_of_an_idle_machine_ends_its_incident(listener, name):
     cluster = Machines()
     ops = listener(cluster)
     cluster.silent.add(name)
-    assert len(ops.listen(400)) == 1
+    assert len(ops.listen(200)) == 1
     (end,) = cluster.replace_manager(name, ops)
     assert f"Resolved: Node {name}: This node went down" in end
     assert not ops.channel.notices
@@ -108,7 +108,7 @@ def test_each_reboot_sends_two(listener, stack):
         cluster.silent.add("a")
         assert len(ops.listen(200)) == 1
         cluster.revive("a")
-        (end,) = ops.listen(300)
+        (end,) = ops.listen(150)
         assert all(line.startswith("Resolved: ") for line in end.splitlines())
 
 
@@ -169,8 +169,8 @@ def test_bad_release_and_its_rollback_send_two(listener, image, action):
     shop.deploy(*bad, seconds=0)
     messages = ops.listen(40)
     shop.report(shop.live(shop.row("queue").id)[-1], api.TASK_STATE_FAILED)
-    messages += ops.listen(400)
+    messages += ops.listen(200)
     assert len(messages) == 1, messages
     shop.rollback()
-    (end,) = ops.listen(300)
+    (end,) = ops.listen(150)
     assert (end.startswith("Resolved: "), *ops.channel.notices) == (True,)

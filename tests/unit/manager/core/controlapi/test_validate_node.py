@@ -134,7 +134,7 @@ def test_a_demotion_keeps_the_quorum(
     if good:
         assert commit(store, demote(store, demoted, reachable)) == [api.RESULT_OK]
     else:
-        with pytest.raises(InvalidRequest, match="loss of quorum") as refused:
+        with pytest.raises(InvalidRequest, match="Too few managers") as refused:
             demote(store, demoted, reachable)
         assert refused.value.code is ErrorCode.FAILED_PRECONDITION
 

@@ -270,7 +270,7 @@ def test_losses_come_on_top_of_what_is_down(cluster):
     losses = drill(cluster)
     assert [*losses] == ["b", "c"]
     (finding,) = losses["b"].findings
-    assert finding.remedy.startswith("Bring back the managers that are down.")
+    assert finding.remedy.startswith("Start a again.")
     assert "swarmctl node add --role manager" in finding.remedy
 
 

@@ -278,7 +278,7 @@ def test_failed_failover_is_retried_after_a_pause() -> None:
     ("change", "reason"),
     [
         (lambda copy: copy.ClearField("volumes"), "The copy on b lacks volume g_data."),
-        (lambda copy: setattr(copy.label, "lease_id", "old"), "a hasn't confirmed its lease yet."),
+        (lambda copy: setattr(copy.label, "lease_id", "old"), "a isn't ready for a failover yet."),
         (lambda copy: setattr(copy.label, "generation_id", "old"), "b has no complete copy yet."),
     ],
 )

@@ -247,7 +247,7 @@ def test_latest_is_the_backup_that_the_dataset_names(cluster: DataCluster) -> No
         foreign = copy_with(own, id=series, series=series, taken_at_ns=own.taken_at_ns + 1)
         cluster.repositories["g"].append(foreign)
     assert cluster.plan("restore")[0].backup == own
-    assert cluster.warnings == ["Backup rehearsal is newer, but of another series."]
+    assert cluster.warnings == ["Backup rehearsal is newer, but has another history."]
     cluster.repositories["g"].remove(own)
     with pytest.raises(InvalidRequest, match=r"no longer in its target. Add the ID"):
         cluster.plan("restore")
@@ -285,7 +285,7 @@ def test_new_cluster_restores_from_only_the_bucket(is_deployed: bool) -> None:
 def test_new_cluster_asks_between_two_series(cluster: DataCluster) -> None:
     cluster.transfer("restore")
     cluster.transfer("backup")
-    with pytest.raises(InvalidRequest, match="are of 2 series, which end with"):
+    with pytest.raises(InvalidRequest, match="have different histories, which end with"):
         as_new_cluster(cluster).plan("restore")
 
 

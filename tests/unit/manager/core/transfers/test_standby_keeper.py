@@ -86,7 +86,7 @@ def test_node_without_btrfs_keeps_plain_folders(name: str) -> None:
     cluster.set_pool("m", lacks="no btrfs")
     assert "gets a" not in cluster.deploy(db("g_data:/d"))
     assert not cluster.dataset().generation.is_in_pool
-    assert "has no btrfs pool (no btrfs)." in cluster.problem()
+    assert "can't keep copies of volumes (no btrfs)." in cluster.problem()
 
 
 def test_node_without_a_router_is_no_standby() -> None:
@@ -121,7 +121,7 @@ def test_change_that_ends_the_failover_says_so() -> None:
     cluster = with_standby()
     assert "g no longer fails over. Service g_db uses" in cluster.deploy(on_host(db("g_data:/d")))
     assert (cluster.pair(), cluster.dataset().lease_id) == (("a", "b"), "")
-    assert "no lease can silence it" in cluster.problem()
+    assert "could keep answering on a lost node" in cluster.problem()
     cluster.set_default("manual")
     assert not cluster.problem()
 
@@ -346,7 +346,7 @@ def test_volumes_of_the_only_manager_get_a_warning_but_no_alert() -> None:
     cluster.set_availability("m", ACTIVE)
     cluster.transfer("move", to_node="m")
     (warning,) = list_warnings(cluster)
-    assert "can't fail over. The quorum needs m. " in warning
+    assert "can't fail over. Without m, too few managers would be up. " in warning
     assert cluster.problem() == ""
     cluster.lose("a")
     assert list_warnings(cluster) == {cluster.problem()} != {""}
@@ -361,7 +361,7 @@ def test_worker_replaces_a_standby_that_the_quorum_needs() -> None:
     cluster.set_managers("mbx")
     cluster.lose("x")
     (warning,) = list_warnings(cluster)
-    assert warning.endswith("The quorum needs b. Keep three managers up.")
+    assert warning.endswith("Without b, too few managers would be up. Keep three managers up.")
     cluster.pass_time(WAIT_DEFAULT_S)
     assert (cluster.pair(), list_warnings(cluster)) == (("a", "w"), {""})
 
@@ -373,7 +373,7 @@ def test_only_manager_keeps_a_copy_but_causes_no_lease() -> None:
     cluster.remove_node("a")
     cluster.transfer("move", to_node="b")
     assert (cluster.pair(), cluster.dataset().lease_id) == (("b", "m"), "")
-    assert "The quorum needs m" in list_warnings(cluster).pop()
+    assert "Without m, too few managers would be up" in list_warnings(cluster).pop()
     cluster.add_node("c")
     cluster.pass_time(WAIT_DEFAULT_S)
     assert (cluster.pair(), cluster.problem()) == (("b", "c"), "")
