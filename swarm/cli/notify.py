@@ -46,7 +46,7 @@ def add(session: Session, name: str, stack: str | None) -> None:
     else:
         url = sys.stdin.read(CHANNEL_URL_LENGTH_MAX + 1)
     if not url.strip():
-        raise CliError("No URL was given. Run `swarmctl notify add NAME < FILE`.")
+        raise CliError(f"No URL was given. Run `swarmctl notify add {name} < FILE`.")
     click.echo(client.channels.create(name, url.strip(), stack=stack or "").name)
     stacks = (stack_of(view.spec.annotations.labels) for view in client.services.list())
     if stack and stack not in stacks:
@@ -79,7 +79,7 @@ def _to_row(channel: api.Channel) -> dict[str, object]:
         "Name": channel.name,
         "Type": channel.scheme,
         "Stack": channel.stack,
-        "Problems": len(channel.notices),
+        "Problems": sum(not notice.is_over for notice in channel.notices),
         "LastSent": time_ago(channel.sent_at_ns[-1]) if channel.sent_at_ns else "never",
         "Error": channel.error,
     }

@@ -167,6 +167,7 @@ class DrillResponse(_message.Message):
     STARTED_AT_NS_FIELD_NUMBER: _builtins.int
     losses_planned: _builtins.int
     has_down_nodes: _builtins.bool
+    """Only managers of 0.4.0 set this."""
     started_at_ns: _builtins.int
     """When the store was copied."""
     @_builtins.property

@@ -13,7 +13,6 @@ from swarm.manager.alerts.monitor import ProblemMonitor
 from swarm.manager.alerts.sender import check_url, send_message
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core.alerts.problems import DRILL, kind_of
 from swarm.manager.core.controlapi import channels, resolve
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.planning.drill import Drill
@@ -51,7 +50,7 @@ class ProblemMethods(ControlRequests):
         self, stack: str, health: api.CheckHealthResponse, caller: api.Caller
     ) -> list[api.VerdictLine]:
         user = rights.user_of(self.store, caller)
-        problems = rights.select_visible(self.store, user, await self._list_problems())
+        problems = rights.select_visible(self.store, user, await self.problems.list_problems())
         services = self.store.services_of_stack(stack)
         addresses = await resolve_domains([name for row in services for name in row.domain_names])
 
@@ -64,16 +63,13 @@ class ProblemMethods(ControlRequests):
 
         return await self.dry_runner.run_on_copy(judge)
 
-    async def _list_problems(self) -> list[api.Problem]:
-        return [one for one in await self.problems.list_problems() if kind_of(one.id) != DRILL]
-
     async def WatchProblems(
         self, request: api.WatchProblemsRequest, context: CallContext
     ) -> AsyncIterator[api.WatchProblemsResponse]:
         await self.read(context)
         previous = None
         while True:
-            found = await self._list_problems()
+            found = await self.problems.list_problems()
             drill = self.problems.get_drill() if request.with_drill else None
             response = api.WatchProblemsResponse(problems=found[:PROBLEMS_MAX], drill=drill)
             if response != previous:

@@ -152,7 +152,7 @@ def test_failed_migration_is_one_problem(shop, look):
     assert f"still serves {URL}." in output
     page = look("failed-release", "still serves", "column notes exists", "shop_web, shop_worker")
     expect(page.get_by_role("list", name="Releases").locator("li").first).to_contain_text(
-        "only tried"
+        "never came up"
     )
 
 

@@ -70,7 +70,6 @@ class Drill:
             losses_planned=len(self.losses),
             notes=[*_describe_backups(store, now_ns), *limits],
             started_at_ns=now_ns,
-            has_down_nodes=any(map(is_down, store.nodes())),
         )
 
     def try_loss(
