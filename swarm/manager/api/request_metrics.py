@@ -15,7 +15,7 @@ from swarm.manager.api.authorization import CONTROL_METHODS, STREAMED_METHODS
 from swarm.manager.api.interceptor import Context, expected_status
 
 # There are over 1,000 pairs of a method and a code, but a manager may have only 400 series.
-_PAIRS_MAX = 90
+_PAIRS_MAX = 80
 
 API_REQUESTS = MetricGroup("Requests to a manager")
 _REQUESTS = API_REQUESTS.define(

@@ -35,7 +35,9 @@ class Shop(ProgramsCluster):
             except DeploymentError as error:
                 return False, error.message
             if all(one.converged for one in progress.values()):
-                return True, " ".join(text for one in progress.values() for text in one.warnings)
+                return True, " ".join(
+                    text for one in progress.values() for text in (*one.warnings, *one.advice)
+                )
             self.pass_time(1)
         return False, monitor.build_timeout_error(progress, TIMEOUT_S).message
 
