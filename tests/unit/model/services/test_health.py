@@ -35,9 +35,8 @@ class Shop(ProgramsCluster):
             except DeploymentError as error:
                 return False, error.message
             if all(one.converged for one in progress.values()):
-                return True, " ".join(
-                    text for one in progress.values() for text in (*one.warnings, *one.advice)
-                )
+                said = (text for one in progress.values() for text in (*one.warnings, *one.advice))
+                return True, " ".join(said)
             self.pass_time(1)
         return False, monitor.build_timeout_error(progress, TIMEOUT_S).message
 
