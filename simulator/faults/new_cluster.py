@@ -139,7 +139,9 @@ def _reset_manager(host: ManagerHost, reason: str) -> None:
 
 def _knows_a_manager(host: ManagerHost) -> bool:
     machines = host.cluster.machines
-    return any(machines[name].manager not in (None, host) for name in host.peers.values())
+    # A peer's machine may have been destroyed.
+    peers = filter(None, map(machines.get, host.peers.values()))
+    return any(machine.manager not in (None, host) for machine in peers)
 
 
 def _keep_connecting(cluster: CheckedCluster) -> control.Steps:

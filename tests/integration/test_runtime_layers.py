@@ -118,7 +118,7 @@ def test_owner_mode_time_and_digest(tmp_path: Path):
     assert (tmp_path / "a" / "d").stat().st_mtime == 1_000_000
 
 
-async def test_layer_is_rebuilt_from_its_unpacked_files(tmp_path: Path):
+async def test_layer_is_rebuilt_from_its_unpacked_files(tmp_path: Path, monkeypatch):
     large = os.urandom(3 << 20)
     data = layer(
         ("large", large),
@@ -147,6 +147,17 @@ async def test_layer_is_rebuilt_from_its_unpacked_files(tmp_path: Path):
     (images.layer_path(layer_name(diff_id)) / "twice").write_text("rot")
     with pytest.raises(ImageDamaged):
         await images.return_layers(image, [diff_id], layout, tmp_path)
+    layout.write_blob(io.BytesIO(data))
+    assert await images.hold_layers(image)
+    layout.remove_blobs([diff_id])
+    await images.return_layers(image, [diff_id], layout, tmp_path)
+    assert layout.blob_path(diff_id).read_bytes() == data
+
+    # The store evicts an image after RuntimeRefused, so a killed helper must not raise that.
+    monkeypatch.setattr(jail, "command_for", lambda *_: ["sh", "-c", "kill -9 $$"])
+    with pytest.raises(RuntimeFailed):
+        await images.return_layers(image, [diff_id], layout, tmp_path)
+    assert list((tmp_path / "outlines").iterdir())
     await images.prune()
     assert not list((tmp_path / "outlines").iterdir())
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shutil
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -27,7 +28,12 @@ from swarm.client.operations.deployments import (
     deploy_stack,
     wait_for_deployment,
 )
-from swarm.client.operations.health import describe_verdict, format_verdict, read_verdict
+from swarm.client.operations.health import (
+    describe_verdict,
+    format_verdict,
+    read_verdict,
+    wait_until_working,
+)
 from swarm.client.operations.plans import NOUN_BY_TABLE, is_sent_file
 from swarm.client.operations.progress import Convergence, describe_problem, describe_status
 from swarm.client.registry_logins import registry_auth
@@ -77,8 +83,6 @@ class DeploymentDisplay(Observer):
     def __init__(self, client: Client, stack: str, *, quiet: bool) -> None:
         self._client, self._stack, self._quiet = client, stack, quiet
         self._advice = AdviceMemory(client, stack)
-        # Only a command that reads the Compose files knows which advice has ended.
-        self._has_all_advice = False
         self._live = new_display(quiet=quiet or not sys.stdout.isatty())
         self._has_changes = False
         self._shown_names: set[str] = set()
@@ -95,7 +99,7 @@ class DeploymentDisplay(Observer):
         before_send: Callable[[Stack], object] = lambda _: None,
     ) -> api.DeployStackResponse:
         """Call `deploy_stack`, and print its changes or the output of the build that has failed."""
-        self._advice.load()
+        self._advice.load(keeps_notes=False)
         try:
             answer = deploy_stack(self._client, stack, options, self, before_send)
         except BuildError as error:
@@ -104,13 +108,12 @@ class DeploymentDisplay(Observer):
             raise
         finally:
             self._end_image_step()
-        self._has_all_advice = True
         self.print_changes(answer.changes)
         return answer
 
     def roll_back(self, request: api.RollbackStackRequest) -> api.RollbackStackResponse:
         """Send a rollback, and print its changes."""
-        self._advice.load()
+        self._advice.load(keeps_notes=True)
         answer = self._client.stacks.rollback(request)
         restored = copy_with(answer.release, number=answer.rollback_to)
         if any(change.action != api.STACK_ACTION_UNCHANGED for change in answer.changes):
@@ -143,7 +146,7 @@ class DeploymentDisplay(Observer):
 
     def save_advice(self) -> None:
         """Let the cluster remember this command's advice, so that the next one leaves it out."""
-        self._advice.save(replaces=self._has_all_advice)
+        self._advice.save()
 
     def wait(
         self,
@@ -167,6 +170,13 @@ class DeploymentDisplay(Observer):
                     timeout_s=wait_limit_s(timeout_ns),
                     forgives_broken_checks=forgives_broken_checks,
                 )
+            canaries = [one.canary for one in progress_by_name.values() if one.canary]
+            answer = self._read_verdict()
+            if list_failed(answer.sites) and not canaries:
+                # A site has failed since the wait, which decides whether that is a passing error.
+                request = api.CheckHealthRequest(stack=self._stack)
+                wait_until_working(self._client, request, wait_limit_s(timeout_ns) or math.inf)
+                answer = self._read_verdict()
             self._live.update_lines([])
             for one in progress_by_name.values():
                 self.on_warnings(one.warnings)
@@ -177,25 +187,15 @@ class DeploymentDisplay(Observer):
         finally:
             self._live.keep_lines()
             self.save_advice()
-        canaries = [one.canary for one in progress_by_name.values() if one.canary]
         for text in canaries:
             click.echo(text, err=self._quiet)
         if not self._has_changes:
             self.on_step("Nothing has changed")
-        self._print_verdict(has_canary=bool(canaries))
-
-    def _print_verdict(self, *, has_canary: bool) -> None:
-        """Raise CliError instead if the stack has broken since the wait."""
-        answer = self._read_verdict()
-        text = "\n".join(format_verdict(answer.verdict))
-        has_failed = answer.result.state == api.RELEASE_STATE_FAILED or list_failed(answer.sites)
-        if has_failed and not has_canary:
-            raise CliError(text)
         if self._quiet:
             bad = [line for line in answer.verdict if line.level == api.VERDICT_LEVEL_BAD]
             print_warnings(describe_verdict(bad))
-        elif text:
-            click.echo(text)
+        elif answer.verdict:
+            click.echo("\n".join(format_verdict(answer.verdict)))
 
     def _read_verdict(self) -> api.CheckHealthResponse:
         # The stack may be empty, and this error must not hide a deployment's own.

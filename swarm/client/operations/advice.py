@@ -21,10 +21,13 @@ class AdviceMemory:
 
     def __init__(self, client: Client, stack: str) -> None:
         self._client, self._stack = client, stack
-        self._stored: list[api.Advice] = []
+        self._stored: list[api.Advice] | None = None
+        self._keeps_notes = False
         self._given: dict[_Key, api.Advice] = {}
 
-    def load(self) -> None:
+    def load(self, *, keeps_notes: bool) -> None:
+        """Read the stored advice. A command that reads no Compose file `keeps_notes` about it."""
+        self._stored, self._keeps_notes = [], keeps_notes
         # A new stack has no release.
         with suppress(SwarmError):
             views = self._client.stacks.history(self._stack, brief=True)
@@ -32,14 +35,16 @@ class AdviceMemory:
 
     def select_new(self, advice: Iterable[api.Advice]) -> list[api.Advice]:
         """Record this advice, and return the part that the user hasn't seen."""
-        known = {*map(_key_of, self._stored), *self._given}
+        known = {*map(_key_of, self._stored or ()), *self._given}
         given = {_key_of(_fit(one)): one for one in advice}
         self._given |= {key: _fit(one) for key, one in given.items()}
         return [one for key, one in given.items() if key not in known]
 
-    def save(self, *, replaces: bool) -> None:
-        """Store the recorded advice. Unless it `replaces` the stored advice, add it to that."""
-        kept = {} if replaces else {_key_of(one): one for one in self._stored}
+    def save(self) -> None:
+        """Replace the stored advice with the recorded advice, if `load` was called."""
+        if self._stored is None:
+            return
+        kept = {_key_of(one): one for one in self._stored if one.place and self._keeps_notes}
         advice = list((kept | self._given).values())[:ADVICE_MAX]
         if advice != self._stored:
             # If this fails, the next deployment only repeats its advice.

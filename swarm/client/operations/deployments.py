@@ -286,7 +286,7 @@ def _select_builds(
         elif has_context(one) or not has_image(client, one.image, one.own_image):
             builds.append(replace(one, is_lazy=True))
         else:
-            observer.on_advice(
+            observer.on_warnings(
                 [f"{one.context} is missing, so image {one.image} is used as it is."]
             )
     return replace(stack, builds=builds, own_images=own_images)
@@ -321,11 +321,11 @@ def _resolve_images(
     if options.pull == "never":
         require_stored_images(client, keep_images(stack, running), "--pull never")
     login = options.login if options.sends_login else None
-    observer.on_advice(
-        resolve_images(
-            client, stack, running, when, login, pulled=pulled, upgrade_hint=options.upgrade_hint
-        )
+    warnings, advice = resolve_images(
+        client, stack, running, when, login, pulled=pulled, upgrade_hint=options.upgrade_hint
     )
+    observer.on_warnings(warnings)
+    observer.on_advice(advice)
 
 
 def _build_request(

@@ -91,14 +91,15 @@ def resolve_images(
     *,
     pulled: Collection[str] = (),
     upgrade_hint: str = UPGRADE_BY_FILE,
-) -> list[str]:
+) -> tuple[list[str], list[str]]:
     """Pin the services' image tags to digests, except for images that the stack builds.
 
     `when` says what happens to a tag that the stack has used before. With "always" it gets the
     registry's newest image. With "missing" only an image that a user has pulled or stored replaces
     its own, and with "changed" none does. "policy" lets the file choose between "always" and
     "missing". With "never", no registry is asked. The services in `pulled` have just got the newest
-    image. Return the warnings, in which `upgrade_hint` says how to ask for a newer image.
+    image. Return the warnings about failed lookups, and the advice about newer images. That ends
+    with `upgrade_hint`.
     """
     unpulled = {name for name in stack.names if stack.workflow_of(name).pull_policy == "never"}
     forbidden = (spec for spec in pulling_services(stack) if spec.annotations.name in unpulled)
@@ -118,13 +119,11 @@ def resolve_images(
                 outdated[tag] = None
         else:
             newest.append((spec, found))
-    warnings = pin_newest(newest, deployed)
-    if outdated:
-        warnings.append(
-            f"There is a newer version of {name_all('image', [*outdated], len(outdated))}, which "
-            f"isn't deployed. To upgrade, {upgrade_hint}."
-        )
-    return warnings
+    advice = (
+        f"There is a newer version of {name_all('image', [*outdated], len(outdated))}, which "
+        f"isn't deployed. To upgrade, {upgrade_hint}."
+    )
+    return pin_newest(newest, deployed), [advice] if outdated else []
 
 
 def _assume_kept(found: api.ResolvedImage, tag: str, deployed: api.ServiceSpec | None) -> None:

@@ -132,7 +132,8 @@ def _roll_back_stack(client: Client, asked: Json) -> Change:
 def _deploy_stack(client: Client, asked: Json) -> Change:
     _refuse_viewer(client)
     stack = definitions.read_pasted_stack(asked["name"], asked["text"])
-    warnings = resolve_images(client, stack, services_of(client, stack.name))
+    warnings, advice = resolve_images(client, stack, services_of(client, stack.name))
+    warnings += advice
     return _plan_deployment(client, stack, warnings, prune=bool(asked.get("prune")))
 
 

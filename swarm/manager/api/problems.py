@@ -59,7 +59,7 @@ class ProblemMethods(ControlRequests):
             drill = partial(
                 Drill, store, api.DrillRequest(), ids, now_ns, is_awaited, addresses, stack
             )
-            return judge_stack(store, stack, health, problems, drill, now_ns)
+            return judge_stack(store, stack, health, problems, addresses, drill, now_ns)
 
         return await self.dry_runner.run_on_copy(judge)
 

@@ -188,6 +188,14 @@ class Puller:
             with CONTAINER_ACTIONS["pull"].measure():
                 if not (self._engine or can_pull()):
                     return await self._copy_from_peers(reference)
+                list_layers = partial(asyncio.to_thread, self._store.layout.pulled_layer_sizes)
+                before = await list_layers()
+                try:
+                    return await self._pull_or_copy(reference, registry_auth)
+                except (RuntimeRefused, RuntimeFailed):
+                    if before.keys() <= (await list_layers()).keys():
+                        raise
+                # A clean-up has removed layers meanwhile, which the download may have skipped.
                 return await self._pull_or_copy(reference, registry_auth)
 
     async def ensure_proof(self, reference: str, registry_auth: str) -> None:

@@ -28,7 +28,8 @@ def check_stack(cluster: SmallCluster, name: str, addresses=None) -> api.CheckHe
     drill = partial(
         Drill, copy, api.DrillRequest(), cluster.ids, now_ns, lambda: True, addresses, name
     )
-    answer.verdict.extend(judge_stack(copy, name, answer, tracker.list_problems(), drill, now_ns))
+    problems = tracker.list_problems()
+    answer.verdict.extend(judge_stack(copy, name, answer, problems, addresses or {}, drill, now_ns))
     return answer
 
 

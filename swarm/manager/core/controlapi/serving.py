@@ -47,14 +47,17 @@ def list_missing_services(
     specs = {row.name: view.current_spec(row.id) for row in services}
     spec_by_name = {name: released[name] for name in specs if name in released} or specs
     is_visited = any(list_sites(specs[name]) for name in spec_by_name)
+    servers = (spec for spec in specs.values() if (spec.domains if is_visited else is_server(spec)))
+    is_closed = all(map(is_scaled_to_zero, servers))
     missing: list[str] = []
     for row in services:
         spec = spec_by_name.get(row.name)
         if spec is None or is_scaled_to_zero(spec) or (is_visited and not spec.domains):
             continue
-        # Somebody may stop a worker on purpose, but a stopped server always turns visitors away.
-        is_stopped = is_scaled_to_zero(specs[row.name])
-        if is_server(spec) if is_stopped else _lacks_replicas(view, row, now_ns):
+        # Somebody may stop a service on purpose. That matters only if visitors have nothing left.
+        if is_scaled_to_zero(specs[row.name]):
+            missing += [row.name] if is_closed and is_server(spec) else []
+        elif _lacks_replicas(view, row, now_ns):
             missing.append(row.name)
     return sorted(missing)
 

@@ -1,6 +1,8 @@
 """Say which domains would still send their visitors to the nodes of a drilled loss."""
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
+from itertools import chain
 
 from swarm import api
 from swarm.manager.core.controlapi.certificates import withdraws_addresses
@@ -24,18 +26,22 @@ class DnsRecords:
         self._addresses_by_domain = addresses_by_domain
         self._is_withdrawn = withdraws_addresses(view)
         self._services = list_services_with_domains(view)
+        up = (node for node in view.nodes() if self._services and not is_down(node))
+        self._addresses_by_node = {node.id: set(list_addresses(node)) for node in up}
+        # Machines behind one router share its address.
+        self._nodes_by_address = Counter(chain(*self._addresses_by_node.values()))
 
     def list_findings(self, lost_ids: Collection[str]) -> Iterator[api.DrillFinding]:
-        living, lost = set[str](), set[str]()
-        for node in self._view.nodes() if self._services else ():
-            if not is_down(node):
-                (lost if node.id in lost_ids else living).update(list_addresses(node))
-        # Machines behind one router share its address.
-        lost -= living
-        for service in self._services if living else ():
+        lost = Counter(chain(*(self._addresses_by_node.get(key, ()) for key in lost_ids)))
+        gone = {one for one, count in lost.items() if count == self._nodes_by_address[one]}
+
+        def is_living(address: str) -> bool:
+            return address in self._nodes_by_address and address not in gone
+
+        for service in self._services if 0 < len(gone) < len(self._nodes_by_address) else ():
             found = {name: self._addresses_by_domain.get(name, ()) for name in service.domain_names}
-            hit = [name for name in found if not lost.isdisjoint(found[name])]
-            if only := [name for name in hit if living.isdisjoint(found[name])]:
+            hit = [name for name in found if not gone.isdisjoint(found[name])]
+            if only := [name for name in hit if not any(map(is_living, found[name]))]:
                 problem = f"the DNS records of {join_names(only)} lead to no other node."
                 yield self._stays_down(service, problem, "Add a record for each node.")
             elif hit and not self._is_withdrawn:

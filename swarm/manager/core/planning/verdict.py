@@ -5,7 +5,7 @@ A deployment ends with these lines. `explain stack` and the stack's page begin w
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 from swarm import api
 from swarm.manager.core.alerts import problems as kinds
@@ -23,11 +23,15 @@ from swarm.manager.core.store import View
 from swarm.model.cluster.problems import describe_problem, drop_effects
 from swarm.model.failover import COPY_PERIOD_S, describe_seconds
 from swarm.model.messages import copy_with
+from swarm.model.networks.domains import is_domain
+from swarm.model.networks.networks import HOST
+from swarm.model.networks.proxy import list_hosts
+from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.services.sites import describe_answers, list_failed, name_site
 from swarm.model.services.updates import awaits_promotion
 from swarm.model.stacks.releases import name_release
 from swarm.model.units import human_duration, join_names
-from swarm.model.volumes import short_volume_name
+from swarm.model.volumes import is_local_volume, is_named_volume, short_volume_name
 
 _GOOD, _WEAK, _BAD = api.VERDICT_LEVEL_GOOD, api.VERDICT_LEVEL_WEAK, api.VERDICT_LEVEL_BAD
 # A drill copies all rows for each node that runs the stack. This many copies take two seconds.
@@ -49,14 +53,15 @@ def judge_stack(
     stack: str,
     health: api.CheckHealthResponse,
     problems: Sequence[api.Problem],
+    addresses_by_domain: Mapping[str, Collection[str]],
     begin_drill: Callable[[], Drill],
     now_ns: int,
 ) -> list[api.VerdictLine]:
     """Return the verdict's lines.
 
     `health` is the answer of a `HealthCheck`. `problems` are those of the whole cluster that the
-    reader may see, worst first. `begin_drill` returns a drill of the stack. It is called when
-    nothing else needs `view`, so it may change that.
+    reader may see, worst first. `addresses_by_domain` has what DNS has answered. `begin_drill`
+    returns a drill of the stack. It is called last, so it may change `view`.
     """
     releases = find_running_releases(view, stack)
     missing = list_missing_services(view, stack, releases, now_ns)
@@ -65,6 +70,11 @@ def judge_stack(
     exposure = _judge_exposure(view, stack)
     is_complete = bool(releases or not view.releases_of(stack)) and not missing
     survival = _judge_survival(view, stack, problems, begin_drill, is_complete=is_complete)
+    unknown = [name for name, found in addresses_by_domain.items() if is_domain(name) and not found]
+    if unknown and survival.level == _GOOD:
+        # The drill can't see whether these domains lead only to the dead machine.
+        names = join_names(sorted(unknown), _NAMES_SHOWN)
+        survival = _line(_WEAK, survival.text, f"But DNS gave no address for {names}.")
     covered = (*_KINDS_OF_DATA, *(() if visitors.level == _GOOD else _KINDS_OF_VISITORS))
     return [
         copy_with(visitors, topic=stack),
@@ -100,10 +110,14 @@ def _judge_visitors(
     # A user may have repaired the release with `service update` after its result was stored.
     is_repaired = result.state == api.RELEASE_STATE_SUCCEEDED and newest in releases
     is_failed = outcome.state == api.RELEASE_STATE_FAILED and not is_repaired
-    domains = {name for row in view.services_of_stack(stack) for name in row.domain_names}
+    services = view.services_of_stack(stack)
+    domains = {name for row in services for name in list_hosts(view.current_spec(row.id))}
     uncertified = join_names(list_uncertified(view, domains, now_ns), _NAMES_SHOWN)
     if reasons:
         head = f"doesn't work, because {' and '.join(reasons)}."
+    elif not any(view.running_tasks(row.id) for row in services):
+        subject = name_release(newest) if newest else "the stack"
+        head = f"{subject} is deployed, and no task runs now."
     elif uncertified:
         # A visit accepts any certificate, but a browser doesn't.
         head = f"{_describe_service(releases, newest, ())} But {uncertified} has no certificate."
@@ -117,7 +131,7 @@ def _judge_visitors(
         return _line(_BAD, head, f"R{name_release(newest)[1:]} has failed{because}.", undo)
     if reasons or uncertified:
         return _line(_BAD, head)
-    if any(map(awaits_promotion, view.services_of_stack(stack))):
+    if any(map(awaits_promotion, services)):
         commands = f"`swarmctl stack promote {stack}` or `swarmctl stack abort {stack}`"
         return _line(_WEAK, head, f"The release waits at a canary. Run {commands}.")
     if result.state == api.RELEASE_STATE_SUCCEEDED:
@@ -155,43 +169,42 @@ def _judge_survival(
     if len(view.nodes()) == 1:
         remedy = "Add two more machines as managers (docs/how-to/add-and-remove-nodes.md)."
         return _line(_WEAK, "no, because the cluster has only one node.", remedy=remedy)
-    services = view.services_of_stack(stack)
-    node_ids = {task.node_id for row in services for task in view.running_tasks(row.id)}
-    if (len(node_ids) + 1) * (len(view.tasks()) + len(view.nodes())) > _DRILLED_ROWS_MAX:
-        return _line(_WEAK, "unknown, because the cluster is large. Run `swarmctl drill`.")
     wait_ns = max((policy_of(view, row).wait_ns for row in datasets), default=0)
-    try:
-        losses = begin_drill().try_all()
-    except InvalidRequest:
-        return _line(_WEAK, "unknown until the cluster's updates have ended.")
-    own = (problem for problem in problems if problem.stack == stack)
-    standby = next((one for one in own if kinds.kind_of(one.id) == kinds.STANDBY), None)
-    return _sum_up_drill(losses, standby, wait_ns, is_complete=is_complete)
-
-
-def _sum_up_drill(
-    losses: Sequence[api.Loss], standby: api.Problem | None, wait_ns: int, *, is_complete: bool
-) -> api.VerdictLine:
-    """Describe the worst finding. `standby` is the problem of the stack's standby, if any."""
-    found = [(finding, loss.name) for loss in losses for finding in loss.findings]
-    found.sort(key=lambda pair: (_ANSWERS.index(_answer_for(pair[0])), pair[1]))
+    found, obstacle = _run_drill(view, stack, begin_drill)
     answer, remedy = (_answer_for(found[0][0]), found[0][0].remedy) if found else ("", "")
+    standbys = (p for p in problems if (p.stack, kinds.kind_of(p.id)) == (stack, kinds.STANDBY))
+    if (standby := next(standbys, None)) and not (standby.is_warning and answer == _NOT_YET):
+        return _line(_WEAK if standby.is_warning else _BAD, f"{_NO}.", standby.text)
     if answer == _NOT_YET:
         text = f"{answer}, because its images or its data are still being copied."
         return _line(_WEAK, text, remedy=remedy)
-    if standby is not None and answer != _ACCEPTED:
-        return _line(_WEAK if standby.is_warning else _BAD, f"{_NO}.", standby.text)
     if answer in (_NO, _BY_HAND, _PARTLY):
         return _line(_WEAK, f"{answer}.", _describe_finding(*found[0]), remedy=remedy)
-    if not is_complete:
-        # The drill asks only what becomes of the tasks that run.
-        return _line(_WEAK, "unknown until its services run.")
+    # The drill asks only what becomes of the tasks that run.
+    if obstacle or not is_complete:
+        return _line(_WEAK, obstacle or "unknown until its services run.")
     if answer == _WITH_FAILOVER:
         loss = f"It would lose about the last {COPY_PERIOD_S:g} s of writes."
         return _line(_GOOD, f"{answer} after {describe_seconds(wait_ns)}.", loss)
     if found:
         return _line(_GOOD, f"{answer}.", _describe_finding(*found[0]), remedy=remedy)
     return _line(_GOOD, "yes.")
+
+
+def _run_drill(
+    view: View, stack: str, begin_drill: Callable[[], Drill]
+) -> tuple[list[tuple[api.DrillFinding, str]], str]:
+    """Return each finding with its lost node, worst first. Or else say why there is no drill."""
+    services = view.services_of_stack(stack)
+    node_ids = {task.node_id for row in services for task in view.running_tasks(row.id)}
+    if (len(node_ids) + 1) * (len(view.tasks()) + len(view.nodes())) > _DRILLED_ROWS_MAX:
+        return [], "unknown, because the cluster is large. Run `swarmctl drill`."
+    try:
+        losses = begin_drill().try_all()
+    except InvalidRequest:
+        return [], "unknown until the cluster's updates have ended."
+    found = ((finding, loss.name) for loss in losses for finding in loss.findings)
+    return sorted(found, key=lambda pair: (_ANSWERS.index(_answer_for(pair[0])), pair[1])), ""
 
 
 def _answer_for(finding: api.DrillFinding) -> str:
@@ -237,19 +250,38 @@ def _judge_backups(
         oldest = min(wanted, key=lambda coverage: coverage.last.taken_at_ns)
         age = human_duration(now_ns - oldest.last.taken_at_ns).lower()
         text, level = f"{age} ago, in {oldest.last_target}.", _GOOD if oldest.is_recent else _WEAK
+    specs = (view.current_spec(row.id) for row in view.services_of_stack(stack))
+    shared = {name for spec in specs for name in _list_shared_data(spec)}
+    if outside := sorted(shared - {coverage.name for coverage in judged}):
+        text += f" The cluster doesn't back up the shared {join_names(outside, _NAMES_SHOWN)}."
+        level = _WEAK
     for problem in (one for one in problems if kinds.kind_of(one.id) == kinds.BACKUP):
         return _line(_WEAK if problem.is_warning else _BAD, text, _first_sentence(problem.text))
     return _line(level, text, remedy=remedy)
 
 
+def _list_shared_data(spec: api.ServiceSpec) -> Iterator[str]:
+    """Yield the volumes and folders that a service writes to, and that no single node holds."""
+    for mount in spec.task.container.mounts:
+        is_memory = mount.volume_options.get("type") in ("tmpfs", "ramfs")
+        is_remote = is_named_volume(mount) and not (is_local_volume(mount) or is_memory)
+        if not mount.read_only and (is_remote or mount.source in SHARED_VOLUMES.value_in(spec)):
+            yield mount.source
+
+
 def _judge_exposure(view: View, stack: str) -> api.VerdictLine:
     services = view.services_of_stack(stack)
-    domains = [one for row in services for one in view.current_spec(row.id).domains]
-    names = sorted(one.name + " (protected)" * bool(one.passwords or one.allow) for one in domains)
+    specs = [view.current_spec(row.id) for row in services]
+    closed = {one.name for spec in specs for one in spec.domains if one.passwords or one.allow}
+    hosts = sorted({name for spec in specs for name in list_hosts(spec)})
+    names = [f"{name} (protected)" if name in closed else name for name in hosts]
     parts = [join_names(names, _NAMES_SHOWN)] if names else []
     if ports := name_open_ports(services):
         parts.append(f"port {join_names(ports, len(ports))}, even behind a firewall such as ufw")
-    level = _WEAK if warn_of_open_ports(services) else _GOOD
+    joined = ((spec, one.network_id) for spec in specs for one in spec.task.networks)
+    if unconfined := [spec.annotations.name for spec, network in joined if network == HOST]:
+        parts.append(f"each port of {join_names(sorted(unconfined))} that your firewall allows")
+    level = _WEAK if unconfined or warn_of_open_ports(services) else _GOOD
     return _line(level, f"{', and '.join(parts) or 'nothing'}.")
 
 

@@ -175,9 +175,15 @@ class OciImages:
     ) -> None:
         for diff_id in set(image.diff_ids).intersection(diff_ids):
             name = layer_name(diff_id)
-            if (self._outlines / name).exists():
-                await self._run_outline("join", name, self._outlines / name, scratch / name)
+            if not (outline := self._outlines / name).exists():
+                continue
+            try:
+                await self._run_outline("join", name, outline, scratch / name)
                 await finish_in_thread(layout.adopt_partial, diff_id, scratch / name)
+            except (RuntimeRefused, ImageDamaged):
+                # The next download gets a new outline, which includes the damaged files.
+                outline.unlink(missing_ok=True)
+                raise
 
     async def _run_outline(self, action: str, name: str, source: Path, target: Path) -> None:
         with await asyncio.to_thread(target.open, "wb") as file:
@@ -271,7 +277,9 @@ async def _run_helper(
             await process.wait()
     if process.returncode:
         why = error.decode(errors="replace") or f"exit code {process.returncode}"
-        raise (RuntimeFailed if process.returncode == jail.EXIT_NO_ROOM else RuntimeRefused)(why)
+        # A full disk or the OOM killer says nothing about the layer.
+        may_pass = process.returncode == jail.EXIT_NO_ROOM or process.returncode < 0
+        raise (RuntimeFailed if may_pass else RuntimeRefused)(why)
     return out
 
 

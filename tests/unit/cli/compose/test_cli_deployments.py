@@ -200,10 +200,18 @@ def test_advice_is_printed_when_it_is_new(managers, cluster, swarmctl):
 
 
 def test_rollback_keeps_the_advice_about_the_files(managers, cluster, swarmctl):
-    cluster.releases = [api.ReleaseView(release={"advice": [{"text": "Old."}, {"text": "File."}]})]
+    stored = [{"text": "Old."}, {"text": "Over."}, {"text": "File.", "place": "compose.yaml:1"}]
+    cluster.releases = [api.ReleaseView(release={"advice": stored})]
     managers.advice = ["Old.", "New."]
     assert swarmctl("stack", "rollback", "shop").err == "warning: New.\n"
-    assert [one.text for one in cluster.releases[0].release.advice] == ["Old.", "File.", "New."]
+    assert [one.text for one in cluster.releases[0].release.advice] == ["File.", "Old.", "New."]
+
+
+def test_failed_lookup_of_a_tag_warns_each_time(managers, cluster, swarmctl, monkeypatch):
+    monkeypatch.setattr("swarm.client.operations.stacks.pin_newest", lambda *_: ["No digest."])
+    cluster.releases = [api.ReleaseView(release={"number": 1})]
+    for _ in range(2):
+        assert swarmctl("stack", "deploy", "shop").err == "warning: No digest.\n"
 
 
 def test_failure_keeps_its_cause_if_the_task_is_gone():

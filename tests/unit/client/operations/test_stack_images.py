@@ -44,7 +44,7 @@ class Project(StacksWithUsers):
         service = {"image": "db", "network_mode": "none", **keys}
         loaded = self.files.stack(f"services: {dict.fromkeys(names.split(), service)}", name="pr-1")
         client = SimpleNamespace(images=SimpleNamespace(resolve=self.resolve))
-        self.warnings = resolve_images(client, loaded, [], when)
+        self.warnings = [one for each in resolve_images(client, loaded, [], when) for one in each]
         request = api.DeployStackRequest(name="pr-1", services=loaded.services, prune=True)
         self.change(lambda: stack.deploy(self.store, request, self.ids, self.now_ns, "ci")[0])
         return [self.spec(name).task.container.image.partition("@")[2] for name in names.split()]

@@ -7,7 +7,8 @@ from swarm.manager.core.controlapi import service
 from swarm.manager.core.planning import verdict
 from swarm.model.messages import copy_with
 from tests.support.cores.data_cluster import db
-from tests.support.cores.releases import ReleaseCluster, spec, web
+from tests.support.cores.releases import ReleaseCluster, spec, web, with_migration
+from tests.support.cores.sites import site
 from tests.support.cores.verdicts import Shop, check_stack
 
 
@@ -117,11 +118,14 @@ def test_records_of_a_dead_machine_lose_only_some_visitors(shop):
     addresses = {"shop.example.com": {f"11.0.0.{number}" for number in (1, 2, 3)}}
     assert "machine: partly. If a dies" in shop.verdict(addresses)[1]
     assert "machine: no. If a dies" in shop.verdict({"shop.example.com": {"11.0.0.1"}})[1]
+    assert shop.verdict({"shop.example.com": set()})[1].endswith("no address for shop.example.com.")
 
 
 def test_large_cluster_is_not_drilled(shop, monkeypatch):
     monkeypatch.setattr(verdict, "_DRILLED_ROWS_MAX", 10)
     assert texts(shop, "g")[1] == "unknown, because the cluster is large. Run `swarmctl drill`."
+    shop.lose(shop.pair()[1])
+    assert "has no current standby" in texts(shop, "g")[1]
 
 
 def test_data_without_a_backup_says_how_to_get_one(shop):
@@ -159,3 +163,34 @@ def test_site_without_a_certificate_is_not_served(shop, status, text):
     annotations = {"name": "certificates.shop.example.com", "labels": labels}
     shop.propose(lambda draft: draft.create(api.Config(id="c", spec={"annotations": annotations})))
     assert texts(shop, "g")[0].startswith(text)
+
+
+def test_own_routers_and_the_host_network_are_open(shop):
+    admin, agent = spec("g_admin"), spec("g_agent")
+    labels = {"traefik.enable": "true", "traefik.http.routers.a.rule": "Host(`a.example.com`)"}
+    admin.annotations.labels.update(labels)
+    agent.task.networks.add(network_id="host")
+    shop.release("v1", admin, agent)
+    assert texts(shop, "g")[3] == (
+        "a.example.com, shop.example.com, and each port of g_agent that your firewall allows."
+    )
+
+
+def test_volume_on_a_file_server_is_named(shop):
+    files = spec("g_files")
+    mount = {"type": api.MOUNT_TYPE_VOLUME, "source": "g_nfs", "target": "/f"}
+    files.task.container.mounts.add(**mount, volume_options={"type": "nfs", "device": ":/f"})
+    shop.release("v1", files)
+    assert texts(shop, "g")[2].endswith("offsite. The cluster doesn't back up the shared g_nfs.")
+
+
+def test_one_stopped_site_leaves_the_other_serving(shop):
+    shop.release("v1", site("g_admin", domain="admin.example.com"))
+    scale(shop, "g_admin", 0)
+    assert texts(shop, "g")[0] == "release 2 serves https://shop.example.com."
+
+
+def test_stack_of_finished_jobs_is_not_said_to_run():
+    cluster = ReleaseCluster()
+    cluster.deploy(with_migration("v1")[1])
+    assert texts(cluster)[0] == "release 1 is deployed, and no task runs now."
