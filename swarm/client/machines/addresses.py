@@ -6,7 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 
 from swarm.client.errors import SwarmError
 from swarm.client.machines.survey import Interface, Survey
@@ -87,12 +87,23 @@ def _keep_shared_subnets(
         i.address.network for own in usable for i in own if _kind_of(i.address.ip) == "private"
     }
     shared = {
-        subnet
-        for subnet in subnets
-        if all(any(one.address.network == subnet for one in own) for own in usable)
-        and (not members or any(address in subnet for address in members))
+        one for one in subnets if all(any(i.address.network == one for i in own) for own in usable)
     }
+    if members:
+        shared = {one for one in shared if any(address in one for address in members)}
+    else:
+        shared = {one for one in shared if not all(_is_on_public_card(one, own) for own in usable)}
     return [[one for one in own if one.address.network in shared] for own in usable]
+
+
+def _is_on_public_card(subnet: IPv4Network | IPv6Network, own: Sequence[Interface]) -> bool:
+    """Return True if a private subnet is on an interface that also has a public IPv4 address.
+
+    Such a subnet serves the provider, as DigitalOcean's anchor addresses do. It may not connect
+    the machines, and other customers may share it.
+    """
+    public_names = {one.name for one in own if _kind_of(one.address.ip) == "public"}
+    return all(one.name in public_names for one in own if one.address.network == subnet)
 
 
 def _kind_of(address: IPv4Address | IPv6Address) -> str:

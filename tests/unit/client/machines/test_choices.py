@@ -37,6 +37,12 @@ def choose(*addresses: str, wanted: str = "", known: tuple[str, ...] = ()) -> li
         (["5.5.5.N/24 eth0", "10.0.N.5/24 eth1"], "5.5.5.2"),
         (["10.0.N.5/24 eth0", "2a01::N/64 eth0"], "10.0.2.5"),
         (["2a01::N/64 eth0"], "2a01::2"),
+        # DigitalOcean has an anchor address on eth0. The private network may be shared or not.
+        (["5.5.5.N/20 eth0", "10.19.0.N/16 eth0", "10.114.0.N/20 eth1"], "10.114.0.2"),
+        (["10.19.0.N/16 eth0", "5.5.5.N/20 eth0", "10.11N.0.2/20 eth1"], "5.5.5.2"),
+        (["5.5.5.N/20 eth0", "10.19.0.N/16 eth0"], "5.5.5.2"),
+        # AWS has a public IPv6 address next to the private one.
+        (["172.31.0.N/20 ens5", "2a05::N/128 ens5", "172.18.0.N/16 br-0123456789ab"], "172.31.0.2"),
     ],
 )
 def test_machines_get_the_most_private_common_network(addresses: list[str], chosen: str) -> None:
@@ -53,6 +59,16 @@ def test_two_shared_networks_need_a_flag_or_a_cluster() -> None:
 
 def test_new_node_of_a_public_cluster_gets_a_public_address() -> None:
     assert choose("5.5.5.N/24 eth0", "10.0.0.N/24 eth1", known=("6.6.6.6",))[0] == "5.5.5.1"
+
+
+def test_new_node_follows_a_cluster_onto_its_public_card() -> None:
+    assert choose("5.5.5.N/24 eth0", "10.0.0.N/24 eth0", known=("10.0.0.9",))[0] == "10.0.0.1"
+
+
+def test_floating_address_does_not_hide_a_private_network() -> None:
+    first = survey("address=10.0.0.1/24 eth0", "address=5.5.5.5/32 eth0")
+    second = survey("address=10.0.0.2/24 eth0")
+    assert choose_addresses([first, second], ()) == ["10.0.0.1", "10.0.0.2"]
 
 
 def test_machine_without_ip_has_interfaces_from_its_routes() -> None:
