@@ -14,9 +14,14 @@ from swarm.model.messages import copy_with
 from swarm.model.nodes import clones
 from swarm.model.nodes.clones import Hardware
 
-_ORIGINAL = Hardware("uuid", ("nat card", "lan card"))
-# A hypervisor may copy the firmware's id or some cards. A card may also appear late.
-_COPIES = (Hardware("uuid", ("new card",)), Hardware("new uuid", ("nat card",)), Hardware("uuid"))
+_IPS = ("10.0.2.15", "192.168.56.2")
+_ORIGINAL = Hardware("uuid", ("nat card", "lan card"), clones.keep_exclusive_ips(_IPS, _IPS[1]))
+# A hypervisor may copy the firmware's id, some cards, or their IPs. A card may also appear late.
+_COPIES = (
+    Hardware("uuid", ("new card",), _IPS[1:]),
+    Hardware("new uuid", ("nat card",), _IPS[:1]),
+    Hardware("uuid"),
+)
 
 
 class _FormerStream(AgentStream):

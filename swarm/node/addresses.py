@@ -153,7 +153,7 @@ def resolve_host(host: str) -> str:
         return str(ipaddress.ip_address(host))
     except ValueError:
         pass
-    found = _interface_address(host)
+    found = interface_address(host)
     if found:
         return found
     try:
@@ -164,7 +164,7 @@ def resolve_host(host: str) -> str:
         ) from None
 
 
-def _interface_address(name: str) -> str:
+def interface_address(name: str) -> str:
     """Return the first IPv4 address of a Linux network interface, or "" if it has none."""
     try:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
@@ -202,7 +202,7 @@ def _outgoing_address(listen_host: str) -> str:
     if found:
         return found
     networks = (name for _, name in socket.if_nameindex() if not _is_container_bridge(name))
-    own = (_interface_address(name) for name in networks)
+    own = (interface_address(name) for name in networks)
     return next((host for host in own if host and not host.startswith("127.")), LOOPBACK)
 
 

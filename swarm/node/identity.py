@@ -104,8 +104,9 @@ class NodeIdentity:
             )
 
     def resolve_addresses(self) -> Addresses:
-        """Resolve and cache this node's addresses. Raise AddressError if that fails."""
+        """Resolve and record this node's addresses. Raise AddressError if that fails."""
         self._addresses = self.addresses_with(self.listen_addr(), self.state.advertise_addr)
+        self.machine.record_ips(self._addresses.advertise_host)
         return self._addresses
 
     def listen_addr(self) -> str:

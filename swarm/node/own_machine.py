@@ -11,7 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarm.host.disk import write_durably
-from swarm.model.nodes.clones import Hardware, is_same_machine, merge_hardware
+from swarm.model.nodes.clones import Hardware, is_same_machine, keep_exclusive_ips, merge_hardware
+from swarm.node.addresses import interface_address
 from swarm.node.config import NodeConfig
 from swarm.node.errors import DISK_ERRORS, StateError
 
@@ -40,7 +41,11 @@ class OwnMachine:
         self.is_foreign = False
         try:
             saved = json.loads(self._path.read_text() if self._path.exists() else "{}")
-            self._hardware = Hardware(saved.get("firmware_id", ""), tuple(saved.get("cards", ())))
+            self._hardware = Hardware(
+                saved.get("firmware_id", ""),
+                tuple(saved.get("cards", ())),
+                tuple(saved.get("ips", ())),
+            )
             self.resumed_at_ns = int(saved.get("resumed_at_ns", 0))
             self._is_displaced = bool(saved.get("is_displaced"))
         except (OSError, ValueError, TypeError, AttributeError):
@@ -61,9 +66,16 @@ class OwnMachine:
             self._hardware = merged
             self._try_to_save()
 
+    def record_ips(self, advertised: str) -> None:
+        """Record the IP addresses by which this machine is known if its firmware's id changes."""
+        ips = keep_exclusive_ips(read_hardware(self._config).ips, advertised)
+        if not self.is_foreign and ips != self._hardware.ips:
+            self._hardware = self._hardware._replace(ips=ips)
+            self._try_to_save()
+
     def adopt_hardware(self) -> None:
         """Make this machine the node's own, and outrank all machines that were before."""
-        self._hardware, self._is_displaced = read_hardware(self._config), False
+        self._hardware, self._is_displaced = read_hardware(self._config)._replace(ips=()), False
         self.resumed_at_ns = max(time.time_ns(), self.resumed_at_ns + 1)
         self._save()
         self.is_foreign = False
@@ -82,6 +94,7 @@ class OwnMachine:
         content = {
             "firmware_id": self._hardware.firmware_id,
             "cards": self._hardware.card_addresses,
+            "ips": self._hardware.ips,
             "resumed_at_ns": self.resumed_at_ns,
             "is_displaced": self._is_displaced,
         }
@@ -93,12 +106,14 @@ def read_hardware(config: NodeConfig) -> Hardware:
         return Hardware()  # The clone of a local cluster can't reach its original.
     if config.hardware_id:
         return Hardware(card_addresses=(config.hardware_id,))
-    addresses: set[str] = set()
+    address_by_card: dict[str, str] = {}
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         for _, name in socket.if_nameindex():
             with suppress(OSError):
-                addresses.add(_read_card_address(probe, name))
-    return Hardware(_read_firmware_id(), tuple(sorted(addresses - {""})))
+                if address := _read_card_address(probe, name):
+                    address_by_card[name] = address
+    ips = sorted(filter(None, map(interface_address, address_by_card)))
+    return Hardware(_read_firmware_id(), tuple(sorted({*address_by_card.values()})), tuple(ips))
 
 
 def _read_firmware_id() -> str:

@@ -25,6 +25,10 @@ from swarm.node.state import StoredState
         (Hardware("u", ("a",)), Hardware("u", ("b",)), False),
         (Hardware("u", ("a",)), Hardware("v", ("a",)), False),
         (Hardware("u", ("a",)), Hardware("u"), False),
+        (Hardware("u", ("a",), ("ip",)), Hardware("v", ("a",), ("ip",)), True),
+        (Hardware("u", ("a",), ("ip",)), Hardware("v", ("a",), ("other",)), False),
+        (Hardware("u", ("a",), ("ip",)), Hardware("v", ("b",), ("ip",)), False),
+        (Hardware("u", ("a", "b"), ("ip",)), Hardware("v", ("a", "c"), ("ip",)), False),
     ],
 )
 def test_machine_keeps_its_firmware_and_one_card(
@@ -79,6 +83,26 @@ def test_card_that_was_late_once_still_counts(clone: NodeConfig, monkeypatch) ->
     boots += [Hardware("v", ("wifi",)), Hardware("u", ("original",))]
     monkeypatch.setattr("swarm.node.own_machine.read_hardware", lambda _: boots.pop(0))
     assert [boot(clone).is_foreign for _ in range(4)] == [False, False, True, False]
+
+
+@pytest.mark.parametrize(
+    ("ip", "advertised", "is_foreign"),
+    [
+        ("10.0.0.1", "10.0.0.1", False),
+        ("5.5.5.5", "10.8.0.1", False),
+        ("10.0.2.15", "10.8.0.1", True),
+    ],
+)
+def test_new_firmware_needs_an_advertised_or_public_ip(
+    tmp_path: Path, monkeypatch, ip: str, advertised: str, is_foreign: bool
+) -> None:
+    config = NodeConfig(tmp_path, tmp_path / "socket", advertise_addr=advertised)
+    found = Hardware("u", ("card",), (ip,))
+    monkeypatch.setattr("swarm.node.own_machine.read_hardware", lambda _: found)
+    boot(config)
+    Node(config).identity.resolve_addresses()
+    found = found._replace(firmware_id="v")
+    assert boot(config).is_foreign == is_foreign
 
 
 async def test_node_starts_when_a_late_card_has_an_address(clone: NodeConfig, monkeypatch) -> None:
