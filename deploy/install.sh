@@ -234,6 +234,7 @@ write_files() {
         note_change
     fi
     put /usr/local/bin/swarm-uninstall 0755 <"$here/uninstall.sh"
+    put /etc/needrestart/conf.d/swarm.conf 0644 <"$here/needrestart.conf"
     programs=$venv/bin
     [ -z "$build" ] || write_launchers
     link "$programs/swarmd" /usr/local/bin/swarmd

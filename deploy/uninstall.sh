@@ -78,6 +78,7 @@ rm -f "$root/usr/local/bin/swarmd" "$root/usr/local/bin/swarmctl" "$root/usr/loc
     "$root/usr/local/lib/systemd/system/swarmd.service" \
     "$root/usr/local/lib/systemd/system/swarm-ui.service" \
     "$root/usr/local/lib/sysusers.d/swarm.conf" \
+    "$root/etc/needrestart/conf.d/swarm.conf" \
     "$root/usr/local/share/bash-completion/completions/swarmctl" \
     "$root/usr/local/share/zsh/site-functions/_swarmctl" \
     "$root/usr/local/share/fish/vendor_completions.d/swarmctl.fish" \

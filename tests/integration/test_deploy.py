@@ -63,6 +63,7 @@ def test_install_verify_and_uninstall_in_a_scratch_root(tmp_path: Path) -> None:
     # systemd must keep restarting swarmd, because a missing dependency may appear later.
     assert "\nStartLimitIntervalSec=0\n" in unit.read_text().partition("[Service]")[0]
     assert run(find_program("systemd-analyze"), "verify", unit) == ""
+    assert "swarmd" in (root / "etc/needrestart/conf.d/swarm.conf").read_text()
 
     shells = ("bash-completion/completions/swarmctl", "zsh/site-functions/_swarmctl")
     for script in (*shells, "fish/vendor_completions.d/swarmctl.fish"):
@@ -78,6 +79,7 @@ def test_install_verify_and_uninstall_in_a_scratch_root(tmp_path: Path) -> None:
 
     run(ROOT / "deploy/uninstall.sh", "--root", root)
     assert (root / "etc/swarm/swarmd.toml").exists()
+    assert not (root / "etc/needrestart/conf.d/swarm.conf").exists()
     run(ROOT / "deploy/uninstall.sh", "--root", root, "--purge")
     left = {name for name in contents(root) if not name.startswith("etc/")}
     assert left == set()
