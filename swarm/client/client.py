@@ -27,7 +27,7 @@ from swarm.client.contexts import (
 from swarm.client.endpoints import Endpoint, parse_endpoints
 from swarm.client.errors import SwarmError
 from swarm.model.calls.acting import claimed_name
-from swarm.model.limits import HANG_TIMEOUT_S, REPOSITORY_WORK_S_MAX
+from swarm.model.limits import HANG_TIMEOUT_S, NODE_WORK_S_MAX, REPOSITORY_WORK_S_MAX
 
 Item = TypeVar("Item")
 Spec = TypeVar("Spec")
@@ -276,7 +276,10 @@ class Networks(Collection[api.Network]):
 
     def diagnose(self, service: str = "") -> Sequence[api.NetworkFault]:
         """Check connectivity between nodes and return the faults, optionally for one service."""
-        return self._call("DiagnoseNetworks", service=service).faults
+        request = api.DiagnoseNetworksRequest(service=service)
+        return self._connection.call(
+            lambda s: s.control.DiagnoseNetworks, request, work_s=NODE_WORK_S_MAX
+        ).faults
 
 
 class Channels(Collection[api.Channel]):
@@ -491,7 +494,9 @@ class Images(_Calls):
         return self._connection.call(lambda s: s.control.RemoveImage, request)
 
     def prune(self, request: api.PruneImagesRequest) -> api.PruneImagesResponse:
-        return self._connection.call(lambda s: s.control.PruneImages, request)
+        return self._connection.call(
+            lambda s: s.control.PruneImages, request, work_s=NODE_WORK_S_MAX
+        )
 
     def pull(self, reference: str, *, registry_auth: str = "") -> Iterator[api.ImageProgress]:
         """Pull an image and yield its progress. Nothing happens until the caller iterates."""
@@ -576,7 +581,9 @@ class Volumes(_Calls):
     def list_generations(self, name: str = "") -> Sequence[api.GenerationView]:
         """Return the generations of a stack's data, or of all data."""
         request = api.ListGenerationsRequest(name=name)
-        return self._connection.call(lambda s: s.control.ListGenerations, request).generations
+        return self._connection.call(
+            lambda s: s.control.ListGenerations, request, work_s=NODE_WORK_S_MAX
+        ).generations
 
 
 class Backups(_Calls):
@@ -699,7 +706,9 @@ class Cluster(_Calls):
 
     def check_health(self, request: api.CheckHealthRequest) -> api.CheckHealthResponse:
         """Say whether a stack or a service works now. Each of its domains gets a request."""
-        return self._connection.call(lambda s: s.control.CheckHealth, request)
+        return self._connection.call(
+            lambda s: s.control.CheckHealth, request, work_s=NODE_WORK_S_MAX
+        )
 
     def drill(self, request: api.DrillRequest) -> Iterator[api.DrillResponse]:
         """Yield an overview, and then what each loss of nodes would break."""

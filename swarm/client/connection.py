@@ -8,6 +8,7 @@ once however often it is sent.
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -80,6 +81,13 @@ _CHANGE_ATTEMPTS = 10
 _IN_USE = ("is in use by the following", VOLUME_IN_USE, IMAGE_CONFLICT, NEEDED_BY_RELEASE)
 _TOO_LARGE = "message larger than max"
 _AMBIGUOUS = " is ambiguous ("
+# Maps the beginnings of gRPC's own sentences to ours. A manager passes these sentences on if its
+# call to another node fails.
+_REASON_BY_GRPC_TEXT = {
+    "Deadline Exceeded": "swarmd took too long",
+    "failed to connect to all addresses|connections to all backends": "swarmd can't be reached",
+    "Socket closed|Stream removed|recvmsg:|Cancelling all calls": "the connection to swarmd broke",
+}
 _RETRIED = frozenset({StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED})
 
 
@@ -306,7 +314,7 @@ class Connection:
             return from_rpc_error(rounds.failure)
         if rounds.all_unreachable:
             return self._connection_error(self.endpoints, rounds.failure, rounds.unusable)
-        details = _one_line(rounds.failure.details).removesuffix(".")
+        details = _reword(rounds.failure.details).removesuffix(".")
         outcome = " The change may or may not have been made." if changes else ""
         return SwarmError(f"No answer within {deadline_s:g}s: {details}.{outcome}")
 
@@ -515,7 +523,7 @@ class _Attempts:
 
 def from_rpc_error(error: CallError) -> SwarmError:
     """Convert a gRPC error to the matching SwarmError, with a one-line message."""
-    details = _one_line(error.details)
+    details = _reword(error.details)
     match error.code:
         case StatusCode.NOT_FOUND:
             return NotFoundError(f"Error: {_no_such(details)}")
@@ -585,5 +593,9 @@ def _is_not_manager(error: CallError) -> bool:
     return error.code == StatusCode.FAILED_PRECONDITION and NOT_A_MANAGER in details
 
 
-def _one_line(text: str) -> str:
-    return " ".join(text.split())
+def _reword(details: str) -> str:
+    """Return an error's text on one line, and without gRPC's own words."""
+    text = " ".join(details.split())
+    for beginning, reason in _REASON_BY_GRPC_TEXT.items():
+        text = re.sub(rf"({beginning}).*?(?=\. |\.?$)", reason, text)
+    return text

@@ -38,6 +38,7 @@ from swarm.model.calls.message_limits import clamp_message
 from swarm.model.limits import (
     AGENT_MESSAGE_BYTES_MAX,
     FROM_NODE,
+    NODE_WORK_S_MAX,
     USAGE_REPORTS_MAX,
     VISIT_TIMEOUT_S,
 )
@@ -71,11 +72,6 @@ _REPORT_KEPT_S = 5.0
 # Volume calls time out quickly because a user is waiting. Slow nodes finish in the background.
 _VOLUME_TIMEOUT_S = 4.0
 _PROGRESS_TIMEOUT_S = 1.0
-# This timeout is longer than the 10 s that an agent needs to diagnose a broken network, and shorter
-# than the client's 30 s timeout.
-_EXAMINE_TIMEOUT_S = 20.0
-# A node that needs longer to measure its files keeps the result for the next request.
-_DISK_TIMEOUT_S = 20.0
 # The node must have time to report that a site hasn't answered.
 _VISIT_TIMEOUT_S = VISIT_TIMEOUT_S + 2
 
@@ -325,14 +321,14 @@ class NodeVolumes:
 
         async def ask(channel: grpc.aio.Channel, node_id: str) -> None:
             request = api.NodeGenerationsRequest(ids=[key for at, key in by_place if at == node_id])
-            answer = await VolumeNodeStub(channel).Measure(request, timeout=_DISK_TIMEOUT_S)
+            answer = await VolumeNodeStub(channel).Measure(request, timeout=NODE_WORK_S_MAX)
             clamp_message(answer, FROM_NODE)
             for one in answer.generations:
                 if (shown := by_place.get((node_id, one.id))) is not None:
                     shown.size_bytes, shown.written_at_ns = one.size_bytes, one.written_at_ns
 
         addresses = self._agents.addresses({one.node_id for one in found})
-        await self._agents.ask(addresses, ask, _DISK_TIMEOUT_S)
+        await self._agents.ask(addresses, ask, NODE_WORK_S_MAX)
 
     @asynccontextmanager
     async def connect(self, node_id: str) -> AsyncGenerator[VolumeNodeAsyncStub]:
@@ -361,11 +357,11 @@ async def measure_disks(agents: Agents) -> dict[str, api.NodeDiskUsage]:
     """Return the disk usage of each node that answers, keyed by node id."""
 
     async def ask(channel: grpc.aio.Channel, _node_id: str) -> api.NodeDiskUsage:
-        usage = await DiskNodeStub(channel).Measure(api.DiskUsageRequest(), timeout=_DISK_TIMEOUT_S)
+        usage = await DiskNodeStub(channel).Measure(api.DiskUsageRequest(), timeout=NODE_WORK_S_MAX)
         clamp_message(usage, FROM_NODE)
         return usage
 
-    return await agents.ask(agents.addresses(), ask, _DISK_TIMEOUT_S)
+    return await agents.ask(agents.addresses(), ask, NODE_WORK_S_MAX)
 
 
 async def examine_networks(
@@ -376,11 +372,11 @@ async def examine_networks(
     request = api.ExamineNetworkRequest(node_ids=addresses)
 
     async def ask(channel: grpc.aio.Channel, _node_id: str) -> api.ExamineNetworkResponse:
-        report = await NetworkNodeStub(channel).Examine(request, timeout=_EXAMINE_TIMEOUT_S)
+        report = await NetworkNodeStub(channel).Examine(request, timeout=NODE_WORK_S_MAX)
         clamp_message(report, FROM_NODE)
         return report
 
-    return await agents.ask(addresses, ask, _EXAMINE_TIMEOUT_S)
+    return await agents.ask(addresses, ask, NODE_WORK_S_MAX)
 
 
 async def visit_sites(agents: Agents, visit: Visit) -> list[api.SiteAnswer]:

@@ -19,7 +19,7 @@ from swarm.manager.core.dispatcher.image_peers import ImagePeers
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.model.calls.message_limits import clamp_message
-from swarm.model.limits import FROM_NODE, HANG_TIMEOUT_S
+from swarm.model.limits import FROM_NODE, HANG_TIMEOUT_S, NODE_WORK_S_MAX
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tickets import issue_ticket
 
@@ -39,7 +39,6 @@ class Answering(Protocol):
 # Calls to agents time out quickly because a user is waiting. Slow nodes finish in the background.
 _AGENT_CONNECT_S = 10.0
 _AGENT_RETRY_S = 0.1
-_PRUNE_S = 15.0
 # The agent has its own, shorter timeout for registries. This one applies only if the agent hangs.
 _RESOLVE_S = 30.0
 
@@ -141,11 +140,11 @@ class ImageNodes:
         """Prune all ready nodes. Return the bytes freed by each node that answered in time."""
 
         async def prune(channel: grpc.aio.Channel, _: str) -> int:
-            answer = await DiskNodeStub(channel).Prune(request, timeout=_PRUNE_S)
+            answer = await DiskNodeStub(channel).Prune(request, timeout=NODE_WORK_S_MAX)
             clamp_message(answer, FROM_NODE)
             return answer.reclaimed_bytes
 
-        return await self._agents.ask(self._agents.addresses(), prune, _PRUNE_S)
+        return await self._agents.ask(self._agents.addresses(), prune, NODE_WORK_S_MAX)
 
 
 async def _try_connecting(channel: grpc.aio.Channel, deadline: float) -> bool:

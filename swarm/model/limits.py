@@ -327,6 +327,9 @@ SNAPSHOT_COMMAND_S_MAX = 3600
 # An agent gives up on a silent backup target within a minute. But restic may need this long on a
 # busy machine, or to delete backups.
 REPOSITORY_WORK_S_MAX = 3600.0
+# A manager waits this long for nodes that test their network, measure files or remove images.
+# A broken network takes 10 s to diagnose. A node that measures for longer keeps its result.
+NODE_WORK_S_MAX = 20.0
 # A transfer's step fails after this long without progress, so that it frees its dataset.
 STEP_STALL_S = 120.0
 # Only the newest backups of a repository are listed, so that the list fits into one message.

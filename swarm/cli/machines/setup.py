@@ -6,7 +6,8 @@ Neither keeps a record. Each run looks at the machines, and does what is missing
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 
 import click
@@ -100,10 +101,25 @@ def add(
         return setup.print_plan()
     setup.install(nodes)
     setup.join_and_check()
-    print_warnings(admission.warn_of_two_managers(session.client.nodes.list()))
-    standbys = (volume.standby for volume in session.client.volumes.list().volumes)
-    print_warnings(dict.fromkeys(one.problem for one in standbys if one.is_missing))
+    with _after_joining():
+        print_warnings(admission.warn_of_two_managers(session.client.nodes.list()))
+        standbys = (volume.standby for volume in session.client.volumes.list().volumes)
+        print_warnings(dict.fromkeys(one.problem for one in standbys if one.is_missing))
     return 0
+
+
+@contextmanager
+def _after_joining() -> Generator[None]:
+    """Keep a failed call to the cluster from looking like a failed join."""
+    try:
+        yield
+    except CliError:
+        raise
+    except SwarmError as error:
+        raise CliError(
+            f"{error.reason}\nAll machines have joined, but the last checks didn't finish. Run "
+            "this command again to repeat them."
+        ) from None
 
 
 def require_admin(session: Session) -> None:
@@ -314,9 +330,10 @@ class _Setup:
     def join_and_check(self) -> None:
         for machine in self.machines:
             stop_at(self._fleet.run([machine], self._join), _AGAIN)
-        access.follow_managers(self._session, self.machines)
-        problems = self._fleet.run(self.machines, self._check_machine)
-        stop_at(problems + self._find_network_faults(), _AGAIN)
+        with _after_joining():
+            access.follow_managers(self._session, self.machines)
+            problems = self._fleet.run(self.machines, self._check_machine)
+            stop_at(problems + self._find_network_faults(), _AGAIN)
         self._print_table(dict.fromkeys(self.machines, "ready"))
 
     def _join(self, machine: Machine) -> None:

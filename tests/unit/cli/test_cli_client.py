@@ -24,6 +24,7 @@ from swarm.client.endpoints import (
 )
 from swarm.client.errors import WorkerNodeError
 from swarm.model.calls.rejections import ON_A_WORKER
+from swarm.model.limits import NODE_WORK_S_MAX
 from swarm.security.certificates import (
     KeyPair,
     Role,
@@ -353,6 +354,39 @@ def test_manager_error_is_preferred_to_connection_error(start, sockets: Path) ->
         pytest.raises(SwarmError, match="The swarm does not have a leader"),
     ):
         list_services(client)
+
+
+@pytest.mark.usefixtures("virtual_pauses")
+@pytest.mark.parametrize(
+    ("passed_on", "said"),
+    [
+        ("Deadline Exceeded", "swarmd took too long."),
+        ("On n2: Socket closed. Try again.", "On n2: the connection to swarmd broke. Try again."),
+        ("n2: failed to connect to all addresses; ipv4:10.0.0.2", "n2: swarmd can't be reached."),
+    ],
+)
+def test_errors_of_grpc_get_our_words(start, passed_on: str, said: str) -> None:
+    only = start()
+    only.refuse = passed_on
+    with client_of(only.host) as client, pytest.raises(SwarmError) as error:
+        list_services(client)
+    assert error.value.message == f"No answer within 30s: {said}"
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda client: client.networks.diagnose(),
+        lambda client: client.volumes.list_generations(),
+        lambda client: client.images.prune(api.PruneImagesRequest()),
+        lambda client: client.cluster.check_health(api.CheckHealthRequest()),
+    ],
+)
+def test_manager_gets_the_time_to_wait_for_its_nodes(monkeypatch, call) -> None:
+    monkeypatch.setattr("swarm.client.channel.Channel.call", send := Mock())
+    with client_of("/a.sock", "/b.sock") as client:
+        call(client)
+    assert send.call_args.kwargs["timeout"] > NODE_WORK_S_MAX
 
 
 def test_worker_is_skipped(start, cluster) -> None:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 async def test_prune_reaches_all_nodes_after_user_stops_waiting(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(image_nodes, "_PRUNE_S", 0.1)
+    monkeypatch.setattr(image_nodes, "NODE_WORK_S_MAX", 0.1)
     pruned = 0
 
     async def prune(*_: object, **__: object) -> api.PruneNodeResponse:
