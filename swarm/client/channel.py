@@ -30,7 +30,10 @@ _OPTIONS = (
 _CONNECT_MS = "grpc.min_reconnect_backoff_ms"
 _SOCKET_OPTIONS = (*_OPTIONS, (_CONNECT_MS, 1000))
 # Connecting takes three round trips, and a laptop may be far away.
-_TLS_OPTIONS = (*_OPTIONS, (_CONNECT_MS, 3000), ("grpc.ssl_target_name_override", "swarm-manager"))
+_TLS_CONNECT_MS = 3000
+# sshd forwards nothing until it has set up the session, which is slow after a boot.
+_TUNNEL_CONNECT_MS = 20_000
+_TLS_OPTIONS = (*_OPTIONS, ("grpc.ssl_target_name_override", "swarm-manager"))
 _SUCCESS_BY_STATE = {
     grpc.ChannelConnectivity.READY.value[0]: True,
     grpc.ChannelConnectivity.TRANSIENT_FAILURE.value[0]: False,
@@ -79,7 +82,9 @@ class Channel:
             tls = grpc.ssl_channel_credentials(
                 credentials.root_certificate_pem, credentials.key_pem, credentials.certificate_pem
             )
-            self._channel = grpc.secure_channel(target, tls, options=_TLS_OPTIONS)
+            connect_ms = _TUNNEL_CONNECT_MS if target.startswith("unix:") else _TLS_CONNECT_MS
+            options = (*_TLS_OPTIONS, (_CONNECT_MS, connect_ms))
+            self._channel = grpc.secure_channel(target, tls, options=options)
 
     def call(self, method: MethodDescriptor, request: Any, timeout: float | None = None) -> Any:
         """Call `method`, and give up after `timeout` seconds. Raise CallError if the call fails.
