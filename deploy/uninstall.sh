@@ -58,6 +58,23 @@ remove_tasks() {
     "${program%/*/*}/bin/python" -P -m swarm.local.tasks /var/lib/swarm
 }
 
+# The commands need only what every Linux has, because swarm's programs are gone.
+say_where_data_is() {
+    state_dir=$(sed -n "s/^ *state[-_]dir *= *[\"']\([^\"']*\).*/\1/p" "$root/etc/swarm/swarmd.toml" 2>/dev/null || true)
+    state_dir=${state_dir:-/var/lib/swarm}
+    store=$state_dir/worker/generations
+    echo "Removed swarm. Its settings and data stay in /etc/swarm and $state_dir."
+    if [ -e "$root$store/.pool.img" ]; then
+        echo "Each volume is a folder NAME/_data, and may be inside a disk image. To list them, run:"
+        echo "    sudo mount -o loop $store/.pool.img /mnt"
+        echo "    sudo find $store /mnt -name _data -prune"
+        echo "/mnt/live has this node's volumes, and /mnt/copies has copies of other nodes' volumes."
+    elif [ -d "$root$store" ]; then
+        echo "Each volume is a folder NAME/_data. To list them, run:"
+        echo "    sudo find $store -name _data -prune"
+    fi
+}
+
 if [ -z "$root" ] && [ -x /usr/local/bin/swarmctl ]; then
     swarmctl() { /usr/local/bin/swarmctl "$@"; }
     leave || fail "This node can't leave its cluster (see above). Fix that, or use --force."
@@ -101,5 +118,5 @@ fi
 if [ $purge = yes ]; then
     echo "Removed swarm with its settings and data. System packages stay installed."
 else
-    echo "Removed swarm. Its settings and data stay in /etc/swarm and /var/lib/swarm."
+    say_where_data_is
 fi

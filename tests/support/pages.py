@@ -36,6 +36,8 @@ HTTPS_PAGE = DOCS / "how-to" / "domain-and-https.md"
 MONITOR_PAGE = DOCS / "how-to" / "monitor.md"
 # This page needs a Docker Swarm with data, so extended/docker/test_moving_over.py runs it.
 MOVING_PAGE = DOCS / "how-to" / "from-docker-swarm.md"
+# This page needs Docker and a stack with data, so extended/docker/test_leaving.py runs it.
+LEAVING_PAGE = DOCS / "how-to" / "leave.md"
 # This page needs 0.3.0, so extended/recovery/test_older_release.py runs it.
 OLDER_RELEASE_PAGE = DOCS / "how-to" / "from-an-older-release.md"
 # This limit only catches hangs. A block with several rolling updates is slow on a busy machine.

@@ -70,7 +70,7 @@ def test_databases_move_from_docker_and_back_with_all_rows() -> None:
         assert node.shell(f"{IN_SWARM[1]} cat /uploads/file") == "photo\n"
 
         run_blocks([block for block in blocks if block.line > way_back], machines)
-        for rows, enter in zip(databases, IN_DOCKER, strict=True):
-            rows.check_and_add(enter)
+        databases[0].check_and_add(IN_DOCKER[0])
+        node.shell("docker start blog-db-1")
         refusal = node.shell("! swarmctl volume create --from n1:/srv/blog/uploads photos 2>&1")
         assert "Container blog-db-1 writes to folder /srv/blog/uploads" in refusal

@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.pages import (
     HTTPS_PAGE,
+    LEAVING_PAGE,
     MONITOR_PAGE,
     MOVING_PAGE,
     OLDER_RELEASE_PAGE,
@@ -17,7 +18,7 @@ from tests.support.pages import (
 OTHER_PAGES = [
     page
     for page in PAGES
-    if page not in (HTTPS_PAGE, MONITOR_PAGE, MOVING_PAGE, OLDER_RELEASE_PAGE)
+    if page not in (HTTPS_PAGE, LEAVING_PAGE, MONITOR_PAGE, MOVING_PAGE, OLDER_RELEASE_PAGE)
     and any(block.is_run for block in blocks_of(page))
 ]
 
