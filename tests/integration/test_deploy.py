@@ -77,7 +77,10 @@ def test_install_verify_and_uninstall_in_a_scratch_root(tmp_path: Path) -> None:
     assert after.pop("etc/swarm/swarmd.toml") == (0o644, b'hostname = "mine"\n')
     assert after == {name: what for name, what in before.items() if name in after}
 
-    run(ROOT / "deploy/uninstall.sh", "--root", root)
+    (store := root / "var/lib/swarm/worker/generations").mkdir(parents=True)
+    assert "mount" not in run(ROOT / "deploy/uninstall.sh", "--root", root)
+    (store / ".pool.img").touch()
+    assert "mount -o loop /var/lib/swarm/" in run(ROOT / "deploy/uninstall.sh", "--root", root)
     assert (root / "etc/swarm/swarmd.toml").exists()
     assert not (root / "etc/needrestart/conf.d/swarm.conf").exists()
     run(ROOT / "deploy/uninstall.sh", "--root", root, "--purge")

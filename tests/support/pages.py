@@ -36,7 +36,7 @@ HTTPS_PAGE = DOCS / "how-to" / "domain-and-https.md"
 MONITOR_PAGE = DOCS / "how-to" / "monitor.md"
 # This page needs a Docker Swarm with data, so extended/docker/test_moving_over.py runs it.
 MOVING_PAGE = DOCS / "how-to" / "from-docker-swarm.md"
-# This page needs Docker and a stack with data, so extended/docker/test_leaving.py runs it.
+# This page needs Docker and a stack with data, so extended/pages/test_leaving.py runs it.
 LEAVING_PAGE = DOCS / "how-to" / "leave.md"
 # This page needs 0.3.0, so extended/recovery/test_older_release.py runs it.
 OLDER_RELEASE_PAGE = DOCS / "how-to" / "from-an-older-release.md"
