@@ -69,7 +69,8 @@ class OwnMachine:
     def record_ips(self, advertised: str) -> None:
         """Record the IP addresses by which this machine is known if its firmware's id changes."""
         ips = keep_exclusive_ips(read_hardware(self._config).ips, advertised)
-        if not self.is_foreign and ips != self._hardware.ips:
+        # Without an address, DHCP may only be late.
+        if ips and not self.is_foreign and ips != self._hardware.ips:
             self._hardware = self._hardware._replace(ips=ips)
             self._try_to_save()
 
@@ -112,7 +113,7 @@ def read_hardware(config: NodeConfig) -> Hardware:
             with suppress(OSError):
                 if address := _read_card_address(probe, name):
                     address_by_card[name] = address
-    ips = sorted(filter(None, map(interface_address, address_by_card)))
+    ips = sorted(ip for name in address_by_card if (ip := interface_address(name)))
     return Hardware(_read_firmware_id(), tuple(sorted({*address_by_card.values()})), tuple(ips))
 
 
