@@ -146,7 +146,7 @@ def test_each_person_sees_and_changes_only_their_own(
             page.goto("/services/shop_web")
             expect(page.get_by_role("log")).to_contain_text("demo listens")
             press(page, "Scale")
-            page.get_by_label("Replicas").fill("2")
+            page.get_by_role("dialog").get_by_label("Replicas").fill("2")
             expect(page.get_by_role("dialog")).to_contain_text("1 task to start")
             press(page, "Do it")
             expect(page.get_by_role("main")).to_contain_text("All 2 tasks are running.")

@@ -221,7 +221,7 @@ def test_service_can_be_found_and_scaled_by_keyboard(page, cluster):
     expect(page.get_by_role("log")).to_contain_text("web.1 demo listens on port 8000")
     tab_to(page.get_by_role("button", name="Scale"))
     page.keyboard.press("Enter")
-    expect(page.get_by_label("Replicas")).to_be_focused()
+    expect(page.get_by_role("dialog").get_by_label("Replicas")).to_be_focused()
     page.keyboard.type("2")
     expect(page.get_by_role("button", name="Do it")).to_be_enabled()
     page.keyboard.press("Enter")

@@ -76,7 +76,7 @@ def test_page_shows_new_leader_and_moved_tasks(
         )
 
         wait_until_leader_is_shown(page, five_nodes)
-        expect(page.get_by_text("2 of 3 managers are up. If one more fails")).to_be_visible()
+        expect(page.get_by_text("Only 2 managers are up")).to_be_visible()
         expect(page.get_by_role("row", name=leader)).not_to_contain_text("web.")
         expect(page.get_by_role("table")).to_contain_text("web.6")
         if motion == "reduce":

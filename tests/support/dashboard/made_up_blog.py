@@ -41,6 +41,8 @@ class MadeUpBlog(SmallCluster):
 
     def __init__(self) -> None:
         super().__init__()
+        # These nodes have no pools, so their data would always lack a standby.
+        self.store_failover("off")
         for number in (1, 2, 3):
             self._add_manager(number)
         for number in range(1, 6):
