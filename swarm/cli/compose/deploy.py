@@ -6,7 +6,6 @@ import math
 import shutil
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -19,7 +18,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.long_waits import ImageStepLog, NodeWaitLog, WaitLog
 from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.wait import explain_interrupt, new_display
-from swarm.client import Client, SwarmError
+from swarm.client import Client, NotFoundError, SwarmError, UnavailableError
 from swarm.client.operations.advice import AdviceMemory
 from swarm.client.operations.builds import BuildError
 from swarm.client.operations.deployments import (
@@ -182,7 +181,8 @@ class DeploymentDisplay(Observer):
                 self.on_warnings(one.warnings)
                 self.on_advice(one.advice)
         except SwarmError as error:
-            lines = format_verdict(self._read_verdict().verdict)
+            is_lost = isinstance(error, UnavailableError)
+            lines = [] if is_lost else format_verdict(self._read_verdict().verdict)
             raise CliError("\n".join([error.message, *lines]), error.exit_code) from None
         finally:
             self._live.keep_lines()
@@ -198,10 +198,14 @@ class DeploymentDisplay(Observer):
             click.echo("\n".join(format_verdict(answer.verdict)))
 
     def _read_verdict(self) -> api.CheckHealthResponse:
-        # The stack may be empty, and this error must not hide a deployment's own.
-        with suppress(SwarmError):
+        """Return an answer without lines if the stack has no services. Raise no error."""
+        try:
             return read_verdict(self._client, self._stack)
-        return api.CheckHealthResponse()
+        except NotFoundError:
+            return api.CheckHealthResponse()
+        except SwarmError:
+            text = f"has no verdict now. Run `swarmctl explain stack {self._stack}`."
+            return api.CheckHealthResponse(verdict=[api.VerdictLine(topic=self._stack, text=text)])
 
     def on_notes(self, notes: Sequence[Note]) -> None:
         self._print_advice(api.Advice(place=place, text=text) for place, text in merge_notes(notes))

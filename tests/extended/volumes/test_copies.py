@@ -197,7 +197,7 @@ async def test_sender_waits_a_moment_for_the_standby(pair: Pair, monkeypatch):
     assigned = pair.standby.pairs.pop("d")
     with monkeypatch.context() as patch:
         patch.setattr(copy_sender, "ACCEPT_TIMEOUT_S", 1.0)
-        assert "refuses: It isn't this dataset's standby" in await send_copy(pair.node)
+        assert "refuses: It isn't this data's standby" in await send_copy(pair.node)
     start_copy(pair.node)
     await asyncio.sleep(0.3)
     pair.standby.pairs["d"] = assigned
