@@ -65,9 +65,7 @@ async def test_domain_needs_the_addon_and_a_certificate(swarmctl, monkeypatch) -
             code, text = swarmctl(line)
             is_service = line.startswith("service")
             said = (
-                "has a certificate, valid until 2100-01-01."
-                if is_service
-                else "serves https://a.org"
+                "has a certificate, valid until 2100-01-01." if is_service else "shop: is stopped"
             )
             assert said in text
             assert code == 0
