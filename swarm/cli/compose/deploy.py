@@ -18,7 +18,8 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.long_waits import ImageStepLog, NodeWaitLog, WaitLog
 from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.wait import explain_interrupt, new_display
-from swarm.client import Client, NotFoundError, SwarmError, UnavailableError
+from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.errors import UnavailableError
 from swarm.client.operations.advice import AdviceMemory
 from swarm.client.operations.builds import BuildError
 from swarm.client.operations.deployments import (
