@@ -5,15 +5,20 @@ The registry fails at the same time, so the tasks that move depend on the replic
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from functools import partial
+
 from simulator.violation import Violation
 from simulator.world.cluster import Cluster
 from swarm import api
 from swarm.manager.core.planning.drill import Drill
+from swarm.manager.core.planning.verdict import judge_stack
 from swarm.manager.core.store import RandomIds, Store, View
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.tasks import is_desired_running
 
 PREDICTED = "a drill predicts which services stay down"
+SURVIVES = "a stack survives a dead machine if its verdict says so"
 # This leaves time for an election, the node's timeout, a failover, and slow starts of new tasks.
 _RECOVER_WITHIN_S = 80.0
 _POLL_S = 1.0
@@ -33,6 +38,9 @@ def check_drill(cluster: Cluster) -> None:
     # The quorum's finding has the empty name.
     waiting = (api.DRILL_RESULT_STAYS_DOWN, api.DRILL_RESULT_NEEDS_RESTORE)
     predicted = {f.service_name for f in findings if f.result in waiting}
+    for stack in _find_promised(cluster, before, leader.now_ns()):
+        if broken := predicted & {"", *(row.name for row in before.services_of_stack(stack))}:
+            raise Violation(SURVIVES, f"without {lost_id}, {sorted(broken)} of {stack} stay down")
     cluster.note("fault", f"{lost_id} is lost, as drilled")
     if cluster.scenario.has_images:
         cluster.is_registry_down = True
@@ -52,6 +60,17 @@ def check_drill(cluster: Cluster) -> None:
             detail = f"without {lost_id}, {sorted(down)} stay down, not {sorted(predicted)}"
             raise Violation(PREDICTED, detail)
     cluster.goals.reach("drills", "predicted")
+
+
+def _find_promised(cluster: Cluster, store: Store, now_ns: int) -> Iterator[str]:
+    """Yield the stacks whose verdict says that they survive any dead machine."""
+    ids = RandomIds(cluster.streams.of("verdict").getrandbits)
+    for stack in sorted({row.stack for row in store.rows(api.Release)}):
+        copy = Store.from_image(store.snapshot(1, 1, api.ConfState()))
+        drill = partial(Drill, copy, api.DrillRequest(), ids, now_ns, stack=stack)
+        _, survival, *_ = judge_stack(copy, stack, api.CheckHealthResponse(), (), {}, drill, now_ns)
+        if survival.text.startswith("yes"):
+            yield stack
 
 
 def _find_down(before: View, after: View, lost_id: str) -> set[str]:
