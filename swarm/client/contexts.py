@@ -6,6 +6,7 @@ A context is a named cluster. It is a folder in `~/.swarm/contexts` with address
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -73,7 +74,6 @@ def save_token(
 
     If the context can't be written, the next command tries again.
     """
-    from swarm.host.regular_file import open_atomic
     from swarm.security.user_tokens import format_token
 
     with suppress(OSError, SwarmError):
@@ -82,8 +82,18 @@ def save_token(
         if saved.key_pem == credentials.key_pem:
             saved.root_certificate_pem = credentials.root_certificate_pem
             saved.manager_addresses[:] = addresses
-            with open_atomic(contexts_dir(environment) / name / TOKEN_FILE, 0o600) as file:
-                file.write(format_token(saved).encode())
+            _replace_file(contexts_dir(environment) / name / TOKEN_FILE, format_token(saved))
+
+
+def _replace_file(path: Path, text: str) -> None:
+    """Write a file that belongs to its folder's owner, also if the command runs with sudo."""
+    from swarm.host.regular_file import open_atomic
+
+    folder = path.parent.stat()
+    with open_atomic(path, 0o600) as file:
+        if os.geteuid() == 0:
+            os.fchown(file.fileno(), folder.st_uid, folder.st_gid)
+        file.write(text.encode())
 
 
 def read_last_manager(environment: Mapping[str, str], name: str) -> str:
@@ -94,9 +104,9 @@ def read_last_manager(environment: Mapping[str, str], name: str) -> str:
 
 
 def save_last_manager(environment: Mapping[str, str], name: str, endpoint: Endpoint) -> None:
-    # A file that is missing or half written only costs the next command some time.
+    # A file that is missing only costs the next command some time.
     with suppress(OSError):
-        (contexts_dir(environment) / name / _LAST_MANAGER_FILE).write_text(endpoint.name)
+        _replace_file(contexts_dir(environment) / name / _LAST_MANAGER_FILE, endpoint.name)
 
 
 def current_name(environment: Mapping[str, str]) -> str:
@@ -122,6 +132,8 @@ def load(environment: Mapping[str, str], name: str) -> Context:
             raise FileNotFoundError
         meta = cast("Mapping[str, Any]", json.loads((folder / META_FILE).read_bytes()))
         token = (folder / TOKEN_FILE).read_text() if (folder / TOKEN_FILE).exists() else ""
+    except PermissionError as error:
+        raise SwarmError(f'context "{name}": you may not read {error.filename}.') from None
     except (OSError, ValueError):
         raise SwarmError(
             f'context "{name}": context not found. List contexts with `swarmctl context ls`, '

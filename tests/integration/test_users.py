@@ -1,13 +1,17 @@
 """A user's token works from another machine until it is revoked, and the audit log shows it."""
 
 import json
+import os
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from swarm.cli.main import main
+from swarm.client import contexts
+from swarm.client.tokens import read_token
 from tests.support.loopback.cluster import Cluster
+from tests.support.needs import needs
 
 Swarmctl = Callable[..., tuple[int, str, str]]
 
@@ -80,3 +84,15 @@ def test_viewer_sees_other_stacks_without_their_settings(swarmctl: Swarmctl) -> 
     assert "User eve may not read the logs" in swarmctl("service logs bank_db", eve)[2]
     assert "needs the role deployer" in swarmctl("service rm shop_web", eve)[2]
     swarmctl("user rm eve")
+
+
+@needs("root")
+def test_context_stays_its_users_after_sudo(swarmctl: Swarmctl) -> None:
+    token = swarmctl("user create sue --role viewer")[1].strip()
+    folder = contexts.contexts_dir(os.environ) / "home"
+    folder.mkdir(parents=True)
+    (folder / contexts.META_FILE).write_text("{}")
+    (folder / contexts.TOKEN_FILE).write_text(token)
+    os.chown(folder, 1000, 1000)
+    contexts.save_token(os.environ, "home", read_token(token, "sue"), ["192.0.2.1:2378"])
+    assert (folder / contexts.TOKEN_FILE).stat().st_uid == 1000

@@ -140,7 +140,7 @@ def show_restart(client: Client, views: Sequence[api.TransferView], *, quiet: bo
     with explain_interrupt("service ls"):
         names = wait_for_restart(client, views, timeout_s=wait_limit_s(None))
     for name in () if quiet else names:
-        click.echo(f"verify: Service {name} converged")
+        click.echo(f"Service {name} runs again.")
 
 
 def describe_result(view: api.TransferView) -> str:

@@ -70,6 +70,7 @@ def wait_for_services(
     scaling: bool = False,
     verify_s: float = math.inf,
     forgives_broken_checks: bool = False,
+    is_release: bool = False,
     on_progress: Callable[[Mapping[str, Convergence]], object] = lambda _: None,
 ) -> dict[str, Convergence]:
     """Wait until the services have converged, and return their final progress by name.
@@ -103,6 +104,7 @@ def wait_for_services(
             scaling=scaling,
             checked_since_ns=since_ns,
             forgives_broken_checks=forgives_broken_checks,
+            is_release=is_release,
         )
         while True:
             _check_not_replaced(views, states)

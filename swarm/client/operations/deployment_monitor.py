@@ -63,7 +63,8 @@ class DeploymentMonitor:
     replicas that haven't failed. With `scaling`, the change has left the tasks' spec alone, so it
     needn't wait for an update that is paused, held or has a canary. An update whose canaries run
     has converged, and so have the services that wait for it. `Criteria` has `checked_since_ns`
-    and `forgives_broken_checks`.
+    and `forgives_broken_checks`. If the change `is_release`, errors name no remedy for a single
+    service, because the stack's verdict has one.
     """
 
     def __init__(
@@ -75,11 +76,13 @@ class DeploymentMonitor:
         scaling: bool = False,
         checked_since_ns: float = 0,
         forgives_broken_checks: bool = False,
+        is_release: bool = False,
     ) -> None:
         self._counted_ids = ended_task_ids(before)
         self._wanted_revisions = wanted_revisions
         self._verify_s = verify_s
         self._scaling = scaling
+        self._is_release = is_release
         self._failures_by_slot = Counter[SlotKey]()
         self._rejections_by_place = Counter[tuple[SlotKey, str]]()
         self._checked_since_ns = checked_since_ns
@@ -213,9 +216,8 @@ class DeploymentMonitor:
         if is_paused(service):
             if self._scaling:
                 return
-            raise self.build_error(
-                state, _describe_pause(state), last_of_update(service, state.tasks)
-            )
+            message = _describe_pause(state, is_release=self._is_release)
+            raise self.build_error(state, message, last_of_update(service, state.tasks))
         is_wanted = (service.id, service.revision) in self._wanted_revisions
         if update.state == api.UPDATE_STATE_ROLLBACK_COMPLETED and not is_wanted:
             message = (
@@ -265,9 +267,10 @@ class DeploymentMonitor:
                 continue
             is_rejected = task.status.state == api.TASK_STATE_REJECTED
             problem = "can't start" if is_rejected else "keeps failing"
+            remedy = f"update it or run `swarmctl service rm {name}`"
             message = (
                 f"Service {name} {problem}: {why_ended(task.status)}. It keeps trying until "
-                f"you update it or run `swarmctl service rm {name}`."
+                f"you {'deploy a fix' if self._is_release else remedy}."
             )
             raise self.build_error(state, message, task)
         for replica in () if is_early else progress.health.replicas:
@@ -347,13 +350,13 @@ def describe_halted_update(service: api.Service) -> list[str]:
     return [f"The update of service {name} {why}{effect}. See `swarmctl explain service {name}`."]
 
 
-def _describe_pause(state: ServiceState) -> str:
+def _describe_pause(state: ServiceState, *, is_release: bool) -> str:
     service, name = state.view.service, state.name
     reason = service.update.reason.rstrip(".")
     if service.update.state == api.UPDATE_STATE_ROLLBACK_PAUSED:
         return f"service rollback paused: {reason}. See `swarmctl service ps {name}`."
     parts = [f"service update paused: {reason}.", *_describe_old_tasks(state)]
-    if service.previous_revision:
+    if service.previous_revision and not is_release:
         parts.append(f"Undo the update with `swarmctl service rollback {name}`.")
     else:
         parts.append(f"See `swarmctl service ps {name}`.")

@@ -231,6 +231,7 @@ def wait_for_deployment(
         timeout_s=timeout_s,
         rollback_requested=unchanged,
         forgives_broken_checks=forgives_broken_checks,
+        is_release=True,
         on_progress=observer.on_progress,
     )
     wait_for_removal(client, [one.id for one in changed if one.action == api.STACK_ACTION_REMOVED])

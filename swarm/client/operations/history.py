@@ -42,13 +42,11 @@ def describe_result(release: api.Release) -> str:
 
 
 def describe_role(view: api.ReleaseView) -> str:
-    """Return "serving", "partly serving", "not serving", "starting" or "never came up"."""
+    """Return "serving", "partly serving", "starting" or "not serving"."""
     if view.is_serving:
         return "partly serving" if view.serves_partly else "serving"
-    state = view.release.result.state
-    if state == api.RELEASE_STATE_SUCCEEDED or view.release.was_up:
-        return "not serving"
-    return "starting" if state == api.RELEASE_STATE_IN_PROGRESS else "never came up"
+    is_starting = view.release.result.state == api.RELEASE_STATE_IN_PROGRESS
+    return "starting" if is_starting else "not serving"
 
 
 def summarize_releases(views: Sequence[api.ReleaseView]) -> str:

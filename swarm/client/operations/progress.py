@@ -232,7 +232,7 @@ def _describe_slots(
 
 
 def describe_status(progress: Convergence) -> str:
-    """Return a line about a service, such as "1 of 2 new tasks run, starting"."""
+    """Return a line about a service, such as "1 of 2 new replicas run, starting"."""
     view, health = progress.view, progress.health
     if view.schedule:
         return view.schedule
@@ -250,7 +250,7 @@ def describe_status(progress: Convergence) -> str:
     step = next((one.error or one.state for one in view.slots if one.state != "running"), "")
     if view.verify_seconds is not None:
         step = f"checking for {view.verify_seconds} s that they stay up"
-    return ", ".join(filter(None, (f"{count} new tasks run", view.message or step)))
+    return ", ".join(filter(None, (f"{count} new replicas run", view.message or step)))
 
 
 def describe_problem(progress: Convergence) -> str:

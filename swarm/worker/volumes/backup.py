@@ -111,13 +111,13 @@ async def expire_and_check(
     """Look after the repository once a backup is uploaded, and return the step's result."""
     result = api.StepResult(backup=backup)
     try:
-        progress("expiring old backups", 0, 0)
+        progress("deleting old backups", 0, 0)
         await restic.expire(backup, step.keep)
     except StepFailed as error:
         result.warning = f"Old backups weren't expired. {error}"
     if step.check or step.check_all:
         try:
-            progress("checking the repository", 0, 0)
+            progress("checking the backups", 0, 0)
             await restic.check(reads_all=step.check_all)
             result.checked = True
         except StepFailed as error:

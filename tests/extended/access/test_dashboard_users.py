@@ -151,7 +151,7 @@ def test_each_person_sees_and_changes_only_their_own(
             press(page, "Do it")
             expect(page.get_by_role("main")).to_contain_text("All 2 tasks are running.")
             page.goto("/stacks/shop/edit")
-            edit_definition(page, "scale: 2", "scale: 3")
+            edit_definition(page, "replicas: 2", "replicas: 3")
             expect(page.get_by_role("list", name="Releases")).to_contain_text("Release 2 succeeded")
             page.goto("/deploy")
             page.get_by_label("Name of the stack").fill("shop")

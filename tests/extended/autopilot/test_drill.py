@@ -68,7 +68,7 @@ def test_drill_predicts_real_losses(clusters: Clusters, open_dashboard) -> None:
         assert (done.returncode, client.cluster.plan([]).index) == (2, version)
     print(done.stdout)
     assert "protected: its data fails over to" in done.stdout
-    assert "wiki: its only task starts again" in done.stdout
+    assert "wiki: its only replica starts again" in done.stdout
     east = cluster.run("drill", "--by", "node.labels.zone").stdout.splitlines()[1]
     assert east.split()[:7] == ["east", "STAYS", "DOWN", "The", "managers", "lose", "their"]
 

@@ -151,9 +151,7 @@ def test_failed_migration_is_one_problem(shop, look):
     assert code == 1
     assert f"still serves {URL}." in output
     page = look("failed-release", "still serves", "column notes exists", "shop_web, shop_worker")
-    expect(page.get_by_role("list", name="Releases").locator("li").first).to_contain_text(
-        "never came up"
-    )
+    expect(page.get_by_role("list", name="Releases").locator("li").first).to_contain_text("failed")
 
 
 @pytest.mark.parametrize(

@@ -123,13 +123,13 @@ def test_stack_history_shows_results_and_changes(manager_class, start, monkeypat
     answer = api.StackHistoryResponse(releases=views)
     monkeypatch.setattr(manager_class, "StackHistory", lambda *_: answer)
     assert swarmctl("-H", start().host, "stack", "history", "s").out == (
-        "RELEASE   STATUS          COMMIT          CREATED         CREATED BY   "
+        "RELEASE   STATUS        COMMIT          CREATED         CREATED BY   "
         "RESULT                 CHANGES\n"
-        "3         starting                        2 minutes ago   ann          "
+        "3         starting                      2 minutes ago   ann          "
         "in progress            rollback to 1; job, web: removed\n"
-        "2         never came up                   2 minutes ago   ann          "
+        "2         not serving                   2 minutes ago   ann          "
         "failed: s_job failed   job, web: ~ Image: app:1 -> app:2\n"
-        '1         serving         3f2a81c "Add"   2 minutes ago   ann          '
+        '1         serving       3f2a81c "Add"   2 minutes ago   ann          '
         "succeeded              job, web: created\n"
     )
 

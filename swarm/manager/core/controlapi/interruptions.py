@@ -78,7 +78,7 @@ def _may_need_order(view: View, row: api.ServiceRevision) -> bool:
     if spec.update.HasField("order") or spec.domains:
         return False
     started_first = any(task.starts_first for task in view.running_tasks(service.id))
-    if service.task_revision > 1 and not started_first:
+    if (service.task_revision > 1 or service.update.started_at_ns) and not started_first:
         return False
     specs = (view.current_spec(one.id) for one in view.services_of_stack(stack_of(labels)))
     # A proxy without `depends_on` may send its requests to any service.
@@ -104,14 +104,18 @@ def _apply_to_services(view: View, transaction: api.Transaction) -> View:
 
 def _replaces_tasks(view: View, service: api.Service, spec: api.ServiceSpec) -> bool:
     revisions = {task.revision for task in view.running_tasks(service.id)}
+    if not revisions or service.task_revision in revisions:
+        return False
     # If only the placement changes, the tasks may stay.
-    return service.task_revision not in revisions and not any(
+    return not any(
         run_the_same(view.spec(service.id, number) or spec, spec) for number in revisions
     )
 
 
 def _why_interrupted(view: View, service: api.Service, spec: api.ServiceSpec) -> str:
     config, tasks = config_of(service, spec), view.running_tasks(service.id)
+    # The advice must outlast a crash, or it would be new again afterwards.
+    tasks = tasks or [task for task in view.tasks_of_service(service.id) if task.running_at_ns][-1:]
     is_in_turns = 0 < config.parallelism < len(tasks) or service.HasField("canary")
     is_start_first = config.order == api.UPDATE_ORDER_START_FIRST
     if not tasks or is_in_turns or is_start_first or is_scaled_to_zero(spec):

@@ -1,7 +1,7 @@
 """Find the release from which a stack's visitors get their answers.
 
 A release's result doesn't tell. A release that has failed serves if it has replaced the tasks, and
-the release before it serves if it hasn't. None serves if a service that visitors need is down.
+the release before it serves if it hasn't. None serves if a site or one of its services is down.
 """
 
 from collections import Counter
@@ -14,7 +14,6 @@ from swarm.manager.core.controlapi.release_result import specs_of, without_resta
 from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.manager.core.orchestrator.health_criteria import criteria_of
 from swarm.manager.core.store import View
-from swarm.model.networks.domains import list_sites
 from swarm.model.networks.ports import is_server
 from swarm.model.services.health import Phase, ReplicaState, judge_replica, judge_service
 from swarm.model.services.modes import is_job, is_scaled_to_zero
@@ -28,7 +27,7 @@ _UP = (ReplicaState.ON_TRIAL, ReplicaState.HEALTHY)
 
 
 def serving_releases(view: View, stack: str, now_ns: int) -> list[api.Release]:
-    """Return the releases that run, or none if a site or a service that visitors need is down."""
+    """Return the releases that run, or none if a site or one of their services is down."""
     running = find_running_releases(view, stack)
     is_site_down = any(row.site_failure.answers for row in view.services_of_stack(stack))
     return [] if is_site_down or list_missing_services(view, stack, running, now_ns) else running
@@ -37,22 +36,20 @@ def serving_releases(view: View, stack: str, now_ns: int) -> list[api.Release]:
 def list_missing_services(
     view: View, stack: str, running: Sequence[api.Release], now_ns: int
 ) -> list[str]:
-    """Name the services that visitors need, and that have no working replica.
+    """Name the services that should run, and that have no working replica.
 
-    A visit shows whether a site needs the services behind it. Without one, all of them count. A
-    service that the releases in `running` don't have yet isn't needed.
+    A front page may answer without its database, so all services count. Only those that the
+    releases in `running` don't have yet are left out.
     """
     released = {name: spec for one in running for name, spec in specs_of(view, one).items()}
     services = [row for row in view.services_of_stack(stack) if _is_lasting(view, row)]
     specs = {row.name: view.current_spec(row.id) for row in services}
     spec_by_name = {name: released[name] for name in specs if name in released} or specs
-    is_visited = any(list_sites(specs[name]) for name in spec_by_name)
-    servers = (spec for spec in specs.values() if (spec.domains if is_visited else is_server(spec)))
-    is_closed = all(map(is_scaled_to_zero, servers))
+    is_closed = all(is_scaled_to_zero(spec) for spec in specs.values() if is_server(spec))
     missing: list[str] = []
     for row in services:
         spec = spec_by_name.get(row.name)
-        if spec is None or is_scaled_to_zero(spec) or (is_visited and not spec.domains):
+        if spec is None or is_scaled_to_zero(spec):
             continue
         # Somebody may stop a service on purpose. That matters only if visitors have nothing left.
         if is_scaled_to_zero(specs[row.name]):

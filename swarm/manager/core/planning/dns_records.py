@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
-from itertools import chain
+from itertools import chain, product
 
 from swarm import api
 from swarm.manager.core.controlapi.certificates import withdraws_addresses
@@ -13,9 +13,26 @@ from swarm.model.services.settings import DRILL
 from swarm.model.units import join_names
 
 _REMEDY = (
-    "Let the cluster withdraw the address with `swarmctl addon enable https DNS_FAILOVER=true`, or "
-    "use one address for all nodes (docs/how-to/one-address.md)."
+    "Let the cluster withdraw the address with `swarmctl addon enable https DNS_FAILOVER=true "
+    "DNS_PROVIDER=NAME DNS_CREDENTIALS=FILE`, or use one address for all nodes "
+    "(docs/how-to/one-address.md)."
 )
+
+
+def find_strays(view: View, addresses_by_domain: Mapping[str, Collection[str]]) -> list[str]:
+    """Return the addresses that no living node has, of domains that also lead to such a node.
+
+    This finds the record of a dead or replaced machine. Nodes may not know their IPv6 addresses, so
+    each family is judged by itself.
+    """
+    nodes = (node for node in view.nodes() if addresses_by_domain and not is_down(node))
+    living = {address for node in nodes for address in list_addresses(node)}
+    strays: set[str] = set()
+    for addresses, is_ipv6 in product(addresses_by_domain.values(), (False, True)):
+        family = {one for one in addresses if (":" in one) == is_ipv6}
+        if family & living:
+            strays |= family - living
+    return sorted(strays)
 
 
 class DnsRecords:

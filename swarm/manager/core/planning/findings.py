@@ -278,7 +278,7 @@ class Aftermath:
             problem = "the container starts again elsewhere, without the files that it has written."
             return _gap(problem, "Run it as a service with two replicas.")
         if len(moved) == 1:
-            return _gap("its only task starts again on another node.", "Add a replica.")
+            return _gap("its only replica starts again on another node.", "Add a replica.")
         update = f"`swarmctl service update --force {moved[0].service_name}`"
         remedy = f"If other nodes can run them, spread them with {update}."
         if len(self.lost_ids) > 1:

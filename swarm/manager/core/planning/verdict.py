@@ -18,6 +18,7 @@ from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.coverage import advise_on_backup, judge_volumes
 from swarm.manager.core.datasets.standbys import describe_takeover, policy_of
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.planning.dns_records import find_strays
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import View
 from swarm.model.cluster.problems import describe_problem, drop_effects
@@ -42,10 +43,10 @@ _NAMES_SHOWN = 3
 _KINDS_OF_VISITORS = (kinds.TASKS, kinds.UPDATE, kinds.SITE, kinds.CANARY)
 _KINDS_OF_DATA = (kinds.STANDBY, kinds.BACKUP)
 # The answers to "Survives a dead machine", worst first.
-_NO, _BY_HAND, _NOT_YET, _PARTLY = "no", "only with your help", "not yet", "partly"
+_NO, _BY_HAND, _NOT_YET = "no", "only if you restore or move its data", "not yet"
 _ACCEPTED = "no, as you have accepted"
 _WITH_FAILOVER, _WITH_GAP = "yes, with a failover", "yes, with a gap"
-_ANSWERS = (_NO, _BY_HAND, _NOT_YET, _PARTLY, _ACCEPTED, _WITH_FAILOVER, _WITH_GAP)
+_ANSWERS = (_NO, _BY_HAND, _NOT_YET, _ACCEPTED, _WITH_FAILOVER, _WITH_GAP)
 
 
 def judge_stack(
@@ -76,6 +77,9 @@ def judge_stack(
         names = join_names(sorted(unknown), _NAMES_SHOWN)
         survival = _line(_WEAK, survival.text, f"But DNS gave no address for {names}.")
     covered = (*_KINDS_OF_DATA, *(() if visitors.level == _GOOD else _KINDS_OF_VISITORS))
+    if strays := find_strays(view, addresses_by_domain):
+        but = f"DNS sends some visitors to {join_names(strays, _NAMES_SHOWN)}, where no node is up."
+        visitors = _line(max(visitors.level, _WEAK), visitors.text, but)
     return [
         copy_with(visitors, topic=stack),
         copy_with(survival, topic="Survives a dead machine"),
@@ -115,9 +119,11 @@ def _judge_visitors(
     uncertified = join_names(list_uncertified(view, domains, now_ns), _NAMES_SHOWN)
     if reasons:
         head = f"doesn't work, because {' and '.join(reasons)}."
+        if health.sites and not failed:
+            head += f" Even so, {describe_answers(health.sites)}."
     elif not any(view.running_tasks(row.id) for row in services):
         subject = name_release(newest) if newest else "the stack"
-        head = f"{subject} is deployed, and no task runs now."
+        head = f"{subject} is deployed, and nothing runs now."
     elif uncertified:
         # A visit accepts any certificate, but a browser doesn't.
         head = f"{_describe_service(releases, newest, ())} But {uncertified} has no certificate."
@@ -170,7 +176,8 @@ def _judge_survival(
         remedy = "Add two more machines as managers (docs/how-to/add-and-remove-nodes.md)."
         return _line(_WEAK, "no, because the cluster has only one node.", remedy=remedy)
     wait_ns = max((policy_of(view, row).wait_ns for row in datasets), default=0)
-    found, obstacle = _run_drill(view, stack, begin_drill)
+    findings, obstacle = _run_drill(view, stack, begin_drill)
+    found = [(one, node) for one, node in findings if not one.spares_some_visitors]
     answer, remedy = (_answer_for(found[0][0]), found[0][0].remedy) if found else ("", "")
     standbys = (p for p in problems if (p.stack, kinds.kind_of(p.id)) == (stack, kinds.STANDBY))
     if (standby := next(standbys, None)) and not (standby.is_warning and answer == _NOT_YET):
@@ -178,17 +185,19 @@ def _judge_survival(
     if answer == _NOT_YET:
         text = f"{answer}, because its images or its data are still being copied."
         return _line(_WEAK, text, remedy=remedy)
-    if answer in (_NO, _BY_HAND, _PARTLY):
+    if answer in (_NO, _BY_HAND):
         return _line(_WEAK, f"{answer}.", _describe_finding(*found[0]), remedy=remedy)
     # The drill asks only what becomes of the tasks that run.
     if obstacle or not is_complete:
         return _line(_WEAK, obstacle or "unknown until its services run.")
+    text = f"{answer}. {_describe_finding(*found[0])}" if found else "yes."
     if answer == _WITH_FAILOVER:
         loss = f"It would lose about the last {COPY_PERIOD_S:g} s of writes."
-        return _line(_GOOD, f"{answer} after {describe_seconds(wait_ns)}.", loss)
-    if found:
-        return _line(_GOOD, f"{answer}.", _describe_finding(*found[0]), remedy=remedy)
-    return _line(_GOOD, "yes.")
+        text = f"{answer} after {describe_seconds(wait_ns)}. {loss}"
+    for finding in (one for one, _ in findings if one.spares_some_visitors and not one.accepted):
+        but = "But DNS would still send some visitors to the dead machine."
+        return _line(_WEAK, text, but, remedy=finding.remedy)
+    return _line(_GOOD, text, remedy=remedy)
 
 
 def _run_drill(
@@ -216,15 +225,13 @@ def _answer_for(finding: api.DrillFinding) -> str:
         return _ACCEPTED
     if finding.is_temporary:
         return _NOT_YET
-    if finding.spares_some_visitors:
-        return _PARTLY
     return _BY_HAND if finding.result == api.DRILL_RESULT_NEEDS_RESTORE else _NO
 
 
 def _describe_finding(finding: api.DrillFinding, node: str) -> str:
     if finding.service_name:
         return f"If {node} dies, that affects {finding.service_name}: {finding.problem}"
-    return f"If {node} dies, too few managers are left, and no task is replaced."
+    return f"If {node} dies, too few managers are left, and nothing moves to another node."
 
 
 def _judge_backups(
@@ -265,7 +272,8 @@ def _list_shared_data(spec: api.ServiceSpec) -> Iterator[str]:
     for mount in spec.task.container.mounts:
         is_memory = mount.volume_options.get("type") in ("tmpfs", "ramfs")
         is_remote = is_named_volume(mount) and not (is_local_volume(mount) or is_memory)
-        if not mount.read_only and (is_remote or mount.source in SHARED_VOLUMES.value_in(spec)):
+        is_shared = mount.source and mount.source in SHARED_VOLUMES.value_in(spec)
+        if (is_remote or is_shared) and not mount.read_only:
             yield mount.source
 
 

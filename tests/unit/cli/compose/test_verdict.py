@@ -94,7 +94,7 @@ STORIES = {
     "wait for a failover": (
         lose_database,
         [
-            f"g: doesn't work, because {URL} answers 500.",
+            f"g: doesn't work, because {URL} answers 500 and g_db isn't running.",
             "Survives a dead machine: b is down. The data is failing over to a, which takes over",
             BACKUP,
             OPEN,

@@ -49,7 +49,7 @@ export function Releases({ stack, services }) {
       badge: html`<${Badge} level=${LEVEL_BY_RESULT[result]}>${result}<//>`,
       origin: `${rollbackTo ? `a rollback to release ${rollbackTo}, made` : "deployed"} ${ago(createdAt)} by ${author}`,
       reason,
-      role: (isServing || role === "never came up") && role,
+      role: isServing && role,
       gist: summarizeChanges(changes),
       changes,
       button:

@@ -91,7 +91,7 @@ def container() -> api.ServiceSpec:
 @pytest.mark.parametrize(
     ("service", "result", "problem"),
     [
-        (spec(1), GAP, "its only task starts again on another node."),
+        (spec(1), GAP, "its only replica starts again on another node."),
         (spec(3), GAP, "all its tasks are lost together"),
         (container(), GAP, "the container starts again elsewhere"),
         (pinned(1), STAYS_DOWN, "no other node meets node.hostname==a."),

@@ -63,11 +63,14 @@ def test_new_service_that_crashes_leaves_the_old_release():
     assert "rollback" not in texts(cluster)[0]
 
 
-def test_site_that_answers_serves_although_a_worker_crashes(shop):
-    shop.release("v2", spec("g_worker", "crashes"))
+def test_site_that_answers_without_its_database_is_down(shop):
+    crashing = db("g_data:/d")
+    crashing.task.container.image = "crashes"
+    shop.deploy(crashing, site("g_web"))
     first = texts(shop, "g")[0]
-    assert first.startswith("release 2 serves https://shop.example.com. Release 2 has failed")
+    assert first.startswith("doesn't work, because g_db isn't running. Even so, https://shop")
     assert first.endswith("`swarmctl stack rollback g`.")
+    assert not any(view.is_serving for view in check_stack(shop, "g").releases)
 
 
 def test_stopped_site_is_down_but_a_stopped_worker_is_not(shop):
@@ -116,7 +119,10 @@ def test_records_of_a_dead_machine_lose_only_some_visitors(shop):
     for number, name in enumerate("abm", 1):
         shop.change_node(name, lambda row, n=number: setattr(row.status, "address", f"11.0.0.{n}"))
     addresses = {"shop.example.com": {f"11.0.0.{number}" for number in (1, 2, 3)}}
-    assert "machine: partly. If a dies" in shop.verdict(addresses)[1]
+    line = shop.verdict(addresses)[1]
+    assert line.endswith("of writes. But DNS would still send some visitors to the dead machine.")
+    replaced = {"shop.example.com": {"11.0.0.1", "11.0.0.9", "2001:db8::1"}}
+    assert shop.verdict(replaced)[0].endswith("visitors to 11.0.0.9, where no node is up.")
     assert "machine: no. If a dies" in shop.verdict({"shop.example.com": {"11.0.0.1"}})[1]
     assert shop.verdict({"shop.example.com": set()})[1].endswith("no address for shop.example.com.")
 
@@ -180,6 +186,7 @@ def test_volume_on_a_file_server_is_named(shop):
     files = spec("g_files")
     mount = {"type": api.MOUNT_TYPE_VOLUME, "source": "g_nfs", "target": "/f"}
     files.task.container.mounts.add(**mount, volume_options={"type": "nfs", "device": ":/f"})
+    files.task.container.mounts.add(type=api.MOUNT_TYPE_TMPFS, target="/tmp")
     shop.release("v1", files)
     assert texts(shop, "g")[2].endswith("offsite. The cluster doesn't back up the shared g_nfs.")
 
@@ -193,4 +200,4 @@ def test_one_stopped_site_leaves_the_other_serving(shop):
 def test_stack_of_finished_jobs_is_not_said_to_run():
     cluster = ReleaseCluster()
     cluster.deploy(with_migration("v1")[1])
-    assert texts(cluster)[0] == "release 1 is deployed, and no task runs now."
+    assert texts(cluster)[0] == "release 1 is deployed, and nothing runs now."
