@@ -4,11 +4,13 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi import service
+from swarm.manager.core.controlapi.interruptions import list_gaps
 from swarm.manager.core.planning import verdict
 from swarm.model.messages import copy_with
 from tests.support.cores.data_cluster import db
 from tests.support.cores.releases import ReleaseCluster, spec, web, with_migration
 from tests.support.cores.sites import site
+from tests.support.cores.standby_cluster import with_standby
 from tests.support.cores.verdicts import Shop, check_stack
 
 
@@ -121,6 +123,7 @@ def test_records_of_a_dead_machine_lose_only_some_visitors(shop):
     addresses = {"shop.example.com": {f"11.0.0.{number}" for number in (1, 2, 3)}}
     line = shop.verdict(addresses)[1]
     assert line.endswith("of writes. But DNS would still send some visitors to the dead machine.")
+    assert shop.verdict({"shop.example.com": {"11.9.9.9"}})[1].endswith("of writes.")  # a balancer
     replaced = {"shop.example.com": {"11.0.0.1", "11.0.0.9", "2001:db8::1"}}
     assert shop.verdict(replaced)[0].endswith("visitors to 11.0.0.9, where no node is up.")
     assert "machine: no. If a dies" in shop.verdict({"shop.example.com": {"11.0.0.1"}})[1]
@@ -168,7 +171,9 @@ def test_site_without_a_certificate_is_not_served(shop, status, text):
     labels = {"swarm.certificate": "shop.example.com", "status": status}
     annotations = {"name": "certificates.shop.example.com", "labels": labels}
     shop.propose(lambda draft: draft.create(api.Config(id="c", spec={"annotations": annotations})))
-    assert texts(shop, "g")[0].startswith(text)
+    line = check_stack(shop, "g").verdict[0]
+    assert line.text.startswith(text)
+    assert (line.level == api.VERDICT_LEVEL_BAD) == ("But" in text)
 
 
 def test_own_routers_and_the_host_network_are_open(shop):
@@ -201,3 +206,32 @@ def test_stack_of_finished_jobs_is_not_said_to_run():
     cluster = ReleaseCluster()
     cluster.deploy(with_migration("v1")[1])
     assert texts(cluster)[0] == "release 1 is deployed, and nothing runs now."
+
+
+def test_cluster_with_one_manager_does_not_survive():
+    cluster = with_standby(spec("g_web"), db("g_data:/d"))
+    assert "If m dies, too few managers are left" in texts(cluster, "g")[1]
+
+
+def test_release_that_a_user_has_repaired_is_fine():
+    cluster = ReleaseCluster()
+    cluster.deploy(spec("web", "bad"))
+    cluster.update(spec("web", "hotfix"))
+    assert texts(cluster)[0] == "release 1 runs."
+
+
+def test_stacks_own_problem_appears_once(shop):
+    shop.release("answers-500")
+    assert len(texts(shop, "g")) == 4
+    shop.release("v2")
+    shop.lose(shop.pair()[0])
+    shop.pass_time(100)
+    assert texts(shop, "g")[4].startswith("Service g_db: g has failed over")
+
+
+def test_advice_about_a_gap_outlasts_a_crash(shop):
+    shop.release("v2", has_data=True)
+    advice = list(list_gaps(shop.store, [shop.row("g_web")]))
+    shop.release("crashes", has_data=True)
+    assert not shop.running(shop.row("g_web").id)
+    assert list(list_gaps(shop.store, [shop.row("g_web")])) == advice != []
