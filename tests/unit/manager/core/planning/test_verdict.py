@@ -209,7 +209,7 @@ def test_stack_of_finished_jobs_is_not_said_to_run():
 
 
 def test_cluster_with_one_manager_does_not_survive():
-    cluster = with_standby(spec("g_web"), db("g_data:/d"))
+    cluster = with_standby()
     assert "If m dies, too few managers are left" in texts(cluster, "g")[1]
 
 
