@@ -191,7 +191,7 @@ class DeploymentDisplay(Observer):
         for text in canaries:
             click.echo(text, err=self._quiet)
         if not self._has_changes:
-            self.on_step("Nothing has changed")
+            self.on_step(f"{self._stack}: nothing has changed")
         if self._quiet:
             bad = [line for line in answer.verdict if line.level == api.VERDICT_LEVEL_BAD]
             print_warnings(describe_verdict(bad))

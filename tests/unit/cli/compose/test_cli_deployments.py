@@ -136,7 +136,7 @@ def test_log_has_each_step_once_and_nothing_unchanged(managers, cluster, swarmct
         *VERDICT,
     ]
     again = swarmctl(*command.split()).out
-    assert again.splitlines() == ["Nothing has changed", *VERDICT]
+    assert again.splitlines() == ["shop: nothing has changed", *VERDICT]
 
 
 @pytest.mark.parametrize("command", ["stack deploy shop", "service create --name shop_db db:17"])
