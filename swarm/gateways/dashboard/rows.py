@@ -314,7 +314,7 @@ def _node_row(node: api.Node) -> Json:
         "labels": dict(node.spec.annotations.labels),
         "changedAt": node.status.changed_at_ns // NS_PER_MS,
         "quarantine": node.quarantine.reason,
-        "conditions": list(map(describe_condition, conditions_of(node))),
+        "conditions": [describe_condition(node, one) for one in conditions_of(node)],
         "conditionKinds": list_kinds(node),
         "isBlocked": is_blocked(node),
     }

@@ -1,7 +1,7 @@
-"""The line about backups on the first page."""
+"""The rows about backups and nodes."""
 
 from swarm import api
-from swarm.gateways.dashboard.rows import coverage_row
+from swarm.gateways.dashboard.rows import _node_row, coverage_row
 
 STATE = api.Coverage()
 
@@ -23,3 +23,9 @@ def test_volumes_are_named_before_the_state():
 
 def test_cluster_without_volumes_needs_no_target():
     assert not coverage_row([STATE], has_target=False)["hasData"]
+
+
+def test_node_with_a_full_disk_has_its_condition():
+    condition = {"kind": api.CONDITION_KIND_DISK, "message": "has a full disk"}
+    node = api.Node(status={"state": api.NODE_STATE_READY}, description={"conditions": [condition]})
+    assert _node_row(node)["conditions"][0].startswith("has a full disk")
