@@ -18,7 +18,7 @@ from swarm.model.services.modes import is_per_node
 from swarm.model.services.tasks import is_desired_running
 
 PREDICTED = "a drill predicts which services stay down"
-SURVIVES = "a stack survives a dead machine if its verdict says so"
+SURVIVES = "a stack survives a dead machine if its verdict promises it"
 # This leaves time for an election, the node's timeout, a failover, and slow starts of new tasks.
 _RECOVER_WITHIN_S = 80.0
 _POLL_S = 1.0

@@ -114,7 +114,7 @@ def _replaces_tasks(view: View, service: api.Service, spec: api.ServiceSpec) -> 
 
 def _why_interrupted(view: View, service: api.Service, spec: api.ServiceSpec) -> str:
     config, tasks = config_of(service, spec), view.running_tasks(service.id)
-    # The advice must outlast a crash, or it would be new again afterwards.
+    # A crashed service is judged by its last task. Otherwise its advice would be printed again.
     tasks = tasks or [task for task in view.tasks_of_service(service.id) if task.running_at_ns][-1:]
     is_in_turns = 0 < config.parallelism < len(tasks) or service.HasField("canary")
     is_start_first = config.order == api.UPDATE_ORDER_START_FIRST

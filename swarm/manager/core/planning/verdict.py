@@ -187,7 +187,7 @@ def _judge_survival(
         return _line(_WEAK, text, remedy=remedy)
     if answer in (_NO, _BY_HAND):
         return _line(_WEAK, f"{answer}.", _describe_finding(*found[0]), remedy=remedy)
-    # The drill asks only what becomes of the tasks that run.
+    # A drill loses only running tasks, so it finds nothing about a service that is down.
     if obstacle or not is_complete:
         return _line(_WEAK, obstacle or "unknown until its services run.")
     text = f"{answer}. {_describe_finding(*found[0])}" if found else "yes."
@@ -237,12 +237,11 @@ def _describe_finding(finding: api.DrillFinding, node: str) -> str:
 def _judge_backups(
     view: View, stack: str, problems: Sequence[api.Problem], now_ns: int
 ) -> api.VerdictLine:
-    """Say how old the oldest of the volumes' latest backups is, and what is wrong with them."""
+    """Say when all volumes were last backed up, and whether a later backup has failed."""
     judged = [
         coverage
         for dataset in rows.of_stack(view, stack)
-        for name, coverage in judge_volumes(view, dataset, now_ns).items()
-        if any(rows.list_users(view, volume) for volume in dataset.volumes if volume.name == name)
+        for coverage in judge_volumes(view, dataset, now_ns).values()
     ]
     wanted = [coverage for coverage in judged if not coverage.is_excluded]
     lacking = [coverage for coverage in wanted if not coverage.last_target]
