@@ -1,4 +1,4 @@
-"""The version of this package, with its commit, such as "0.4.0+g1a2b3c4d".
+"""The version of this package, with its commit, such as "0.5.0+g1a2b3c4d".
 
 tools/wheel/hook.py replaces this file with a constant. An editable installation runs it for each
 command, so it reads Git's files and doesn't start git.
@@ -6,7 +6,7 @@ command, so it reads Git's files and doesn't start git.
 
 from pathlib import Path
 
-_RELEASE = "0.4.0"
+_RELEASE = "0.5.0"
 _ARCHIVED_COMMIT = "$Format:%H$"  # `git archive` fills this in
 
 

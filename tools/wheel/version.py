@@ -12,7 +12,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def describe_source() -> str:
-    """Return a version such as "0.4.0+g1a2b3c4d". It ends in ".dirty" if the code has changes.
+    """Return a version such as "0.5.0+g1a2b3c4d". It ends in ".dirty" if the code has changes.
 
     If git is missing or fails, return the version of swarm/version.py, which sees no changes.
     """

@@ -24,7 +24,7 @@ from swarm.model.units import join_names
 
 UNCHANGED = "No machine was changed."
 _PARALLEL_MACHINES = 5
-_POLL_S = 0.5
+POLL_S = 0.5
 
 
 class Fleet:
@@ -140,4 +140,4 @@ def wait_for(machine: Machine, find_missing: Callable[[], str], steady_s: float 
                 f"Gave up waiting for {missing}. Run `swarmctl explain node {machine.name}`, and "
                 "read `journalctl -u swarmd` on the machine."
             )
-        time.sleep(_POLL_S)
+        time.sleep(POLL_S)

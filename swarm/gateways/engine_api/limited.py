@@ -16,6 +16,7 @@ from swarm.client.operations.filters import matcher
 from swarm.gateways.engine_api.logs import stream_events
 from swarm.gateways.engine_api.protocol import Handler, Request, Response, Route
 from swarm.gateways.engine_api.recent import use_recent_lists
+from swarm.gateways.engine_api.services import list_services
 from swarm.gateways.engine_api.tasks import list_tasks
 from swarm.model.docker import certificate_configs, codec
 from swarm.model.docker.access import Access
@@ -30,6 +31,10 @@ _creating = threading.Lock()
 _PATHS_WITH_PATTERNS = ("/containers/json", "/networks")
 # These limits allow a filter such as "^/?(web|db)_.*", and keep a match within milliseconds.
 _OPERATORS_MAX, _ALTERNATIVES_MAX, _PATTERN_LENGTH_MAX = 3, 8, 200
+_PROXY_HANDLER_BY_PATH: dict[str, Handler] = {
+    "/services": partial(list_services, is_for_proxy=True),
+    "/tasks": partial(list_tasks, is_for_proxy=True),
+}
 
 
 def limit_routes(routes: Iterable[Route], access: Access) -> list[Route]:
@@ -47,8 +52,8 @@ def limit_routes(routes: Iterable[Route], access: Access) -> list[Route]:
 
 def _hide_fields(route: Route, access: Access) -> Handler:
     fields = FIELDS_BY_PATH[route.path]
-    is_for_proxy = route.path == "/tasks" and access is Access.READ
-    handler = partial(list_tasks, is_for_proxy=True) if is_for_proxy else route.handler
+    for_proxy = _PROXY_HANDLER_BY_PATH if access is Access.READ else {}
+    handler = for_proxy.get(route.path, route.handler)
 
     def handle(request: Request) -> object:
         if route.path in _PATHS_WITH_PATTERNS:

@@ -11,6 +11,7 @@ from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import random_name
 from swarm.gateways.engine_api.protocol import Request, Response, Route
 from swarm.gateways.engine_api.registries import LOGIN_HEADER
+from swarm.model import from_0_4
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.preserve_fields import preserve_service_fields
 from swarm.model.docker.service import service_spec_from_json, service_to_json
@@ -22,11 +23,14 @@ from swarm.model.services.modes import drop_inapplicable_settings
 from swarm.model.stacks.stacks import DEFAULT_NETWORK, stack_of
 
 
-def _list_services(request: Request) -> list[Json]:
+def list_services(request: Request, *, is_for_proxy: bool = False) -> list[Json]:
     passes = matcher(request.client, "service", request.filters)
+    views = request.client.services.list()
+    if is_for_proxy:
+        from_0_4.spell_out_all([view.spec for view in views])
     return [
         _service_for_clients(request, view)
-        for view in request.client.services.list()
+        for view in views
         if not is_container(view.spec) and passes(view)
     ]
 
@@ -137,7 +141,7 @@ def _remove_service(request: Request) -> None:
 
 
 ROUTES: tuple[Route, ...] = (
-    Route("GET", "/services", _list_services),
+    Route("GET", "/services", list_services),
     Route("POST", "/services/create", _create_service),
     Route("GET", "/services/{id}", _inspect_service),
     Route("POST", "/services/{id}/update", _update_service),

@@ -108,6 +108,8 @@ def check_labels(spec: api.ServiceSpec) -> None:
     of_domain = re.compile(rf"traefik\.http\.(routers|services)\.{name}(-redirect)?-[0-9]+\.")
     is_served = is_enabled(own) and not any(list_missing_steps(spec))
     for key, value in (*own.items(), *of_container.items()):
+        if key.endswith(f"-{value}.{_PORT}"):
+            continue  # A converted service keeps this label for its hand-written routers.
         is_about_domain = spec.domains and (_PROTECTION.match(key) or of_domain.match(key))
         uses_domain = key.endswith(".service") and _GENERATED_NAME.fullmatch(value)
         if (is_about_domain or uses_domain) and not (

@@ -1,4 +1,4 @@
-"""Build this checkout as two releases, so that tests can upgrade from one to the other."""
+"""Build the releases between which tests upgrade: real ones, and this checkout as two more."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from tests.support.paths import ROOT
 
 # NEXT has a higher feature level, like a release with a new feature.
 OLD, NEXT = "1.0.0", "1.1.0"
+# The commit from which `make release` has built each release.
+COMMIT_BY_RELEASE = {"0.4.0": "3fa3ce21552b8565720dd410b052cb46c98d514d"}
 CRASH = "This swarmd is broken on purpose."
 _SOURCES = ("swarm", "deploy", "tools", "pyproject.toml", "README.md", "requirements.txt")
 # This swarmd passes every check before the switch, because it fails only as a daemon.
@@ -25,10 +27,14 @@ def main(working_main=main):
 
 
 def build_wheel(folder: Path, version: str = NEXT, *, is_broken: bool = False) -> Path:
-    """Build this checkout with its uncommitted changes, and return the wheel."""
+    """Build a release, or else this checkout with its uncommitted changes. Return the wheel."""
     with tempfile.TemporaryDirectory() as source:
-        copy = ["rsync", "-a", "--exclude=__pycache__", "--exclude=node_modules"]
-        subprocess.run([*copy, *_SOURCES, source], cwd=ROOT, check=True)
+        if commit := COMMIT_BY_RELEASE.get(version):
+            archive = subprocess.check_output(["git", "archive", commit, *_SOURCES], cwd=ROOT)
+            subprocess.run(["tar", "-x"], input=archive, cwd=source, check=True)
+        else:
+            copy = ["rsync", "-a", "--exclude=__pycache__", "--exclude=node_modules"]
+            subprocess.run([*copy, *_SOURCES, source], cwd=ROOT, check=True)
         if is_broken:
             with Path(source, "swarm/node/main.py").open("a") as main:
                 main.write(_BROKEN_MAIN)

@@ -12,6 +12,7 @@ from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, apply_
 from swarm.manager.core.store import View
 from swarm.manager.core.store.domains import find_domain_address, list_services_with_domains
 from swarm.manager.core.store.kinds import by_host, by_labelled_host
+from swarm.model import from_0_4
 from swarm.model.cluster.features import DOMAINS_LEVEL, advise_upgrade, level_of_cluster
 from swarm.model.networks import proxy
 from swarm.model.networks.domains import (
@@ -26,12 +27,26 @@ from swarm.model.services.updates import is_paused, writes_data
 from swarm.model.units import join_names
 
 
+def convert_old(view: View, spec: api.ServiceSpec) -> api.ServiceSpec:
+    """Return the spec with domains instead of 0.4.0's labels, once the cluster can serve them.
+
+    Such specs come from an upgrade, from a rollback to an old release, and from an old swarmctl.
+    """
+    if (
+        not from_0_4.has_old_domains(spec)
+        or level_of_cluster(view.cluster()) < DOMAINS_LEVEL
+        or view.get_by_name(api.Network, proxy.PROXY_NETWORK) is None
+    ):
+        return spec
+    return from_0_4.convert_domains(spec, (view.current_spec(row.id) for row in view.services()))
+
+
 def check_spec(view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | None) -> None:
     """Raise InvalidRequest if the cluster can't serve the spec's domains, or protect them."""
     apply_rule(check_domains, spec)
     old = old_spec or api.ServiceSpec()
     if spec.domains or proxy.list_proxy_labels(spec) != proxy.list_proxy_labels(old):
-        apply_rule(proxy.check_labels, spec)
+        apply_rule(proxy.check_labels, from_0_4.hide_converted_labels(spec))
     if spec.domains and any(one.network_name == proxy.PROXY_NETWORK for one in spec.task.networks):
         raise InvalidRequest(
             f"A service on the network {proxy.PROXY_NETWORK} is a proxy, and can't have a domain. "

@@ -9,7 +9,7 @@ import pytest
 
 from swarm import api
 from swarm.cli.framework.errors import CliError
-from swarm.cli.machines import fleet, upgrade
+from swarm.cli.machines import upgrade
 from swarm.client.machines import software
 
 BROKEN = {"shop": "web keeps failing"}
@@ -29,16 +29,17 @@ def resume(monkeypatch: pytest.MonkeyPatch) -> Iterator[Mock]:
     session.client.nodes.list.return_value = [ready_worker("a", "2"), ready_worker("b", "1")]
     session.client.transfers.list.return_value = []
 
-    def run(answers: Iterator[dict[str, str]], *, force: bool = False) -> None:
+    def run(answers: Iterator[dict[str, str]], *, force=False, splits=False) -> None:
         monkeypatch.setattr(upgrade, "list_broken_stacks", lambda _: next(answers))
         steps = upgrade._Upgrade(session, [])
         steps._machine_by_node_id["b"] = Mock()
+        steps.splits_network = splits
         steps.switch_nodes("", force=force)
 
     resumed = Mock(side_effect=run)
     monkeypatch.setattr(software, "find_version", lambda: "2")
     monkeypatch.setattr(upgrade._Upgrade, "_switch_node", resumed.switch)
-    monkeypatch.setattr(fleet, "_POLL_S", 0)
+    monkeypatch.setattr(upgrade, "POLL_S", 0)
     with click.Context(click.Command("upgrade")):
         yield resumed
 
@@ -49,9 +50,16 @@ def test_stack_that_recovers_only_delays_the_upgrade(resume: Mock) -> None:
 
 
 def test_broken_stack_stops_the_upgrade_unless_forced(resume: Mock, monkeypatch) -> None:
-    monkeypatch.setattr(fleet, "HANG_TIMEOUT_S", -1)
+    monkeypatch.setattr(upgrade, "HANG_TIMEOUT_S", -1)
     with pytest.raises(CliError, match=r"(?s)may have broken stack shop \(web keeps.*add --force"):
         resume(repeat(BROKEN))
     assert resume.switch.call_count == 0
     resume(repeat(BROKEN), force=True)
+    assert resume.switch.call_count == 1
+
+
+def test_split_network_is_judged_after_the_last_node(resume: Mock, monkeypatch) -> None:
+    monkeypatch.setattr(upgrade, "HANG_TIMEOUT_S", -1)
+    with pytest.raises(CliError, match=r"(?s)may have broken stack shop.*All nodes are upgraded"):
+        resume(repeat(BROKEN), splits=True)
     assert resume.switch.call_count == 1

@@ -1,0 +1,148 @@
+"""The labels of 0.4.0 become domains, and no page loses its password on the way."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.controlapi import service
+from swarm.manager.core.errors import InvalidRequest
+from swarm.model import from_0_4
+from swarm.model.cluster.features import FEATURE_LEVEL_MIN
+from swarm.model.messages import copy_with
+from swarm.model.networks.domains import format_domain
+from swarm.model.networks.proxy import list_proxy_labels
+from tests.support.cores.routed_cluster import create_network
+from tests.support.cores.stacks_with_users import PASSWORD_HASH, StacksWithDomains, site_of
+from tests.support.users import ROOT
+
+ROUTERS = "traefik.http.routers"
+PORT = "traefik.http.services.shop_web-80.loadbalancer.server.port"
+# 0.4.0 has written these labels for `x-domains: [a.test:80, www.a.test:80]`.
+GENERATED = {
+    "traefik.enable": "true",
+    "traefik.swarm.lbswarm": "true",
+    f"{ROUTERS}.shop_web-80.rule": "Host(`a.test`) || Host(`www.a.test`)",
+    f"{ROUTERS}.shop_web-80.tls": "true",
+    f"{ROUTERS}.shop_web-80.service": "shop_web-80",
+    PORT: "80",
+}
+REDIRECT = {
+    f"{ROUTERS}.shop_web-redirect-1.rule": "Host(`b.test`)",
+    f"{ROUTERS}.shop_web-redirect-1.tls": "true",
+    f"{ROUTERS}.shop_web-redirect-1.service": "noop@internal",
+    f"{ROUTERS}.shop_web-redirect-1.middlewares": "shop_web-redirect-1",
+    "traefik.http.middlewares.shop_web-redirect-1.redirectregex.regex": "^https?://[^/]+",
+    "traefik.http.middlewares.shop_web-redirect-1.redirectregex.replacement": "https://a.test",
+    "traefik.http.middlewares.shop_web-redirect-1.redirectregex.permanent": "true",
+}
+AUTH = {"traefik.http.middlewares.auth.basicauth.users": f"ann:{PASSWORD_HASH}"}
+WHOLE_SITE = AUTH | {f"{ROUTERS}.shop_web-80.middlewares": "auth"}
+ONE_PATH = AUTH | {
+    f"{ROUTERS}.admin.rule": "Host(`a.test`) && PathPrefix(`/a`)",
+    f"{ROUTERS}.admin.middlewares": "auth",
+}
+OLD_ADDON = {"traefik.http.middlewares.traefik-retry-get.retry.status": "502"}
+
+
+def old_site(labels: dict[str, str], of_container: dict[str, str] | None = None) -> api.ServiceSpec:
+    spec = site_of("shop_web", "", labels)
+    spec.task.container.labels.update(of_container or {})
+    spec.task.networks.add(network_id="traefik-public")
+    return spec
+
+
+@pytest.fixture
+def cluster() -> StacksWithDomains:
+    made = StacksWithDomains()
+    create_network(made, "traefik-public")
+    return made
+
+
+def set_level(cluster, level: int) -> None:
+    row = copy_with(cluster.store.cluster(), feature_level=level)
+    change = api.Change(replace=api.Object(cluster=row), expected_version=row.meta.version)
+    assert cluster.apply([api.Transaction(changes=[change])]).results[0].code == api.RESULT_OK
+
+
+def deploy(cluster, spec: api.ServiceSpec) -> api.ServiceSpec:
+    cluster.deploy(ROOT, "shop", spec)
+    return cluster.store.current_spec(cluster.id_of("shop_web"))
+
+
+def test_generated_labels_become_domains(cluster) -> None:
+    stored = deploy(cluster, old_site(GENERATED | REDIRECT))
+    domains = list(map(format_domain, stored.domains))
+    assert domains == ["a.test:80", "b.test=a.test", "www.a.test:80"]
+    assert list_proxy_labels(stored) == ({}, {})
+
+
+@pytest.mark.parametrize("is_on_container", [False, True])
+def test_password_of_a_site_stays_without_new_tasks(cluster, is_on_container: bool) -> None:
+    spec = old_site(GENERATED, WHOLE_SITE) if is_on_container else old_site(GENERATED | WHOLE_SITE)
+    level = cluster.store.cluster().feature_level
+    set_level(cluster, FEATURE_LEVEL_MIN)
+    assert not deploy(cluster, spec).domains
+    cluster.run()
+    before = cluster.task_of("shop_web").id
+    set_level(cluster, level)
+    stored = deploy(cluster, spec)
+    assert [list(one.middlewares) for one in stored.domains] == [["auth"], ["auth"]]
+    assert stored.annotations.labels.items() >= {*AUTH.items(), (PORT, "80")}
+    cluster.run()
+    assert cluster.task_of("shop_web").id == before
+    assert service.normalize_spec(cluster.store, stored, stored) == stored
+
+
+def test_new_domain_cannot_skip_a_containers_password(cluster) -> None:
+    stored = copy_with(deploy(cluster, old_site(GENERATED, WHOLE_SITE)))
+    stored.domains.add(name="c.test", port=80)
+    with pytest.raises(InvalidRequest, match="would have no effect"):
+        deploy(cluster, stored)
+
+
+def test_password_of_a_path_still_covers_www(cluster) -> None:
+    stored = deploy(cluster, old_site(GENERATED, ONE_PATH))
+    rule = "(Host(`a.test`) || Host(`www.a.test`)) && PathPrefix(`/a`)"
+    assert len(stored.domains) == 2
+    assert stored.annotations.labels[f"{ROUTERS}.admin.rule"] == rule
+    assert stored.annotations.labels[f"{ROUTERS}.admin.middlewares"] == "auth"
+
+
+def test_port_stays_for_the_router_of_another_service() -> None:
+    other = site_of("shop_api", "", {f"{ROUTERS}.admin.service": "shop_web-80@swarm"})
+    assert from_0_4.convert_domains(old_site(GENERATED), [other]).annotations.labels[PORT] == "80"
+
+
+@pytest.mark.parametrize(
+    "labels",
+    [
+        {f"{ROUTERS}.shop_web-80.tls.options": "clients@file"},
+        {f"{ROUTERS}.shop_web-80.rule": "Host(`a.test`) && ClientIP(`192.0.2.1`)"},
+        {f"{ROUTERS}.shop_web-80.entrypoints": "traefik"},
+        {"traefik.http.services.shop_web-80.loadbalancer.sticky.cookie": "true"},
+        {"traefik.enable": "false"},
+        REDIRECT | {f"{ROUTERS}.shop_web-redirect-1.middlewares": "auth"},
+        ONE_PATH | {f"{ROUTERS}.admin.rule": "PathPrefix(`/a`)"},
+    ],
+)
+def test_router_that_no_domain_can_replace_stays(labels: dict[str, str]) -> None:
+    spec = old_site(GENERATED | labels)
+    assert from_0_4.convert_domains(spec, []) == spec
+
+
+@pytest.mark.parametrize("rule", ["Host(`a.test`)", "Host(`a.test`) && Path(`/`)", "Path(`/a`)"])
+@pytest.mark.parametrize("name", ["shop_web-80", "by_hand"])
+def test_protected_router_ranks_above_a_list_of_hosts(rule: str, name: str) -> None:
+    labels = {key.replace("shop_web-80", name): value for key, value in GENERATED.items()}
+    spec = from_0_4.spell_out(old_site(labels, ONE_PATH | {f"{ROUTERS}.admin.rule": rule}))
+    assert int(spec.annotations.labels[f"{ROUTERS}.{name}.priority"]) < len(rule)
+    assert f"{ROUTERS}.admin.priority" not in spec.annotations.labels
+    assert from_0_4.spell_out(spec) == spec
+
+
+@pytest.mark.parametrize("addon", [OLD_ADDON, {}])
+def test_only_the_old_addon_reads_changed_own_labels(addon: dict[str, str]) -> None:
+    by_hand = {"traefik.enable": "true"}
+    specs = [old_site(by_hand, AUTH), old_site(GENERATED, AUTH), site_of("traefik_t", "", addon)]
+    from_0_4.spell_out_all(specs)
+    has_password = [one.annotations.labels.items() >= AUTH.items() for one in specs]
+    assert has_password == [bool(addon), True, False]
