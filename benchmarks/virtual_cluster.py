@@ -18,7 +18,10 @@ from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus.consensus import storage_from
-from swarm.manager.core.controlapi import cluster, networks, node, service, stack
+from swarm.manager.core.controlapi.cluster import cluster, node
+from swarm.manager.core.controlapi.networks import networks
+from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.requests import requests
 from swarm.manager.core.state_machine import TICK_S, ManagerCore
 from swarm.manager.core.store import RandomIds, Store

@@ -7,7 +7,7 @@ from simulator.invariants import CheckedCluster
 from simulator.workloads.client import Client
 from simulator.world import control
 from swarm import api
-from swarm.manager.core.controlapi import ca, stolen
+from swarm.manager.core.controlapi.cluster import ca, stolen
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import Ids, View
 from swarm.model.cluster.ca import NewRoot

@@ -6,7 +6,7 @@ from simulator.world import control
 from simulator.world.cluster import Cluster
 from simulator.world.loop import Wait
 from swarm import api
-from swarm.manager.core.controlapi import node
+from swarm.manager.core.controlapi.cluster import node
 from swarm.manager.core.store import Ids, View
 from swarm.model.networks.networks import DEFAULT_DATA_PATH_PORT
 from swarm.worker.core.network.reservations import Published

@@ -20,7 +20,9 @@ from simulator.workloads.inspections import inspect_cluster
 from simulator.world import control
 from simulator.world.containers import BROKEN_IMAGE, LONG_GRACE_S
 from swarm import api
-from swarm.manager.core.controlapi import node, objects, service
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.cluster import node
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.store import Ids, View
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job, is_per_node, with_replicas

@@ -10,8 +10,8 @@ from simulator.workloads.transfers import new_volume_spec
 from simulator.workloads.volumes import build_transfers
 from simulator.world import control
 from swarm import api
-from swarm.manager.core.controlapi import cluster as cluster_api
-from swarm.manager.core.controlapi import transfers
+from swarm.manager.core.controlapi.cluster import cluster as cluster_api
+from swarm.manager.core.controlapi.data import transfers
 from swarm.manager.core.datasets.standbys import find_replacement
 from swarm.manager.core.store import Ids, View
 from swarm.model.failover import MODES

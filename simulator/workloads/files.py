@@ -7,7 +7,8 @@ import random
 from simulator.world import control
 from simulator.world.agent_checks import CONFIG_MARK, SECRET_MARK
 from swarm import api
-from swarm.manager.core.controlapi import objects, resolve, secrets_configs
+from swarm.manager.core.controlapi import objects, resolve
+from swarm.manager.core.controlapi.secrets import secrets_configs
 
 _NAMES_MAX = 3
 

@@ -10,7 +10,8 @@ from simulator.workloads.inspections import inspect_cluster
 from simulator.world import control
 from simulator.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
 from swarm import api
-from swarm.manager.core.controlapi import networks, resolve
+from swarm.manager.core.controlapi import resolve
+from swarm.manager.core.controlapi.networks import networks
 from swarm.manager.core.store import Ids, View
 from swarm.model.messages import copy_with
 from swarm.model.services import settings

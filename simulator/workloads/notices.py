@@ -12,7 +12,8 @@ from swarm.manager.core import events as ev
 from swarm.manager.core.alerts.notifications import Message, Notifications
 from swarm.manager.core.alerts.problems import kind_of
 from swarm.manager.core.alerts.tracker import ProblemTracker
-from swarm.manager.core.controlapi import channels, objects
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.cluster import channels
 from swarm.manager.core.store import Ids, View
 from swarm.model.cluster.problems import drop_effects
 

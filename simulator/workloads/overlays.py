@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from simulator.world import control
 from swarm import api
-from swarm.manager.core.controlapi import networks
+from swarm.manager.core.controlapi.networks import networks
 from swarm.manager.core.store import View
 from swarm.model.services.modes import is_job
 

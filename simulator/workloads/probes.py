@@ -18,14 +18,12 @@ from simulator.violation import Violation
 from simulator.workloads import specs
 from simulator.world.agent_checks import PASSWORD_HASH, PRIVATE_TEXT
 from swarm import api
-from swarm.manager.core.controlapi import (
-    networks,
-    objects,
-    secrets_configs,
-    service,
-    users,
-    volumes,
-)
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.cluster import users
+from swarm.manager.core.controlapi.data import volumes
+from swarm.manager.core.controlapi.networks import networks
+from swarm.manager.core.controlapi.secrets import secrets_configs
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests import audit, requests, rights
 from swarm.manager.core.store import Store

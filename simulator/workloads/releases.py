@@ -19,7 +19,7 @@ from simulator.world.cluster import Cluster
 from simulator.world.containers import BROKEN_IMAGE, JOB_IMAGE
 from simulator.world.sites import BROKEN_SITE
 from swarm import api
-from swarm.manager.core.controlapi import releases, stack, stack_rollback
+from swarm.manager.core.controlapi.stacks import releases, stack, stack_rollback
 from swarm.manager.core.store import Ids, View
 from swarm.model.units import NS_PER_SECOND
 

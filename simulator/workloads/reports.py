@@ -10,7 +10,7 @@ from simulator.violation import Violation
 from simulator.workloads.probes import ADMIN
 from simulator.world.cluster import Cluster
 from swarm import api
-from swarm.manager.core.controlapi.service import update
+from swarm.manager.core.controlapi.services.service import update
 from swarm.manager.core.datasets.coverage import judge_coverage
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain

@@ -8,7 +8,7 @@ from simulator.world import control
 from simulator.world.agent_checks import SECRET_MARK
 from simulator.world.cluster import Cluster
 from swarm import api
-from swarm.manager.core.controlapi import stack
+from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.store import Ids, View
 
 _TIMEOUT_S = 5.0

@@ -10,7 +10,7 @@ from simulator.world import control
 from simulator.world.containers import BROKEN_IMAGE
 from simulator.world.manager_host import ManagerHost
 from swarm import api
-from swarm.manager.core.controlapi import containers, service
+from swarm.manager.core.controlapi.services import containers, service
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import Ids, View
 from swarm.model.services.containers import is_container, is_stopped, new_container_spec

@@ -19,7 +19,9 @@ from simulator.world.loop import Wait, spawn
 from simulator.world.manager_host import ManagerHost
 from swarm import api
 from swarm.manager.core.alerts.problems import kind_of, problems_of_data
-from swarm.manager.core.controlapi import backup_targets, objects, resolve, service, transfers
+from swarm.manager.core.controlapi import objects, resolve
+from swarm.manager.core.controlapi.data import backup_targets, transfers
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.datasets.rows import is_per_node_dataset
 from swarm.manager.core.store import Ids, View
 from swarm.model.messages import copy_with

@@ -14,7 +14,10 @@ from simulator.world.agent_checks import PASSWORD_HASH, PRIVATE_TEXT, SECRET_MAR
 from simulator.world.cluster import Cluster
 from simulator.world.loop import Wait, spawn
 from swarm import api
-from swarm.manager.core.controlapi import objects, resolve, service, stack, users
+from swarm.manager.core.controlapi import objects, resolve
+from swarm.manager.core.controlapi.cluster import users
+from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.store import Ids, View
 from swarm.model.networks.networks import NONE
 from swarm.model.stacks.stacks import STACK_LABEL

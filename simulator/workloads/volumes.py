@@ -9,8 +9,8 @@ from simulator.invariants import CheckedCluster
 from simulator.violation import Violation
 from simulator.world import control
 from swarm import api
-from swarm.manager.core.controlapi import restores, volumes
-from swarm.manager.core.controlapi.transfers import plan_transfers, store_transfers
+from swarm.manager.core.controlapi.data import restores, volumes
+from swarm.manager.core.controlapi.data.transfers import plan_transfers, store_transfers
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Ids, View
 from swarm.model.services.tasks import is_terminal

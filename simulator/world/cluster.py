@@ -23,7 +23,7 @@ from simulator.world.volumes import Folder
 from swarm import api
 from swarm.manager.core.cluster.recovery import NewCluster
 from swarm.manager.core.consensus.consensus import AppliedEntry, Timing
-from swarm.manager.core.controlapi import cluster as bootstrap
+from swarm.manager.core.controlapi.cluster import cluster as bootstrap
 from swarm.manager.core.effects import Effect
 from swarm.manager.core.events import Event
 from swarm.manager.core.store import Store, View

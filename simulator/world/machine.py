@@ -22,7 +22,7 @@ from simulator.world.manager_host import ManagerHost
 from simulator.world.routers import Router
 from swarm import api
 from swarm.manager.core import events as ev
-from swarm.manager.core.controlapi.node import join, new_node
+from swarm.manager.core.controlapi.cluster.node import join, new_node
 from swarm.manager.core.store import View
 from swarm.model.cluster.ca import root_id_of, trusted_roots
 from swarm.model.messages import copy_with

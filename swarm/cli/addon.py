@@ -36,8 +36,8 @@ from swarm.client.operations.addons.addon import (
 from swarm.client.operations.addons.images import pin_base, require_registries
 from swarm.client.operations.addons.known import ADDON_BY_NAME
 from swarm.client.operations.addons.secret_files import merge_secrets
-from swarm.client.operations.deployments import DeployOptions, plan_stack
-from swarm.client.operations.health import list_broken_stacks, visit_sites, wait_for_sites
+from swarm.client.operations.stacks.deployments import DeployOptions, plan_stack
+from swarm.client.operations.waiting.health import list_broken_stacks, visit_sites, wait_for_sites
 from swarm.compose.stack import Stack
 from swarm.model.services.sites import describe_answers, is_working
 

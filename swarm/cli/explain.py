@@ -12,9 +12,9 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import failed_times, time_ago, time_left
 from swarm.cli.service.plan import replica_name, waiting_lines
 from swarm.client import Client
-from swarm.client.operations.health import format_verdict, read_verdict
 from swarm.client.operations.history import describe_result, describe_role
 from swarm.client.operations.logs import read_tail
+from swarm.client.operations.waiting.health import format_verdict, read_verdict
 from swarm.model import units
 from swarm.model.cluster.problems import describe_problem, drop_effects
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, TASK_STATE

@@ -15,7 +15,7 @@ from swarm.cli.node.inspect import node_json
 from swarm.cli.output.inspect import print_inspect
 from swarm.client import AmbiguousError, Client, NotFoundError, SwarmError
 from swarm.client.operations.container_lookup import find_container
-from swarm.client.operations.images import image_json
+from swarm.client.operations.images.images import image_json
 from swarm.client.operations.networks import inspect_network
 from swarm.client.operations.secrets_configs import CONFIG, SECRET
 from swarm.model.docker import codec

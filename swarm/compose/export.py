@@ -11,9 +11,9 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, TypeAlias, TypeVar, cast
 
 from swarm import api
-from swarm.compose.domains import DOMAINS_KEY, write_domain
-from swarm.compose.service_spec import CONDITIONS
-from swarm.compose.yaml_text import dump_plain
+from swarm.compose.loading.yaml_text import dump_plain
+from swarm.compose.specs.domains import DOMAINS_KEY, write_domain
+from swarm.compose.specs.service_spec import CONDITIONS
 from swarm.model.containers.security_options import format_security_options
 from swarm.model.docker import enum_names
 from swarm.model.networks.names import list_written_aliases

@@ -8,18 +8,18 @@ from collections.abc import Mapping as Variables
 from dataclasses import replace
 from functools import reduce
 
-from swarm.compose import dotenv, schema
-from swarm.compose.environment import Environment, Values
 from swarm.compose.errors import ComposeError, Place
-from swarm.compose.forms import to_canonical
-from swarm.compose.interpolation import Interpolator
-from swarm.compose.merging import SERVICE_PATH, merge, strip_tags, without_repeats
-from swarm.compose.mounts import find_mounted_paths
-from swarm.compose.names import project_name_of
+from swarm.compose.loading import dotenv, schema
+from swarm.compose.loading.environment import Environment, Values
+from swarm.compose.loading.forms import to_canonical
+from swarm.compose.loading.interpolation import Interpolator
+from swarm.compose.loading.merging import SERVICE_PATH, merge, strip_tags, without_repeats
+from swarm.compose.loading.reading import Files, MissingFileError
+from swarm.compose.loading.references import check_references
+from swarm.compose.loading.selection import Selection, map_enabled, select_services
 from swarm.compose.project import Note, Project
-from swarm.compose.reading import Files, MissingFileError
-from swarm.compose.references import check_references
-from swarm.compose.selection import Selection, map_enabled, select_services
+from swarm.compose.specs.mounts import find_mounted_paths
+from swarm.compose.specs.names import project_name_of
 from swarm.compose.tree import (
     Mapping,
     Node,

@@ -7,21 +7,21 @@ from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 
 from swarm import api
-from swarm.compose import unsupported, workflow
-from swarm.compose.deploy import apply_default_restart
-from swarm.compose.domains import apply_domains, check_unique_domains, recommend_lbswarm
 from swarm.compose.errors import Place
-from swarm.compose.fields import Fields
-from swarm.compose.forms import SERVICE_CONTEXT
-from swarm.compose.mounts import apply_volumes_from
-from swarm.compose.names import Names
-from swarm.compose.networks import parse_networks
+from swarm.compose.loading.forms import SERVICE_CONTEXT
+from swarm.compose.loading.references import dependency_order
 from swarm.compose.project import IN_HOME, IN_PROJECT, MountedPath, Note, Project
-from swarm.compose.references import dependency_order
-from swarm.compose.secrets_configs import build_secrets, owned_specs
-from swarm.compose.service_spec import image_of, service_spec
+from swarm.compose.specs import unsupported, workflow
+from swarm.compose.specs.deploy import apply_default_restart
+from swarm.compose.specs.domains import apply_domains, check_unique_domains, recommend_lbswarm
+from swarm.compose.specs.fields import Fields
+from swarm.compose.specs.mounts import apply_volumes_from
+from swarm.compose.specs.names import Names
+from swarm.compose.specs.networks import parse_networks
+from swarm.compose.specs.secrets_configs import build_secrets, owned_specs
+from swarm.compose.specs.service_spec import image_of, service_spec
+from swarm.compose.specs.workflow import Workflow
 from swarm.compose.tree import Mapping, Scalar, as_mapping
-from swarm.compose.workflow import Workflow
 from swarm.model.images.reference import IMAGE_CONTEXT
 from swarm.model.messages import copy_with
 from swarm.model.stacks.project_files import move_path

@@ -27,7 +27,7 @@ from swarm.worker.runtime.driver import (
 from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.select import driver_class
 from swarm.worker.volumes.outcome import StepFailed
-from swarm.worker.volumes.pool_file import PoolFile
+from swarm.worker.volumes.pool.pool_file import PoolFile
 from swarm.worker.volumes.store import STORE_FOLDER
 
 

@@ -30,7 +30,7 @@ from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.host.background import Background
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
-from swarm.manager.core.controlapi.volumes import find_copy_age_ns
+from swarm.manager.core.controlapi.data.volumes import find_copy_age_ns
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.manager import Manager

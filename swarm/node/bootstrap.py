@@ -20,8 +20,8 @@ from swarm.manager.api.ca import create_next_root
 from swarm.manager.api.join import renew_certificate
 from swarm.manager.core.cluster import recovery
 from swarm.manager.core.cluster.recovery import NewCluster, NothingToRecover
-from swarm.manager.core.controlapi import cluster
-from swarm.manager.core.controlapi.node import new_node
+from swarm.manager.core.controlapi.cluster import cluster
+from swarm.manager.core.controlapi.cluster.node import new_node
 from swarm.manager.core.store import RandomIds, Store
 from swarm.manager.storage.raft_disk import Opened, RaftDisk
 from swarm.model.calls.message_limits import clamp_message

@@ -40,9 +40,9 @@ from swarm.worker.runtime import apparmor
 from swarm.worker.runtime.driver import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.oci.runtime import PROGRAMS as OCI_PROGRAMS
 from swarm.worker.runtime.select import choose_runtime, driver_class, find_kept_runtime
+from swarm.worker.volumes.copying.passes import RSYNC_FLAGS
 from swarm.worker.volumes.outcome import StepFailed
-from swarm.worker.volumes.passes import RSYNC_FLAGS
-from swarm.worker.volumes.pool import Pool
+from swarm.worker.volumes.pool.pool import Pool
 from swarm.worker.volumes.programs import PACKAGE_BY_PROGRAM, locate_program
 from swarm.worker.volumes.sandbox import Sandbox
 

@@ -20,7 +20,7 @@ from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.layout import COPY_BYTES, ImageDamaged, Layout
 from swarm.manager.core.cluster.recovery import choose_backup
-from swarm.manager.core.controlapi.backup_targets import check_keys, check_s3_location
+from swarm.manager.core.controlapi.data.backup_targets import check_keys, check_s3_location
 from swarm.manager.storage.backup import Backup, BackupReader
 from swarm.model.transfers import STATE_REPOSITORY
 from swarm.node.errors import NodeError
@@ -28,7 +28,7 @@ from swarm.node.state import StateFolder
 from swarm.worker.volumes.outcome import StepFailed
 
 if TYPE_CHECKING:
-    from swarm.worker.volumes.restic import Restic
+    from swarm.worker.volumes.backups.restic import Restic
 
 _WITHOUT_IMAGES = "Nothing was changed. To restore all the rest, add --no-images."
 
@@ -109,7 +109,7 @@ async def _decrypt(
 
 
 async def _download(settings: api.RestoreSettings, work: Path) -> Source:
-    from swarm.worker.volumes.state import IMAGES, STATE, download_part
+    from swarm.worker.volumes.backups.state import IMAGES, STATE, download_part
 
     restic = _open_target(settings, work)
     with _as_node_errors():
@@ -136,8 +136,8 @@ def _folder_of(settings: api.RestoreSettings) -> Path | None:
 
 def _open_target(settings: api.RestoreSettings, cache: Path | None = None) -> Restic:
     # Only a restore needs restic's modules in this process.
-    from swarm.worker.volumes.restic import Restic
-    from swarm.worker.volumes.state import with_state_key
+    from swarm.worker.volumes.backups.restic import Restic
+    from swarm.worker.volumes.backups.state import with_state_key
 
     location = settings.location.rstrip("/")
     check_keys(settings.environment)
@@ -158,7 +158,7 @@ def _open_target(settings: api.RestoreSettings, cache: Path | None = None) -> Re
 
 @contextmanager
 def _as_node_errors(advice: str = "") -> Generator[None]:
-    from swarm.worker.volumes.restic import KeysRefused, WrongPassword
+    from swarm.worker.volumes.backups.restic import KeysRefused, WrongPassword
 
     try:
         yield

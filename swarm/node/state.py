@@ -141,7 +141,7 @@ class StateFolder:
     def _release_pool(self) -> None:
         """Unmount the btrfs pool. Its file stays, and the node mounts it again after a join."""
         from swarm.worker.volumes.outcome import StepFailed
-        from swarm.worker.volumes.pool_file import PoolFile
+        from swarm.worker.volumes.pool.pool_file import PoolFile
 
         with suppress(StepFailed):  # A mount that stays doesn't keep the node from leaving.
             PoolFile(self.generations).release()

@@ -80,7 +80,7 @@ from swarm.worker.runtime.select import (
 )
 from swarm.worker.usage import UsageRecorder
 from swarm.worker.volumes.inventory import Inventory
-from swarm.worker.volumes.pool import Pool
+from swarm.worker.volumes.pool.pool import Pool
 from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import StepDependencies, Steps
 from swarm.worker.volumes.store import STORE_FOLDER, Store

@@ -18,7 +18,7 @@ from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.core.usage import Point, Reading, TaskReading, UsageHistory
 from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused, Started, Stats
 from swarm.worker.vitals import measure_memory
-from swarm.worker.volumes.pool_file import PoolFile
+from swarm.worker.volumes.pool.pool_file import PoolFile
 from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.store import STORE_FOLDER
 

@@ -14,7 +14,7 @@ from swarm.worker.core import events
 from swarm.worker.core.conditions import has_full_disk
 from swarm.worker.runtime import apparmor
 from swarm.worker.runtime.driver import Runtime
-from swarm.worker.volumes.pool_file import PoolFile
+from swarm.worker.volumes.pool.pool_file import PoolFile
 from swarm.worker.volumes.store import STORE_FOLDER
 
 # A measurement takes well under a millisecond, and a disk can fill within seconds.

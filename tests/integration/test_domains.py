@@ -8,7 +8,7 @@ import pytest
 from swarm import api
 from swarm.cli.main import main
 from swarm.client import Client, SwarmError
-from swarm.client.operations import domains
+from swarm.client.operations.stacks import domains
 from swarm.gateways.certificates.orders import NO_PROVIDER, Progress
 from swarm.gateways.certificates.store import to_labels
 from tests.support.loopback.one_manager import OneManager

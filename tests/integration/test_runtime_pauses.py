@@ -19,9 +19,9 @@ from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.driver import ExecOptions, HealthStatus, Identity, RuntimeConfig
 from swarm.worker.runtime.pauses import PauseFailed
 from swarm.worker.runtime.select import driver_class
+from swarm.worker.volumes.copying.snapshot import take_snapshot
 from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import StepFailed
-from swarm.worker.volumes.snapshot import take_snapshot
 from tests.support.agent.runtimes import make_run
 from tests.support.needs import OCI, TRANSFERS, needs
 from tests.support.waiting import until

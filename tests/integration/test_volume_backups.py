@@ -15,9 +15,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from swarm.worker.runtime.pauses import Pause, Pauses
+from swarm.worker.volumes.copying.passes import finish_pass, list_changes
+from swarm.worker.volumes.copying.snapshot import take_snapshot
 from swarm.worker.volumes.outcome import StepFailed
-from swarm.worker.volumes.passes import finish_pass, list_changes
-from swarm.worker.volumes.snapshot import take_snapshot
 from tests.support.linux.disks import mount_image, mount_tmpfs
 from tests.support.needs import TRANSFERS, needs
 from tests.support.volumes.odd_files import MIB, describe_tree, odd_files

@@ -11,8 +11,8 @@ import pytest
 
 from swarm import api
 from swarm.worker.core import effects, events
-from swarm.worker.volumes import btrfs
 from swarm.worker.volumes.inventory import measure_copy_ages
+from swarm.worker.volumes.pool import btrfs
 from tests.support.needs import OCI, POOL, TRANSFERS, needs
 from tests.support.volumes.nodes import StepNodes
 from tests.support.volumes.odd_files import describe_tree, odd_files

@@ -28,10 +28,11 @@ from swarm.security.certificates import Role
 from swarm.security.tls import node_channel
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.driver import RuntimeRefused, RunVolume
-from swarm.worker.volumes import pipe, stalls
+from swarm.worker.volumes import stalls
 from swarm.worker.volumes.activation import store_manifest
+from swarm.worker.volumes.copying import pipe
+from swarm.worker.volumes.copying.passes import RSYNC_FLAGS
 from swarm.worker.volumes.outcome import StepFailed
-from swarm.worker.volumes.passes import RSYNC_FLAGS
 from swarm.worker.volumes.sandbox import Sandbox
 from tests.support.agent.runtimes import make_run
 from tests.support.linux.disks import mount_tmpfs

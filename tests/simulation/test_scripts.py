@@ -31,7 +31,8 @@ from simulator.world.control import Change, Steps
 from simulator.world.loop import Wait, spawn
 from simulator.world.machine import ADDRESSES, Machine
 from swarm import api
-from swarm.manager.core.controlapi import networks, service
+from swarm.manager.core.controlapi.networks import networks
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.store import snapshot
 from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.cluster.scale import Scale

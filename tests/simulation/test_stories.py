@@ -5,7 +5,7 @@ from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from swarm.api.v1.control_pb2 import DESCRIPTOR
-from swarm.manager.core.controlapi import visible_data
+from swarm.manager.core.controlapi.data import visible_data
 from swarm.manager.core.datasets import reports
 from swarm.manager.core.transfers import backups, outcomes, preconditions
 from swarm.worker.core.generations import Generations

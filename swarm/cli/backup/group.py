@@ -20,7 +20,7 @@ from swarm.cli.service.plan import EXIT_NOTHING_TO_DO
 from swarm.cli.volume import transfers
 from swarm.client import SwarmError
 from swarm.client.copying import copy_from_backup
-from swarm.client.operations.transfer_previews import preview_transfers
+from swarm.client.operations.data.transfer_previews import preview_transfers
 from swarm.model.messages import copy_with
 from swarm.model.stacks.stacks import EMPTY_STACK_NAME
 from swarm.model.transfers import STATE_REPOSITORY, name_volumes

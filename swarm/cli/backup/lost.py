@@ -11,9 +11,9 @@ from swarm import api
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.volume import transfers
 from swarm.client import Client, SwarmError
-from swarm.client.operations.backups import await_lost, list_lost
-from swarm.client.operations.transfer_previews import preview_transfers
-from swarm.client.operations.transfers import check_succeeded
+from swarm.client.operations.data.backups import await_lost, list_lost
+from swarm.client.operations.data.transfer_previews import preview_transfers
+from swarm.client.operations.data.transfers import check_succeeded
 from swarm.model.time.cron import format_time
 from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_SECOND, join_names

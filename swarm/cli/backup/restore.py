@@ -15,8 +15,8 @@ from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.session import Session
 from swarm.cli.volume import transfers
 from swarm.client import Client
+from swarm.client.operations.data.transfer_previews import Preview, preview_transfers
 from swarm.client.operations.services import services_of
-from swarm.client.operations.transfer_previews import Preview, preview_transfers
 from swarm.model.messages import copy_with
 from swarm.model.stacks.stacks import EMPTY_STACK_NAME
 

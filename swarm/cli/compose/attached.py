@@ -16,9 +16,9 @@ from swarm.cli.compose.output import ProjectOutput
 from swarm.cli.compose.stop import check_stoppable, stop_services
 from swarm.cli.framework.errors import EXIT_INTERRUPTED, CliError, print_warnings, try_each
 from swarm.client import Client
-from swarm.client.operations.convergence import quote_log
-from swarm.client.operations.deployment_monitor import DeploymentMonitor
-from swarm.client.operations.service_states import ServiceState, follow_states
+from swarm.client.operations.waiting.convergence import quote_log
+from swarm.client.operations.waiting.deployment_monitor import DeploymentMonitor
+from swarm.client.operations.waiting.service_states import ServiceState, follow_states
 from swarm.model.services.tasks import has_exited
 from swarm.model.services.updates import is_paused, is_rolling_back
 

@@ -20,22 +20,22 @@ from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.wait import explain_interrupt, new_display
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.errors import UnavailableError
-from swarm.client.operations.advice import AdviceMemory
-from swarm.client.operations.builds import BuildError
-from swarm.client.operations.deployments import (
+from swarm.client.operations.images.builds import BuildError
+from swarm.client.operations.plans import NOUN_BY_TABLE, is_sent_file
+from swarm.client.operations.stacks.advice import AdviceMemory
+from swarm.client.operations.stacks.deployments import (
     DeployOptions,
     Observer,
     deploy_stack,
     wait_for_deployment,
 )
-from swarm.client.operations.health import (
+from swarm.client.operations.waiting.health import (
     describe_verdict,
     format_verdict,
     read_verdict,
     wait_until_working,
 )
-from swarm.client.operations.plans import NOUN_BY_TABLE, is_sent_file
-from swarm.client.operations.progress import Convergence, describe_problem, describe_status
+from swarm.client.operations.waiting.progress import Convergence, describe_problem, describe_status
 from swarm.client.registry_logins import registry_auth
 from swarm.compose.project import Note, merge_notes
 from swarm.compose.stack import Stack

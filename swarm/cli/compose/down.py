@@ -14,13 +14,13 @@ from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import print_warnings, try_each
 from swarm.cli.framework.flags import docker_bool_option
 from swarm.client import Client, NotFoundError, SwarmError
-from swarm.client.operations.convergence import wait_for_removal
-from swarm.client.operations.service_states import ServiceState, read_states
-from swarm.client.operations.volumes import (
+from swarm.client.operations.data.volumes import (
     is_anonymous_volume_of,
     list_volumes,
     remove_once_free,
 )
+from swarm.client.operations.waiting.convergence import wait_for_removal
+from swarm.client.operations.waiting.service_states import ServiceState, read_states
 from swarm.compose.stack import Stack
 from swarm.model.services.modes import is_per_node
 from swarm.model.stacks.project_files import PATH_LABEL

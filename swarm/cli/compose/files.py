@@ -16,16 +16,16 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, list_option, option_group
 from swarm.cli.framework.session import Session
 from swarm.client import SwarmError
-from swarm.client.operations.builds import read_file
-from swarm.client.operations.service_states import ServiceState, read_states
+from swarm.client.operations.images.builds import read_file
 from swarm.client.operations.services import services_of, stack_name
-from swarm.client.operations.stacks import (
+from swarm.client.operations.stacks.stacks import (
     Reader,
     as_swarm_error,
     new_loader,
     read_project,
     read_stack,
 )
+from swarm.client.operations.waiting.service_states import ServiceState, read_states
 from swarm.compose.project import Note, Project, format_notes
 from swarm.compose.stack import Stack
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, short_name

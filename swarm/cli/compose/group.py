@@ -37,9 +37,9 @@ from swarm.cli.service.tasks import COLUMNS, print_tasks
 from swarm.cli.volume.group import ls as list_volumes
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import hostnames, natural_key
-from swarm.client.operations.service_states import ServiceState, read_states
 from swarm.client.operations.services import stack_name
-from swarm.client.operations.stacks import read_stack
+from swarm.client.operations.stacks.stacks import read_stack
+from swarm.client.operations.waiting.service_states import ServiceState, read_states
 from swarm.compose.tree import as_mapping, to_plain
 from swarm.model.docker.container import port_bindings
 from swarm.model.gotemplate import to_json
@@ -263,7 +263,7 @@ def config(
     names_only: bool,
     volumes: bool,
 ) -> None:
-    from swarm.compose.yaml_text import dump
+    from swarm.compose.loading.yaml_text import dump
 
     project = options.load_project(services)
     stack = read_stack(project, project.name)

@@ -25,11 +25,11 @@ from swarm.cli.image.build import parse_build_args, parse_ssh, print_build, ssh_
 from swarm.cli.image.group import pull_image
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client
-from swarm.client.operations.images import find_image
-from swarm.client.operations.service_states import read_states
+from swarm.client.operations.images.images import find_image
 from swarm.client.operations.services import services_of
-from swarm.client.operations.stack_builds import build_images
-from swarm.client.operations.stack_pulls import is_published, warn_of_replaced_build
+from swarm.client.operations.stacks.stack_builds import build_images
+from swarm.client.operations.stacks.stack_pulls import is_published, warn_of_replaced_build
+from swarm.client.operations.waiting.service_states import read_states
 from swarm.client.registry_logins import registry_auth
 from swarm.compose.stack import Build
 from swarm.model.docker.image import size_of

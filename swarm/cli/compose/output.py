@@ -13,7 +13,7 @@ from swarm.cli.framework.errors import print_warnings
 from swarm.cli.service.logs import LogWriter
 from swarm.client import Client, SwarmError
 from swarm.client.operations.logs import follow_logs
-from swarm.client.operations.service_states import ServiceState
+from swarm.client.operations.waiting.service_states import ServiceState
 from swarm.model.services.tasks import has_exited, is_terminal
 from swarm.model.time.times import fixed_nano
 

@@ -35,15 +35,15 @@ from swarm.cli.service.port_flag import join_ports
 from swarm.cli.service.values import merge_env, to_map, updated_capabilities
 from swarm.client import Client, SwarmError
 from swarm.client.operations.containers import remove_if_exists
-from swarm.client.operations.convergence import wait_for_dependencies
-from swarm.client.operations.images import has_image
+from swarm.client.operations.images.images import has_image
 from swarm.client.operations.services import services_of
-from swarm.client.operations.stacks import read_stack
-from swarm.compose.command_words import split_command
+from swarm.client.operations.stacks.stacks import read_stack
+from swarm.client.operations.waiting.convergence import wait_for_dependencies
 from swarm.compose.errors import Place
-from swarm.compose.mounts import apply_volume
-from swarm.compose.names import Names
 from swarm.compose.project import MountedPath, Project
+from swarm.compose.specs.command_words import split_command
+from swarm.compose.specs.mounts import apply_volume
+from swarm.compose.specs.names import Names
 from swarm.compose.stack import Stack
 from swarm.model.containers.detach_keys import DETACH_KEYS, DetachKeys
 from swarm.model.networks import proxy

@@ -21,9 +21,13 @@ from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import ENV
 from swarm.client import Client
-from swarm.client.operations.convergence import QUICK_VERIFY_S, check_stopped, wait_for_services
-from swarm.client.operations.service_states import ServiceState, follow_states
 from swarm.client.operations.services import scale_service, scale_to
+from swarm.client.operations.waiting.convergence import (
+    QUICK_VERIFY_S,
+    check_stopped,
+    wait_for_services,
+)
+from swarm.client.operations.waiting.service_states import ServiceState, follow_states
 from swarm.model.containers.detach_keys import DetachKeys
 from swarm.model.services.containers import Container
 

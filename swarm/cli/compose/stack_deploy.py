@@ -30,14 +30,10 @@ from swarm.cli.service.change_flags import (
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, change_lines, print_plan
 from swarm.cli.service.values import comma_separated
 from swarm.client import NotFoundError
-from swarm.client.operations.convergence import wait_for_removal
-from swarm.client.operations.deployments import DeployOptions, plan_stack
 from swarm.client.operations.plans import NOUN_BY_TABLE, find_changes, is_sent_file
-from swarm.client.operations.stacks import (
-    list_awaited_domains,
-    read_project,
-    read_stack,
-)
+from swarm.client.operations.stacks.deployments import DeployOptions, plan_stack
+from swarm.client.operations.stacks.stacks import list_awaited_domains, read_project, read_stack
+from swarm.client.operations.waiting.convergence import wait_for_removal
 from swarm.compose.project import Project
 
 _UPGRADE_HINT = "use `stack deploy --resolve-image always`"
@@ -114,7 +110,7 @@ def diff(session: Session, name: str, prune: bool, **sources: Any) -> None:
 @file_flags("--compose-file", "-c")
 @click.pass_obj
 def config(session: Session, **sources: Any) -> None:
-    from swarm.compose.yaml_text import dump
+    from swarm.compose.loading.yaml_text import dump
 
     project = _read_project(session, sources)
     print_notes(project.notes)

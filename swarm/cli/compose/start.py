@@ -15,9 +15,9 @@ from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import docker_bool_option
 from swarm.cli.service.change_flags import wait_timeout_flag
 from swarm.client import SwarmError
-from swarm.client.operations.restarts import add_edited_files, build_restart
-from swarm.client.operations.service_states import ServiceState, in_start_order
-from swarm.compose.edited_files import has_files
+from swarm.client.operations.stacks.restarts import add_edited_files, build_restart
+from swarm.client.operations.waiting.service_states import ServiceState, in_start_order
+from swarm.compose.files.edited_files import has_files
 from swarm.model.stacks.project_files import list_edited_paths
 from swarm.model.stacks.stacks import short_name
 from swarm.model.units import join_names

@@ -25,8 +25,8 @@ from swarm.client.operations.containers import (
     stop_options,
     stop_service,
 )
-from swarm.client.operations.service_states import ServiceState, in_start_order, read_states
-from swarm.client.operations.volumes import remove_anonymous_volumes
+from swarm.client.operations.data.volumes import remove_anonymous_volumes
+from swarm.client.operations.waiting.service_states import ServiceState, in_start_order, read_states
 from swarm.model.services.containers import Container
 from swarm.model.services.modes import is_per_node
 

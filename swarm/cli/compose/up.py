@@ -31,12 +31,10 @@ from swarm.cli.framework.flags import (
 from swarm.cli.framework.session import Session
 from swarm.cli.service.change_flags import plan_flags, wait_timeout_flag
 from swarm.cli.service.plan import print_plan
-from swarm.client.operations.deployments import DeployOptions, plan_stack
-from swarm.client.operations.service_states import ended_task_ids, read_states
 from swarm.client.operations.services import services_of
-from swarm.client.operations.stacks import (
-    list_awaited_domains,
-)
+from swarm.client.operations.stacks.deployments import DeployOptions, plan_stack
+from swarm.client.operations.stacks.stacks import list_awaited_domains
+from swarm.client.operations.waiting.service_states import ended_task_ids, read_states
 from swarm.compose.stack import Stack
 from swarm.model.limits import NAME_LENGTH_MAX
 

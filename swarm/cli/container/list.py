@@ -25,9 +25,9 @@ from swarm.client.operations.containers import (
     stop_container,
     stop_options,
 )
+from swarm.client.operations.data.volumes import remove_anonymous_volumes
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import hostnames
-from swarm.client.operations.volumes import remove_anonymous_volumes
 from swarm.model.images.reference import display_image
 from swarm.model.networks.ports import format_ports
 from swarm.model.services.containers import ALIVE_STATES, Container

@@ -93,7 +93,7 @@ def run(
     try:
         if spec.task.container.mounts:
             # This loads the code for Compose files, which most runs don't need.
-            from swarm.client.operations.project_files import refuse_local_mounts
+            from swarm.client.operations.files.project_files import refuse_local_mounts
 
             refuse_local_mounts(client, spec, str(Path.cwd()))
         answer = client.services.create(spec, registry_auth=auth)

@@ -18,8 +18,8 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option, ignored_option, list_option
 from swarm.cli.framework.session import Session
 from swarm.cli.service.values import to_map
-from swarm.client.operations.builds import BuildError, build_image
-from swarm.client.operations.remote_contexts import save_context
+from swarm.client.operations.images.builds import BuildError, build_image
+from swarm.client.operations.images.remote_contexts import save_context
 from swarm.host import regular_file
 
 ssh_flag = list_option(

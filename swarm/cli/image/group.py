@@ -21,7 +21,7 @@ from swarm.cli.framework.verbs import inspect_command
 from swarm.cli.output.tables import Column, print_list, time_ago
 from swarm.client import NotFoundError
 from swarm.client.operations.filters import matcher
-from swarm.client.operations.images import image_json, list_images, load_lines, prune_images
+from swarm.client.operations.images.images import image_json, list_images, load_lines, prune_images
 from swarm.client.registry_logins import registry_auth
 from swarm.host import regular_file
 from swarm.model.docker.image import size_of

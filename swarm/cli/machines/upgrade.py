@@ -32,7 +32,7 @@ from swarm.client.endpoints import SshAddress, parse_ssh_address, user_config_di
 from swarm.client.machines import admission, software, upgrades
 from swarm.client.machines.machine import SSH_LABEL, Machine
 from swarm.client.machines.upgrades import is_outdated, is_up, name_of, version_of
-from swarm.client.operations.health import list_broken_stacks
+from swarm.client.operations.waiting.health import list_broken_stacks
 from swarm.client.tokens import cluster_id_of
 from swarm.model.calls.rejections import FOREIGN_MACHINE
 from swarm.model.units import join_names

@@ -15,8 +15,8 @@ from swarm.cli.service.plan import replica_name
 from swarm.cli.service.wait import explain_interrupt, new_display
 from swarm.cli.volume.transfers import describe_result, show_restart, show_transfer
 from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.operations.data.transfers import DrainMoves, check_succeeded
 from swarm.client.operations.names import natural_key
-from swarm.client.operations.transfers import DrainMoves, check_succeeded
 from swarm.model.services.modes import is_job
 from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.model.transfers import name_volumes

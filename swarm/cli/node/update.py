@@ -18,7 +18,7 @@ from swarm.cli.service.plan import show_plan
 from swarm.cli.service.values import to_map
 from swarm.client import Client
 from swarm.client.connection import retry_on_conflict
-from swarm.client.operations.transfers import DrainMoves
+from swarm.client.operations.data.transfers import DrainMoves
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_ROLE
 from swarm.model.docker.json_values import ApiError
 

@@ -14,7 +14,7 @@ import click
 
 from swarm.client import Client, SwarmError
 from swarm.client.operations.names import hostnames
-from swarm.client.operations.progress import ServiceProgress
+from swarm.client.operations.waiting.progress import ServiceProgress
 from swarm.model.images.reference import display_image
 from swarm.model.units import (
     NS_PER_SECOND,

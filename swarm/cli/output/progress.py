@@ -11,7 +11,7 @@ import time
 from collections.abc import Sequence
 from typing import TextIO
 
-from swarm.client.operations.progress import ServiceProgress, SlotProgress
+from swarm.client.operations.waiting.progress import ServiceProgress, SlotProgress
 from swarm.model.units import blank_unprintable, ellipsis, human_size
 
 MAX_SLOTS_SHOWN = 20

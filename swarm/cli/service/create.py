@@ -17,11 +17,11 @@ from swarm.cli.service.plan import show_plan
 from swarm.cli.service.spec import create_spec
 from swarm.cli.service.values import resolve_env
 from swarm.cli.service.wait import report_change
-from swarm.client.operations.digests import pin_images
-from swarm.client.operations.domains import require_https
+from swarm.client.operations.images.digests import pin_images
 from swarm.client.operations.names import random_name
+from swarm.client.operations.stacks.domains import require_https
 from swarm.client.registry_logins import registry_auth
-from swarm.compose import envfile
+from swarm.compose.loading import envfile
 from swarm.host import regular_file
 
 

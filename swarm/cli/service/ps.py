@@ -12,7 +12,7 @@ from swarm.cli.framework.errors import CliError, find_each, print_warnings
 from swarm.cli.framework.session import Session
 from swarm.cli.service.list import warn_of_quarantine
 from swarm.cli.service.tasks import list_tasks, task_flags
-from swarm.client.operations.progress import describe_port_faults
+from swarm.client.operations.waiting.progress import describe_port_faults
 
 
 @docker_command(

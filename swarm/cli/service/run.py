@@ -9,7 +9,7 @@ from swarm.cli.framework.flags import docker_bool_option, quiet_option
 from swarm.cli.framework.session import Session
 from swarm.cli.service import change_flags
 from swarm.cli.service.wait import explain_interrupt, new_display
-from swarm.client.operations.job_runs import wait_for_run
+from swarm.client.operations.waiting.job_runs import wait_for_run
 
 
 @docker_command("run", usage="[OPTIONS] SERVICE", help="Run a scheduled job now, and wait for it")

@@ -13,8 +13,8 @@ from swarm.cli.service import change_flags
 from swarm.cli.service.plan import show_plan
 from swarm.cli.service.wait import show_progress
 from swarm.client import SwarmError
-from swarm.client.operations.deployment_monitor import describe_halted_update
 from swarm.client.operations.services import plan_change, scale_service, scale_to
+from swarm.client.operations.waiting.deployment_monitor import describe_halted_update
 from swarm.model.services.autoscaling import warn_of_ignored_count
 from swarm.model.services.modes import replicas_of
 

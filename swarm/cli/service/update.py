@@ -19,9 +19,9 @@ from swarm.cli.service.plan import show_plan
 from swarm.cli.service.spec import removals_without_effect, suggest_port_removals, update_spec
 from swarm.cli.service.values import resolve_env
 from swarm.cli.service.wait import report_change
-from swarm.client.operations.digests import pin_new_image
-from swarm.client.operations.domains import require_https
+from swarm.client.operations.images.digests import pin_new_image
 from swarm.client.operations.services import change_service, plan_change, scale_service
+from swarm.client.operations.stacks.domains import require_https
 from swarm.client.registry_logins import registry_auth
 
 

@@ -15,11 +15,11 @@ from swarm.cli.output.long_waits import NodeWaitLog
 from swarm.cli.output.progress import ProgressDisplay
 from swarm.cli.service.change_flags import wait_limit_s, warn_of_unused_timeout
 from swarm.client import Client
-from swarm.client.operations.convergence import check_stopped, wait_for_service
-from swarm.client.operations.deployment_monitor import describe_halted_update
-from swarm.client.operations.domains import wait_for_certificates
-from swarm.client.operations.health import wait_until_working
-from swarm.client.operations.progress import Convergence, ServiceProgress
+from swarm.client.operations.stacks.domains import wait_for_certificates
+from swarm.client.operations.waiting.convergence import check_stopped, wait_for_service
+from swarm.client.operations.waiting.deployment_monitor import describe_halted_update
+from swarm.client.operations.waiting.health import wait_until_working
+from swarm.client.operations.waiting.progress import Convergence, ServiceProgress
 from swarm.model.networks.domains import list_sites
 from swarm.model.networks.proxy import CERTIFICATE_SERVICE
 from swarm.model.services.modes import is_scaled_to_zero

@@ -14,8 +14,8 @@ from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.pruning import ask_at_terminal
 from swarm.cli.volume.transfers import cancel_quietly, finish_or_cancel
 from swarm.client import Client, SwarmError
-from swarm.client.operations.transfer_previews import list_warnings
-from swarm.client.operations.transfers import upload_archive
+from swarm.client.operations.data.transfer_previews import list_warnings
+from swarm.client.operations.data.transfers import upload_archive
 from swarm.model.messages import copy_with
 from swarm.model.transfers import ARCHIVE_SOURCE
 from swarm.model.units import join_names

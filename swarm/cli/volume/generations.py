@@ -15,8 +15,8 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, time_ago
 from swarm.cli.volume import transfers
 from swarm.client import Client
-from swarm.client.operations.transfer_previews import preview_transfers
-from swarm.client.operations.volumes import find_generation, remove_generation
+from swarm.client.operations.data.transfer_previews import preview_transfers
+from swarm.client.operations.data.volumes import find_generation, remove_generation
 from swarm.model.transfers import name_volumes
 from swarm.model.units import human_size, join_names, truncate_id
 from swarm.model.volumes import describe_owner

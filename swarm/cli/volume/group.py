@@ -19,7 +19,7 @@ from swarm.cli.service.change_flags import plan_flag
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO
 from swarm.cli.service.values import to_map
 from swarm.client import InUseError, NotFoundError
-from swarm.client.operations.volumes import (
+from swarm.client.operations.data.volumes import (
     check_removable,
     create_volume,
     list_volumes,

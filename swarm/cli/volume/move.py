@@ -10,8 +10,8 @@ from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.session import Session
 from swarm.cli.volume import transfers
-from swarm.client.operations.transfer_previews import preview_transfers
-from swarm.client.operations.transfers import find_running
+from swarm.client.operations.data.transfer_previews import preview_transfers
+from swarm.client.operations.data.transfers import find_running
 from swarm.model.transfers import describe_transfer
 
 

@@ -16,8 +16,8 @@ from swarm.cli.service.change_flags import plan_flag, wait_limit_s
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO
 from swarm.cli.service.wait import explain_interrupt, new_display
 from swarm.client import Client, SwarmError
-from swarm.client.operations.transfer_previews import Preview, describe_data, list_warnings
-from swarm.client.operations.transfers import (
+from swarm.client.operations.data.transfer_previews import Preview, describe_data, list_warnings
+from swarm.client.operations.data.transfers import (
     check_succeeded,
     describe_activity,
     wait_for_restart,

@@ -14,11 +14,11 @@ from signal import SIGKILL
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.container_lookup import list_containers
-from swarm.client.operations.deployment_monitor import describe_lost_task
 from swarm.client.operations.filters import NO_FILTERS, Filters, Prunable, matcher
 from swarm.client.operations.pruning import find_deployer, may_prune
 from swarm.client.operations.runs import watch_container
-from swarm.client.operations.service_states import await_change, watch_changes
+from swarm.client.operations.waiting.deployment_monitor import describe_lost_task
+from swarm.client.operations.waiting.service_states import await_change, watch_changes
 from swarm.model.containers.signals import signal_number
 from swarm.model.limits import GRACE_NS_MAX
 from swarm.model.services.containers import Container

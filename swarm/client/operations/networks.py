@@ -15,11 +15,11 @@ from swarm.client.operations.container_lookup import (
     list_containers,
 )
 from swarm.client.operations.containers import edit_container
-from swarm.client.operations.convergence import wait_for_service
 from swarm.client.operations.filters import NO_FILTERS, Filters, Prunable, matcher
 from swarm.client.operations.names import natural_key
 from swarm.client.operations.pruning import find_deployer, may_prune
 from swarm.client.operations.runs import watch_container
+from swarm.client.operations.waiting.convergence import wait_for_service
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.network import find_task_address, members_to_json, network_to_json
 from swarm.model.messages import copy_with

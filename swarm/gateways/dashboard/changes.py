@@ -9,16 +9,16 @@ from typing import NamedTuple
 from swarm import api
 from swarm.client import Client
 from swarm.client.operations import services
-from swarm.client.operations.digests import pin_new_image
+from swarm.client.operations.data.transfer_previews import preview_transfers
+from swarm.client.operations.images.digests import pin_new_image
 from swarm.client.operations.plans import plan_to_json
 from swarm.client.operations.services import services_of
-from swarm.client.operations.stacks import (
+from swarm.client.operations.stacks.stacks import (
     check_domains,
     deploy_request,
     locate_errors,
     resolve_images,
 )
-from swarm.client.operations.transfer_previews import preview_transfers
 from swarm.compose.project import format_notes
 from swarm.compose.stack import Stack
 from swarm.gateways.dashboard import definitions

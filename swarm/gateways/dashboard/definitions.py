@@ -13,9 +13,9 @@ from dataclasses import replace
 
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
-from swarm.client.operations.digests import pin_images, pin_new_image
+from swarm.client.operations.images.digests import pin_images, pin_new_image
 from swarm.client.operations.services import services_of
-from swarm.client.operations.stacks import read_stack
+from swarm.client.operations.stacks.stacks import read_stack
 from swarm.compose.edits import apply_edits
 from swarm.compose.errors import ComposeError
 from swarm.compose.export import export_stack

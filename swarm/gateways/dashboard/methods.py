@@ -17,9 +17,9 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.errors import OutdatedPlanError
-from swarm.client.operations.health import read_verdict
+from swarm.client.operations.data.volumes import list_volumes
 from swarm.client.operations.history import author_of
-from swarm.client.operations.volumes import list_volumes
+from swarm.client.operations.waiting.health import read_verdict
 from swarm.gateways.dashboard.changes import Change, plan_change
 from swarm.gateways.dashboard.definitions import read_deployed_specs, write_definition
 from swarm.gateways.dashboard.rows import (

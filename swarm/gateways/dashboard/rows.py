@@ -10,9 +10,9 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from swarm import api
-from swarm.client.operations.health import describe_verdict
 from swarm.client.operations.history import describe_result, describe_role, find_differences
 from swarm.client.operations.plans import VERB_BY_ACTION
+from swarm.client.operations.waiting.health import describe_verdict
 from swarm.model.cluster.users import describe_rights, role_name
 from swarm.model.docker.certificate_configs import describe_certificate, is_of_certificates
 from swarm.model.docker.enum_names import (

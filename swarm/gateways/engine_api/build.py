@@ -15,7 +15,7 @@ from typing import IO
 
 from swarm import api
 from swarm.client import Client, SwarmError
-from swarm.client.operations.builds import build_requests
+from swarm.client.operations.images.builds import build_requests
 from swarm.client.operations.pruning import find_deployer
 from swarm.gateways.engine_api.protocol import Request, Route, Stream, UnsupportedError, json_line
 from swarm.images import dockerfile

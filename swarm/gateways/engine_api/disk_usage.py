@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 
 from swarm import api
 from swarm.client.operations.container_lookup import list_containers
+from swarm.client.operations.data.volumes import list_volumes
 from swarm.client.operations.system import reclaimable_bytes
-from swarm.client.operations.volumes import list_volumes
 from swarm.gateways.engine_api.containers.listing import summarize_containers
 from swarm.gateways.engine_api.images import image_summary
 from swarm.gateways.engine_api.protocol import Request, Route

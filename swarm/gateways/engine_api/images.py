@@ -8,7 +8,7 @@ from itertools import groupby
 
 from swarm import api
 from swarm.client import Client, InUseError, NotFoundError
-from swarm.client.operations.images import image_json, list_images, load_lines, prune_images
+from swarm.client.operations.images.images import image_json, list_images, load_lines, prune_images
 from swarm.gateways.engine_api.protocol import Request, Response, Route, Stream, json_line
 from swarm.model.docker.image import history_to_json, size_of
 from swarm.model.docker.json_values import ApiError, Json, map_to_json

@@ -6,8 +6,8 @@ from contextlib import suppress
 
 from swarm import api
 from swarm.client import Client, NotFoundError
-from swarm.client.operations.digests import fall_back, is_pinned_to, needs_digest
 from swarm.client.operations.filters import matcher
+from swarm.client.operations.images.digests import fall_back, is_pinned_to, needs_digest
 from swarm.client.operations.names import random_name
 from swarm.gateways.engine_api.protocol import Request, Response, Route
 from swarm.gateways.engine_api.registries import LOGIN_HEADER

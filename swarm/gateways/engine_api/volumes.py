@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarm import api
 from swarm.client import Client, InUseError, NotFoundError
 from swarm.client.operations.container_lookup import list_containers
-from swarm.client.operations.volumes import (
+from swarm.client.operations.data.volumes import (
     create_volume,
     list_volumes,
     prune_volumes,

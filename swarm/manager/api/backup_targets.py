@@ -12,7 +12,8 @@ from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.host.background import cooperative_iter
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader, slow_on_leader
-from swarm.manager.core.controlapi import backup_targets, objects, resolve, restores, series
+from swarm.manager.core.controlapi import objects, resolve
+from swarm.manager.core.controlapi.data import backup_targets, restores, series
 from swarm.manager.core.controlapi.ownership import stack_of_owner
 from swarm.manager.core.datasets.coverage import find_awaited, judge_state_coverage, judge_volumes
 from swarm.manager.core.datasets.rows import list_users

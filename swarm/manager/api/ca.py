@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader
-from swarm.manager.core.controlapi import stolen
-from swarm.manager.core.controlapi.ca import begin_rotation, is_leaving
+from swarm.manager.core.controlapi.cluster import stolen
+from swarm.manager.core.controlapi.cluster.ca import begin_rotation, is_leaving
 from swarm.manager.core.dispatcher.sessions import manager_addresses
 from swarm.manager.core.store import View
 from swarm.model.cluster import ca

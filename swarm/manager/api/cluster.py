@@ -9,7 +9,7 @@ from swarm.manager.api.callers import CallContext
 from swarm.manager.api.forwarding import OpenChannel
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.api.views import cluster_view
-from swarm.manager.core.controlapi import cluster
+from swarm.manager.core.controlapi.cluster import cluster
 from swarm.manager.health import watch_managers
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.tokens import generate_token

@@ -16,7 +16,10 @@ from swarm.manager.agents import Agents
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.images import ImageMethods
 from swarm.manager.api.requests import on_leader
-from swarm.manager.core.controlapi import containers, data_references, images, objects
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.data import data_references
+from swarm.manager.core.controlapi.images import images
+from swarm.manager.core.controlapi.services import containers
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.image_nodes import Upload
 from swarm.model.calls.message_limits import clamp_message

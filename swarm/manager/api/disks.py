@@ -8,8 +8,8 @@ from swarm import api
 from swarm.manager.agents import Agents, measure_disks
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
-from swarm.manager.core.controlapi.unused_images import describe_item
-from swarm.manager.core.controlapi.volumes import NeededVolumes
+from swarm.manager.core.controlapi.data.volumes import NeededVolumes
+from swarm.manager.core.controlapi.images.unused_images import describe_item
 from swarm.manager.core.store.objects import hostname_of
 
 

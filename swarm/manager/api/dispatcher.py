@@ -11,7 +11,7 @@ from swarm.manager.api.call_limit import CallLimit
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S
 from swarm.manager.attach import AttachBroker
-from swarm.manager.core.controlapi.unused_images import release
+from swarm.manager.core.controlapi.images.unused_images import release
 from swarm.manager.core.dispatcher.image_peers import find_pull_peers, may_copy_pulled
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.errors import ErrorCode, InvalidRequest

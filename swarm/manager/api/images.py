@@ -14,9 +14,9 @@ from swarm import api
 from swarm.host.background import prepend
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core.controlapi import images
-from swarm.manager.core.controlapi.images import Removal
-from swarm.manager.core.controlapi.stack_images import StackImages
+from swarm.manager.core.controlapi.images import images
+from swarm.manager.core.controlapi.images.images import Removal
+from swarm.manager.core.controlapi.stacks.stack_images import StackImages
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import image_names
 from swarm.manager.core.store.objects import hostname_of

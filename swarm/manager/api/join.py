@@ -20,7 +20,7 @@ from swarm.manager.api.authorization import peer_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.allocator.data_paths import data_path_port
-from swarm.manager.core.controlapi import node
+from swarm.manager.core.controlapi.cluster import node
 from swarm.manager.core.dispatcher.sessions import manager_addresses
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View, precondition

@@ -7,8 +7,9 @@ from swarm import api
 from swarm.manager.agents import Agents, examine_networks
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core.controlapi import networks, resolve
-from swarm.manager.core.controlapi.network_diagnosis import list_conflicts, list_faults
+from swarm.manager.core.controlapi import resolve
+from swarm.manager.core.controlapi.networks import networks
+from swarm.manager.core.controlapi.networks.network_diagnosis import list_conflicts, list_faults
 from swarm.model.networks.networks import predefined_networks
 
 

@@ -5,7 +5,8 @@ from swarm.host.background import cooperative_iter
 from swarm.manager.api import requests
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.views import node_view
-from swarm.manager.core.controlapi import node, resolve
+from swarm.manager.core.controlapi import resolve
+from swarm.manager.core.controlapi.cluster import node
 
 
 class NodeMethods(requests.ControlRequests):

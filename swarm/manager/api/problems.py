@@ -13,7 +13,8 @@ from swarm.manager.alerts.monitor import ProblemMonitor
 from swarm.manager.alerts.sender import check_url, send_message
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core.controlapi import channels, resolve
+from swarm.manager.core.controlapi import resolve
+from swarm.manager.core.controlapi.cluster import channels
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.planning.health_check import HealthCheck

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core.controlapi import registry
+from swarm.manager.core.controlapi.images import registry
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import image_names
 from swarm.model.cluster.ca import cross_certificates

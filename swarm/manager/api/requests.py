@@ -11,9 +11,10 @@ from typing import Protocol, TypeVar, cast
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.forwarding import Forwarding, Request, Response
-from swarm.manager.core.controlapi import certificates, domains, objects, resolve
-from swarm.manager.core.controlapi.data_warnings import warn_of_data
-from swarm.manager.core.controlapi.interruptions import warn_of_interruptions
+from swarm.manager.core.controlapi import objects, resolve
+from swarm.manager.core.controlapi.networks import certificates, domains
+from swarm.manager.core.controlapi.warnings.data_warnings import warn_of_data
+from swarm.manager.core.controlapi.warnings.interruptions import warn_of_interruptions
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests import requests, rights
 from swarm.manager.core.store import Ids, Store, redacted

@@ -3,7 +3,7 @@
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core.controlapi import secrets_configs
+from swarm.manager.core.controlapi.secrets import secrets_configs
 from swarm.manager.core.store import redacted
 from swarm.manager.core.store.kinds import by_certificate
 from swarm.model.limits import LISTED_DATA_BYTES_MAX

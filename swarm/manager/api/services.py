@@ -9,9 +9,12 @@ from swarm.host.background import cooperative_iter
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, index_of, on_leader
 from swarm.manager.api.views import service_view
-from swarm.manager.core.controlapi import domains, objects, resolve, service, stack_images
-from swarm.manager.core.controlapi.logins import attach_login
-from swarm.manager.core.controlapi.node_support import why_no_network
+from swarm.manager.core.controlapi import objects, resolve
+from swarm.manager.core.controlapi.images.logins import attach_login
+from swarm.manager.core.controlapi.networks import domains
+from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.services.node_support import why_no_network
+from swarm.manager.core.controlapi.stacks import stack_images
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.requests.requests import RequestIds
 from swarm.manager.core.scheduler.demand import demand_with_image

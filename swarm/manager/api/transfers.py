@@ -8,7 +8,8 @@ from swarm.manager.agents import NodeVolumes
 from swarm.manager.api.backup_targets import BackupTargetMethods
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, on_leader, slow_on_leader
-from swarm.manager.core.controlapi import objects, restores, transfers
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.data import restores, transfers
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.policy import left_out_folders, specs_of_owner
 from swarm.manager.core.requests.requests import RequestIds

@@ -9,7 +9,7 @@ from swarm.host.background import cooperative_iter
 from swarm.manager.agents import UsageReports
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests
-from swarm.manager.core.controlapi.usage import UsageQuery
+from swarm.manager.core.controlapi.cluster.usage import UsageQuery
 
 
 @dataclass

@@ -6,7 +6,8 @@ from datetime import UTC, datetime, timedelta
 from swarm import api
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core.controlapi import resolve, users
+from swarm.manager.core.controlapi import resolve
+from swarm.manager.core.controlapi.cluster import users
 from swarm.manager.core.dispatcher.sessions import manager_addresses
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.requests import rights

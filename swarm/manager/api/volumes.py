@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.agents import NodeVolumes
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader
-from swarm.manager.core.controlapi import data_references, visible_data, volumes
+from swarm.manager.core.controlapi.data import data_references, visible_data, volumes
 from swarm.manager.core.controlapi.ownership import stack_of_owner
 from swarm.manager.core.requests import rights
 from swarm.manager.core.requests.rights.callers import is_admin

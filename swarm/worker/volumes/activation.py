@@ -17,12 +17,12 @@ from swarm.model.messages import copy_with
 from swarm.worker.core.generations import list_ancestor_ids
 from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.volumes import places
-from swarm.worker.volumes.changes import COPY, VOLUME
+from swarm.worker.volumes.copying.passes import RSYNC_FLAGS
+from swarm.worker.volumes.copying.scratch import temporary_path
 from swarm.worker.volumes.outcome import StepFailed
-from swarm.worker.volumes.passes import RSYNC_FLAGS
 from swarm.worker.volumes.programs import find_program
 from swarm.worker.volumes.sandbox import Sandbox
-from swarm.worker.volumes.scratch import temporary_path
+from swarm.worker.volumes.sandboxed.changes import COPY, VOLUME
 from swarm.worker.volumes.store import DATA, Store
 
 # This file of a generation has the id of the older one that gets the replaced folders.

@@ -12,7 +12,7 @@ from swarm.worker.runtime.monitored.contents import LocalContents
 from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import StepFailed
-from swarm.worker.volumes.pool_file import room_bytes
+from swarm.worker.volumes.pool.pool_file import room_bytes
 from swarm.worker.volumes.sandbox import check_root, disk_full
 
 

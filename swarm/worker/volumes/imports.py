@@ -14,12 +14,13 @@ from swarm.host.uninterrupted import finish_in_thread
 from swarm.model.transfers import ARCHIVE_SOURCE
 from swarm.model.volumes import is_folder
 from swarm.worker.runtime.oci.rootfs import sync_file_system
-from swarm.worker.volumes import archives, stalls
+from swarm.worker.volumes import stalls
+from swarm.worker.volumes.copying.pipe import ACCEPT_TIMEOUT_S
+from swarm.worker.volumes.copying.snapshot import FolderCopy
 from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
-from swarm.worker.volumes.pipe import ACCEPT_TIMEOUT_S
 from swarm.worker.volumes.sandbox import Sandbox, check_root, python_command
-from swarm.worker.volumes.snapshot import FolderCopy
+from swarm.worker.volumes.sandboxed import archives
 
 
 class _Upload:

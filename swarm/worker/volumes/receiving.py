@@ -26,14 +26,14 @@ from swarm.model.limits import PIPE_CHUNK_BYTES_MAX, PIPES_PER_NODE_MAX
 from swarm.security.certificates import Role
 from swarm.security.roles import Peer
 from swarm.worker.runtime.oci.rootfs import sync_file_system
-from swarm.worker.volumes import rsync
-from swarm.worker.volumes.copies import CopyStore
-from swarm.worker.volumes.copy_receiver import CopyReceiver
+from swarm.worker.volumes.copying import rsync
+from swarm.worker.volumes.copying.sftp import SFTP_SERVER, SftpWatcher
 from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
 from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.sandbox import Sandbox, check_root, disk_full, feed, printable
-from swarm.worker.volumes.sftp import SFTP_SERVER, SftpWatcher
+from swarm.worker.volumes.standby.copies import CopyStore
+from swarm.worker.volumes.standby.copy_receiver import CopyReceiver
 
 # A caller has this long to name its program, and to hang up after the program's end.
 _CALLER_TIMEOUT_S = 10.0

@@ -37,7 +37,7 @@ from swarm.worker.runtime import apparmor
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 from swarm.worker.volumes.outcome import StepFailed
-from swarm.worker.volumes.pool_file import is_disk_full
+from swarm.worker.volumes.pool.pool_file import is_disk_full
 from swarm.worker.volumes.programs import find_program
 from swarm.worker.volumes.seccomp import compile_filter
 from swarm.worker.volumes.stalls import watch_session

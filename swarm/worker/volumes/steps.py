@@ -28,22 +28,24 @@ from swarm.security.node_keys import NodeBundle
 from swarm.worker.core import effects, events
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.driver import Runtime
-from swarm.worker.volumes import copy_sender, places, rsync
+from swarm.worker.volumes import places
 from swarm.worker.volumes.activation import store_manifest
-from swarm.worker.volumes.copies import CopyStore
+from swarm.worker.volumes.copying import rsync
+from swarm.worker.volumes.copying.pipe import open_pipes
 from swarm.worker.volumes.imports import Importer
 from swarm.worker.volumes.inventory import Inventory
-from swarm.worker.volumes.leases import LeaseCaller
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed, describe_failure
-from swarm.worker.volumes.pipe import open_pipes
 from swarm.worker.volumes.places import check_name
-from swarm.worker.volumes.pool_file import room_bytes
+from swarm.worker.volumes.pool.pool_file import room_bytes
 from swarm.worker.volumes.receiving import Receiver
-from swarm.worker.volumes.scrubber import Scrubber
+from swarm.worker.volumes.standby import copy_sender
+from swarm.worker.volumes.standby.copies import CopyStore
+from swarm.worker.volumes.standby.leases import LeaseCaller
+from swarm.worker.volumes.standby.scrubber import Scrubber
 
 if TYPE_CHECKING:
-    from swarm.worker.volumes.live import LiveUploads
-    from swarm.worker.volumes.restic import Restic
+    from swarm.worker.volumes.backups.live import LiveUploads
+    from swarm.worker.volumes.backups.restic import Restic
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,7 +282,7 @@ class Steps:
         await self._sender.send_for_step(step.copy, progress)
 
     async def _back_up(self, step: api.VolumeStep, progress: ReportProgress) -> api.StepResult:
-        from swarm.worker.volumes.backup import Backup
+        from swarm.worker.volumes.backups.backup import Backup
 
         node, work = self._node, await self._store.make_work_folder(step.transfer_id)
         async with self._open_restic(step.back_up.repository, work) as restic:
@@ -290,7 +292,7 @@ class Steps:
     async def _back_up_state(
         self, step: api.VolumeStep, progress: ReportProgress
     ) -> api.StepResult:
-        from swarm.worker.volumes.state import back_up_state
+        from swarm.worker.volumes.backups.state import back_up_state
 
         node, work = self._node, await self._store.make_work_folder(step.transfer_id)
         open_restic = partial(self._open_restic, cache=work)
@@ -299,7 +301,7 @@ class Steps:
         )
 
     async def _download(self, step: api.VolumeStep, progress: ReportProgress) -> api.StepResult:
-        from swarm.worker.volumes.download import download
+        from swarm.worker.volumes.backups.download import download
 
         work = await self._store.make_work_folder(step.transfer_id)
         async with self._open_restic(step.download.repository, work) as restic:
@@ -337,7 +339,7 @@ class Steps:
     async def _open_restic(
         self, repository: api.Repository, cache: Path | None = None
     ) -> AsyncGenerator[Restic]:
-        from swarm.worker.volumes.restic import Restic
+        from swarm.worker.volumes.backups.restic import Restic
 
         node_id = self._node.node_id
         if not repository.HasField("node"):

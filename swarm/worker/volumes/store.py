@@ -41,11 +41,12 @@ from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.driver import Identity, RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.oci.rootfs import sync_file_system
 from swarm.worker.runtime.volumes import Volumes
-from swarm.worker.volumes import btrfs, places
+from swarm.worker.volumes import places
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.places import check_name
-from swarm.worker.volumes.pool import Pool
-from swarm.worker.volumes.pool_file import POOL_FOLDER
+from swarm.worker.volumes.pool import btrfs
+from swarm.worker.volumes.pool.pool import Pool
+from swarm.worker.volumes.pool.pool_file import POOL_FOLDER
 from swarm.worker.volumes.sandbox import check_root, printable
 
 log = logging.getLogger(__name__)

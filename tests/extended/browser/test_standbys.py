@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from swarm import api
-from swarm.manager.core.controlapi.volumes import with_datasets
+from swarm.manager.core.controlapi.data.volumes import with_datasets
 from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.units import NS_PER_SECOND
 from tests.support.cores.data_cluster import add_target, shop_specs

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.client.operations.convergence import wait_for_removal
+from swarm.client.operations.waiting.convergence import wait_for_removal
 from swarm.model.limits import SENT_SECRET_BYTES_MAX, SENT_SECRETS_MAX
 from tests.support.images.debian import write_nginx_image, write_postgres_image
 from tests.support.needs import needs

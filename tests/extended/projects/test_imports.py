@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from swarm.client import SwarmError
-from swarm.client.operations.deployments import DeployOptions, Observer, deploy_stack
-from swarm.client.operations.stacks import load_stack
+from swarm.client.operations.stacks.deployments import DeployOptions, Observer, deploy_stack
+from swarm.client.operations.stacks.stacks import load_stack
 from tests.support.networks.lab import start_lab
 from tests.support.volumes.s3 import serve_s3, target_command
 from tests.support.volumes.transfers import find_folder, needs_copy_programs

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from swarm.client.operations.convergence import wait_for_removal
+from swarm.client.operations.waiting.convergence import wait_for_removal
 from tests.support.https.site import DOMAIN, HttpsSite, start_site
 from tests.support.https.visitor import Visitor
 from tests.support.images.debian import write_debian_image, write_nginx_image

@@ -15,7 +15,7 @@ import pytest
 
 from swarm import api
 from swarm.security.certificates import Role
-from swarm.worker.volumes import restic
+from swarm.worker.volumes.backups import restic
 from tests.support.linux.disks import mount_image, mount_tmpfs
 from tests.support.needs import OCI, POOL, TRANSFERS, needs
 from tests.support.volumes.nodes import StepNode, StepNodes, mount_volume

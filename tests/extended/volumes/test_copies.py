@@ -19,9 +19,11 @@ import pytest
 from swarm import api
 from swarm.images.room import reserve_bytes
 from swarm.worker.core import effects, events
-from swarm.worker.volumes import btrfs, copies, copy_sender, places, scrubber, stalls
-from swarm.worker.volumes.pool_file import room_bytes
+from swarm.worker.volumes import places, stalls
+from swarm.worker.volumes.pool import btrfs
+from swarm.worker.volumes.pool.pool_file import room_bytes
 from swarm.worker.volumes.sandbox import Sandbox, python_command
+from swarm.worker.volumes.standby import copies, copy_sender, scrubber
 from tests.support.linux.disks import mount_image
 from tests.support.needs import OCI, POOL, TRANSFERS, needs
 from tests.support.volumes.nodes import StepNode, StepNodes

@@ -21,7 +21,7 @@ from pathlib import Path
 import pytest
 
 from swarm.host.background import cancel_and_wait
-from swarm.worker.volumes import btrfs
+from swarm.worker.volumes.pool import btrfs
 from tests.support.linux.disks import mount_image
 from tests.support.needs import OCI, POOL, TRANSFERS, needs
 from tests.support.volumes.nodes import StepNode, StepNodes

@@ -10,7 +10,7 @@ from pathlib import Path
 from swarm import api
 from swarm.worker.runtime.driver import Identity
 from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.volumes.snapshot import take_snapshot
+from swarm.worker.volumes.copying.snapshot import take_snapshot
 from tests.support.agent.runtimes import make_run
 from tests.support.needs import OCI, TRANSFERS, needs
 from tests.support.volumes import database

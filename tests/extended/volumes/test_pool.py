@@ -18,12 +18,12 @@ from swarm.images.room import reserve_bytes, room_bytes
 from swarm.model.limits import POOL_FREE_BYTES_DEFAULT
 from swarm.node.state import StateFolder
 from swarm.worker.runtime.driver import RuntimeFailed
-from swarm.worker.volumes import pool as pool_module
 from swarm.worker.volumes.activation import store_manifest
+from swarm.worker.volumes.copying.passes import unsettle_volume
 from swarm.worker.volumes.outcome import StepFailed
-from swarm.worker.volumes.passes import unsettle_volume
-from swarm.worker.volumes.pool import Pool
-from swarm.worker.volumes.pool_file import is_disk_full
+from swarm.worker.volumes.pool import pool as pool_module
+from swarm.worker.volumes.pool.pool import Pool
+from swarm.worker.volumes.pool.pool_file import is_disk_full
 from swarm.worker.volumes.store import Store
 from tests.support.linux.disks import mount_image
 from tests.support.needs import OCI, POOL, TRANSFERS, needs

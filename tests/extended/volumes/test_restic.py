@@ -24,9 +24,9 @@ import pytest
 from swarm import api
 from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.volumes import stalls
+from swarm.worker.volumes.backups.restic import Restic
+from swarm.worker.volumes.copying.passes import VolumeSize
 from swarm.worker.volumes.outcome import StepFailed
-from swarm.worker.volumes.passes import VolumeSize
-from swarm.worker.volumes.restic import Restic
 from tests.support.agent.runtimes import make_run
 from tests.support.linux.disks import mount_image, mount_tmpfs
 from tests.support.needs import TRANSFERS, needs

@@ -5,16 +5,15 @@ from copy import deepcopy
 from swarm import api
 from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.cluster import recovery
-from swarm.manager.core.controlapi import (
+from swarm.manager.core.controlapi.data import (
     backup_targets,
     data_references,
-    stack,
-    stack_rollback,
     transfers,
     visible_data,
     volumes,
 )
-from swarm.manager.core.controlapi.data_warnings import warn_of_data
+from swarm.manager.core.controlapi.stacks import stack, stack_rollback
+from swarm.manager.core.controlapi.warnings.data_warnings import warn_of_data
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.mounts import volume_name
 from swarm.manager.core.dispatcher.node_rows import NodeRows

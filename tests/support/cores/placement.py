@@ -1,7 +1,8 @@
 """Specs and steps for tests of where a small cluster runs the tasks that have data."""
 
 from swarm import api
-from swarm.manager.core.controlapi import objects, transfers
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.data import transfers
 
 ACTIVE, DRAIN = api.NODE_AVAILABILITY_ACTIVE, api.NODE_AVAILABILITY_DRAIN
 

@@ -1,10 +1,10 @@
 """A SmallCluster with stacks, whose tasks behave as the names of their images say."""
 
 from swarm import api
-from swarm.client.operations.service_states import ServiceState
+from swarm.client.operations.waiting.service_states import ServiceState
 from swarm.manager.api.views import service_view, task_view
 from swarm.manager.core.alerts.tracker import ProblemTracker
-from swarm.manager.core.controlapi import stack
+from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import why_no_node
 from swarm.model.services.modes import is_per_node

@@ -2,14 +2,9 @@
 
 from swarm import api
 from swarm.manager.core.alerts.problems import problems_of_service
-from swarm.manager.core.controlapi import (
-    canaries,
-    objects,
-    releases,
-    service,
-    stack,
-    stack_rollback,
-)
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.stacks import canaries, releases, stack, stack_rollback
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.requests import requests

@@ -1,7 +1,9 @@
 """Networks and services for a `SmallCluster`, and agents that collect its routes."""
 
 from swarm import api
-from swarm.manager.core.controlapi import networks, service, stack
+from swarm.manager.core.controlapi.networks import networks
+from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.model.cluster.scale import Scale
 from swarm.model.networks.proxy import PROXY_NETWORK

@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.consensus.raft import Role, Status
-from swarm.manager.core.controlapi import service as validate
+from swarm.manager.core.controlapi.services import service as validate
 from swarm.manager.core.leader.reconciler import Budget, Reconciler, ReconcilerOutput
 from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
 from swarm.manager.core.quarantine import Failure

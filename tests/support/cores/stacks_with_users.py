@@ -7,7 +7,11 @@ from google.protobuf.message import Message
 from google.protobuf.text_format import Merge
 
 from swarm import api
-from swarm.manager.core.controlapi import images, networks, objects, stack, users
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.cluster import users
+from swarm.manager.core.controlapi.images import images
+from swarm.manager.core.controlapi.networks import networks
+from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.requests import requests, rights
 from swarm.manager.core.store import StoreObject
 from swarm.model.messages import copy_with

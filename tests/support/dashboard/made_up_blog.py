@@ -1,10 +1,10 @@
 """A blog on three managers for the dashboard. Its problems, drill and releases are computed."""
 
 from swarm import api
-from swarm.client.operations.stacks import deploy_request
+from swarm.client.operations.stacks.stacks import deploy_request
 from swarm.gateways.dashboard.definitions import read_pasted_stack
 from swarm.manager.core.alerts.tracker import ProblemTracker
-from swarm.manager.core.controlapi import releases, stack
+from swarm.manager.core.controlapi.stacks import releases, stack
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store, is_down
 from swarm.model.messages import copy_with

@@ -5,7 +5,8 @@ import json
 import grpc
 
 from swarm import api
-from swarm.manager.core.controlapi import images, stack
+from swarm.manager.core.controlapi.images import images
+from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
 from swarm.model.images.reference import scope_build_digest

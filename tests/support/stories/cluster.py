@@ -22,7 +22,8 @@ from swarm.manager.api.control import ControlApi
 from swarm.manager.api.interceptor import _STATUS
 from swarm.manager.core import events
 from swarm.manager.core.cluster import recovery
-from swarm.manager.core.controlapi import backup_targets, objects
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.data import backup_targets
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Store
 from swarm.model.messages import copy_with

@@ -17,7 +17,7 @@ from simulator.world.containers import BROKEN_IMAGE, DATA_PATH, DATABASE_IMAGE
 from simulator.world.volumes import Volume
 from swarm import api
 from swarm.client import SwarmError
-from swarm.client.operations import volumes
+from swarm.client.operations.data import volumes
 from swarm.model.services.containers import REMOVE_AFTER_NS, is_container, new_container_spec
 from swarm.model.services.settings import CANARY, SCHEDULE
 from swarm.model.transfers import has_ended

@@ -7,9 +7,9 @@ from simulator.world.agent_checks import CONFIG_MARK
 from simulator.world.containers import JOB_IMAGE
 from simulator.world.volumes import Volume
 from swarm import api
-from swarm.client.operations.volumes import remove_volumes
+from swarm.client.operations.data.volumes import remove_volumes
 from swarm.manager.core.alerts import problems
-from swarm.manager.core.controlapi import images
+from swarm.manager.core.controlapi.images import images
 from swarm.manager.core.store.kinds import KINDS
 from tests.support.stories.cluster import DAY_S, StoryCluster
 from tests.support.stories.commands import new_spec

@@ -17,14 +17,14 @@ from swarm.host.background import Background
 from swarm.host.sockets.unix_path import short_path
 from swarm.worker.runtime.driver import Identity, Runtime
 from swarm.worker.runtime.volumes import Volumes
-from swarm.worker.volumes.backup import Backup
-from swarm.worker.volumes.download import download
+from swarm.worker.volumes.backups.backup import Backup
+from swarm.worker.volumes.backups.download import download
+from swarm.worker.volumes.backups.live import LiveUploads
+from swarm.worker.volumes.backups.restic import Restic
+from swarm.worker.volumes.copying.pipe import SOCKETS, Pipes
+from swarm.worker.volumes.copying.sftp import SFTP_SERVER
 from swarm.worker.volumes.inventory import Inventory
-from swarm.worker.volumes.live import LiveUploads
-from swarm.worker.volumes.pipe import SOCKETS, Pipes
-from swarm.worker.volumes.restic import Restic
 from swarm.worker.volumes.sandbox import Sandbox
-from swarm.worker.volumes.sftp import SFTP_SERVER
 from swarm.worker.volumes.store import Store
 from tests.support.fakes.runtime import FakeRuntime
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from swarm import api
 from swarm.security.tls import node_channel
 from swarm.worker.core import effects, events
-from swarm.worker.volumes import pipe
+from swarm.worker.volumes.copying import pipe
 from tests.support.volumes.nodes import StepNode
 
 # These numbers are from Linux's fs/btrfs/send.h.

@@ -13,11 +13,13 @@ from swarm import api
 from swarm.cli import addon
 from swarm.cli.machines import upgrade
 from swarm.client import SwarmError
-from swarm.client.operations import health
 from swarm.client.operations.addons.floating_ip import judge_address
+from swarm.client.operations.waiting import health
 from swarm.gateways.certificates.pem import read_own
-from swarm.manager.core.controlapi import images, secrets_configs, stack_rollback
-from swarm.manager.core.controlapi.certificates import withdraws_addresses
+from swarm.manager.core.controlapi.images import images
+from swarm.manager.core.controlapi.networks.certificates import withdraws_addresses
+from swarm.manager.core.controlapi.secrets import secrets_configs
+from swarm.manager.core.controlapi.stacks import stack_rollback
 from swarm.manager.core.errors import InvalidRequest
 from tests.support.fakes.builder import Builder
 from tests.support.https.own_certificates import INTERMEDIATE, ROOT, issue

@@ -6,8 +6,8 @@ The expected words and values are those of `docker compose config`, except where
 import pytest
 
 from swarm import api
-from swarm.compose.command_words import split_command
 from swarm.compose.errors import ComposeError
+from swarm.compose.specs.command_words import split_command
 from swarm.model.services.containers import compose_container_name, resolves_to_itself
 from swarm.model.services.placeholders import expand_container
 

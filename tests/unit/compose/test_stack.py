@@ -5,7 +5,7 @@ import pytest
 
 from swarm import api
 from swarm.compose.project import format_notes
-from swarm.manager.core.controlapi import service_spec
+from swarm.manager.core.controlapi.services import service_spec
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.calls.message_limits import clamp_message
 from swarm.model.limits import FROM_USER

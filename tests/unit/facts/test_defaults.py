@@ -2,8 +2,8 @@
 
 from swarm import api
 from swarm.manager.core.allocator import ports
-from swarm.manager.core.controlapi import secrets_configs
-from swarm.manager.core.controlapi.cluster import spec_with_defaults
+from swarm.manager.core.controlapi.cluster.cluster import spec_with_defaults
+from swarm.manager.core.controlapi.secrets import secrets_configs
 from swarm.manager.core.orchestrator import node_rules, update_status
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.scheduler import nodes

@@ -12,12 +12,12 @@ import pytest
 
 from swarm import api
 from swarm.client import NotFoundError
-from swarm.client.operations.file_images import pin_file_images
-from swarm.client.operations.local_disk import LocalDisk
-from swarm.client.operations.stacks import load_stack
-from swarm.compose.file_mounts import apply_project_files
-from swarm.compose.persistent_paths import ClusterData
-from swarm.compose.project_files import place_files
+from swarm.client.operations.files.file_images import pin_file_images
+from swarm.client.operations.files.local_disk import LocalDisk
+from swarm.client.operations.stacks.stacks import load_stack
+from swarm.compose.files.file_mounts import apply_project_files
+from swarm.compose.files.persistent_paths import ClusterData
+from swarm.compose.files.project_files import place_files
 from swarm.images.layout import Layout
 from swarm.model.images.file_trees import KEY, Entry, check_tree, parse_entries
 from swarm.worker.images.store import ImageStore

@@ -14,9 +14,9 @@ from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.machines.software import read_shipped_files
 from swarm.client.machines.upgrades import release_of
-from swarm.client.operations.builds import read_file
+from swarm.client.operations.images.builds import read_file
 from swarm.client.operations.services import services_of
-from swarm.client.operations.stacks import as_swarm_error, read_stack
+from swarm.client.operations.stacks.stacks import as_swarm_error, read_stack
 from swarm.compose.stack import Stack
 from swarm.version import VERSION
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.addons.addon import BASE_LABEL, Deployed
-from swarm.client.operations.digests import look_up_tags
-from swarm.client.operations.stacks import pulling_services
+from swarm.client.operations.images.digests import look_up_tags
+from swarm.client.operations.stacks.stacks import pulling_services
 from swarm.compose.stack import Stack
 from swarm.model.images.reference import short_name
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.client import SwarmError
 from swarm.client.operations.addons.addon import Addon, Deployed, SecretFile, Values
-from swarm.client.operations.builds import read_file
+from swarm.client.operations.images.builds import read_file
 from swarm.compose.stack import Stack
 
 # This is enough for a chain of ten certificates.

@@ -17,10 +17,10 @@ from swarm.client.operations.containers import (
     stop_container,
     stop_options,
 )
-from swarm.client.operations.images import find_image
+from swarm.client.operations.data.volumes import remove_anonymous_volumes
+from swarm.client.operations.images.images import find_image
 from swarm.client.operations.names import random_name
 from swarm.client.operations.runs import REPORT_TIMEOUT_S, Runs, watch_briefly, watch_container
-from swarm.client.operations.volumes import remove_anonymous_volumes
 from swarm.gateways.engine_api.containers.config import container_spec_from_json
 from swarm.gateways.engine_api.containers.lookup import (
     container_of,

@@ -10,7 +10,7 @@ from swarm import api
 from swarm.client import Client, NotFoundError
 from swarm.client.operations.container_lookup import list_containers
 from swarm.client.operations.filters import matcher
-from swarm.client.operations.images import find_image
+from swarm.client.operations.images.images import find_image
 from swarm.client.operations.names import hostnames
 from swarm.gateways.engine_api.containers.lookup import container_of
 from swarm.gateways.engine_api.images import shown_ids

@@ -17,9 +17,9 @@ from swarm.manager.core.alerts.problems import (
     UPDATE,
     kind_of,
 )
-from swarm.manager.core.controlapi.release_result import result_of, specs_of
-from swarm.manager.core.controlapi.releases import rollback_target
-from swarm.manager.core.controlapi.serving import serving_releases
+from swarm.manager.core.controlapi.stacks.release_result import result_of, specs_of
+from swarm.manager.core.controlapi.stacks.releases import rollback_target
+from swarm.manager.core.controlapi.stacks.serving import serving_releases
 from swarm.manager.core.store import View
 from swarm.model.services.modes import is_scaled_to_zero, replicas_in
 from swarm.model.services.settings import has_schedule

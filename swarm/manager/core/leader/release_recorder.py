@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from itertools import islice, takewhile
 
 from swarm import api
-from swarm.manager.core.controlapi.release_result import Judgement
+from swarm.manager.core.controlapi.stacks.release_result import Judgement
 from swarm.manager.core.leader.site_checker import SiteChecker
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller

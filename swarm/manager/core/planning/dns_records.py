@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator, Mapping
 from itertools import chain, product
 
 from swarm import api
-from swarm.manager.core.controlapi.certificates import withdraws_addresses
+from swarm.manager.core.controlapi.networks.certificates import withdraws_addresses
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.domains import list_services_with_domains
 from swarm.model.nodes.addresses import PUBLIC_ADDRESS_LABEL, list_addresses

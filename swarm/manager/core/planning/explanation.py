@@ -18,8 +18,8 @@ from swarm.manager.core.alerts.problems import (
     problems_of_service,
 )
 from swarm.manager.core.controlapi import resolve
-from swarm.manager.core.controlapi.docker_socket import warn_of_worker_socket
-from swarm.manager.core.controlapi.writers import warn_of_twin
+from swarm.manager.core.controlapi.data.writers import warn_of_twin
+from swarm.manager.core.controlapi.warnings.docker_socket import warn_of_worker_socket
 from swarm.manager.core.datasets.rows import describe_dataset, of_service, of_task
 from swarm.manager.core.datasets.writers import find_stopping_writer
 from swarm.manager.core.dispatcher.liveness import restart_grace_s

@@ -12,8 +12,9 @@ from swarm.manager.core.alerts.problems import (
     problems_of_data,
     problems_of_service,
 )
-from swarm.manager.core.controlapi import releases, resolve, stack
-from swarm.manager.core.controlapi.release_result import Judgement
+from swarm.manager.core.controlapi import resolve
+from swarm.manager.core.controlapi.stacks import releases, stack
+from swarm.manager.core.controlapi.stacks.release_result import Judgement
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.orchestrator.visits import routes_delay_ns
 from swarm.manager.core.store import View

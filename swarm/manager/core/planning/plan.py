@@ -9,19 +9,15 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.manager.core.controlapi import (
-    canaries,
-    domains,
-    node,
-    resolve,
-    service,
-    stack,
-    stack_rollback,
-)
-from swarm.manager.core.controlapi.data_warnings import warn_of_data
-from swarm.manager.core.controlapi.interruptions import warn_of_interruptions
+from swarm.manager.core.controlapi import resolve
+from swarm.manager.core.controlapi.cluster import node
+from swarm.manager.core.controlapi.networks import domains
 from swarm.manager.core.controlapi.objects import remove
-from swarm.manager.core.controlapi.release_result import result_of
+from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.stacks import canaries, stack, stack_rollback
+from swarm.manager.core.controlapi.stacks.release_result import result_of
+from swarm.manager.core.controlapi.warnings.data_warnings import warn_of_data
+from swarm.manager.core.controlapi.warnings.interruptions import warn_of_interruptions
 from swarm.manager.core.datasets.rows import describe_dataset
 from swarm.manager.core.errors import InvalidRequest, rejection_error
 from swarm.manager.core.planning.dry_run import DryRun

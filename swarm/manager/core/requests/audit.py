@@ -10,8 +10,9 @@ from typing import Any
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.manager.core.controlapi import containers, resolve
+from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.controlapi.ownership import RowChange, row_changes, stacks_of_change
+from swarm.manager.core.controlapi.services import containers
 from swarm.manager.core.datasets.rows import describe_dataset
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests.rights import is_admin, stacks_named_by

@@ -10,8 +10,9 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.manager.core.controlapi import domains, visible_data, writers
-from swarm.manager.core.controlapi.releases import preserve_results
+from swarm.manager.core.controlapi.data import visible_data, writers
+from swarm.manager.core.controlapi.networks import domains
+from swarm.manager.core.controlapi.stacks.releases import preserve_results
 from swarm.manager.core.errors import ErrorCode, InvalidRequest, rejection_error, result_of
 from swarm.manager.core.requests import audit, rights
 from swarm.manager.core.store import Store, precondition

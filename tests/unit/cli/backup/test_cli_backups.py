@@ -13,7 +13,7 @@ import pytest
 from swarm import api
 from swarm.cli.backup.lost import restore_lost
 from swarm.client import Client, SwarmError
-from swarm.client.operations import backups
+from swarm.client.operations.data import backups
 
 TAKEN_AT_NS = time.time_ns() - 3 * 3600 * 10**9
 BACKUP, RESTORE = api.TRANSFER_KIND_BACKUP, api.TRANSFER_KIND_RESTORE
@@ -294,7 +294,7 @@ def test_failed_restore_of_lost_data_stops_no_other(answers, manager):
 
 
 def test_nothing_is_restored_before_all_nodes_report(answers, manager, cluster, monkeypatch):
-    monkeypatch.setattr("swarm.client.operations.backups._REPORTS_TIMEOUT_S", 0)
+    monkeypatch.setattr("swarm.client.operations.data.backups._REPORTS_TIMEOUT_S", 0)
     lose(answers, data_of("db"))
     cluster.cluster.incarnation = cluster.nodes["m1"].node.reported_incarnation = 2
     with pytest.raises(SwarmError, match="neither answer nor are down"):

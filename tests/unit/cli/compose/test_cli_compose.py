@@ -12,7 +12,12 @@ from swarm import api
 from swarm.cli.compose import down as compose_down
 from swarm.cli.framework.errors import CliError
 from swarm.client import SwarmError
-from swarm.client.operations.stacks import keep_images, locate_errors, read_project, read_stack
+from swarm.client.operations.stacks.stacks import (
+    keep_images,
+    locate_errors,
+    read_project,
+    read_stack,
+)
 from swarm.model.stacks.stacks import IMAGE_LABEL, STACK_LABEL
 
 SHOP = """\
@@ -340,7 +345,7 @@ def test_down_removes_volumes_after_tasks_are_gone(
         monkeypatch.setattr(manager_class, method, answer, raising=False)
     pauses = []
     clock = SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append)
-    monkeypatch.setattr("swarm.client.operations.volumes.time", clock)
+    monkeypatch.setattr("swarm.client.operations.data.volumes.time", clock)
     request.getfixturevalue("shop")
     ended = swarmctl("compose", "-p", "shop", "down", "-v")
     assert ended.out == "Removing volume shop_rows\nRemoving volume shop_shared\n"
@@ -382,7 +387,7 @@ def test_down_deletes_only_the_volumes_of_the_file(
 
 def test_down_fails_if_tasks_do_not_stop_in_time(shop, swarmctl, monkeypatch):
     _specs(shop)["shop_web"].task.container.stop_grace_period_ns = 0
-    monkeypatch.setattr("swarm.client.operations.convergence.HANG_TIMEOUT_S", 0)
+    monkeypatch.setattr("swarm.client.operations.waiting.convergence.HANG_TIMEOUT_S", 0)
     done = swarmctl("compose", "down", "web")
     assert (done.code, done.out) == (1, "Removing service shop_web\n")
     assert done.err.startswith("Timed out waiting for the containers of shop_web to stop.")

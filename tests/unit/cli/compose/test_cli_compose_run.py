@@ -8,10 +8,11 @@ import pytest
 
 from swarm import api
 from swarm.cli.compose import run, start
-from swarm.client.operations import deployments, file_images
-from swarm.compose import persistent_paths
-from swarm.compose.sent_files import Listing
-from swarm.manager.core.controlapi import images
+from swarm.client.operations.files import file_images
+from swarm.client.operations.stacks import deployments
+from swarm.compose.files import persistent_paths
+from swarm.compose.files.sent_files import Listing
+from swarm.manager.core.controlapi.images import images
 from swarm.model.images.file_trees import TREE_LABEL, hash_tree
 from tests.support.fakes.builder import Builder
 

@@ -126,7 +126,7 @@ def test_renewal_deletes_only_own_anonymous_volumes(
     answer, gone = api.ListVolumesResponse(volumes=volumes), []
     monkeypatch.setattr("swarm.client.client.Volumes.list", lambda _: answer)
     monkeypatch.setattr(
-        "swarm.client.operations.volumes.remove_once_free", lambda _, found: gone.extend(found)
+        "swarm.client.operations.data.volumes.remove_once_free", lambda _, found: gone.extend(found)
     )
     done = swarmctl("compose", "up", "-d", "-V", *words.split())
     assert [one.name for one in gone] == removed.split()
@@ -294,7 +294,7 @@ def test_watch_is_not_supported(deployed, swarmctl, words):
 
 @pytest.mark.parametrize("command", ["compose up -d", "stack deploy -c compose.yaml shop"])
 def test_pull_policy_never_needs_a_stored_image(deployed, swarmctl, monkeypatch, command):
-    monkeypatch.setattr("swarm.client.operations.stacks.find_image", lambda *_: None)
+    monkeypatch.setattr("swarm.client.operations.stacks.stacks.find_image", lambda *_: None)
     Path("compose.yaml").write_text("name: shop\nservices: {db: {image: db, pull_policy: never}}")
     done = swarmctl(*command.split())
     assert (done.code, deployed) == (1, [])

@@ -9,7 +9,7 @@ import pytest
 from swarm import api
 from swarm.cli.compose.deploy import DeploymentDisplay
 from swarm.client import NotFoundError, SwarmError
-from swarm.client.operations.health import wait_until_working
+from swarm.client.operations.waiting.health import wait_until_working
 from tests.support.fakes.builder import Builder
 
 ROOT = Path(__file__).parents[4]
@@ -208,7 +208,9 @@ def test_rollback_keeps_the_advice_about_the_files(managers, cluster, swarmctl):
 
 
 def test_failed_lookup_of_a_tag_warns_each_time(managers, cluster, swarmctl, monkeypatch):
-    monkeypatch.setattr("swarm.client.operations.stacks.pin_newest", lambda *_: ["No digest."])
+    monkeypatch.setattr(
+        "swarm.client.operations.stacks.stacks.pin_newest", lambda *_: ["No digest."]
+    )
     cluster.releases = [api.ReleaseView(release={"number": 1})]
     for _ in range(2):
         assert swarmctl("stack", "deploy", "shop").err == "warning: No digest.\n"

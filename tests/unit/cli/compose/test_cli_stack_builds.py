@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.client.operations import build_digests
-from swarm.manager.core.controlapi import images
+from swarm.client.operations.stacks import build_digests
+from swarm.manager.core.controlapi.images import images
 from tests.support.builds.repositories import commit_files, serve_folder
 from tests.support.fakes.builder import Builder
 from tests.support.needs import needs

@@ -8,10 +8,10 @@ import pytest
 from swarm import api
 from swarm.client import Client
 from swarm.client.endpoints import parse_endpoints
-from swarm.client.operations import deployments
+from swarm.client.operations.stacks import deployments
 from swarm.gateways.dashboard.methods import METHODS, Call
 from swarm.manager.core.alerts.causes import describe_releases
-from swarm.manager.core.controlapi import releases
+from swarm.manager.core.controlapi.stacks import releases
 from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.verdicts import Shop, check_stack
 

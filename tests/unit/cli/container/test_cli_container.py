@@ -18,8 +18,8 @@ from swarm.cli.service.port_flag import parse_publish
 from swarm.cli.service.values import parse_host, parse_ulimit
 from swarm.client import Client
 from swarm.client.endpoints import parse_endpoints
-from swarm.client.operations import volumes as volume_operations
 from swarm.client.operations.container_lookup import list_containers
+from swarm.client.operations.data import volumes as volume_operations
 from swarm.client.operations.names import natural_key
 from swarm.model.docker.mounts import parse_tmpfs
 from swarm.model.services.containers import Container

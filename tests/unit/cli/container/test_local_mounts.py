@@ -8,7 +8,7 @@ import pytest
 from swarm import api
 from swarm.cli.service.mount_flag import parse_volume_flag
 from swarm.client import SwarmError
-from swarm.client.operations.project_files import refuse_local_mounts
+from swarm.client.operations.files.project_files import refuse_local_mounts
 
 
 def client_of(node_address: str) -> Any:

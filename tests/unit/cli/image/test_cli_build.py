@@ -11,7 +11,7 @@ import pytest
 
 from swarm import api
 from swarm.client import SwarmError
-from swarm.client.operations.builds import build_image
+from swarm.client.operations.images.builds import build_image
 from swarm.client.registry_logins import RegistryLogins
 from swarm.model.images.login import Login
 from tests.support.builds.repositories import LOGIN, commit_files, run_git, serve_folder

@@ -8,7 +8,7 @@ import re
 import pytest
 
 from swarm.cli.output.progress import ProgressDisplay, render
-from swarm.client.operations.progress import ServiceProgress, SlotProgress
+from swarm.client.operations.waiting.progress import ServiceProgress, SlotProgress
 
 STARTING = ServiceProgress(0, 2, (SlotProgress("1/2", "preparing"), SlotProgress("2/2", "new")))
 HALF = ServiceProgress(1, 2, (SlotProgress("1/2", "running"), SlotProgress("2/2", "starting")))

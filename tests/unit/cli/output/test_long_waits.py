@@ -8,7 +8,7 @@ import pytest
 
 from swarm.cli.output import long_waits
 from swarm.client import SwarmError
-from swarm.client.operations.progress import ServiceProgress
+from swarm.client.operations.waiting.progress import ServiceProgress
 
 PULLING = ServiceProgress(0, 1, image="web:2@sha256:1", preparing_node_ids=["a" * 25])
 

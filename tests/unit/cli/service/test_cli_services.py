@@ -362,7 +362,9 @@ def test_ctrl_c_stops_waiting_for_all_services(manager, cluster, swarmctl, monke
     def interrupted(*_: object, **__: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("swarm.client.operations.deployment_monitor.progress_of", interrupted)
+    monkeypatch.setattr(
+        "swarm.client.operations.waiting.deployment_monitor.progress_of", interrupted
+    )
     result = swarmctl("service", "scale", "a=2", "b=2")
     assert result.code == 130
     assert result.out.count("Operation continuing in background.") == 1

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.client.operations.progress import Convergence, progress_of
+from swarm.client.operations.waiting.progress import Convergence, progress_of
 from swarm.model.services.health import Criteria
 
 RUNNING = api.TASK_STATE_RUNNING
@@ -159,7 +159,7 @@ def test_service_is_removed_while_waiting(manager, cluster, swarmctl) -> None:
 def test_ctrl_c_stops_waiting_and_says_work_continues(
     manager, cluster, swarmctl, monkeypatch
 ) -> None:
-    import swarm.client.operations.deployment_monitor as waiting
+    import swarm.client.operations.waiting.deployment_monitor as waiting
 
     cluster.place = lambda *_: None
 

@@ -61,7 +61,7 @@ def script(manager_class, monkeypatch):
     monkeypatch.setattr(manager_class, "CreateTransfer", made.create)
     monkeypatch.setattr(manager_class, "ListTransfers", made.list)
     monkeypatch.setattr(manager_class, "CancelTransfer", made.cancel)
-    monkeypatch.setattr("swarm.client.operations.transfers._POLL_S", 0)
+    monkeypatch.setattr("swarm.client.operations.data.transfers._POLL_S", 0)
     monkeypatch.setattr("swarm.cli.node.drain._PAUSE_S", 0)
     return made
 

@@ -4,14 +4,19 @@ import pytest
 
 from swarm import api
 from swarm.client import SwarmError
+from swarm.client.operations.files.local_disk import LocalDisk
 from swarm.client.operations.history import find_differences
-from swarm.client.operations.local_disk import LocalDisk
-from swarm.client.operations.stacks import deploy_request, load_stack, read_project, read_stack
-from swarm.compose.file_mounts import apply_project_files
-from swarm.compose.persistent_paths import ClusterData
-from swarm.compose.project_files import place_files
+from swarm.client.operations.stacks.stacks import (
+    deploy_request,
+    load_stack,
+    read_project,
+    read_stack,
+)
+from swarm.compose.files.file_mounts import apply_project_files
+from swarm.compose.files.persistent_paths import ClusterData
+from swarm.compose.files.project_files import place_files
 from swarm.gateways.dashboard.definitions import edit_stack, read_pasted_stack, write_definition
-from swarm.manager.core.controlapi import stack
+from swarm.manager.core.controlapi.stacks import stack
 from tests.support.cores.small_cluster import SmallCluster
 from tests.support.paths import ROOT
 

@@ -16,7 +16,7 @@ from swarm.gateways.engine_api.protocol import Request
 from swarm.gateways.engine_api.server import _parse_parameters
 from swarm.gateways.engine_api.services import updated_spec
 from swarm.gateways.engine_api.tasks import task_for_clients
-from swarm.manager.core.controlapi import service_spec
+from swarm.manager.core.controlapi.services import service_spec
 from swarm.model.docker.container import container_summary
 from swarm.model.services.containers import container_id_of
 from swarm.model.stacks.stacks import CONTAINER_NAME_LABEL, STACK_LABEL

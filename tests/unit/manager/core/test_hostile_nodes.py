@@ -11,7 +11,7 @@ from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus.consensus import Timing
-from swarm.manager.core.controlapi import service
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.store import RandomIds
 from swarm.manager.core.store.objects import wrap
 from swarm.model.limits import ENTRY_BYTES_MAX, TIME_NS_MAX

@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.cluster.quorum import count_voters
-from swarm.manager.core.controlapi import service
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.store import RandomIds
 from swarm.manager.core.store.objects import deletion_of, replacement_of

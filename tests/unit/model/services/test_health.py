@@ -6,8 +6,8 @@ from typing import NamedTuple
 import pytest
 
 from swarm import api
-from swarm.client.operations.deployment_monitor import DeploymentError, DeploymentMonitor
-from swarm.manager.core.controlapi import releases, stack_rollback
+from swarm.client.operations.waiting.deployment_monitor import DeploymentError, DeploymentMonitor
+from swarm.manager.core.controlapi.stacks import releases, stack_rollback
 from swarm.manager.core.planning.explanation import explain
 from tests.support.cores.programs_cluster import NEVER, ProgramsCluster, service
 from tests.support.cores.small_cluster import CPU, SECOND

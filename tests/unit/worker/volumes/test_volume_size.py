@@ -1,6 +1,6 @@
 """Tests for the size that a backup records, and that a restore needs room for."""
 
-from swarm.worker.volumes import changes
+from swarm.worker.volumes.sandboxed import changes
 
 
 def test_file_with_links_elsewhere_counts_exactly_once(tmp_path, monkeypatch, capsys):

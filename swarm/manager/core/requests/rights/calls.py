@@ -11,7 +11,9 @@ from typing import NamedTuple
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.manager.core.controlapi import data_references, images, objects, resolve, transfers
+from swarm.manager.core.controlapi import objects, resolve
+from swarm.manager.core.controlapi.data import data_references, transfers
+from swarm.manager.core.controlapi.images import images
 from swarm.manager.core.controlapi.ownership import (
     stack_of_image_name,
     stack_of_owner,

@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 
 from swarm import api
-from swarm.manager.core.controlapi import images
+from swarm.manager.core.controlapi.images import images
 from swarm.manager.core.controlapi.ownership import (
     RowChange,
     changed_image_names,
@@ -18,7 +18,7 @@ from swarm.manager.core.controlapi.ownership import (
     stack_of_service_name,
     stack_of_volume,
 )
-from swarm.manager.core.controlapi.stack_versions import versions_by_name
+from swarm.manager.core.controlapi.secrets.stack_versions import versions_by_name
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.requests.rights.callers import is_admin
 from swarm.manager.core.requests.rights.domains import find_domain_violations

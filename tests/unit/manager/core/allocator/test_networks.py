@@ -3,7 +3,9 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import networks, service, stack
+from swarm.manager.core.controlapi.networks import networks
+from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import service
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.store.retention import KEPT_REVISIONS
 from swarm.model.messages import copy_with
 from swarm.model.services.updates import has_canary, is_canary_waiting, is_paused

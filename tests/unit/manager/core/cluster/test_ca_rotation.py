@@ -9,7 +9,8 @@ from swarm import api
 from swarm.manager.api.tasks import TaskMethods
 from swarm.manager.core.alerts.problems import problems_of_cluster
 from swarm.manager.core.cluster import ca_rotation
-from swarm.manager.core.controlapi import ca, objects, stolen
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.cluster import ca, stolen
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests import audit
 from swarm.manager.core.store import Draft, Store

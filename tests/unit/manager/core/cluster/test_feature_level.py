@@ -4,7 +4,8 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.alerts.problems import problems_of_cluster
-from swarm.manager.core.controlapi import node, objects
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.cluster import node
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import snapshot
 from swarm.model.cluster.features import FEATURE_LEVEL

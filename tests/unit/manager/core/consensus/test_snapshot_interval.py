@@ -6,7 +6,7 @@ import random
 
 from swarm import api
 from swarm.manager.core.consensus.consensus import Consensus, storage_from
-from swarm.manager.core.controlapi import cluster
+from swarm.manager.core.controlapi.cluster import cluster
 from swarm.manager.core.effects import Effect, Persist, SaveSnapshot
 from swarm.manager.core.store import Store
 

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import node as nodes
+from swarm.manager.core.controlapi.cluster import node as nodes
 from swarm.manager.core.datasets.writers import find_stopping_writer
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.cluster.scale import Scale

@@ -3,7 +3,8 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import node, volumes
+from swarm.manager.core.controlapi.cluster import node
+from swarm.manager.core.controlapi.data import volumes
 from swarm.manager.core.datasets.generations import begin_generation, head_of
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.limits import ANCESTORS_MAX

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import service
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.datasets import rows
 from swarm.model.limits import DATASET_VOLUMES_MAX, IMAGE_VOLUMES_MAX, VOLUME_USERS_MAX
 from swarm.model.services.containers import new_container_spec

@@ -5,7 +5,8 @@ import random
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import service, stack
+from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.dispatcher.route_feeds import QUEUES_FULL_MAX_S
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import OVERLAP_OPTION

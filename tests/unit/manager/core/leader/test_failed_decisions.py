@@ -9,7 +9,7 @@ from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus.consensus import Consensus
 from swarm.manager.core.consensus.proposer import Proposer
-from swarm.manager.core.controlapi import service
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.leader.reconciler import Reconciler
 from swarm.manager.core.store import RandomIds
 from tests.support.cores.managers import new_core

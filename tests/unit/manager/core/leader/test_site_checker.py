@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.alerts.causes import describe_releases
 from swarm.manager.core.alerts.notifications import Notifications
 from swarm.manager.core.alerts.tracker import ProblemTracker
-from swarm.manager.core.controlapi import releases
+from swarm.manager.core.controlapi.stacks import releases
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.cluster.problems import drop_effects
 from swarm.model.messages import copy_with

@@ -8,9 +8,9 @@ import pytest
 from swarm import api
 from swarm.manager.api.views import service_view
 from swarm.manager.core.alerts.problems import problems_of_service
-from swarm.manager.core.controlapi import service as validate
-from swarm.manager.core.controlapi import writers
+from swarm.manager.core.controlapi.data import writers
 from swarm.manager.core.controlapi.events.cluster_events import events_of
+from swarm.manager.core.controlapi.services import service as validate
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
 from swarm.model.docker.service import service_to_json

@@ -4,7 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.alerts.problems import problems_of_service
-from swarm.manager.core.controlapi import service
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.docker.service import service_to_json
 from swarm.model.services.updates import (

@@ -3,7 +3,8 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import networks, objects
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.networks import networks
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from tests.support.cores.small_cluster import SmallCluster
 

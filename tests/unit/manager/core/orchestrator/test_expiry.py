@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import service as validate
+from swarm.manager.core.controlapi.services import service as validate
 from swarm.manager.core.errors import InvalidRequest
 
 SECOND = 1_000_000_000

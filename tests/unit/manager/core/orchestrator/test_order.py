@@ -5,8 +5,9 @@ from collections.abc import Callable
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import service, stack
-from swarm.manager.core.controlapi.interruptions import list_gaps, warn_of_interruptions
+from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.stacks import stack
+from swarm.manager.core.controlapi.warnings.interruptions import list_gaps, warn_of_interruptions
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import MULTI_WRITER
 from swarm.model.services.tasks import is_desired_running, is_terminal

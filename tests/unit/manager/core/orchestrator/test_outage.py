@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import node
+from swarm.manager.core.controlapi.cluster import node
 from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain

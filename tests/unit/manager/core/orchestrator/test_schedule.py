@@ -5,11 +5,12 @@ from datetime import datetime
 import pytest
 
 from swarm import api
-from swarm.client.operations.progress import progress_of
+from swarm.client.operations.waiting.progress import progress_of
 from swarm.manager.api.views import service_view
 from swarm.manager.core.alerts.problems import problems_of_service
-from swarm.manager.core.controlapi import releases, service, stack
 from swarm.manager.core.controlapi.events.cluster_events import events_of
+from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.stacks import releases, stack
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store

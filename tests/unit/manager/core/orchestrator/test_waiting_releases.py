@@ -3,7 +3,8 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import domains, service
+from swarm.manager.core.controlapi.networks import domains
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.messages import copy_with
 from swarm.model.networks.domains import list_awaited_ports

@@ -4,8 +4,8 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi import objects
-from swarm.manager.core.controlapi import service as services
-from swarm.manager.core.controlapi.transfers import plan_transfers
+from swarm.manager.core.controlapi.data.transfers import plan_transfers
+from swarm.manager.core.controlapi.services import service as services
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.dns_records import DnsRecords
 from swarm.manager.core.planning.drill import Drill

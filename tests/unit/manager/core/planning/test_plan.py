@@ -8,8 +8,8 @@ import pytest
 
 from swarm import api
 from swarm.cli.service.port_flag import parse_publish
-from swarm.manager.core.controlapi import node as validate_node
-from swarm.manager.core.controlapi import service as validate
+from swarm.manager.core.controlapi.cluster import node as validate_node
+from swarm.manager.core.controlapi.services import service as validate
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import RandomIds, Store

@@ -3,8 +3,8 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import service
-from swarm.manager.core.controlapi.interruptions import list_gaps
+from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.warnings.interruptions import list_gaps
 from swarm.manager.core.planning import verdict
 from swarm.model.messages import copy_with
 from tests.support.cores.data_cluster import db

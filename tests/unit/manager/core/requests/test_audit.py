@@ -5,7 +5,10 @@ from collections.abc import Callable
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import objects, secrets_configs, service, users
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.cluster import users
+from swarm.manager.core.controlapi.secrets import secrets_configs
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests import audit, requests, rights
 from swarm.manager.core.store import Store

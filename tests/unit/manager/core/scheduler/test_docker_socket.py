@@ -3,9 +3,9 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import node as nodes
 from swarm.manager.core.controlapi import objects
-from swarm.manager.core.controlapi.service import find_warnings_of_all
+from swarm.manager.core.controlapi.cluster import node as nodes
+from swarm.manager.core.controlapi.services.service import find_warnings_of_all
 from swarm.manager.core.planning.explanation import explain
 from swarm.model.cluster.scale import Scale
 from swarm.model.messages import copy_with

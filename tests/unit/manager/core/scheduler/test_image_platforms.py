@@ -5,7 +5,7 @@ import hashlib
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import images
+from swarm.manager.core.controlapi.images import images
 from swarm.manager.core.orchestrator.health_criteria import criteria_of
 
 

@@ -5,7 +5,8 @@ import random
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import objects, service
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.store import RandomIds, Store, capacity
 from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.objects import wrap

@@ -3,7 +3,9 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import backup_targets, node, objects, series, volumes
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.cluster import node
+from swarm.manager.core.controlapi.data import backup_targets, series, volumes
 from swarm.manager.core.datasets.coverage import judge_state_coverage, judge_volumes
 from swarm.manager.core.datasets.policy import list_saved
 from swarm.manager.core.errors import InvalidRequest

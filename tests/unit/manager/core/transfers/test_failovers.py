@@ -3,8 +3,8 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import node
-from swarm.manager.core.controlapi.volumes import check_free
+from swarm.manager.core.controlapi.cluster import node
+from swarm.manager.core.controlapi.data.volumes import check_free
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.planning.explanation import explain

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import service
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.transfers import preconditions
 from swarm.model.limits import DATASET_VOLUMES_MAX

@@ -3,7 +3,10 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import node, objects, service, transfers
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.cluster import node
+from swarm.manager.core.controlapi.data import transfers
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.datasets.generations import may_return
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.scheduler.destinations import Destinations, dataset_of

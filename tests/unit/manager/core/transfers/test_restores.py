@@ -3,9 +3,9 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import node as nodes
-from swarm.manager.core.controlapi import restores, volumes
-from swarm.manager.core.controlapi.restores import find_backup
+from swarm.manager.core.controlapi.cluster import node as nodes
+from swarm.manager.core.controlapi.data import restores, volumes
+from swarm.manager.core.controlapi.data.restores import find_backup
 from swarm.manager.core.datasets.coverage import find_awaited
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.depends_on import unmet_dependencies

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi.volumes import with_datasets
+from swarm.manager.core.controlapi.data.volumes import with_datasets
 from swarm.manager.core.dispatcher.image_peers import images_for_services
 from swarm.manager.core.transfers.failovers import judge_standby
 from swarm.manager.core.transfers.steps import assignments_of_node

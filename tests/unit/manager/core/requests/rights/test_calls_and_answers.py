@@ -13,9 +13,12 @@ from swarm.client.operations.names import random_name
 from swarm.manager.api.authorization import CONTROL_METHODS
 from swarm.manager.api.stacks import StackMethods
 from swarm.manager.api.views import task_view
-from swarm.manager.core.controlapi import objects, ownership, service, users, visible_data
+from swarm.manager.core.controlapi import objects, ownership
+from swarm.manager.core.controlapi.cluster import users
+from swarm.manager.core.controlapi.data import visible_data
 from swarm.manager.core.controlapi.events.cluster_events import events_of
-from swarm.manager.core.controlapi.logins import attach_login
+from swarm.manager.core.controlapi.images.logins import attach_login
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.errors import InvalidRequest, Refused
 from swarm.manager.core.requests import audit, rights
 from swarm.manager.core.requests.rights import calls, visible_fields

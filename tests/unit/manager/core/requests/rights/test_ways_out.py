@@ -6,16 +6,13 @@ import pytest
 from google.protobuf.descriptor import Descriptor
 
 from swarm import api
-from swarm.manager.core.controlapi import (
-    images,
-    networks,
-    objects,
-    secrets_configs,
-    service,
-    stack,
-    stack_rollback,
-    volumes,
-)
+from swarm.manager.core.controlapi import objects
+from swarm.manager.core.controlapi.data import volumes
+from swarm.manager.core.controlapi.images import images
+from swarm.manager.core.controlapi.networks import networks
+from swarm.manager.core.controlapi.secrets import secrets_configs
+from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.stacks import stack, stack_rollback
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, Refused
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.requests.rights import check_transaction, specs, user_of

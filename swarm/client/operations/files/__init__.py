@@ -1,0 +1,1 @@
+"""Send a Compose project's files to the cluster, as secrets, images and volumes."""

@@ -1,0 +1,154 @@
+"""Turn the relative paths of a Compose project into secrets, images and volumes.
+
+See docs/design/deployments.md.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+
+from swarm import api
+from swarm.client import Client, RefusedError, SwarmError
+from swarm.client.copying import find_path
+from swarm.client.operations.files.local_disk import LocalDisk
+from swarm.compose.errors import PathsError
+from swarm.compose.files.absolute_paths import adopt_absolute_paths
+from swarm.compose.files.file_mounts import apply_project_files
+from swarm.compose.files.persistent_paths import ClusterData
+from swarm.compose.files.project_files import ProjectFiles, place_files
+from swarm.compose.stack import Stack
+from swarm.model.images.reference import is_loopback
+from swarm.model.services.settings import SHARED_VOLUMES
+from swarm.model.stacks.project_files import is_path_volume, list_sent_paths
+from swarm.model.units import format_count, human_size, join_names
+from swarm.model.volumes import is_folder, is_inside, is_system_path
+
+
+def resolve_files(
+    client: Client, stack: Stack, running: Sequence[api.ServiceView], imports: Sequence[str]
+) -> ProjectFiles:
+    """Replace the stack's mounts of relative paths, in place. The cluster isn't changed.
+
+    `running` are its deployed services, and `imports` the values of `--import`. Pass the result to
+    `pin_file_images` and `import_files` before you send the stack. Raise SwarmError for a bad path.
+    """
+    paths = [_find_imported(stack, path) for path in imports]
+    if not stack.list_relative_mounts() and all(map(is_system_path, stack.absolute_paths)):
+        return ProjectFiles({}, {}, {}, {})
+    disk = LocalDisk(stack.folder, stack.files)
+    cluster = ClusterData(
+        [view.spec for view in running],
+        client.volumes.list().volumes,
+        dict(_list_folders(client)),
+        partial(_has_path, client),
+    )
+    try:
+        adopt_absolute_paths(stack, cluster, paths, client.volumes.find_paths)
+        files = place_files(stack, disk, cluster, paths)
+        apply_project_files(stack, files, disk)
+    except PathsError as error:
+        raise SwarmError(str(error)) from None
+    except OSError as error:
+        raise SwarmError(f"Can't read {error.filename}: {error.strerror}") from None
+    return files
+
+
+def _has_path(client: Client, volume: str, path: str) -> bool | None:
+    try:
+        return find_path(client, api.VolumePlace(name=volume), path) is not None
+    except SwarmError:
+        return None
+
+
+def describe_files(
+    stack: Stack, files: ProjectFiles, deployed: Iterable[api.ServiceSpec]
+) -> Iterator[str]:
+    """Yield a line for the paths that are sent for the first time, and one for new volumes.
+
+    `deployed` are the stack's services before the deployment.
+    """
+    known = {stack.full_path(path) for path in list_sent_paths(deployed)}
+    listings = files.listing_by_path
+    new = {path: one for path, one in listings.items() if one.sizes and path not in known}
+    if sent := {path: one for path, one in new.items() if path not in files.new_volumes}:
+        sizes = [size for listing in sent.values() for size in listing.sizes]
+        yield (
+            f"Sending {join_names([*map(stack.short_path, sent)])} "
+            f"({format_count(len(sizes), 'file')}, {human_size(sum(sizes), 3)})."
+        )
+    for is_absolute, reason in ((False, ""), (True, ", because no node has such a folder")):
+        stored = [
+            f"{stack.short_path(path)} in the volume {volume.name}"
+            for path, volume in files.new_volumes.items()
+            if is_absolute == (path in stack.absolute_paths and is_path_volume(volume.labels))
+        ]
+        if stored:
+            yield f"Storing {join_names(stored)}{reason}."
+    if copied := [path for path in new if path not in sent]:
+        writers = sorted({*map(stack.find_writer, copied)})
+        yield (
+            f"Each deployment copies your edits of {join_names([*map(stack.short_path, copied)])}. "
+            f"A writable mount ties {join_names(writers)} to the node of its volume. If a service "
+            "only reads a path, add :ro to free it."
+        )
+
+
+def refuse_local_mounts(client: Client, spec: api.ServiceSpec, folder: str) -> None:
+    """Raise SwarmError if `run` on a machine outside the cluster mounts a path in its `folder`.
+
+    Manuals prepare a project with `run -v "$PWD/data:/data"`. The files would stay on some node.
+    """
+    binds = (one.source for one in spec.task.container.mounts if one.type == api.MOUNT_TYPE_BIND)
+    paths = [
+        path
+        for path in binds
+        if folder != "/" and is_inside(path, folder) and not is_system_path(path)
+        if path not in SHARED_VOLUMES.value_in(spec)
+    ]
+    if paths and not _is_on_node(client):
+        raise SwarmError(
+            f"The container would get a node's {join_names(paths)}, and not this machine's. To use "
+            "a project's files, run `swarmctl compose run --no-deps SERVICE`, with --entrypoint "
+            "and --publish if needed. To use a node's path, list it in the label "
+            f"{SHARED_VOLUMES.label}."
+        )
+
+
+def _is_on_node(client: Client) -> bool:
+    if all(endpoint.is_unix for endpoint in client.endpoints):
+        return True
+    nodes = (view.node for view in client.nodes.list())
+    return any(
+        is_loopback(node.status.address) or node.description.hostname == socket.gethostname()
+        for node in nodes
+    )
+
+
+def _find_imported(stack: Stack, written: str) -> str:
+    """Return the absolute path for a value of `--import`, as the file or a shell writes it."""
+    sources = {mount.source for spec in stack.services for mount in spec.task.container.mounts}
+    uses = stack.absolute_paths | stack.relative_paths
+    importable = {path for path in sources & uses.keys() if not is_system_path(path)}
+    for path in (stack.full_path(written), os.path.normpath(Path.cwd() / written)):
+        if written and any(is_inside(mounted, path) for mounted in importable):
+            return path
+    known = join_names(sorted(stack.spell_path(path, uses[path].anchor) for path in importable))
+    hint = f"Choose one of {known}." if known else "Leave out --import."
+    raise SwarmError(f"Can't import {written}, because no selected service mounts it. {hint}")
+
+
+def _list_folders(client: Client) -> Iterator[tuple[str, str]]:
+    """Yield the path and hostname of each node's folder that holds data. Only admins see them."""
+    try:
+        for page in client.cluster.watch(api.WatchRequest(tables=[api.TABLE_DATASET])):
+            for dataset in (event.object.dataset for event in page.events):
+                paths = (one.name for one in dataset.volumes if is_folder(one.name))
+                yield from ((path, dataset.hostname) for path in paths if dataset.node_id)
+            if page.current:
+                return
+    except RefusedError:
+        return  # The managers still refuse a deployment that would hide a folder's data.

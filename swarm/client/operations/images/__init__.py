@@ -1,0 +1,1 @@
+"""List, load, pin and build images."""

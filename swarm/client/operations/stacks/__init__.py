@@ -1,0 +1,1 @@
+"""Load, build and deploy stacks. Start at deployments.py."""

@@ -1,0 +1,120 @@
+"""Wait until the managers say that a whole stack or a service works, with its sites."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+
+from swarm import api
+from swarm.client import Client, NotFoundError
+from swarm.client.operations.waiting.convergence import quote_log
+from swarm.client.operations.waiting.deployment_monitor import DeploymentError
+from swarm.model.services.settings import SITE_CHECK
+from swarm.model.services.sites import ERRORS_TOLERATED_NS, is_silent, is_worse, list_failed
+from swarm.model.stacks.stacks import stack_of
+from swarm.model.units import NS_PER_SECOND, blank_unprintable
+
+# The answer is usually a moment away. If not, each question costs the sites a request.
+_FIRST_PAUSE_S, _PAUSE_MAX_S = 0.02, 1.0
+_PORT_ADVICE = (
+    "Check that the program listens on the domain's port, and on 0.0.0.0 instead of 127.0.0.1. "
+    "If it starts slowly, give it a health check."
+)
+_LABEL_ADVICE = f"To try another path, add the label {SITE_CHECK.label}=/PATH."
+
+
+def wait_until_working(
+    client: Client,
+    request: api.CheckHealthRequest,
+    timeout_s: float = math.inf,
+    on_waiting: Callable[[str], object] = lambda _: None,
+) -> api.CheckHealthResponse:
+    """Return the managers' answer as soon as it says that everything works, or is stopped.
+
+    If that takes over a second, `on_waiting` gets each reason. Raise DeploymentError if something
+    has failed, or after `timeout_s`. The error names the cause, and ends with a task's log.
+    """
+    deadline = time.monotonic() + timeout_s
+    pause_s = _FIRST_PAUSE_S
+    with quote_log(client):
+        while True:
+            answer = client.cluster.check_health(request)
+            if answer.result.state == api.RELEASE_STATE_FAILED:
+                raise _build_error(client, answer)
+            if answer.result.state != api.RELEASE_STATE_IN_PROGRESS:
+                return answer
+            if time.monotonic() >= deadline:
+                raise DeploymentError(f"Stopped waiting, because {answer.result.reason}.")
+            if pause_s == _PAUSE_MAX_S:
+                on_waiting(answer.result.reason)
+            time.sleep(pause_s)
+            pause_s = min(2 * pause_s, _PAUSE_MAX_S)
+
+
+def read_verdict(client: Client, stack: str) -> api.CheckHealthResponse:
+    """Return the stack's present state, with a verdict of at least one line."""
+    answer = client.cluster.check_health(api.CheckHealthRequest(stack=stack, with_verdict=True))
+    if not answer.verdict:
+        # Managers of 0.4.0 know only whether the stack works.
+        level = api.VERDICT_LEVEL_WEAK if answer.result.reason else api.VERDICT_LEVEL_GOOD
+        answer.verdict.add(topic=stack, text=f"{answer.result.reason or 'works'}.", level=level)
+    return answer
+
+
+def describe_verdict(lines: Sequence[api.VerdictLine]) -> list[str]:
+    """Return a text such as "Last backup: never." for each line."""
+    return [blank_unprintable(f"{line.topic}: {line.text}") for line in lines]
+
+
+def format_verdict(lines: Sequence[api.VerdictLine]) -> list[str]:
+    """Return the lines for a terminal, where those after the first are indented."""
+    texts = describe_verdict(lines)
+    return [*texts[:1], *(f"  {text}" for text in texts[1:])]
+
+
+def list_broken_stacks(client: Client) -> dict[str, str]:
+    """Map the name of each stack that doesn't work now to the reason. A stopped one is left out."""
+    names = {stack_of(view.spec.annotations.labels) for view in client.services.list()}
+    reason_by_name: dict[str, str] = {}
+    for name in sorted(names - {""}):
+        with suppress(NotFoundError):
+            result = client.cluster.check_health(api.CheckHealthRequest(stack=name)).result
+            if result.state in (api.RELEASE_STATE_IN_PROGRESS, api.RELEASE_STATE_FAILED):
+                reason_by_name[name] = result.reason
+    return reason_by_name
+
+
+def visit_sites(client: Client) -> Iterator[api.SiteAnswer]:
+    """Send one request to each site of the cluster, and yield the answers."""
+    for view in client.services.list():
+        if view.spec.domains:
+            request = api.CheckHealthRequest(service=view.service.id)
+            with suppress(NotFoundError):
+                yield from client.cluster.check_health(request).sites
+
+
+def wait_for_sites(client: Client, before: Mapping[str, int]) -> list[api.SiteAnswer]:
+    """Give these URLs a moment to answer as well as `before`, and return the worse answers."""
+    deadline = time.monotonic() + ERRORS_TOLERATED_NS / NS_PER_SECOND
+    while True:
+        known = (one for one in visit_sites(client) if one.url in before)
+        failed = [one for one in known if is_worse(one.status, before[one.url])]
+        if not failed or time.monotonic() >= deadline:
+            return failed
+        time.sleep(_PAUSE_MAX_S)
+
+
+def _build_error(client: Client, answer: api.CheckHealthResponse) -> DeploymentError:
+    if not answer.problems or answer.problems[0].is_warning:
+        return DeploymentError(f"The deployment has failed, because {answer.result.reason}.")
+    problem, failed = answer.problems[0], list_failed(answer.sites)
+    lines = [problem.text]
+    if failed and failed[0].status:
+        lines.append(_PORT_ADVICE if is_silent(failed[0]) else _LABEL_ADVICE)
+    task = None
+    # The task may have been deleted since the answer.
+    with suppress(NotFoundError):
+        task = client.tasks.get(problem.task_id).task if problem.task_id else None
+    return DeploymentError("\n".join(lines), task)

@@ -1,0 +1,1 @@
+"""The steps with which loader.py turns the text of Compose files into one project."""

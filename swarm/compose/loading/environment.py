@@ -1,0 +1,173 @@
+"""Reads the external inputs of Compose files, such as `env_file` and secrets."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterable
+from collections.abc import Mapping as Variables
+from dataclasses import replace
+from typing import TypeAlias
+
+from swarm.compose.errors import ComposeError, Place
+from swarm.compose.loading import dotenv, envfile
+from swarm.compose.loading.reading import Files, MissingFileError
+from swarm.compose.loading.references import source_names
+from swarm.compose.project import Contents
+from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text, map_services
+from swarm.model.containers.security_options import seccomp_profile_of
+
+# Values of the environment variables used by included Compose files, keyed by (location, name).
+Values: TypeAlias = dict[tuple[Place, str], str]
+_FILES = ("secrets", "configs")
+_GIVEN = {"content", "external"}
+
+
+class Environment:
+    """Resolves a Compose project's references to environment variables and other files.
+
+    Included Compose files have their own environment, so their variables are saved in `values`.
+    Undefined variables are recorded in `unset`.
+    """
+
+    def __init__(
+        self, files: Files, variables: Variables[str, str], values: Values, unset: dict[str, Place]
+    ) -> None:
+        self._files = files
+        self._variables = variables
+        self._values = values
+        self._unset = unset
+
+    def resolve_included(self, tree: Mapping) -> Mapping:
+        """Resolve the variables in an included Compose file, using that file's environment."""
+        for section in _FILES:
+            for node in as_mapping(tree.get(section), section).entries.values():
+                named = node.get("environment") if isinstance(node, Mapping) else None
+                if isinstance(named, Scalar) and named.text in self._variables:
+                    self._values[named.place, named.text] = self._variables[named.text]
+        return map_services(tree, lambda _, service: self._with_variables(service))
+
+    def resolve_service(self, service: Mapping) -> Mapping:
+        """Inline a service's `env_file` and `label_file`, and resolve bare variable names.
+
+        Raise ComposeError if a file is unreadable or invalid.
+        """
+        own = as_mapping(service.get("environment"), "environment")
+        entries: dict[str, Node] = {}
+        for item in as_listing(service.get("env_file"), "env_file"):
+            known = _scalar_texts(own.entries) | dict(self._variables)
+            entries |= self._env_file(as_mapping(item, "env_file"), known, _scalar_texts(entries))
+        for name, value in own.entries.items():
+            if isinstance(value, Scalar) and value.value is None:
+                # A bare variable name inherits its value from the user's environment.
+                if name in self._variables:
+                    entries[name] = Scalar(self._variables[name], value.place)
+            else:
+                entries[name] = value
+        result = service.without("env_file", "label_file", "profiles")
+        if entries or "environment" in service.entries:
+            result = result.with_key("environment", Mapping(entries, own.place, "", own.keys))
+        return self._with_labels(service, result)
+
+    def read_contents(
+        self, sections: Variables[str, dict[str, Mapping]], services: Variables[str, Mapping]
+    ) -> Contents:
+        """Read the contents of the project's secrets and configs.
+
+        An unreadable secret or config raises ComposeError if a service uses it. Otherwise it is
+        removed from `sections`.
+        """
+        found: Contents = {}
+        for section in _FILES:
+            needed = {n for service in services.values() for n in source_names(service, section)}
+            for name, node in [*sections[section].items()]:
+                try:
+                    content = self._read_content(node)
+                except ComposeError:
+                    if name in needed:
+                        raise
+                    del sections[section][name]
+                    continue
+                if content is not None:
+                    found[section, name] = content
+                elif name not in needed and not _GIVEN & node.entries.keys():
+                    del sections[section][name]
+        return found
+
+    def read_seccomp_profiles(self, services: Iterable[Mapping], folder: str) -> Contents:
+        """Read the seccomp profiles named in `security_opt`. Raise ComposeError if a read fails."""
+        found: Contents = {}
+        for service in services:
+            for option in as_listing(service.get("security_opt"), "security_opt"):
+                if name := seccomp_profile_of(as_text(option, "security_opt")):
+                    path = posixpath.normpath(posixpath.join(folder, name))
+                    found["seccomp", name] = self._files.read_text(path, option.place).encode()
+        return found
+
+    def _read_content(self, node: Mapping) -> bytes | None:
+        file, named = node.get("file"), node.get("environment")
+        if file is not None:
+            return self._files.read_bytes(as_text(file, "file"), file.place)
+        if isinstance(named, Scalar):
+            known = self._values.get((named.place, named.text), self._variables.get(named.text))
+            return None if known is None else known.encode()
+        return None
+
+    def _with_variables(self, service: Mapping) -> Mapping:
+        written = service.get("environment")
+        if not isinstance(written, Mapping):
+            return service
+        entries: dict[str, Node] = {}
+        for name, value in written.entries.items():
+            unset = isinstance(value, Scalar) and value.value is None and not value.tag
+            known = self._variables.get(name) if unset else None
+            entries[name] = value if known is None else Scalar(known, value.place)
+        return service.with_key("environment", replace(written, entries=entries))
+
+    def _env_file(
+        self, item: Mapping, known: Variables[str, str], earlier: Variables[str, str]
+    ) -> dict[str, Node]:
+        """Read an `env_file`, expanding references to variables that are already defined."""
+        path_node = item.get("path")
+        if path_node is None:
+            raise ComposeError(item.place, "env_file needs a path")
+        path = as_text(path_node, "env_file.path")
+        form = item.get("format")
+        required = item.get("required")
+        optional = isinstance(required, Scalar) and required.text.lower() == "false"
+        place = Place(self._files.short_path(path))
+        try:
+            text = self._files.read_text(path, path_node.place)
+        except MissingFileError:
+            if optional:
+                return {}
+            raise ComposeError(path_node.place, f"env file {place.file} not found") from None
+        if isinstance(form, Scalar) and form.text == "raw":
+            try:
+                lines = envfile.parse(text, self._variables)
+            except ValueError as error:
+                raise ComposeError(place, str(error)) from None
+            split = (line.partition("=") for line in lines)
+            return {name: Scalar(value, place) for name, _, value in split}
+        found = dotenv.parse(text, place.file, known, self._unset, earlier)
+        values = {n: self._variables.get(n) if v is None else v for n, v in found.items()}
+        return {n: Scalar(v, place) for n, v in values.items() if v is not None}
+
+    def _with_labels(self, service: Mapping, result: Mapping) -> Mapping:
+        entries: dict[str, Node] = {}
+        for item in as_listing(service.get("label_file"), "label_file"):
+            path = as_text(item, "label_file")
+            text = self._files.read_text(path, item.place)
+            found = dotenv.parse(text, self._files.short_path(path), {}, self._unset)
+            entries |= {n: Scalar(v or "", item.place) for n, v in found.items()}
+        if not entries:
+            return result
+        own = as_mapping(service.get("labels"), "labels")
+        return result.with_key("labels", replace(own, entries=entries | own.entries))
+
+
+def _scalar_texts(entries: Variables[str, Node]) -> dict[str, str]:
+    return {
+        name: node.text
+        for name, node in entries.items()
+        if isinstance(node, Scalar) and node.value is not None
+    }

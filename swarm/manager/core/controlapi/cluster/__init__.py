@@ -1,0 +1,1 @@
+"""The cluster's settings and root, its nodes, its users and its notification channels."""

@@ -1,0 +1,1 @@
+"""Stored images, the cluster's registry, and logins for other registries."""

@@ -1,0 +1,1 @@
+"""Networks, domains and their certificates."""

@@ -1,0 +1,138 @@
+"""Check and describe the changes of domains, and list them for the proxy.
+
+See docs/design/domains.md.
+"""
+
+from collections.abc import Iterator
+from itertools import product
+
+from swarm import api
+from swarm.manager.core.controlapi.data.visible_data import new_revisions
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, apply_rule
+from swarm.manager.core.store import View
+from swarm.manager.core.store.domains import find_domain_address, list_services_with_domains
+from swarm.manager.core.store.kinds import by_host, by_labelled_host
+from swarm.model.cluster.features import DOMAINS_LEVEL, advise_upgrade, level_of_cluster
+from swarm.model.networks import proxy
+from swarm.model.networks.domains import (
+    check_domains,
+    list_awaited_ports,
+    list_lost_protections,
+    needs_ingress,
+)
+from swarm.model.networks.networks import ip_of
+from swarm.model.services.tasks import runs_as_desired
+from swarm.model.services.updates import is_paused, writes_data
+from swarm.model.units import join_names
+
+
+def check_spec(view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | None) -> None:
+    """Raise InvalidRequest if the cluster can't serve the spec's domains, or protect them."""
+    apply_rule(check_domains, spec)
+    old = old_spec or api.ServiceSpec()
+    if spec.domains or proxy.list_proxy_labels(spec) != proxy.list_proxy_labels(old):
+        apply_rule(proxy.check_labels, spec)
+    if spec.domains and any(one.network_name == proxy.PROXY_NETWORK for one in spec.task.networks):
+        raise InvalidRequest(
+            f"A service on the network {proxy.PROXY_NETWORK} is a proxy, and can't have a domain. "
+            "Remove that network."
+        )
+    if needs_ingress(spec) and view.ingress_network() is None:
+        raise FailedPrecondition(
+            "A domain needs a network, and the cluster has no ingress network. Add --network."
+        )
+    if spec.domains and level_of_cluster(view.cluster()) < DOMAINS_LEVEL:
+        advice = advise_upgrade(view.nodes())
+        raise FailedPrecondition(f"Domains need the new version on all nodes. {advice}")
+
+
+def check_transaction(view: View, transaction: api.Transaction) -> None:
+    """Raise FailedPrecondition if the transaction takes the proxy's network from a domain."""
+    network = view.get_by_name(api.Network, proxy.PROXY_NETWORK)
+    deleted = {change.delete.id for change in transaction.changes if change.HasField("delete")}
+    if network is None or network.id not in deleted:
+        return
+    if names := [row.name for row in list_services_with_domains(view) if row.id not in deleted]:
+        raise FailedPrecondition(
+            f"The domains of {join_names(names)} need the add-on https and its network "
+            f"{proxy.PROXY_NETWORK}. Remove these domains first."
+        )
+
+
+def warn_of_changes(view: View, transaction: api.Transaction) -> Iterator[str]:
+    """Describe the domains and protections that a transaction is about to remove."""
+    rows = list(new_revisions(transaction))
+    deleted = [c.delete.id for c in transaction.changes if c.delete.table == api.TABLE_SERVICE]
+    changed = filter(view.service, (*deleted, *(row.service_id for row in rows)))
+    old_by_name = {one.name: one for key in changed for one in view.current_spec(key).domains}
+    new_by_name = {one.name: one for row in rows for one in row.spec.domains}
+    if gone := sorted(old_by_name.keys() - new_by_name.keys()):
+        yield f"The cluster no longer serves {join_names(gone)}."
+    for name, lost in list_lost_protections(old_by_name.values(), new_by_name.values()):
+        yield f"{name} no longer has {lost}."
+    for row in (row for row in rows if row.spec.domains):
+        spec = row.spec
+        if any(old_by_name.get(one.name) != one for one in spec.domains):
+            yield from _warn_of_open_domains(spec)
+        old = view.current_spec(row.service_id) if view.service(row.service_id) else spec
+        for key in sorted(proxy.list_protections(old) - proxy.list_protections(spec))[:1]:
+            yield (
+                f"{spec.annotations.name} no longer has the label {key[:200]}. If that has kept "
+                "strangers out, give its domains `passwords` or `allow` in x-domains."
+            )
+
+
+def _warn_of_open_domains(spec: api.ServiceSpec) -> Iterator[str]:
+    closed_by_port = {one.port: one.name for one in spec.domains if one.passwords or one.allow}
+    labelled = proxy.list_labelled_hosts(spec) if proxy.list_protections(spec) else ()
+    closed_by_port |= {one.port: one.name for one in spec.domains if one.name in labelled}
+    for one in (one for one in spec.domains if one.port and one.name not in labelled):
+        if one.port in closed_by_port and not (one.passwords or one.allow):
+            yield (
+                f"{one.name} is open to everybody, and leads to the same port as the protected "
+                f"{closed_by_port[one.port]}. If that is a mistake, protect or redirect it too."
+            )
+
+
+def warn_of_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
+    """Describe hand-written routers that get around a domain's protection, or that won't work."""
+    for name in sorted(proxy.list_hosts(spec)):
+        specs = [spec, *(row.spec for _, row in view.find_current(by_host, name))]
+        named = (one for each in specs for one in each.domains if one.name == name)
+        is_labelled = any(name in proxy.list_labelled_hosts(each) for each in specs)
+        if is_labelled and any(one.passwords or one.allow for one in named):
+            yield f"A router in hand-written labels also serves {name}, without its protections."
+    steps = list(proxy.list_missing_steps(spec))
+    if steps and view.get_by_name(api.Network, proxy.PROXY_NETWORK):
+        remedy = "Remove them" if spec.domains else "Replace them with `x-domains: [DOMAIN:PORT]`"
+        yield (
+            f"The add-on https won't serve the routers in these labels. {remedy}, or "
+            f"{', and '.join(steps)}."
+        )
+
+
+def list_served(view: View, service: api.Service) -> list[api.ServedDomain]:
+    """Return a service's domains as the proxy must serve them now."""
+    address = ip_of(find_domain_address(view, service) or api.NetworkAddress())
+    spec = view.current_spec(service.id)
+    served = [api.ServedDomain(domain=one, address=address) for one in spec.domains]
+    for one in served:
+        one.has_labels = any(view.find_current(by_labelled_host, one.domain.name))
+    stable = view.spec(service.id, service.stable_revision)
+    if stable is not None and _serves_old_version(view, service):
+        old, new = set(list_awaited_ports(stable)), set(list_awaited_ports(spec))
+        for domain, before in product((one.domain for one in served), stable.domains):
+            is_moved = domain.port in new - old and before.port in old - new
+            # The old port may have pages that the new domain isn't meant to show.
+            is_opened = any(list_lost_protections([before], [domain]))
+            if domain.name == before.name and is_moved and not is_opened:
+                domain.port, domain.protocol = before.port, before.protocol
+    return served
+
+
+def _serves_old_version(view: View, service: api.Service) -> bool:
+    # After a pause, a replica with data keeps the new version.
+    if service.held or (is_paused(service) and not writes_data(view.current_spec(service.id))):
+        return True
+    running = [task for task in view.tasks_of_service(service.id) if runs_as_desired(task)]
+    return bool(running) and all(task.revision != service.task_revision for task in running)

@@ -1,0 +1,1 @@
+"""Deployments, releases and rollbacks of whole stacks. Start at stack.py."""

@@ -1,0 +1,1 @@
+"""Warnings about requests that are valid. No transaction depends on them."""

@@ -1,0 +1,1 @@
+"""Back up and download volumes with restic (docs/design/backups.md)."""

@@ -1,0 +1,130 @@
+"""The step that downloads a backup into the next generation (docs/design/backups.md)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from swarm import api
+from swarm.host.trees import remove_tree
+from swarm.host.uninterrupted import finish_in_thread
+from swarm.model.transfers import name_volumes
+from swarm.model.units import human_size
+from swarm.model.volumes import describe_volume
+from swarm.worker.runtime.oci.rootfs import sync_file_system
+from swarm.worker.volumes.backups.restic import Restic, stored_path
+from swarm.worker.volumes.copying.passes import VolumeSize
+from swarm.worker.volumes.copying.scratch import report_growth, temporary_path
+from swarm.worker.volumes.inventory import Inventory
+from swarm.worker.volumes.outcome import ReportProgress, StepFailed
+from swarm.worker.volumes.places import find_top
+from swarm.worker.volumes.pool.pool_file import room_bytes
+
+# Fewer bytes in holes are written as zeros if they fit, because restic's own restore is exact.
+_HOLE_BYTES_MIN = 1 << 30
+
+
+async def download(
+    step: api.VolumeStep, restic: Restic, inventory: Inventory, progress: ReportProgress
+) -> str:
+    """Fill the step's volumes from their sources in the backup. Return a warning, or ""."""
+    backup_id = step.download.backup.id
+    size_by_volume = (await restic.find_backup(backup_id)).size_by_volume
+    for source in set(step.download.sources) - size_by_volume.keys():
+        raise StepFailed(f"Backup {backup_id[:8]} doesn't have {describe_volume(source)}.")
+    # A folder that lies in another one comes back with it.
+    folder_by_name = await inventory.find_replaceable(step.volumes)
+    inner = _list_inner(folder_by_name)
+    data_by_disk = defaultdict[Path, dict[str, Path]](dict)
+    for source, volume in zip(step.download.sources, step.volumes, strict=True):
+        if volume.name not in inner:
+            near = folder_by_name.get(volume.name)
+            data = await finish_in_thread(
+                inventory.store.make_entry, step.next_id, volume.name, near
+            )
+            await finish_in_thread(remove_tree, data)
+            data_by_disk[await asyncio.to_thread(find_top, data)][source] = data
+    downloader = _Downloader(restic, backup_id, size_by_volume, progress)
+    dumped = [name for part in data_by_disk.values() for name in await downloader.fill_disk(part)]
+    return (
+        f"restic before 0.15 can't restore sparse files, so {name_volumes(dumped)} came back "
+        "through tar. Hard links became copies, and pipes and devices were left out."
+        if dumped
+        else ""
+    )
+
+
+def _list_inner(folder_by_name: Mapping[str, Path]) -> set[str]:
+    """Return the names whose folders are inside another one, or the same as an earlier one."""
+    outer: list[Path] = []
+    inner: set[str] = set()
+    for name, folder in sorted(folder_by_name.items(), key=lambda pair: pair[1]):
+        if any(map(folder.is_relative_to, outer)):
+            inner.add(name)
+        outer.append(folder)
+    return inner
+
+
+@dataclass(frozen=True, slots=True)
+class _Downloader:
+    restic: Restic
+    backup_id: str
+    size_by_volume: Mapping[str, VolumeSize]
+    progress: ReportProgress
+
+    async def fill_disk(self, data_by_source: Mapping[str, Path]) -> list[str]:
+        """Create these folders of one disk. Return the sources that needed a detour for holes."""
+        entry = next(iter(data_by_source.values())).parent
+        sizes = {source: self.size_by_volume[source] for source in data_by_source}
+        has_holes = await self.restic.restores_holes()
+        async with temporary_path(entry / "download") as private:
+            room = room_bytes(entry)
+            sparse = [] if has_holes else _choose_sparse(sizes, room)
+            needed_bytes = sum(
+                size.used_bytes if has_holes or source in sparse else size.size_bytes
+                for source, size in sizes.items()
+            )
+            if needed_bytes > room:
+                raise StepFailed(
+                    f"Backup {self.backup_id[:8]} needs {human_size(needed_bytes)}, but the node's "
+                    f"disk has room for only {human_size(room)} in {find_top(entry)}. Free some "
+                    "space there, or restore to another node."
+                )
+            # The backup chooses the modes in `target`, and may have setuid programs and devices.
+            private.mkdir(mode=0o700)
+            (target := private.resolve() / "target").mkdir()
+            plain = {
+                source: data for source, data in data_by_source.items() if source not in sparse
+            }
+            async with report_growth(entry, "downloading", needed_bytes, self.progress):
+                if plain:
+                    await self.restic.restore(self.backup_id, plain, target, with_holes=has_holes)
+                for source in sparse:
+                    data_by_source[source].mkdir()
+                    await self.restic.unpack(self.backup_id, source, data_by_source[source])
+            for source, data in plain.items():
+                path = target / stored_path(source).lstrip("/")
+                if not path.is_dir() or path.resolve() != path:
+                    text = (
+                        f"Backup {self.backup_id[:8]} has no folder for {describe_volume(source)}."
+                    )
+                    raise StepFailed(text)
+                path.rename(data)
+        await asyncio.to_thread(sync_file_system, entry)
+        return sparse
+
+
+def _choose_sparse(size_by_volume: Mapping[str, VolumeSize], room_bytes: int) -> list[str]:
+    """Return the volumes whose holes must stay holes, although restic can't make any."""
+    excess_bytes = sum(size.size_bytes for size in size_by_volume.values()) - room_bytes
+    holes = {name: size.size_bytes - size.used_bytes for name, size in size_by_volume.items()}
+    chosen: list[str] = []
+    for name in sorted(holes, key=holes.__getitem__, reverse=True):
+        is_mostly_holes = holes[name] > max(_HOLE_BYTES_MIN, size_by_volume[name].used_bytes)
+        if holes[name] > 0 and (excess_bytes > 0 or is_mostly_holes):
+            chosen.append(name)
+            excess_bytes -= holes[name]
+    return chosen

@@ -1,0 +1,1 @@
+"""Copy volumes on this node, and stream them to other nodes (docs/design/data.md)."""

@@ -1,0 +1,1 @@
+"""The node's btrfs pool (docs/design/data.md)."""

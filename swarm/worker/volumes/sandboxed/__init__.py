@@ -1,0 +1,1 @@
+"""Our own programs that run inside the sandbox."""

@@ -1,0 +1,1 @@
+"""Copies and leases of the datasets that have a standby (docs/design/failover.md)."""

@@ -1,0 +1,23 @@
+"""Tests for the rule by which a btrfs pool grows and shrinks."""
+
+import pytest
+
+from swarm.worker.volumes.pool.pool import SHARE, plan_change
+
+GIB = 1 << 30
+
+
+@pytest.mark.parametrize(
+    ("free_gib", "room_gib", "settled_gib"),
+    [(0, 100, 20), (16, 100, 16), (29, 100, 29), (0, 10, 5), (10, 0, 7), (0, 0, 0)],
+)
+def test_pool_settles_near_half_of_the_free_space(free_gib: int, room_gib: int, settled_gib: int):
+    free, room = free_gib * GIB, room_gib * GIB
+    for _ in range(10):
+        change = plan_change(free, room, 20 * GIB, SHARE)
+        free, room = free + change, room - change
+    assert (plan_change(free, room, 20 * GIB, SHARE), free // GIB) == (0, settled_gib)
+
+
+def test_pool_never_takes_more_than_the_disks_room():
+    assert plan_change(0, 10 << 20, GIB, SHARE) == 0
