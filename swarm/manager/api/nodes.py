@@ -7,6 +7,7 @@ from swarm.manager.api.callers import CallContext
 from swarm.manager.api.views import node_view
 from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.controlapi.cluster import node
+from swarm.manager.core.controlapi.warnings.nodes import drain_warnings, warn_of_lost_writes
 
 
 class NodeMethods(requests.ControlRequests):
@@ -57,7 +58,7 @@ class NodeMethods(requests.ControlRequests):
         if found is None:
             return api.UpdateNodeResponse()
         return api.UpdateNodeResponse(
-            node=node_view(found, self.manager), warnings=node.drain_warnings(core.store, found)
+            node=node_view(found, self.manager), warnings=drain_warnings(core.store, found)
         )
 
     @requests.on_leader
@@ -69,7 +70,7 @@ class NodeMethods(requests.ControlRequests):
         store = self.store
         node_id = resolve.node(store, request.reference).id
         force, abandon = request.force, request.abandon_volumes
-        warnings = list(node.warn_of_lost_writes(store, node_id))
+        warnings = list(warn_of_lost_writes(store, node_id))
         await self.commit(
             caller,
             request.request_id,

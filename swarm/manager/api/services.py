@@ -15,6 +15,7 @@ from swarm.manager.core.controlapi.networks import domains
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.services.node_support import why_no_network
 from swarm.manager.core.controlapi.stacks import stack_images
+from swarm.manager.core.controlapi.warnings.services import find_warnings, warn_of_open_ports
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.requests.requests import RequestIds
 from swarm.manager.core.scheduler.demand import demand_with_image
@@ -43,8 +44,8 @@ class ServiceMethods(ControlRequests):
 
         warnings = await self.change_services(caller, request.request_id, build)
         created = self._current_view(RequestIds(request.request_id).new())
-        warnings += service.find_warnings(self.store, created.spec)
-        warnings += service.warn_of_open_ports([created.service])
+        warnings += find_warnings(self.store, created.spec)
+        warnings += warn_of_open_ports([created.service])
         warnings += warn_of_ignored_count(request.spec, REPLICAS, created.desired_tasks)
         await self.retry_certificates([created.spec])
         return api.CreateServiceResponse(service=created, warnings=warnings)
@@ -138,9 +139,9 @@ class ServiceMethods(ControlRequests):
         old_spec = self.store.spec(before.id, before.revision) or api.ServiceSpec()
         warnings = await self.change_services(caller, request.request_id, build)
         updated = self._current_view(request.service_id)
-        warnings += service.find_warnings(self.store, updated.spec)
+        warnings += find_warnings(self.store, updated.spec)
         if updated.spec.endpoint != old_spec.endpoint:
-            warnings += service.warn_of_open_ports([updated.service])
+            warnings += warn_of_open_ports([updated.service])
         warnings += warn_of_ignored_count(
             request.spec, replicas_in(old_spec), before.scaled_replicas, updated.desired_tasks
         )

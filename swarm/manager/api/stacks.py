@@ -7,7 +7,6 @@ from swarm.host.background import cooperative_iter
 from swarm.manager.api.callers import CallContext
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.controlapi.services.node_support import warn_of_missing_names
-from swarm.manager.core.controlapi.services.service import find_warnings_of_all, warn_of_open_ports
 from swarm.manager.core.controlapi.stacks import (
     canaries,
     releases,
@@ -17,6 +16,7 @@ from swarm.manager.core.controlapi.stacks import (
 )
 from swarm.manager.core.controlapi.stacks.release_result import specs_of
 from swarm.manager.core.controlapi.warnings.interruptions import list_gaps
+from swarm.manager.core.controlapi.warnings.services import find_warnings_of_all, warn_of_open_ports
 from swarm.manager.core.requests.requests import RequestIds
 from swarm.model.services.autoscaling import warn_of_ignored_count
 from swarm.model.services.defaults import REPLICAS

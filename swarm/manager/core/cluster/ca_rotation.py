@@ -1,7 +1,7 @@
 """Replaces the cluster's root certificate in two steps (docs/design/security.md).
 
 1. A request stores a new root and new join tokens. Nodes trust the old and the new root, and renew
-   their certificates (`controlapi/ca.py`).
+   their certificates (`controlapi/cluster/ca.py`).
 2. When all managers, and all workers that aren't down, have renewed, the reconciler ends the
    rotation. Nodes then trust only the new root.
 """

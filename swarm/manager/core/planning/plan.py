@@ -18,6 +18,8 @@ from swarm.manager.core.controlapi.stacks import canaries, stack, stack_rollback
 from swarm.manager.core.controlapi.stacks.release_result import result_of
 from swarm.manager.core.controlapi.warnings.data_warnings import warn_of_data
 from swarm.manager.core.controlapi.warnings.interruptions import warn_of_interruptions
+from swarm.manager.core.controlapi.warnings.nodes import drain_warnings
+from swarm.manager.core.controlapi.warnings.services import find_warnings_of_all, warn_of_open_ports
 from swarm.manager.core.datasets.rows import describe_dataset
 from swarm.manager.core.errors import InvalidRequest, rejection_error
 from swarm.manager.core.planning.dry_run import DryRun
@@ -211,16 +213,16 @@ def _apply_change(
         objects.names[service_id] = found.name
         old_spec = objects.services[service_id] or api.ServiceSpec()
         if store.current_spec(service_id).endpoint != old_spec.endpoint:
-            objects.warnings += service.warn_of_open_ports([found])
+            objects.warnings += warn_of_open_ports([found])
     if stack_name := change.deploy_stack.name or change.rollback_stack.name:
-        objects.warnings += service.warn_of_open_ports(store.services_of_stack(stack_name))
+        objects.warnings += warn_of_open_ports(store.services_of_stack(stack_name))
     if (machine := store.node(node_id)) is not None:
-        objects.warnings += node.drain_warnings(store, machine)
+        objects.warnings += drain_warnings(store, machine)
 
 
 def _service_warnings(view: View, objects: _Objects) -> list[str]:
     found = filter(None, map(view.service, objects.services))
-    return service.find_warnings_of_all(view, [view.current_spec(row.id) for row in found])
+    return find_warnings_of_all(view, [view.current_spec(row.id) for row in found])
 
 
 def _record_stack_changes(view: View, objects: _Objects, parts: Iterable[api.StackChange]) -> None:

@@ -10,13 +10,13 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from swarm import api
 from swarm.manager.core.alerts import problems as kinds
 from swarm.manager.core.controlapi.networks.certificates import list_uncertified
-from swarm.manager.core.controlapi.services.service import name_open_ports, warn_of_open_ports
 from swarm.manager.core.controlapi.stacks.release_result import result_of
 from swarm.manager.core.controlapi.stacks.releases import rollback_target
 from swarm.manager.core.controlapi.stacks.serving import (
     find_running_releases,
     list_missing_services,
 )
+from swarm.manager.core.controlapi.warnings.services import name_open_ports, warn_of_open_ports
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.coverage import advise_on_backup, judge_volumes
 from swarm.manager.core.datasets.standbys import describe_takeover, policy_of

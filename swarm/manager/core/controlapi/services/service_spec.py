@@ -10,17 +10,15 @@ from swarm.manager.core.controlapi.annotations import check_labels, check_name
 from swarm.manager.core.controlapi.secrets import secret_config_references
 from swarm.manager.core.controlapi.services import container_spec
 from swarm.manager.core.errors import InvalidRequest, apply_rule
-from swarm.manager.core.scheduler.constraint import label_key, parse_all
+from swarm.manager.core.scheduler.constraint import parse_all
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.limits import ADDRESSES_PER_PORT_MAX, PORT_MAX, TASKS_MAX
-from swarm.model.networks.networks import addresses_overlap, ingress_ports, parse_host_ip
+from swarm.model.networks.networks import addresses_overlap, parse_host_ip
 from swarm.model.networks.ports import EVERY_IPV6_ADDRESS
-from swarm.model.services import restart, settings
-from swarm.model.services.autoscaling import policy_of
+from swarm.model.services import settings
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job, is_per_node
 from swarm.model.time.cron import ever_matches
-from swarm.model.units import format_duration
 
 # A replica count above this limit is most likely a typo.
 _REPLICAS_MAX = TASKS_MAX
@@ -52,94 +50,6 @@ def check(spec: api.ServiceSpec) -> None:
     if spec.rollback.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK:
         raise InvalidRequest("rollback-failure-action must be pause or continue")
     _check_endpoint(spec.endpoint)
-
-
-def warnings_about(spec: api.ServiceSpec) -> list[str]:
-    """Return warnings about settings that are valid but probably unintended."""
-    # Docker also ignores spread preferences that don't name a label (see SwarmKit's
-    # manager/scheduler/nodeset.go).
-    ignored = [
-        f"The placement preference spread={preference.spread_descriptor} is ignored, because it "
-        "names no label. Tasks are spread over the nodes anyway."
-        for preference in spec.task.placement.preferences
-        if not label_key(preference.spread_descriptor)
-    ]
-    modes = secret_config_references.warnings_about(spec.task.container)
-    misplaced = [
-        f"The label {label} has no effect on a container. Put it on the service, with --label or "
-        "under deploy.labels."
-        for label in sorted(filter(settings.is_setting, spec.task.container.labels))
-        if label not in spec.annotations.labels
-    ]
-    return [
-        *ignored,
-        *modes,
-        *misplaced,
-        *_restart_warnings(spec.task.restart),
-        *_canary_warnings(spec),
-        *_autoscaling_warnings(spec),
-        *_cronjob_warnings(spec),
-        *_isolation_warnings(spec),
-    ]
-
-
-def _isolation_warnings(spec: api.ServiceSpec) -> list[str]:
-    networks = spec.task.networks
-    is_internal = networks and all(network.internal for network in networks)
-    text = (
-        "The published port lets the service reach the internet, although its networks are "
-        "internal. To prevent this, remove the port."
-    )
-    return [text] if is_internal and ingress_ports(spec.endpoint.ports) else []
-
-
-def _autoscaling_warnings(spec: api.ServiceSpec) -> list[str]:
-    policy, limit = policy_of(spec), spec.task.resources.limits.nano_cpus
-    if policy is None or not 0 < limit <= policy.target_nano_cpus:
-        return []
-    label = settings.AUTOSCALE_CPU.label
-    return [f"The CPU limit isn't above {label}, so the service never grows. Lower that label."]
-
-
-def _canary_warnings(spec: api.ServiceSpec) -> list[str]:
-    canary, after = settings.CANARY, settings.CANARY_PROMOTE_AFTER
-    labels, replicas = spec.annotations.labels, spec.replicated.replicas
-    if after.label in labels and canary.label not in labels:
-        return [f"The label {after.label} has no effect without {canary.label}."]
-    if not 0 < replicas <= canary.value_in(spec):
-        return []
-    if settings.AUTOSCALE_CPU.label in labels:
-        warning = (
-            f"The label {canary.label} leaves one replica on the old version, so an idle service "
-            f"gets fewer canaries or none. Raise {settings.AUTOSCALE_MIN.label}."
-        )
-        return [warning]
-    effect = (
-        f"only {replicas - 1} of {replicas} can be canaries"
-        if replicas > 1
-        else "a service with one replica gets a normal update"
-    )
-    return [f"The label {canary.label} leaves one replica on the old version, so {effect}."]
-
-
-def _cronjob_warnings(spec: api.ServiceSpec) -> list[str]:
-    labels = (*spec.annotations.labels, *spec.task.container.labels)
-    if not any(label.startswith("swarm.cronjob.") for label in labels):
-        return []
-    warning = (
-        "The cluster ignores the labels swarm.cronjob.*, which belong to the tool swarm-cronjob. "
-        f"Use the mode replicated-job and the service label {settings.SCHEDULE.label} instead."
-    )
-    return [warning]
-
-
-def _restart_warnings(policy: api.RestartPolicy) -> list[str]:
-    if policy.condition == api.RESTART_CONDITION_NONE or not restart.is_window_too_short(policy):
-        return []
-    window, delay = format_duration(policy.window_ns), format_duration(restart.delay_ns(policy))
-    attempts = f"restart-max-attempts {policy.max_attempts} with restart-delay {delay}"
-    warning = f"restart-window {window} is too short for {attempts}. Use a longer window."
-    return [warning]
 
 
 def _check_settings(spec: api.ServiceSpec) -> None:

@@ -6,6 +6,7 @@ from swarm import api
 from swarm.manager.core.controlapi.networks import networks
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import stack
+from swarm.manager.core.controlapi.warnings.services import find_warnings_of_all
 from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
@@ -467,7 +468,7 @@ def test_only_a_written_alias_is_public_and_causes_a_warning(routed):
         commit(routed, service.create(routed.store, spec, routed.ids, ""))
         key = routed.store.service_by_name(name).id
         public = Agent(routed, routed.tasks(key)[0].node_id).services[key].public_aliases
-        warnings = service.find_warnings_of_all(routed.store, [routed.store.spec(key, 1)])
+        warnings = find_warnings_of_all(routed.store, [routed.store.spec(key, 1)])
         return [one.name for one in public], [text.partition(". ")[0] for text in warnings]
 
     create_network(routed, "proxy")

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi.services.service import find_warnings_of_all
+from swarm.manager.core.controlapi.warnings.services import find_warnings_of_all
 from swarm.model.docker.mounts import parse_volume
 from tests.support.cores.small_cluster import SmallCluster
 

@@ -4,6 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi.cluster import node as nodes
+from swarm.manager.core.controlapi.warnings.nodes import drain_warnings
 from swarm.manager.core.datasets.writers import find_stopping_writer
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.cluster.scale import Scale
@@ -192,7 +193,7 @@ def test_rolling_drain_stops_a_database_only_if_asked(cluster, stop_stateful: bo
     drain = api.DrainInTurn(max_unavailable=1, stop_stateful=stop_stateful)
     spec = api.NodeSpec(availability=DRAIN, drain=drain)
     cluster.apply([nodes.update(cluster.store, home, 0, spec, (), "user")])
-    (warning,) = nodes.drain_warnings(cluster.store, cluster.store.node(home))
+    (warning,) = drain_warnings(cluster.store, cluster.store.node(home))
     assert ("--stop-stateful" in warning) != stop_stateful
     cluster.fail_over()
     cluster.pass_time(5)

@@ -11,6 +11,7 @@ from swarm.manager.core.alerts.problems import problems_of_service
 from swarm.manager.core.controlapi.data import writers
 from swarm.manager.core.controlapi.events.cluster_events import events_of
 from swarm.manager.core.controlapi.services import service as validate
+from swarm.manager.core.controlapi.warnings.services import find_warnings
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
 from swarm.model.docker.service import service_to_json
@@ -239,7 +240,7 @@ def test_shortage_is_stored_until_the_load_drops() -> None:
 def test_limit_below_the_target_gets_a_warning() -> None:
     spec = spec_of(cpu="0.5")
     spec.task.resources.limits.nano_cpus = 100_000_000
-    assert "never grows" in validate.find_warnings(SmallCluster().store, spec)[0]
+    assert "never grows" in find_warnings(SmallCluster().store, spec)[0]
 
 
 def test_ignored_count_gets_a_warning() -> None:

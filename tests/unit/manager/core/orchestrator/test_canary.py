@@ -5,6 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.alerts.problems import problems_of_service
 from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.warnings.services import find_warnings
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.docker.service import service_to_json
 from swarm.model.services.updates import (
@@ -180,7 +181,7 @@ def test_single_replica_and_restart_get_no_canary():
     restarted.task.force_update = 1
     shop.deploy(web("v2", 1), restarted)
     assert (shop.versions(), has_canary(shop.row("api"))) == (["v2"], False)
-    assert "gets a normal update" in service.find_warnings(shop.store, web("v2", 1))[0]
+    assert "gets a normal update" in find_warnings(shop.store, web("v2", 1))[0]
 
 
 def release(image: str) -> list[api.ServiceSpec]:

@@ -11,6 +11,7 @@ from swarm.manager.core.alerts.problems import problems_of_service
 from swarm.manager.core.controlapi.events.cluster_events import events_of
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import releases, stack
+from swarm.manager.core.controlapi.warnings.services import find_warnings
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
@@ -316,7 +317,7 @@ def test_misplaced_labels_are_refused_or_warned_of(jobs):
     with pytest.raises(InvalidRequest, match="needs the mode replicated-job or global-job"):
         jobs.deploy(spec)
     spec.annotations.labels["swarm.cronjob.enable"] = "true"
-    assert "swarm-cronjob" in service.find_warnings(jobs.store, spec)[0]
+    assert "swarm-cronjob" in find_warnings(jobs.store, spec)[0]
 
 
 def test_failed_task_is_not_blamed_on_the_next_run(jobs):

@@ -4,8 +4,8 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi import objects
-from swarm.manager.core.controlapi.cluster import node as nodes
-from swarm.manager.core.controlapi.services.service import find_warnings_of_all
+from swarm.manager.core.controlapi.warnings.nodes import drain_warnings
+from swarm.manager.core.controlapi.warnings.services import find_warnings_of_all
 from swarm.manager.core.planning.explanation import explain
 from swarm.model.cluster.scale import Scale
 from swarm.model.messages import copy_with
@@ -163,7 +163,7 @@ def test_drain_warns_and_the_task_returns_only_on_request(cluster) -> None:
     deploy(cluster, spec_of(SOCKET))
     cluster.slow = True
     cluster.set_availability("c", DRAIN)
-    assert "c is drained" in nodes.drain_warnings(cluster.store, cluster.store.node("c"))[0]
+    assert "c is drained" in drain_warnings(cluster.store, cluster.store.node("c"))[0]
     cluster.deliver()
     cluster.pass_time(30)
     cluster.set_availability("c", ACTIVE)

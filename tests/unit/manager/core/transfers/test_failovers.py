@@ -5,6 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.controlapi.cluster import node
 from swarm.manager.core.controlapi.data.volumes import check_free
+from swarm.manager.core.controlapi.warnings.nodes import warn_of_lost_writes
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.planning.explanation import explain
@@ -80,12 +81,12 @@ def test_explain_names_the_failover_and_no_second_task() -> None:
 
 def test_removal_of_the_old_node_warns_of_lost_writes() -> None:
     cluster = with_standby()
-    assert not list(node.warn_of_lost_writes(cluster.store, "a"))
+    assert not list(warn_of_lost_writes(cluster.store, "a"))
     cluster.lose("a")
-    (warning,) = node.warn_of_lost_writes(cluster.store, "a")
+    (warning,) = warn_of_lost_writes(cluster.store, "a")
     assert warning.startswith("The last writes of g before its failover, from ")
     assert "are only on the disk of a." in warning
-    assert not list(node.warn_of_lost_writes(cluster.store, "b"))
+    assert not list(warn_of_lost_writes(cluster.store, "b"))
 
 
 def test_lost_writes_can_be_copied_into_a_new_volume() -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi.services import service
-from swarm.manager.core.controlapi.services.service import find_warnings
+from swarm.manager.core.controlapi.warnings.services import find_warnings
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import (

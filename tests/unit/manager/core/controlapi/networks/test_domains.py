@@ -9,6 +9,7 @@ from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.networks import domains, networks
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import stack
+from swarm.manager.core.controlapi.warnings.services import find_warnings
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.store.domains import list_services_with_domains
 from swarm.model.cluster.features import DOMAINS_LEVEL
@@ -177,7 +178,7 @@ def test_whole_router_is_stored_unchanged(cluster, entries: str, labels) -> None
     cluster.deploy(ROOT, "shop", public_site(labels, entries))
     stored = cluster.store.current_spec(cluster.id_of("shop_web"))
     assert {k: v for k, v in stored.annotations.labels.items() if "traefik" in k} == labels
-    assert not service.find_warnings(cluster.store, stored)
+    assert not find_warnings(cluster.store, stored)
 
 
 def test_removed_protecting_label_gets_a_warning(cluster) -> None:
@@ -215,8 +216,8 @@ def test_proxy_learns_which_domains_have_labels(cluster) -> None:
 def test_labels_that_the_addon_ignores_get_a_warning(cluster) -> None:
     tutorial = spec_of("shop_web")
     tutorial.task.container.labels[f"{ROUTERS}.a.entrypoints"] = "websecure"
-    assert not service.find_warnings(StacksWithUsers().store, tutorial)
-    [warning] = service.find_warnings(cluster.store, tutorial)
+    assert not find_warnings(StacksWithUsers().store, tutorial)
+    [warning] = find_warnings(cluster.store, tutorial)
     for words in ("x-domains", "deploy.labels", "traefik-public", "server.port", "websecure"):
         assert words in warning
 

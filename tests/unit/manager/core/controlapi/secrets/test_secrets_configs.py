@@ -6,6 +6,7 @@ from swarm import api
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.secrets import secrets_configs
 from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.warnings.services import find_warnings
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import Draft, Store
 from swarm.model.messages import copy_with
@@ -154,7 +155,7 @@ def test_mode_is_kept_and_a_decimal_one_gets_a_warning(swarm: Swarm, mode, warni
     swarm.update(spec)
     stored = swarm.store.current_spec(key)
     assert stored.task.container.secrets[0].file.mode == mode
-    assert len(service.find_warnings(swarm.store, stored)) == warnings
+    assert len(find_warnings(swarm.store, stored)) == warnings
 
 
 @pytest.mark.parametrize("target", ["a\0b", "/", ".", "/data"])

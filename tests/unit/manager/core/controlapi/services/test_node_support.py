@@ -7,6 +7,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.services import node_support, service
+from swarm.manager.core.controlapi.warnings.services import _list_own_warnings
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import RandomIds, Store
 
@@ -66,7 +67,7 @@ def test_port_that_no_router_carries_gets_a_warning():
     spec = build_spec()
     assert node_support.warn_of_unrouted_ports(build_store("oci", "oci"), spec) == []
     spec.endpoint.ports.add(target_port=80)
-    (warning,) = service._list_own_warnings(build_store("oci", "oci"), spec)
+    (warning,) = _list_own_warnings(build_store("oci", "oci"), spec)
     assert "ports of n1 lead only to its own tasks" in warning
     assert warning.endswith("because no nft.")
     for store in (

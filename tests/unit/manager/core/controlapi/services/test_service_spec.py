@@ -6,7 +6,8 @@ import pytest
 from google.protobuf.text_format import Parse
 
 from swarm import api
-from swarm.manager.core.controlapi.services.service_spec import check, warnings_about
+from swarm.manager.core.controlapi.services.service_spec import check
+from swarm.manager.core.controlapi.warnings.settings import warnings_about
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.services.containers import new_container_spec
 from swarm.model.services.defaults import with_defaults

@@ -4,7 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi import objects
-from swarm.manager.core.controlapi.services.service import find_warnings_of_all
+from swarm.manager.core.controlapi.warnings.services import find_warnings_of_all
 from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.data_cluster import DataCluster, db
 from tests.support.cores.small_cluster import SmallCluster
