@@ -27,7 +27,8 @@ def test_job_runs_by_hand_and_on_its_schedule(cluster: Cluster, sdk: Client, tmp
         (tmp_path / "stack.yaml").write_text(FILE.format(schedule=schedule, code=code))
         return cluster.do("stack", "deploy", "-c", str(tmp_path / "stack.yaml"), "shop")
 
-    assert "The next run is at" in deploy("0 0 29 2 *", code=3)
+    deploy("0 0 29 2 *", code=3)
+    assert "The next run is at" in cluster.do("explain", "service", "shop_report")
     assert not sdk.tasks.list()
     failed = cluster.run("service", "run", "shop_report")
     assert failed.returncode == 1

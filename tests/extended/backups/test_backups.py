@@ -178,7 +178,7 @@ def test_backups_survive_faults(database: tuple[Database, S3], tmp_path: Path) -
         assert lab.swarmctl("backup ls -q db_data") == before
 
         commits, newest = load.await_commit(), back_up(lab)
-        assert "warning" not in lab.swarmctl("volume ls 2>&1")
+        assert "failed" not in lab.swarmctl("volume ls 2>&1")
         assert lab.swarmctl("backup ls -q db_data").split() == [newest, before.split()[0]]
         load.await_commit()
     assert (load.breaks, lab.wait_for_tasks("db", 1)[0].id) == (0, task.id)

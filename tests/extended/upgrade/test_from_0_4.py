@@ -36,11 +36,9 @@ DOMAINS = [f"{name}.{DOMAIN}" for name in ("www", "admin", "wiki")]
 PROTECTED = [f"https://{name}/health" for name in (DOMAIN, *DOMAINS)]
 LOGIN = "anna:secret"
 HASH = "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ="
+SECOND_SHOP = "<<: {build: app, secrets: [db_password], environment: [PGHOST=db, PGUSER=shop]}"
 # This has the three ways to a password that 0.4.0 knew: for a path, for a domain, and by hand.
 OLD_SITE = f"""
-x-other: &other
-  build: app
-  environment: {{PGHOST: db}}
 services:
   web:
     ports: !reset []
@@ -51,13 +49,13 @@ services:
       - traefik.http.routers.shop_health.rule=Host(`{DOMAIN}`) && PathPrefix(`/health`)
       - traefik.http.routers.shop_health.middlewares=shop_auth
   admin:
-    <<: *other
+    {SECOND_SHOP}
     x-domains: ["admin.{DOMAIN}:8000"]
     labels:
       - traefik.http.middlewares.shop_admin.basicauth.users=anna:{HASH}
       - traefik.http.routers.shop_admin-8000.middlewares=shop_admin
   wiki:
-    <<: *other
+    build: app
     networks: [traefik-public]
     labels:
       - traefik.http.middlewares.shop_wiki.basicauth.users=anna:{HASH}
@@ -78,8 +76,9 @@ services:
     ports: !reset []
     x-domains: ["{DOMAIN}:8000"]
     volumes: ["./settings:/settings:ro"]
+    deploy: {{labels: {{swarm.canary: "0"}}}}
   admin:
-    build: app
+    {SECOND_SHOP}
     x-domains: [{{name: admin.{DOMAIN}, port: 8000, passwords: {{anna: secret}}}}]
 """
 OPEN_SHOP = f"""

@@ -90,9 +90,10 @@ def warn_of_changes(view: View, transaction: api.Transaction) -> Iterator[str]:
         if any(old_by_name.get(one.name) != one for one in spec.domains):
             yield from _warn_of_open_domains(spec)
         old = view.current_spec(row.service_id) if view.service(row.service_id) else spec
-        for key in sorted(proxy.list_protections(old) - proxy.list_protections(spec))[:1]:
+        lost = proxy.list_protections(old) - proxy.list_protections(spec)
+        if lost and any(one.port and not (one.passwords or one.allow) for one in spec.domains):
             yield (
-                f"{spec.annotations.name} no longer has the label {key[:200]}. If that has kept "
+                f"{spec.annotations.name} no longer has the label {min(lost)[:200]}. If that kept "
                 "strangers out, give its domains `passwords` or `allow` in x-domains."
             )
 
