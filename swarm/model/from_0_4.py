@@ -41,7 +41,7 @@ def spell_out_all(specs: Sequence[api.ServiceSpec]) -> None:
     """Give a list of all services the labels that Traefik must read until they are converted."""
     is_all = has_old_addon(specs)
     for spec in specs:
-        if is_all or has_old_domains(spec):
+        if is_all or has_old_domains(spec) or _list_container_routes(spec):
             spec.CopyFrom(spell_out(spec))
 
 
@@ -112,12 +112,7 @@ def _gather_labels(spec: api.ServiceSpec) -> api.ServiceSpec:
     """Return a copy with the routes of its container's labels, and with protected `www` names."""
     spec = copy_with(spec)
     labels = spec.annotations.labels
-    if not proxy.is_enabled(labels):
-        return spec
-    own = _lower_keys(labels)
-    for key, value in sorted(spec.task.container.labels.items()):
-        if key.lower().startswith(_ROUTE_PREFIXES) and key.lower() not in own:
-            labels[key] = value
+    labels.update(_list_container_routes(spec))
     rule_by_router, generated = dict(_list_rules(spec)), list(_list_generated_routers(spec))
     sites = [_HOST.findall(rule_by_router[one]) for one in generated if "-redirect-" not in one]
     twins = [(host, f"www.{host}") for hosts in sites for host in hosts if f"www.{host}" in hosts]
@@ -126,6 +121,16 @@ def _gather_labels(spec: api.ServiceSpec) -> api.ServiceSpec:
     for router, rule in _list_protected_routers(spec).items():
         labels[key_by_lower[f"{router.lower()}.rule"]] = _add_twins(rule, twin_by_host)
     return spec
+
+
+def _list_container_routes(spec: api.ServiceSpec) -> dict[str, str]:
+    """Return the container's labels that 0.4.0 has added to those of the service."""
+    own = _lower_keys(spec.annotations.labels)
+    if spec.domains or not proxy.is_enabled(own):
+        return {}
+    labels = spec.task.container.labels
+    keys = (key for key in sorted(labels) if key.lower().startswith(_ROUTE_PREFIXES))
+    return {key: labels[key] for key in keys if key.lower() not in own}
 
 
 def _add_twins(rule: str, twin_by_host: Mapping[str, str]) -> str:

@@ -129,9 +129,10 @@ def visit(site: SshSite, url: str, options: str = "") -> list[str]:
 
 
 def await_passwords(site: SshSite, urls: list[str]) -> None:
-    for url in urls:
-        until(lambda url=url: set(visit(site, url, f"-u {LOGIN}")) == {"200"}, saying=url)
-        assert set(visit(site, url)) == {"401"}
+    def is_protected(url: str) -> bool:
+        return set(visit(site, url)) == {"401"} and set(visit(site, url, f"-u {LOGIN}")) == {"200"}
+
+    until(lambda: all(map(is_protected, urls)), saying="the pages ask for their password")
 
 
 @contextmanager

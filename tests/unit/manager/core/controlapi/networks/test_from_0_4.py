@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi import service
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model import from_0_4
 from swarm.model.cluster.features import FEATURE_LEVEL_MIN
@@ -141,8 +141,14 @@ def test_protected_router_ranks_above_a_list_of_hosts(rule: str, name: str) -> N
 
 @pytest.mark.parametrize("addon", [OLD_ADDON, {}])
 def test_only_the_old_addon_reads_changed_own_labels(addon: dict[str, str]) -> None:
-    by_hand = {"traefik.enable": "true"}
-    specs = [old_site(by_hand, AUTH), old_site(GENERATED, AUTH), site_of("traefik_t", "", addon)]
+    by_hand = {key.replace("shop_web-80", "by_hand"): value for key, value in GENERATED.items()}
+    specs = [old_site(by_hand), old_site(GENERATED), site_of("traefik_traefik", "", addon)]
     from_0_4.spell_out_all(specs)
-    has_password = [one.annotations.labels.items() >= AUTH.items() for one in specs]
-    assert has_password == [bool(addon), True, False]
+    is_ranked = [any(key.endswith(".priority") for key in one.annotations.labels) for one in specs]
+    assert is_ranked == [bool(addon), True, False]
+
+
+def test_containers_password_counts_after_a_rollback() -> None:
+    specs = [old_site({"traefik.enable": "true"}, ONE_PATH), old_site({}, ONE_PATH)]
+    from_0_4.spell_out_all(specs)
+    assert [one.annotations.labels.items() >= ONE_PATH.items() for one in specs] == [True, False]
