@@ -3,6 +3,8 @@
 from swarm import api
 from swarm.api import Snapshot
 from swarm.manager.core.consensus.raft import MemoryStorage, RawNode, Ready, Role
+from swarm.manager.core.consensus.raft.progress import Progress
+from swarm.manager.core.consensus.raft.tracker import TrackerConfig
 
 CHANGE_TYPE_BY_LETTER = {
     "v": api.CONF_CHANGE_ADD_NODE,
@@ -51,3 +53,23 @@ class NewestSnapshotStorage(MemoryStorage):
 
     def snapshot(self) -> Snapshot:
         return self.newest if self.newest is not None else super().snapshot()
+
+
+def describe_config(config: TrackerConfig) -> str:
+    voters, learners = (" ".join(map(str, sorted(ids))) for ids in (config.voters, config.learners))
+    return f"voters=({voters}) learners=({learners})" if learners else f"voters=({voters})"
+
+
+def describe_progress(progress: Progress) -> str:
+    words = [f"{progress.state.name} match={progress.match} next={progress.next}"]
+    if progress.is_learner:
+        words.append("learner")
+    if progress.is_paused():
+        words.append("paused")
+    if progress.pending_snapshot:
+        words.append(f"pending_snapshot={progress.pending_snapshot}")
+    if not progress.recent_active:
+        words.append("inactive")
+    if count := progress.inflights.count():
+        words.append(f"inflight={count}{'[full]' if progress.inflights.full() else ''}")
+    return " ".join(words)

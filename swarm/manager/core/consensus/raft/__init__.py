@@ -6,8 +6,8 @@ thread-safe.
 
 Starting
 --------
-A node reads its log from a `Storage`. The first member starts from a snapshot that names it as the
-only voter::
+A node reads its log from a `MemoryStorage`. The first member starts from a snapshot that names it
+as the only voter::
 
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(index=1, term=1, conf_state=ConfState(voters=[0x1])))

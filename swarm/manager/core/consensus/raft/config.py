@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarm.manager.core.consensus.raft.storage import Storage
+from swarm.manager.core.consensus.raft.storage import MemoryStorage
 
 
 class Rng(Protocol):
@@ -27,7 +27,7 @@ class Config:
     election_tick: int = 10
     """An election starts after election_tick to 2 * election_tick - 1 ticks without a leader."""
     heartbeat_tick: int = 1
-    storage: Storage
+    storage: MemoryStorage
     rng: Rng
     applied: int = 0
     """The last log index applied before a restart.

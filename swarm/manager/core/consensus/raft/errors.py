@@ -27,7 +27,7 @@ class RaftCorrupt(RaftError):  # noqa: N818 - reads as what it says
 
 
 class StorageError(RaftError):
-    """The base class of the exceptions that a Storage raises."""
+    """The base class of the exceptions that a MemoryStorage raises."""
 
 
 class Compacted(StorageError):  # noqa: N818 - etcd's ErrCompacted

@@ -13,6 +13,7 @@ from swarm.manager.core.consensus.raft.election import (
 from swarm.manager.core.consensus.raft.membership import begin_restore
 from swarm.manager.core.consensus.raft.raft import NOBODY, Raft
 from swarm.manager.core.consensus.raft.ready import ReadState
+from swarm.model.messages import copy_with
 
 
 def step_candidate(raft: Raft, message: api.Message) -> None:
@@ -47,10 +48,7 @@ def _forward_to_leader(raft: Raft, message: api.Message) -> None:
     """
     if raft.lead == NOBODY or (message.to == raft.id and message.from_ == raft.id):
         return
-    forwarded = api.Message()
-    forwarded.CopyFrom(message)
-    forwarded.to = raft.lead
-    raft.send(forwarded)
+    raft.send(copy_with(message, to=raft.lead))
 
 
 def _handle_append(raft: Raft, message: api.Message) -> None:

@@ -9,7 +9,7 @@ from swarm import api
 from swarm.manager.core.consensus.raft.errors import Compacted, RaftCorrupt, Unavailable
 from swarm.manager.core.consensus.raft.storage import (
     NO_LIMIT,
-    Storage,
+    MemoryStorage,
     count_fitting,
     entry_size,
     payload_size,
@@ -24,7 +24,7 @@ class RaftLog:
     `applied`. The unfinished entries are limited to `max_applying_size` bytes or one batch.
     """
 
-    def __init__(self, storage: Storage, max_applying_size: int = NO_LIMIT) -> None:
+    def __init__(self, storage: MemoryStorage, max_applying_size: int = NO_LIMIT) -> None:
         self.storage = storage
         self.unstable = Unstable(storage.last_index() + 1)
         start = storage.first_index() - 1

@@ -35,11 +35,6 @@ class Inflights:
     def count(self) -> int:
         return len(self._window)
 
-    def clone(self) -> Inflights:
-        copied = Inflights(self.size)
-        copied._window.extend(self._window)
-        return copied
-
     def reset(self) -> None:
         self._window.clear()
 
@@ -151,17 +146,3 @@ class Progress:
 
     def _cap_sent_commit(self) -> None:
         self.sent_commit = min(self.sent_commit, self.next - 1)
-
-    def __str__(self) -> str:
-        words = [f"{self.state.name} match={self.match} next={self.next}"]
-        if self.is_learner:
-            words.append("learner")
-        if self.is_paused():
-            words.append("paused")
-        if self.pending_snapshot:
-            words.append(f"pending_snapshot={self.pending_snapshot}")
-        if not self.recent_active:
-            words.append("inactive")
-        if count := self.inflights.count():
-            words.append(f"inflight={count}{'[full]' if self.inflights.full() else ''}")
-        return " ".join(words)

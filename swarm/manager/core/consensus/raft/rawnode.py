@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from swarm import api
 from swarm.manager.core.consensus.raft.config import Config
@@ -197,10 +197,6 @@ class RawNode:
         """Return the node's state, its configuration and its followers' progress."""
         raft = self.raft
         peers = raft.tracker.progress if raft.role is Role.LEADER else {}
-        progress = {
-            node: replace(peer, paused=peer.is_paused(), inflights=peer.inflights.clone())
-            for node, peer in sorted(peers.items())
-        }
         return Status(
             raft.id,
             raft.role,
@@ -212,7 +208,7 @@ class RawNode:
             raft.log.applied,
             raft.log.last_index(),
             raft.tracker.config.conf_state(),
-            progress,
+            {node: peer.clone() for node, peer in sorted(peers.items())},
         )
 
     def _has_sender_and_term(self, message: api.Message) -> bool:

@@ -1,11 +1,10 @@
-"""The interface through which Raft reads its log, and an in-memory implementation."""
+"""The Raft log in memory, from which a node reads."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import accumulate
-from typing import Protocol
 
 from swarm import api
 from swarm.manager.core.consensus.raft.errors import (
@@ -18,47 +17,12 @@ from swarm.manager.core.consensus.raft.errors import (
 NO_LIMIT = 2**64 - 1
 
 
-class Storage(Protocol):
-    """Read access to the stored Raft log.
-
-    Entries before `first_index()` have been compacted into the snapshot. Returned entries must not
-    be modified.
-    """
-
-    def initial_state(self) -> tuple[api.HardState, api.ConfState]:
-        """Return the saved hard state and configuration, which are empty for a new node."""
-        ...
-
-    def entries(self, lo: int, hi: int, max_size: int) -> list[api.Entry]:
-        """Return the entries in [lo, hi), limited to `max_size` bytes.
-
-        The first entry is always included. Raise Compacted or Unavailable if part of the range is
-        missing.
-        """
-        ...
-
-    def term(self, index: int) -> int:
-        """Return the term at an index from `first_index() - 1` to `last_index()`.
-
-        Raise Compacted or Unavailable outside that range.
-        """
-        ...
-
-    def first_index(self) -> int:
-        """Return the index of the first entry that hasn't been compacted."""
-        ...
-
-    def last_index(self) -> int:
-        """Return the index of the last entry, or `first_index() - 1` if the log is empty."""
-        ...
-
-    def snapshot(self) -> api.Snapshot:
-        """Return the newest snapshot."""
-        ...
-
-
 class MemoryStorage:
-    """An in-memory copy of the Raft log. The caller is responsible for writing the log to disk."""
+    """An in-memory copy of the Raft log. The caller is responsible for writing the log to disk.
+
+    Entries before `first_index()` have been compacted into the snapshot. Reading a missing entry
+    raises Compacted or Unavailable. Returned entries must not be modified.
+    """
 
     def __init__(self) -> None:
         self._hard_state = api.HardState()
@@ -69,12 +33,14 @@ class MemoryStorage:
         self._size_up_to: list[int] = [0]
 
     def initial_state(self) -> tuple[api.HardState, api.ConfState]:
+        """Return the saved hard state and configuration, which are empty for a new node."""
         return self._hard_state, self._snapshot.conf_state
 
     def set_hard_state(self, state: api.HardState) -> None:
         self._hard_state = state
 
     def entries(self, lo: int, hi: int, max_size: int) -> list[api.Entry]:
+        """Return the entries in [lo, hi) that fit in `max_size` bytes, and at least one."""
         offset = self._entries[0].index
         if lo <= offset:
             raise Compacted(f"entry {lo} is compacted, the first one kept is {offset + 1}")
@@ -84,6 +50,7 @@ class MemoryStorage:
         return chosen[: count_fitting(chosen, max_size)]
 
     def term(self, index: int) -> int:
+        """Return the term at an index from `first_index() - 1` to `last_index()`."""
         position = index - self._entries[0].index
         if position < 0:
             raise Compacted(f"the term of entry {index} is compacted")
@@ -95,6 +62,7 @@ class MemoryStorage:
         return self._entries[0].index + 1
 
     def last_index(self) -> int:
+        """Return the index of the last entry, or `first_index() - 1` if the log is empty."""
         return self._entries[0].index + len(self._entries) - 1
 
     def size_between(self, after: int, to: int) -> int:
@@ -143,9 +111,7 @@ class MemoryStorage:
         self._entries = [api.Entry(index=snapshot.index, term=snapshot.term)]
         self._size_up_to = [0]
 
-    def create_snapshot(
-        self, index: int, conf_state: api.ConfState, data: bytes = b""
-    ) -> api.Snapshot:
+    def create_snapshot(self, index: int, conf_state: api.ConfState) -> None:
         """Record a snapshot at `index` without compacting the log.
 
         Raise SnapshotOutOfDate if the stored snapshot is at least as recent, and Unavailable if
@@ -155,10 +121,7 @@ class MemoryStorage:
             raise SnapshotOutOfDate(
                 f"snapshot at {index} is not newer than the one at {self._snapshot.index}"
             )
-        self._snapshot = api.Snapshot(
-            index=index, term=self.term(index), conf_state=conf_state, data=data
-        )
-        return self._snapshot
+        self._snapshot = api.Snapshot(index=index, term=self.term(index), conf_state=conf_state)
 
     def compact(self, index: int) -> None:
         """Drop the entries up to and including `index`, which a snapshot must cover.

@@ -19,14 +19,6 @@ class TrackerConfig:
     def conf_state(self) -> api.ConfState:
         return api.ConfState(voters=sorted(self.voters), learners=sorted(self.learners))
 
-    def __str__(self) -> str:
-        voters = f"voters={_ids(self.voters)}"
-        return f"{voters} learners={_ids(self.learners)}" if self.learners else voters
-
-
-def _ids(ids: frozenset[int]) -> str:
-    return f"({' '.join(str(node) for node in sorted(ids))})"
-
 
 @dataclass(slots=True)
 class ProgressTracker:

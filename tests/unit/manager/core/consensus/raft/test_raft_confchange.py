@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from swarm.api import ConfChange, ConfChangeSingle, ConfState
 from swarm.manager.core.consensus.raft.confchange import apply_change, restore
 from swarm.manager.core.consensus.raft.tracker import ProgressTracker
-from tests.support.cores.raft_driver import parse_change
+from tests.support.cores.raft_driver import describe_config, describe_progress, parse_change
 
 
 class Config:
@@ -23,7 +23,7 @@ class Config:
     def change(self, word: str) -> str:
         tracker = self.tracker
         tracker.config, tracker.progress = apply_change(tracker, 10, parse_change(word))
-        return str(tracker.config)
+        return describe_config(tracker.config)
 
 
 def test_a_change_moves_one_member():
@@ -69,12 +69,12 @@ def test_promoted_learner_keeps_its_progress():
 def test_rejected_change_has_a_reason_and_no_effect(steps, word, reason):
     config = Config(*steps)
     before, progress = config.tracker.config, dict(config.tracker.progress)
-    described = {node: str(value) for node, value in progress.items()}
+    described = {node: describe_progress(value) for node, value in progress.items()}
     with pytest.raises(ValueError, match=reason):
         config.change(word)
     assert config.tracker.config == before
     assert config.tracker.progress == progress
-    assert {node: str(value) for node, value in progress.items()} == described
+    assert {node: describe_progress(value) for node, value in progress.items()} == described
 
 
 def test_an_unknown_kind_is_refused():

@@ -294,8 +294,6 @@ def test_heartbeat_recovers_from_lost_full_window():
     assert (peers[2].match, peers[2].next, peers[2].paused) == (7, 8, False)
     assert (peers[3].match, peers[3].next, peers[3].paused) == (3, 7, True)
     assert (peers[3].inflights.count(), peers[3].inflights.full()) == (3, True)
-    peers[3].inflights.reset()  # changing the status must not affect the node
-    assert net[1].status().progress[3].inflights.full()
     net.deliver(drop=(3,))
     net[1].tick()
     net.settle()

@@ -84,9 +84,8 @@ class TestMemoryStorage:
 
     def test_snapshots_only_get_newer(self):
         storage = stored(1, 2, 3)
-        made = storage.create_snapshot(2, ConfState(voters=[1]), b"state")
-        assert (made.index, made.term, made.data) == (2, 2, b"state")
-        assert storage.snapshot() == made
+        storage.create_snapshot(2, ConfState(voters=[1]))
+        assert storage.snapshot() == Snapshot(index=2, term=2, conf_state=ConfState(voters=[1]))
         assert storage.first_index() == 1
         with pytest.raises(SnapshotOutOfDate):
             storage.create_snapshot(2, ConfState())

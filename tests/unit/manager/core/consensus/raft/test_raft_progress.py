@@ -83,7 +83,7 @@ def test_probing_resumes_after_the_snapshot_index():
     progress = Progress(match=1, next=2, recent_active=True)
     progress.become_snapshot(10)
     assert progress.is_paused()
-    assert "pending_snapshot=10" in str(progress)
+    assert progress.pending_snapshot == 10
     progress.become_probe()
     assert (progress.next, progress.pending_snapshot) == (11, 0)
 

@@ -45,6 +45,8 @@ from tests.support.cores.raft_driver import (
     CHANGE_TYPE_BY_LETTER,
     LongestTimeout,
     NewestSnapshotStorage,
+    describe_config,
+    describe_progress,
     last_applied_index,
     parse_change,
 )
@@ -149,7 +151,7 @@ class Actor:
             if entry.type == ENTRY_CONF_CHANGE:
                 change = ConfChange.FromString(entry.data)
                 self.conf_state = self.node.apply_conf_change(change)
-                lines.append(f"now {self.node.raft.tracker.config}")
+                lines.append(f"now {describe_config(self.node.raft.tracker.config)}")
             self.storage.newest = Snapshot(
                 index=entry.index, term=entry.term, conf_state=self.conf_state
             )
@@ -289,7 +291,9 @@ class Transcript:
 
     def do_show(self, id_: str) -> list[str]:
         tracker = self._node(id_).raft.tracker
-        return [f"{node}: {tracker.progress[node]}" for node in sorted(tracker.progress)]
+        return [
+            f"{node}: {describe_progress(one)}" for node, one in sorted(tracker.progress.items())
+        ]
 
     def do_states(self) -> list[str]:
         lines: list[str] = []
