@@ -20,14 +20,6 @@ from swarm.cli.framework.flag_parser import FlagError, FlagSpec, UnknownFlagErro
 from swarm.cli.framework.flags import BadFlagValue, BoolFlag, parse_bool
 
 CONTEXT_SETTINGS = {"help_option_names": ["--help", "-h"]}
-# Maps each removed command or flag to the advice for somebody who still types it.
-_ADVICE_BY_REMOVED = {
-    "cert": "Give somebody a token with `swarmctl user create`.",
-    "registry create-token": "The registry takes the tokens of `swarmctl user create`.",
-    "registry list-tokens": "List the tokens with `swarmctl user token ls`.",
-    "registry revoke-token": "Revoke a token with `swarmctl user token rm`.",
-    "ui --admins": "Give each person a role with `swarmctl user create`.",
-}
 
 
 class LazyCommand(NamedTuple):
@@ -93,7 +85,6 @@ class _DockerSyntax(click.Command):
             parsed = parse_line(args, specs, interspersed=ctx.allow_interspersed_args)
             words = [w for spec, value in parsed.flags for w in _click_words(options, spec, value)]
         except UnknownFlagError as error:
-            _reject_removed(ctx, error.name)
             near = did_you_mean(error.name, [name for name in specs if specs[name].supported])
             raise self._flag_error(ctx, f"{error}{near}") from error
         except FlagError as error:
@@ -247,7 +238,6 @@ class DockerGroup(_DockerSyntax, click.Group):
             # Don't return `command.name`. The shortcut `rmi` points to `image rm`, whose name would
             # be confused with the top-level `rm` command.
             return self._resolve_alias(args[0]), command, args[1:]
-        _reject_removed(ctx, args[0])
         if args[0] in self.unsupported:
             message = f"'{ctx.command_path} {args[0]}' is not supported yet"
             raise CliError(message, EXIT_USAGE)
@@ -272,12 +262,6 @@ class DockerGroup(_DockerSyntax, click.Group):
             *([] if ctx.parent else [options]),
             f"Run '{ctx.command_path} COMMAND --help' for more information on a command.",
         ]
-
-
-def _reject_removed(ctx: click.Context, word: str) -> None:
-    typed = f"{ctx.command_path} {word}"
-    if advice := _ADVICE_BY_REMOVED.get(typed.removeprefix(f"{ctx.find_root().info_name} ")):
-        raise CliError(f"'{typed}' no longer exists. {advice}", EXIT_USAGE)
 
 
 def did_you_mean(typed: str, known: Iterable[str], before: str = "") -> str:

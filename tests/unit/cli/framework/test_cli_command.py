@@ -450,16 +450,6 @@ def test_help_is_also_a_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert "unknown command: swarmctl nosuch" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("typed", ["cert create a", "registry create-token ci", "ui --admins=a"])
-def test_removed_command_names_its_successor(
-    typed: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    from swarm.cli.main import main
-
-    assert main(typed.split()) == 125
-    assert "`swarmctl user create`" in capsys.readouterr().err
-
-
 def test_help_imports_nothing_heavy() -> None:
     program = (
         "import sys, swarm.cli.main\n"
