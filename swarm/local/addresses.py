@@ -15,9 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.local.errors import LocalError
-from swarm.model.networks.networks import JOIN_PORT, agent_port
+from swarm.model.networks.networks import JOIN_PORT
 
-SHARED_HOST = "127.0.0.1"
 NODES_MAX = 200
 
 _BLOCKS = 254 * 256  # Blocks start at 127.1.0.0/24, because hostnames often resolve to 127.0.*.*.
@@ -30,13 +29,6 @@ _JOIN_PORTS = (JOIN_PORT, *range(12377, 65000, 10000))
 
 
 @dataclass(frozen=True, slots=True)
-class ListenAddress:
-    """A node's listen address. `port` accepts joins, and `port + 1` serves cluster members."""
-
-    host: str
-    port: int
-
-
 class Claim:
     """Addresses reserved for a cluster while it starts.
 
@@ -44,39 +36,22 @@ class Claim:
     addresses.
     """
 
-    def __init__(
-        self, block: str, addresses: list[ListenAddress], held: list[socket.socket]
-    ) -> None:
-        self.block = block
-        self.addresses = addresses
-        self._held = held
-
-    @property
-    def shared(self) -> bool:
-        """Whether all nodes share one IP address and use different ports."""
-        return not self.block
-
-    def free_ports(self) -> None:
-        """Close the sockets that reserve the ports, so that the nodes can bind to them."""
-        for held in self._held[1:]:
-            held.close()
+    block: str
+    hosts: list[str]
+    # On each host, this port accepts joins, and the next one serves the cluster's members.
+    port: int
+    placeholder: socket.socket
 
     def release(self) -> None:
-        for held in self._held:
-            held.close()
+        self.placeholder.close()
 
 
 def claim(folder: Path, nodes: int) -> Claim:
-    """Reserve an address block for the cluster in `folder`, or raise LocalError.
-
-    If the machine has only one loopback address, as on macOS, reserve ports on it instead.
-    """
+    """Reserve an address block for the cluster in `folder`, or raise LocalError."""
     if nodes > NODES_MAX:
         raise LocalError(
             f"{nodes} nodes are too many. A local cluster can have at most {NODES_MAX}."
         )
-    if not is_free(_PROBE_HOST, 0):
-        return _claim_ports(nodes)
     port = next((port for port in _JOIN_PORTS if _are_free(_PROBE_HOST, port)), JOIN_PORT)
     for block in _candidate_blocks(folder):
         try:
@@ -85,7 +60,7 @@ def claim(folder: Path, nodes: int) -> Claim:
             continue
         if _are_free(_host_in(block, 1), port):
             hosts = [_host_in(block, number) for number in range(1, nodes + 1)]
-            return Claim(block, [ListenAddress(host, port) for host in hosts], [held])
+            return Claim(block, hosts, port, held)
         held.close()
     raise LocalError(f"No free block of addresses was found in 127.0.0.0/8 after {_TRIES} tries.")
 
@@ -126,24 +101,3 @@ def is_free(host: str, port: int) -> bool:
 def _are_free(host: str, port: int) -> bool:
     """Return True if both ports that a node needs, `port` and `port + 1`, are free."""
     return is_free(host, port) and is_free(host, port + 1)
-
-
-def _claim_ports(nodes: int) -> Claim:
-    """Reserve two consecutive ports for each node on 127.0.0.1."""
-    anchor = _bind_port(SHARED_HOST, 0)
-    held = [anchor]
-    addresses: list[ListenAddress] = []
-    port = 20000 + anchor.getsockname()[1] % 20000
-    while len(addresses) < nodes and port < 65000:
-        pair: list[socket.socket] = []
-        try:
-            pair = [_bind_port(SHARED_HOST, port)]
-            pair.append(_bind_port(SHARED_HOST, port + 1))
-        except OSError:
-            for one in pair:
-                one.close()
-        else:
-            held += pair
-            addresses.append(ListenAddress(SHARED_HOST, port))
-        port = agent_port(port) + 1  # An agent must not take the port of another node.
-    return Claim("", addresses, held)

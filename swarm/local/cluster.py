@@ -36,10 +36,6 @@ _SOCKET_BYTES_MAX = 100
 _SOCKET = "swarmd.sock"
 _PROBE = "probe"
 _LOCAL_DOCKER_SOCKET = re.compile(rf"unix://.*/{MANAGER}-\d+\W[^/]*docker[^/]*")
-_SHARED = (
-    "All nodes share the address 127.0.0.1, because this machine has no others to give "
-    "them. A published port works on one node only, and `partition` doesn't work."
-)
 
 
 def default_folder() -> Path:
@@ -87,15 +83,11 @@ def _start_cluster(
     chosen = _choose_runtime(folder, runtime, say)
     claim = addresses.claim(folder, managers + workers)
     try:
-        cluster = replace(_plan_cluster(folder, claim, managers, chosen), allow=allow)
-        if metrics:
-            cluster = _with_metrics(cluster)
+        planned = _plan_cluster(folder, claim, managers, chosen, metrics=metrics)
+        cluster = replace(planned, allow=allow)
         record.save(cluster)
-        if claim.shared:
-            say(_SHARED)
         counts = f"{format_count(managers, MANAGER)} and {format_count(workers, WORKER)}"
         say(f"Starting {counts} in {folder}")
-        claim.free_ports()
         for node in cluster.nodes:
             processes.start(node, cluster)
         members.wait_for_daemons(cluster.nodes, HANG_TIMEOUT_S)
@@ -147,21 +139,19 @@ def _probe_identity(folder: Path) -> Identity:
 
 
 def _plan_cluster(
-    folder: Path, claim: addresses.Claim, managers: int, runtime: str
+    folder: Path, claim: addresses.Claim, managers: int, runtime: str, *, metrics: bool
 ) -> LocalCluster:
     names = [
         (MANAGER, number) if number <= managers else (WORKER, number - managers)
-        for number in range(1, len(claim.addresses) + 1)
+        for number in range(1, len(claim.hosts) + 1)
     ]
     sockets = _socket_folder(folder)
     nodes: list[LocalNode] = []
-    for (role, number), address in zip(names, claim.addresses, strict=True):
+    for (role, number), host in zip(names, claim.hosts, strict=True):
         name = f"{role}-{number}"
         socket = folder / name / _SOCKET if sockets is None else sockets / f"{name}.sock"
-        group_id = 0 if claim.shared else partition.group_id(address.host)
-        nodes.append(
-            LocalNode(name, role, address.host, address.port, folder / name, socket, group_id)
-        )
+        group_id, page = partition.group_id(host), f"{host}:{METRICS_PORT}" if metrics else ""
+        nodes.append(LocalNode(name, role, host, claim.port, folder / name, socket, group_id, page))
     return LocalCluster(
         folder,
         runtime,
@@ -170,17 +160,6 @@ def _plan_cluster(
         sockets=str(sockets) if sockets else "",
         docker_host=_engine_host(),
     )
-
-
-def _with_metrics(cluster: LocalCluster) -> LocalCluster:
-    """Give each node a metrics page. Nodes that share an IP address get consecutive ports."""
-    nodes = (
-        replace(
-            node, metrics_address=f"{node.host}:{METRICS_PORT + (0 if cluster.block else index)}"
-        )
-        for index, node in enumerate(cluster.nodes)
-    )
-    return replace(cluster, nodes=tuple(nodes))
 
 
 def _engine_host() -> str:

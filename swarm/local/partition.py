@@ -52,7 +52,7 @@ def cut(cluster: LocalCluster, names: Sequence[str]) -> None:
 
 
 def heal(cluster: LocalCluster) -> None:
-    if cluster.block and is_possible():
+    if is_possible():
         table = _table_name(cluster)
         _run_nft(f"add table ip {table}\ndelete table ip {table}")
 
@@ -66,8 +66,6 @@ def _check_supported(cluster: LocalCluster) -> None:
         raise LocalError('`partition` needs root. Begin it with `sudo "$(command -v swarmctl)"`.')
     if shutil.which("nft") is None:
         raise LocalError("`partition` needs nft. Install the package nftables.")
-    if not cluster.block:
-        raise LocalError("`partition` doesn't work here, because all nodes share one address.")
     if not all(node.group_id for node in cluster.nodes):
         raise LocalError("`partition` works only if root has started the cluster.")
 

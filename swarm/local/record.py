@@ -62,7 +62,7 @@ class LocalNode:
 class LocalCluster:
     """The saved description of a local cluster.
 
-    - `block`: its loopback subnet, or "" if all nodes share one address.
+    - `block`: its loopback subnet.
     - `complete`: False until `local up` has finished.
     - `sockets`: a separate folder for sockets, if their paths would otherwise be too long.
     - `docker_host`: $DOCKER_HOST at creation, so that later commands use the same engine.

@@ -123,12 +123,7 @@ class Stage:
 
 
 def port_flag(cluster: LocalCluster) -> str:
-    """Return a --publish value with a port that is free on this machine.
-
-    If the nodes share one address, let the cluster choose the port.
-    """
-    if not cluster.block:
-        return "8000"
+    """Return a --publish value with a port that is free on this machine."""
     for port in range(PORT, PORT + _PORTS_TRIED):
         if addresses.is_free(cluster.nodes[0].host, port):
             return f"{port}:8000"

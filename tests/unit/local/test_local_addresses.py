@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from swarm.local import addresses
-from swarm.local.addresses import SHARED_HOST, claim
+from swarm.local.addresses import claim
 from swarm.local.errors import LocalError
 
 
@@ -30,9 +30,7 @@ def test_nodes_have_addresses_in_one_block(held: ExitStack, tmp_path: Path) -> N
     made = claim(tmp_path, 5)
     held.callback(made.release)
     network = made.block.removesuffix(".0/24")
-    assert [a.host for a in made.addresses] == [f"{network}.{number}" for number in range(1, 6)]
-    assert len({a.port for a in made.addresses}) == 1
-    assert not made.shared
+    assert made.hosts == [f"{network}.{number}" for number in range(1, 6)]
     assert not network.startswith("127.0.")
 
 
@@ -52,7 +50,7 @@ def test_address_block_in_use_is_skipped(held: ExitStack, tmp_path: Path) -> Non
     held.callback(while_starting.release)
     assert while_starting.block != starting.block
     starting.release()
-    listen(held, starting.addresses[0].host, starting.addresses[0].port)
+    listen(held, starting.hosts[0], starting.port)
     while_running = claim(tmp_path, 3)
     held.callback(while_running.release)
     assert while_running.block not in (starting.block, while_starting.block)
@@ -68,30 +66,7 @@ def test_a_port_taken_on_every_address_is_not_used(
     monkeypatch.setattr(addresses, "_JOIN_PORTS", (taken, taken - 1, 22377))
     made = claim(tmp_path, 1)
     held.callback(made.release)
-    assert made.addresses[0].port == 22377
-
-
-def test_nodes_use_different_ports_on_a_single_address(
-    held: ExitStack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(addresses, "_PROBE_HOST", "192.0.2.1")  # This machine can't bind 192.0.2.1.
-    made = claim(tmp_path, 4)
-    held.callback(made.release)
-    assert made.shared
-    assert made.block == ""
-    assert {a.host for a in made.addresses} == {SHARED_HOST}
-    ports = [port for a in made.addresses for port in (a.port, a.port + 1)]
-    assert len(set(ports)) == 8
-    with pytest.raises(OSError, match="in use"):
-        listen(held, SHARED_HOST, ports[0])
-    made.free_ports()
-    free = 0
-    for port in ports:
-        # Another program's outgoing connection may take a freed port immediately.
-        with suppress(OSError):
-            listen(held, SHARED_HOST, port)
-            free += 1
-    assert free > len(ports) // 2
+    assert made.port == 22377
 
 
 def test_too_many_nodes_are_refused(tmp_path: Path) -> None:
