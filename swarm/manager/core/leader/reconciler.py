@@ -46,7 +46,7 @@ from swarm.manager.core.orchestrator.update_status import canary_changed, was_pa
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.quarantine import Failure, Quarantine, subject_of
 from swarm.manager.core.scheduler.scheduler import Scheduler
-from swarm.manager.core.store import Draft, Ids, StoreChange, StoreObject, View
+from swarm.manager.core.store import Draft, Ids, Store, StoreChange, StoreObject, View
 from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
 from swarm.manager.core.store.image_names import find_revisions
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, Row
@@ -187,7 +187,7 @@ class Reconciler:
         # The uncommitted action for each replica, kept so that it can be retried.
         self._tried: dict[SlotKey, Intent] = {}
 
-    def start(self, view: View, now: float) -> None:
+    def start(self, view: Store, now: float) -> None:
         """Build the reconciler's state from the store at the start of a term.
 
         Pending work comes from the store's indexes. A large cluster's rows are loaded in batches
@@ -207,7 +207,7 @@ class Reconciler:
             self._loading = None
         return self._loading is not None
 
-    def _load_rows(self, view: View, now: float) -> Iterator[None]:
+    def _load_rows(self, view: Store, now: float) -> Iterator[None]:
         """Load the nodes, the services and then the tasks. Yield after each of them."""
         for node in _current_rows(view, api.Node):
             self._load_node(node, view, now)
@@ -322,7 +322,7 @@ class Reconciler:
         self._members_at = float("-inf")
 
     def handle(
-        self, changes: Sequence[StoreChange], view: View, now: float, now_ns: int
+        self, changes: Sequence[StoreChange], view: Store, now: float, now_ns: int
     ) -> ReconcilerOutput:
         """Process store changes, then reconcile unless a Raft proposal is still in flight."""
         self._detect_clock_step(now, now_ns)
@@ -359,7 +359,7 @@ class Reconciler:
                     controller.clock_stepped()
         self._clock_ahead_ns = ahead_ns
 
-    def _ingest_change(self, change: StoreChange, view: View, now: float) -> None:
+    def _ingest_change(self, change: StoreChange, view: Store, now: float) -> None:
         row = change.row
         subject = subject_of(change.row)
         is_lifted = self._quarantine.lift_if_changed(change)
@@ -382,7 +382,7 @@ class Reconciler:
             # is down.
             self._queue_node_slots(subject[1], view)
 
-    def _dispatch_change(self, change: StoreChange, view: View) -> None:
+    def _dispatch_change(self, change: StoreChange, view: Store) -> None:
         old, row, removed = change.old, change.row, change.new is None
         self._scheduler.watch_addresses(change)
         if isinstance(row, api.Task) and removed:
@@ -508,7 +508,7 @@ class Reconciler:
         self._scheduler.node_changed(node_id, view)
         self._queue_node_slots(node_id, view)
 
-    def _service_changed(self, old: api.Service | None, new: api.Service, view: View) -> None:
+    def _service_changed(self, old: api.Service | None, new: api.Service, view: Store) -> None:
         """Queue the work caused by a service change. `old` is None on creation or removal."""
         service_id = new.id
         self._index_service(service_id, view)

@@ -7,7 +7,7 @@ from collections.abc import Generator, Mapping
 from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarm.manager.core.store import View
+from swarm.manager.core.store import Store
 from swarm.model.limits import time_after
 from swarm.model.services.tasks import SlotKey, slot_key
 from swarm.model.time.timers import Wakeups
@@ -62,7 +62,7 @@ class WorkQueue:
         # Maps the id of each stopping task to the time at which we give up waiting for it.
         self._wait_ends: dict[str, int] = {}
 
-    def add_dirty(self, view: View) -> None:
+    def add_dirty(self, view: Store) -> None:
         """Queue all unfinished work in the store. This is called when a new leader takes over."""
         for service_id in view.dirty_services():
             self.add_service(service_id)

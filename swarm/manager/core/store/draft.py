@@ -25,9 +25,9 @@ from swarm.manager.core.store.kinds import (
     table_of,
 )
 from swarm.manager.core.store.retention import needs_pruning
-from swarm.manager.core.store.task_index import is_delayed, is_to_reap, is_to_restart, is_unassigned
+from swarm.manager.core.store.task_index import is_unassigned
 from swarm.manager.core.store.view import View
-from swarm.model.services.tasks import SlotKey, slot_key, slot_key_of
+from swarm.model.services.tasks import slot_key, slot_key_of
 
 
 class Draft(View):
@@ -48,7 +48,6 @@ class Draft(View):
         self._revisions_of: dict[str, dict[int, bool]] = {}
         self._uses: Counter[tuple[str, int]] = Counter()
         self._touched_services: dict[str, None] = {}
-        self._touched_slots: dict[SlotKey, None] = {}
 
     @property
     def base(self) -> View:
@@ -161,7 +160,6 @@ class Draft(View):
                 self._tasks_by.setdefault(group, {})[key] = new
             self._uses[task.service_id, task.revision] += sign
             self._touched_services[task.service_id] = None
-            self._touched_slots[slot_key(task)] = None
 
     @property
     def store_version(self) -> int:
@@ -239,41 +237,15 @@ class Draft(View):
         return sorted(kept)[:limit]
 
     def tasks_unassigned(self) -> Collection[api.Task]:
-        return self._overlay_bucket(self._base.tasks_unassigned(), is_unassigned)
-
-    def tasks_delayed(self) -> Collection[api.Task]:
-        return self._overlay_bucket(self._base.tasks_delayed(), is_delayed)
-
-    def tasks_to_reap(self) -> Collection[api.Task]:
-        return self._overlay_bucket(self._base.tasks_to_reap(), is_to_reap)
-
-    def tasks_to_restart(self) -> Collection[api.Task]:
-        return self._overlay_bucket(self._base.tasks_to_restart(), is_to_restart)
-
-    def dirty_services(self) -> Collection[str]:
-        """Return the services that have uncommitted changes or may need reconciling."""
-        return list(dict.fromkeys((*self._base.dirty_services(), *self._touched_services)))
-
-    def slots_over_history(self) -> Collection[SlotKey]:
-        cluster = self.cluster()
-        if cluster is None or (limit := cluster.spec.task_history_limit) < 0:
-            return []
-        slots = [s for s in self._base.slots_over_history() if s not in self._touched_slots]
-        slots += [s for s in self._touched_slots if len(self.tasks_of_slot(*s)) > max(limit, 1)]
-        return slots
+        return _overlay_rows(
+            self._base.tasks_unassigned(),
+            self._rows[api.TABLE_TASK],
+            lambda task: is_unassigned(task.status.state, task.desired_state),
+        )
 
     def services_to_prune(self) -> Collection[str]:
         candidates = dict.fromkeys((*self._base.services_to_prune(), *self._touched_services))
         return [service_id for service_id in candidates if needs_pruning(self, service_id)]
-
-    def _overlay_bucket(
-        self, base: Collection[api.Task], belongs: Callable[[int, int], bool]
-    ) -> Collection[api.Task]:
-        return _overlay_rows(
-            base,
-            self._rows[api.TABLE_TASK],
-            lambda task: belongs(task.status.state, task.desired_state),
-        )
 
 
 def _groups_of(task: api.Task) -> list[Hashable]:

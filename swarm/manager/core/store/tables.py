@@ -147,22 +147,33 @@ class Tables(View):
     def ids_with_prefix(self, table: api.Table.ValueType, prefix: str, limit: int = 2) -> list[str]:
         return list(islice(self._ids[table].with_prefix(prefix, self._rows[table]), limit))
 
+    # A newly elected leader uses the methods below to find unfinished work.
     def tasks_unassigned(self) -> Collection[api.Task]:
         return self._task_index.unassigned.values()
 
     def tasks_delayed(self) -> Collection[api.Task]:
+        """Return the tasks whose start is delayed until their `start_after_ns` time."""
         return self._task_index.delayed.values()
 
     def tasks_to_reap(self) -> Collection[api.Task]:
+        """Return the tasks that are no longer needed and have ended or were never assigned."""
         return self._task_index.to_reap.values()
 
     def tasks_to_restart(self) -> Collection[api.Task]:
+        """Return the tasks that have ended although they are still meant to run."""
         return self._task_index.ended_wanted.values()
 
     def dirty_services(self) -> Collection[str]:
+        """Return the ids of dirty services, whose tasks may not match their spec.
+
+        A replicated service is dirty if it has the wrong number of replicas, a duplicate or
+        outdated task, or an unfinished update. Global services and jobs are always dirty. A removed
+        service is dirty until all its tasks are marked for removal.
+        """
         return self._dirty.unsettled.keys()
 
     def slots_over_history(self) -> Collection[SlotKey]:
+        """Return the replicas that have more tasks than the task history limit allows."""
         return self._task_index.over_history.keys()
 
     def services_to_prune(self) -> Collection[str]:

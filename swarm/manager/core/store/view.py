@@ -25,7 +25,7 @@ from swarm.manager.core.store.kinds import (
 )
 from swarm.manager.core.store.objects import hostname_of, is_down, revision_id
 from swarm.model.images.login import login_for
-from swarm.model.services.tasks import SlotKey, is_healthy, runs_as_desired
+from swarm.model.services.tasks import is_healthy, runs_as_desired
 
 
 class View(ABC):
@@ -84,35 +84,9 @@ class View(ABC):
     def ids_with_prefix(self, table: api.Table.ValueType, prefix: str, limit: int = 2) -> list[str]:
         """Return up to `limit` ids that start with `prefix`, in sorted order."""
 
-    # A newly elected leader uses the methods below to find unfinished work.
     @abstractmethod
     def tasks_unassigned(self) -> Collection[api.Task]:
         """Return the tasks that are meant to run but have not reached the ASSIGNED state."""
-
-    @abstractmethod
-    def tasks_delayed(self) -> Collection[api.Task]:
-        """Return the tasks whose start is delayed until their `start_after_ns` time."""
-
-    @abstractmethod
-    def tasks_to_reap(self) -> Collection[api.Task]:
-        """Return the tasks that are no longer needed and have ended or were never assigned."""
-
-    @abstractmethod
-    def tasks_to_restart(self) -> Collection[api.Task]:
-        """Return the tasks that have ended although they are still meant to run."""
-
-    @abstractmethod
-    def dirty_services(self) -> Collection[str]:
-        """Return the ids of dirty services, whose tasks may not match their spec.
-
-        A replicated service is dirty if it has the wrong number of replicas, a duplicate or
-        outdated task, or an unfinished update. Global services and jobs are always dirty. A removed
-        service is dirty until all its tasks are marked for removal.
-        """
-
-    @abstractmethod
-    def slots_over_history(self) -> Collection[SlotKey]:
-        """Return the replicas that have more tasks than the task history limit allows."""
 
     @abstractmethod
     def services_to_prune(self) -> Collection[str]:

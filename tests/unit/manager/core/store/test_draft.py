@@ -10,13 +10,7 @@ from swarm.manager.core.store import Draft, Store, StoreObject, precondition, ta
 from swarm.model.services.tasks import slot_key
 from tests.support.sweeps import sample
 
-BUCKETS = (
-    "tasks_unassigned",
-    "tasks_delayed",
-    "tasks_to_reap",
-    "tasks_to_restart",
-    "nodes_not_ready",
-)
+BUCKETS = ("tasks_unassigned", "nodes_not_ready")
 
 
 def commit(store: Store, *transactions: api.Transaction) -> list[int]:
@@ -106,7 +100,6 @@ def shown(view: Any) -> dict[str, Any]:
         "ports": [sorted(view.port_holders(mode, 0, 80 + n)) for n in range(4) for mode in (0, 1)],
         "buckets": [bare(getattr(view, name)()) for name in BUCKETS],
         "prune": sorted(view.services_to_prune()),
-        "over": sorted(view.slots_over_history()),
         "ids": [
             view.ids_with_prefix(table, prefix, limit)
             for table, prefix in (
