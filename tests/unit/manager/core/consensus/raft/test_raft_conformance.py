@@ -291,14 +291,14 @@ def test_heartbeat_recovers_from_lost_full_window():
     net.settle(1, 2)
     peers = net[1].status().progress
     assert (peers[1].match, peers[1].next) == (7, 8)
-    assert (peers[2].match, peers[2].next, peers[2].paused) == (7, 8, False)
-    assert (peers[3].match, peers[3].next, peers[3].paused) == (3, 7, True)
+    assert (peers[2].match, peers[2].next, peers[2].is_paused()) == (7, 8, False)
+    assert (peers[3].match, peers[3].next, peers[3].is_paused()) == (3, 7, True)
     assert (peers[3].inflights.count(), peers[3].inflights.full()) == (3, True)
     net.deliver(drop=(3,))
     net[1].tick()
     net.settle()
     peer = net[1].status().progress[3]
-    assert (peer.match, peer.next, peer.paused, peer.inflights.count()) == (7, 8, False, 0)
+    assert (peer.match, peer.next, peer.is_paused(), peer.inflights.count()) == (7, 8, False, 0)
     assert net.nodes[3].log == net.nodes[1].log
 
 
@@ -319,7 +319,7 @@ def test_up_to_date_snapshot_resumes_replication():
     net.deliver(drop=(3,))
     peer = net[1].status().progress[3]
     assert (peer.state, peer.match, peer.next) == (ProgressState.PROBE, 0, 3)
-    assert (peer.paused, peer.recent_active) == (True, False)
+    assert (peer.is_paused(), peer.recent_active) == (True, False)
     net.add(1)
     net[1].tick()
     net.ready(1)
@@ -327,7 +327,7 @@ def test_up_to_date_snapshot_resumes_replication():
     net.settle(1)
     peer = net[1].status().progress[3]
     assert (peer.state, peer.match, peer.pending_snapshot) == (ProgressState.SNAPSHOT, 0, 3)
-    assert peer.paused
+    assert peer.is_paused()
     net.settle(3)
     net.settle(1)
     peer = net[1].status().progress[3]
