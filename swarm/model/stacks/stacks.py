@@ -77,11 +77,6 @@ def project_of(spec: api.ServiceSpec) -> str:
     return (stack_of(spec.annotations.labels) or project)[:NAME_LENGTH_MAX]
 
 
-def stack_or_project_of(spec: api.ServiceSpec) -> str:
-    """Like `project_of`, but a name such as shop_web also puts a service into a stack."""
-    return project_of(spec) or stack_of_name(spec.annotations.name)
-
-
 def is_internal_label(key: str) -> bool:
     """Return True for a label that a deployment adds by itself."""
     return key.startswith(_INTERNAL_LABEL_PREFIXES)
