@@ -11,11 +11,11 @@ import math
 import os
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from swarm.host.background import cancel_and_wait
 from swarm.images.room import is_disk_full_error, room_bytes
@@ -54,21 +54,8 @@ class Snapshot(NamedTuple):
     size_by_stable_volume: Mapping[str, VolumeSize] = {}
 
 
-class SnapshotDriver(Protocol):
-    """A way to freeze the files of a generation. LXD's storage drivers are the model."""
-
-    def open_snapshot(
-        self, folder_by_volume: Mapping[str, Path], max_pause_s: float
-    ) -> AbstractAsyncContextManager[Snapshot]:
-        """Provide the volumes as killing all tasks at one instant would leave them.
-
-        The snapshot is deleted after the block. Raise StepFailed.
-        """
-        ...
-
-
 @dataclass(frozen=True, slots=True)
-class CopyDriver(SnapshotDriver):
+class CopyDriver:
     """Copies the volumes into the folder `work`, which works on every file system."""
 
     work: Path
@@ -81,6 +68,10 @@ class CopyDriver(SnapshotDriver):
     async def open_snapshot(
         self, folder_by_volume: Mapping[str, Path], max_pause_s: float
     ) -> AsyncGenerator[Snapshot]:
+        """Provide the volumes as killing all tasks at one instant would leave them.
+
+        The snapshot is deleted after the block. Raise StepFailed.
+        """
         async with temporary_path(self.work / "snapshot") as into:
             async with self._watch_room(folder_by_volume.values()):
                 snapshot = await take_snapshot(
@@ -108,7 +99,7 @@ class CopyDriver(SnapshotDriver):
 
 
 @dataclass(frozen=True, slots=True)
-class PoolDriver(SnapshotDriver):
+class PoolDriver:
     """Takes a btrfs snapshot of the subvolume `live`. `copier` gets the folders outside of it."""
 
     pool: Pool
