@@ -26,8 +26,8 @@ from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
 from swarm.manager.core.allocator.data_paths import why_no_networks
-from swarm.worker.runtime.monitored.power_failure import kill_node
-from swarm.worker.runtime.oci.rootfs import unmount_below
+from swarm.worker.drivers.monitored.power_failure import kill_node
+from swarm.worker.runtime.rootfs import unmount_below
 
 T = TypeVar("T")
 

@@ -24,11 +24,11 @@ from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.model.nodes.runtimes import PROCESS_RUNTIME
 from swarm.model.units import format_count
 from swarm.node.addresses import METRICS_PORT
+from swarm.worker.drivers.monitored import power_failure
+from swarm.worker.drivers.select import Choice, choose_runtime, explain_choice
 from swarm.worker.runtime.driver import Identity, RuntimeConfig, RuntimeFailed
-from swarm.worker.runtime.monitored import power_failure
-from swarm.worker.runtime.oci.rootfs import unmount_below
 from swarm.worker.runtime.processes import is_paused
-from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
+from swarm.worker.runtime.rootfs import unmount_below
 
 Say = Callable[[str], None]
 

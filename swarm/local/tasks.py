@@ -16,6 +16,8 @@ from swarm.host.trees import remove_tree
 from swarm.local.record import LocalNode
 from swarm.model.nodes.runtimes import DRIVERS
 from swarm.worker.builds.sandbox import list_sandboxes, remove_sandbox
+from swarm.worker.drivers.monitored.power_failure import kill_node
+from swarm.worker.drivers.select import driver_class
 from swarm.worker.network.router import remove_router
 from swarm.worker.runtime.driver import (
     Identity,
@@ -24,8 +26,6 @@ from swarm.worker.runtime.driver import (
     RuntimeFailed,
     RuntimeRefused,
 )
-from swarm.worker.runtime.monitored.power_failure import kill_node
-from swarm.worker.runtime.select import driver_class
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.pool.pool_file import PoolFile
 from swarm.worker.volumes.store import STORE_FOLDER

@@ -33,13 +33,13 @@ from swarm.node.runc_escapes import warn_of_escapes
 from swarm.node.state import StateFolder
 from swarm.node.state_format import check_format
 from swarm.worker.builds.sandbox import list_missing_programs, try_sandbox
+from swarm.worker.drivers.oci.runtime import PROGRAMS as OCI_PROGRAMS
+from swarm.worker.drivers.select import choose_runtime, driver_class, find_kept_runtime
 from swarm.worker.network.kernel.namespace import CURRENT, Namespace
 from swarm.worker.network.kernel.netlink import Netlink
 from swarm.worker.network.kernel.wireguard import try_wireguard
 from swarm.worker.runtime import apparmor
 from swarm.worker.runtime.driver import Identity, RuntimeConfig, RuntimeFailed
-from swarm.worker.runtime.oci.runtime import PROGRAMS as OCI_PROGRAMS
-from swarm.worker.runtime.select import choose_runtime, driver_class, find_kept_runtime
 from swarm.worker.volumes.copying.passes import RSYNC_FLAGS
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.pool.pool import Pool

@@ -14,6 +14,7 @@ from swarm.model.images.reference import is_demo
 from swarm.model.limits import FROM_NODE
 from swarm.model.services.containers import container_name_of
 from swarm.model.units import human_size, truncate_id
+from swarm.worker.builds.node import NodeBuilder
 from swarm.worker.core import cleanup, disk_items, events
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.images.engine import image_engine
@@ -42,6 +43,7 @@ class DiskSpace:
         state_dir: Path,
         runtime: Runtime,
         images: NodeImages,
+        builder: NodeBuilder,
         inventory: Inventory,
         tasks: Mapping[str, TaskStateMachine],
         deliver: Callable[[events.Event], None],
@@ -51,6 +53,7 @@ class DiskSpace:
         self._runtime = runtime
         self._engine = image_engine(runtime)
         self._images = images
+        self._builder = builder
         self._inventory = inventory
         self._machine_by_id = tasks
         self._deliver = deliver
@@ -80,7 +83,7 @@ class DiskSpace:
             storage = await runtime.measure_storage()
             spaces = await runtime.measure_tasks([machine.id for machine in machines])
             parts = [await self._images.store.measure_blobs(), storage.parts_by_image]
-            cache_bytes = storage.build_cache_bytes + await self._images.builder.measure_folder()
+            cache_bytes = storage.build_cache_bytes + await self._builder.measure_folder()
             images, volumes = await self._list_images(), await self._inventory.list_volumes()
             bytes_by_volume, older = await asyncio.to_thread(self._inventory.measure_space)
             disks = await self._read_disks()
@@ -112,7 +115,7 @@ class DiskSpace:
         freed = await self._images.finish_removal(request.image_ids)
         if request.caches:
             freed += await self._images.store.prune()
-            freed += await self._images.builder.prune()
+            freed += await self._builder.prune()
         images = await self._list_images()
         leftovers = cleanup.choose_leftovers(images, pulled=request.all)
         freed += (await self._remove_images(leftovers, images))[1]
@@ -152,7 +155,7 @@ class DiskSpace:
         removed: list[LocalImage] = []
         answer = api.ReleaseImagesResponse()
         with _log_failure("the build cache"):
-            freed = await self._images.builder.prune()
+            freed = await self._builder.prune()
             report(["the build cache"] if freed else [], freed)
         with _log_failure("images"):
             images = await self._list_images()
@@ -190,7 +193,7 @@ class DiskSpace:
     ) -> tuple[list[LocalImage], int]:
         """Remove the chosen images that no task or service needs. Return them, and the bytes."""
         keys = {key for image in chosen for key in cleanup.keys_of(image, images)}
-        async with self._images.pause_tasks(keys), self._images.builder.pause_builds() as is_idle:
+        async with self._images.pause_tasks(keys), self._builder.pause_builds() as is_idle:
             held = cleanup.held_keys(self._machine_by_id.values()) | self._images.kept_keys
             # The store lists an image once for each of its names, and removes them together.
             held_ids = {one.id for one in images if held & cleanup.keys_of(one, images)}

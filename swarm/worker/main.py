@@ -57,11 +57,20 @@ from swarm.worker.api.server import AgentServer, Service
 from swarm.worker.api.sites import SiteNode
 from swarm.worker.api.usage import TaskNode, UsageNode
 from swarm.worker.api.volumes import VolumeNode
+from swarm.worker.builds.node import NodeBuilder
 from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import TASK, AgentConfig, AgentCore
 from swarm.worker.database import Database, DatabaseError
 from swarm.worker.disk_space import DiskSpace
 from swarm.worker.docker_socket import TaskDockerSocket
+from swarm.worker.drivers.select import (
+    Choice,
+    choose_runtime,
+    describe_unseen_volumes,
+    explain_choice,
+    find_kept_runtime,
+    remember_runtime,
+)
 from swarm.worker.images.node import NodeImages
 from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.doctor import Doctor
@@ -70,14 +79,6 @@ from swarm.worker.network.router import Router, remove_router
 from swarm.worker.project_files import ProjectFiles
 from swarm.worker.runtime.driver import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.monitor.identity import boot_id, start_time
-from swarm.worker.runtime.select import (
-    Choice,
-    choose_runtime,
-    describe_unseen_volumes,
-    explain_choice,
-    find_kept_runtime,
-    remember_runtime,
-)
 from swarm.worker.usage import UsageRecorder
 from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.pool.pool import Pool
@@ -294,13 +295,9 @@ class Process:
         )
         builds = self._router and BuildNetworks(self._identity, self._router, self._deliver_event)
         images = self._images = NodeImages(
-            layout,
-            config.node_id,
-            runtime,
-            lambda: self._bundle,
-            self._report_description,
-            builds.connect_build if builds else None,
+            layout, config.node_id, runtime, lambda: self._bundle, self._report_description
         )
+        builder = NodeBuilder(runtime, images, builds.connect_build if builds else None)
         images.managers = lambda: core.managers
         images.insecure.entries = config.insecure_registries
         inventory = Inventory(store, runtime.volumes, core, state.parent)
@@ -308,6 +305,7 @@ class Process:
             state,
             runtime,
             images,
+            builder,
             inventory,
             core.tasks,
             self._deliver_event,
@@ -322,7 +320,7 @@ class Process:
         services: list[Service] = [
             ContainerNode(runtime, images.store, inventory),
             DiskNode(disk),
-            ImageNode(runtime, images),
+            ImageNode(runtime, images, builder),
             ImagePeer(runtime, images.store, guard),
             SiteNode(),
             TaskNode(runtime),
@@ -333,6 +331,7 @@ class Process:
             request_repair = partial(self._deliver_event, events.RouterDisturbed())
             services.append(NetworkNode(Doctor(self._router, core.network.plan, request_repair)))
         server = AgentServer(guard, lambda: self._bundle, *services)
+        await builder.remove_leftovers()
         await images.start()
         port = await server.start(config.listen_host, config.agent_port)
         self._server_address = join_host_port(config.advertise_host, port)
@@ -406,6 +405,7 @@ class Process:
             await server.stop()  # If swarmd was killed, the next agent soon needs the port.
             await agent.close()
             await images.close()
+            await builder.close()
 
     def _create_steps(self, runtime: Runtime, inventory: Inventory, images: NodeImages) -> Steps:
         dependencies = StepDependencies(

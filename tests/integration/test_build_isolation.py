@@ -25,7 +25,7 @@ from swarm.worker.core.network.state_machine import NetworkCore
 from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.router import Router
 from swarm.worker.runtime.driver import Identity, RuntimeRefused
-from swarm.worker.runtime.oci.rootfs import mount_file_system, unmount
+from swarm.worker.runtime.rootfs import mount_file_system, unmount
 from tests.support.agent.builder import Builder, open_builder
 from tests.support.linux.leftovers import list_processes_with, network_files_of
 from tests.support.needs import OCI, needs
@@ -193,7 +193,7 @@ async def test_cancelled_build_leaves_only_its_cache(
     await cancel_and_wait(building)
     await asyncio.to_thread(until, lambda: not list_processes_with(word), WAIT_S, "it has ended")
 
-    (place,) = node.images.builder.folder.glob("engines/*/build-*")
+    (place,) = node.node_builder.folder.glob("engines/*/build-*")
     monkeypatch.setattr(private_engine, "IDLE_S", 0)
     await node.run_steps("RUN echo once")
     await asyncio.to_thread(until, lambda: not place.exists(), WAIT_S, "the idle engine is gone")
@@ -205,7 +205,7 @@ async def test_cache_is_not_trusted_after_a_power_cut(
     node: Builder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     await node.run_steps("RUN echo ran")
-    await node.images.builder.close()
+    await node.node_builder.close()
     (tmp_path / "boot_id").write_text("another boot")
     monkeypatch.setattr(private_engine, "_BOOT_ID", tmp_path / "boot_id")
     assert "ran" in await node.run_steps("RUN echo ran")
@@ -230,12 +230,12 @@ asyncio.run(main())
 
 
 async def test_build_dies_with_its_agent(node: Builder):
-    word, folder = secrets.token_hex(8), node.images.builder.folder / "engines" / "admins"
+    word, folder = secrets.token_hex(8), node.node_builder.folder / "engines" / "admins"
     command = [sys.executable, "-c", CRASHING_AGENT, folder, word]
     await asyncio.to_thread(subprocess.run, command, check=True)
     until(lambda: not list_processes_with(word), WAIT_S, "the sandbox has ended")
     (place,) = folder.glob("build-*")
-    await node.images.builder.remove_leftovers()
+    await node.node_builder.remove_leftovers()
     assert not place.exists()
     assert not list_cgroups(place.name)
 
@@ -271,6 +271,6 @@ async def test_step_gets_proxies_and_its_output_is_limited(
 
 async def test_engine_that_stops_listening_is_replaced(node: Builder):
     await node.build("FROM scratch\nCOPY . /")
-    (listener,) = node.images.builder.folder.glob("engines/*/build-*/socket/docker.sock")
+    (listener,) = node.node_builder.folder.glob("engines/*/build-*/socket/docker.sock")
     listener.unlink()
     await node.build("FROM scratch\nCOPY . /")

@@ -17,8 +17,8 @@ from swarm import api
 from swarm.host.sockets.unix_path import docker_socket_of
 from swarm.model.docker.access import Access
 from swarm.version import VERSION
+from swarm.worker.drivers.select import choose_runtime
 from swarm.worker.runtime.driver import Identity, RuntimeConfig, RuntimeFailed
-from swarm.worker.runtime.select import choose_runtime
 from tests.support.docker.cli import DockerCli, call, swarm_header
 from tests.support.loopback.daemons import SLOW_HEARTBEAT_NS, Daemons, settled
 from tests.support.needs import OCI, needs

@@ -14,8 +14,8 @@ import pytest
 
 from swarm.images.context import Folder
 from swarm.model.images.login import Login
-from swarm.worker.runtime.docker import loopback_registry
-from swarm.worker.runtime.docker.images import DockerImages
+from swarm.worker.drivers.docker import loopback_registry
+from swarm.worker.drivers.docker.images import DockerImages
 from swarm.worker.runtime.driver import RuntimeRefused
 from tests.support.agent.builder import Builder, open_builder
 from tests.support.needs import OCI, needs
@@ -203,5 +203,5 @@ async def test_prune_removes_the_tag_of_an_interrupted_build(builder: Builder) -
         await builder.build("FROM scratch\nCOPY . /")
     engine, tag = remove_tag.call_args.args
     assert await engine.has(tag)
-    await builder.images.builder.prune()
+    await builder.node_builder.prune()
     assert not await engine.has(tag)

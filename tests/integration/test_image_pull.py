@@ -18,13 +18,13 @@ from swarm.security.certificates import (
     create_root,
 )
 from swarm.security.node_keys import NodeBundle
+from swarm.worker.drivers.oci.runtime import OciRuntime
 from swarm.worker.images.fetcher import UnknownImage
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.registry import pull
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.driver import Identity, RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.oci.runtime import OciRuntime
 from tests.support.agent.image_node import a_node_bundle
 from tests.support.agent.runtimes import make_run
 from tests.support.fakes.runtime import FakeRuntime

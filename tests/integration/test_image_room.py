@@ -14,6 +14,7 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
+from unittest.mock import Mock
 
 import grpc
 import grpc.aio
@@ -142,7 +143,7 @@ async def test_oversized_upload_is_rejected_midway(store: ImageStore) -> None:
     node_id, bundle = a_node_bundle(create_root("cluster", now=datetime.now(UTC)), Role.MANAGER)
     images = NodeImages(store.layout, node_id, FakeRuntime(), lambda: bundle, lambda: None)
     guard = Guard("cluster", lambda: bundle)
-    server = AgentServer(guard, lambda: bundle, ImageNode(FakeRuntime(), images))
+    server = AgentServer(guard, lambda: bundle, ImageNode(FakeRuntime(), images, Mock()))
     sent = 0
 
     async def requests() -> AsyncIterator[api.LoadImageRequest]:

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
+from swarm.worker.drivers.monitored.task_dir import TaskDir
+from swarm.worker.drivers.process.runtime import ProcessRuntime
 from swarm.worker.runtime.driver import RuntimeFailed
 from swarm.worker.runtime.monitor.identity import start_time
-from swarm.worker.runtime.monitored.task_dir import TaskDir
-from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 from tests.support.needs import needs
 from tests.support.waiting import WAIT_S, until

@@ -34,6 +34,9 @@ from swarm.security.tickets import issue_ticket
 from swarm.worker.api.guard import Guard
 from swarm.worker.api.image_peers import ImagePeer
 from swarm.worker.api.server import AgentServer
+from swarm.worker.builds.node import NodeBuilder
+from swarm.worker.drivers.docker.runtime import DockerRuntime
+from swarm.worker.drivers.oci.runtime import OciRuntime
 from swarm.worker.images.archive import Loaded, load_uncompressed, write_manifest
 from swarm.worker.images.commit import commit_container
 from swarm.worker.images.fetcher import UnknownImage
@@ -41,7 +44,6 @@ from swarm.worker.images.node import NodeImages
 from swarm.worker.images.push import push
 from swarm.worker.images.registry import pull
 from swarm.worker.runtime.builtin_images.archive import Entry, add_entry, write_archive
-from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.driver import (
     Identity,
     LocalImage,
@@ -49,7 +51,6 @@ from swarm.worker.runtime.driver import (
     RuntimeRefused,
     Snapshot,
 )
-from swarm.worker.runtime.oci.runtime import OciRuntime
 from tests.support.agent.builder import Builder
 from tests.support.agent.image_node import a_node_bundle
 from tests.support.agent.runtimes import make_run
@@ -82,9 +83,14 @@ class Node(NodeImages):
             else OciRuntime(identity, folder / "oci", layout=layout)
         )
         super().__init__(layout, self.id, self.runtime, lambda: bundle, lambda: None)
+        self.builder = NodeBuilder(self.runtime, self)
         guard = Guard("cluster", lambda: bundle)
         guard.trust_managers([_MANAGER_ID])
         self.server = AgentServer(guard, lambda: bundle, ImagePeer(self.runtime, self.store, guard))
+
+    async def close(self) -> None:
+        await super().close()
+        await self.builder.close()
 
     async def _find_image(self, wanted: api.FindImageRequest) -> api.FindImageResponse:
         if not wanted.pulled_reference:
@@ -168,7 +174,7 @@ async def push_image(node: Node, image: api.Image, name: str) -> str:
 
 
 async def build_from(node: Node, base: str, folder: Path) -> None:
-    await Builder(node, folder / "context").build(f"FROM {base}\nLABEL a=b\n")
+    await Builder(node, node.builder, folder / "context").build(f"FROM {base}\nLABEL a=b\n")
 
 
 @pytest.mark.parametrize("runtime", ["oci", "docker"])
@@ -186,7 +192,7 @@ async def test_zstd_image_is_pulled_loaded_and_built_on(
     else:
         images = node.runtime.images
         await images.unpack_layers(await images.get_image(f"app@{loaded.id}"))
-        builder = Builder(node, tmp_path / "context")
+        builder = Builder(node, node.builder, tmp_path / "context")
         builder.id_by_base["base:1"] = loaded.id
         await builder.run_steps("LABEL a=b")
         await build_from(node, name, tmp_path)

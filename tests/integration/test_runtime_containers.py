@@ -26,10 +26,13 @@ from swarm.model.containers.security_options import parse_security_options
 from swarm.model.services.sites import Page
 from swarm.worker.core.effects import CheckPorts
 from swarm.worker.core.run import NodeFacts, task_labels, task_run
+from swarm.worker.drivers.docker.runtime import DockerRuntime
+from swarm.worker.drivers.oci import devices
+from swarm.worker.drivers.oci.cgroup import default_pids_limit
+from swarm.worker.drivers.oci.runtime import OciRuntime
 from swarm.worker.logs import send_logs
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE, write_demo_image
-from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.driver import (
     Attachment,
     ContainerState,
@@ -48,9 +51,6 @@ from swarm.worker.runtime.driver import (
     TaskRun,
 )
 from swarm.worker.runtime.mounts import is_on_local_disk
-from swarm.worker.runtime.oci import devices
-from swarm.worker.runtime.oci.cgroup import default_pids_limit
-from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.task_connection import check_ports
 from tests.support.agent.runtimes import fetch, first_line, make_run
 from tests.support.images.database import DATABASE, write_database_image
@@ -1075,7 +1075,7 @@ async def test_copy_cannot_leave_through_a_mounted_proc(runtime: Runtime, source
 async def test_slow_start_keeps_the_first_output(
     runtime: Runtime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarm.worker.runtime.docker.runtime.HOLD_S", 0)
+    monkeypatch.setattr("swarm.worker.drivers.docker.runtime.HOLD_S", 0)
     await runtime.prepare(sh("t1", "echo first", attach_first=True))
     await runtime.start("t1")
     attachment = await runtime.attach("t1")

@@ -24,11 +24,11 @@ from swarm.host.trees import tree_bytes
 from swarm.images.compression import zstd
 from swarm.images.layout import ImageDamaged, Layout, StoredImage
 from swarm.images.room import NoRoom
+from swarm.worker.drivers.monitored.contents import copier_command
+from swarm.worker.drivers.oci.images import OciImages, layer_name, unpack_layer
 from swarm.worker.runtime import jail
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.monitored.contents import copier_command
-from swarm.worker.runtime.oci.images import OciImages, layer_name, unpack_layer
-from swarm.worker.runtime.oci.rootfs import (
+from swarm.worker.runtime.rootfs import (
     bind_folder,
     copy_up,
     mount_file_system,
@@ -303,7 +303,7 @@ def marked_root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     ids=["owner", "time", "gzip", "xz"],
 )
 def test_damaged_archive_cannot_run_foreign_modules(marked_root: Path, data: bytes):
-    unpacker = jail.command_for("swarm.worker.runtime.oci.unpack", str(marked_root), "0", "")
+    unpacker = jail.command_for("swarm.worker.drivers.oci.unpack", str(marked_root), "0", "")
     files = {"root": str(marked_root), "binds": (), "read_only": False}
     for command in (unpacker, copier_command(files, "write", "/")):
         done = subprocess.run(command, input=data, capture_output=True, check=False)

@@ -13,6 +13,9 @@ import pytest
 
 from swarm import api
 from swarm.worker.core.network.facts import router_mark
+from swarm.worker.drivers.monitored.power_failure import kill_node
+from swarm.worker.drivers.oci import bundle
+from swarm.worker.drivers.oci.runtime import OciRuntime
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.builtin_images.probe import PROGRAMS, build_elf
@@ -27,11 +30,8 @@ from swarm.worker.runtime.driver import (
     RuntimeRefused,
     TaskRun,
 )
-from swarm.worker.runtime.monitored.power_failure import kill_node
-from swarm.worker.runtime.oci import bundle
-from swarm.worker.runtime.oci.rootfs import mount_file_system, unmount
-from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.processes import ProcessId, wait_gone
+from swarm.worker.runtime.rootfs import mount_file_system, unmount
 from tests.support.agent.runtimes import first_line, make_run
 from tests.support.needs import OCI, needs, require
 from tests.support.waiting import WAIT_S
@@ -368,7 +368,7 @@ async def test_start_that_hangs_is_ended(
     runtime: OciRuntime, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     """A task can leave a FIFO in a volume, which runc then reads as the next task's users."""
-    monkeypatch.setattr("swarm.worker.runtime.oci.runtime.CONTAINER_START_S_MAX", 1)
+    monkeypatch.setattr("swarm.worker.drivers.oci.runtime.CONTAINER_START_S_MAX", 1)
     (tmp_path / "etc").mkdir()
     for name in ("passwd", "group"):
         os.mkfifo(tmp_path / "etc" / name)

@@ -15,10 +15,10 @@ from unittest.mock import Mock
 import pytest
 
 from swarm import api
+from swarm.worker.drivers.select import driver_class
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.driver import ExecOptions, HealthStatus, Identity, RuntimeConfig
 from swarm.worker.runtime.pauses import PauseFailed
-from swarm.worker.runtime.select import driver_class
 from swarm.worker.volumes.copying.snapshot import take_snapshot
 from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import StepFailed
@@ -34,7 +34,7 @@ _MS = 1_000_000
 _AGENT = """
 import asyncio, pathlib, sys
 from swarm.worker.runtime.driver import Identity, RuntimeConfig
-from swarm.worker.runtime.select import driver_class
+from swarm.worker.drivers.select import driver_class
 async def main(kind, folder, name, socket):
     config = RuntimeConfig(pathlib.Path(folder), Identity(name, "n1"), socket)
     async with driver_class(kind).from_config(config).pauses.pause_writers([name], 3600):

@@ -15,6 +15,9 @@ from pathlib import Path
 import pytest
 
 from swarm import api
+from swarm.worker.drivers.monitored.power_failure import kill_node
+from swarm.worker.drivers.monitored.task_dir import TaskDir
+from swarm.worker.drivers.process.runtime import ProcessRuntime
 from swarm.worker.runtime.driver import (
     ContainerState,
     ExecOptions,
@@ -27,9 +30,6 @@ from swarm.worker.runtime.driver import (
     TaskRun,
 )
 from swarm.worker.runtime.monitor.identity import process_identity
-from swarm.worker.runtime.monitored.power_failure import kill_node
-from swarm.worker.runtime.monitored.task_dir import TaskDir
-from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, is_alive, wait_gone
 from tests.support.agent.runtimes import fetch, first_line, make_run
 from tests.support.linux.disks import mount_tmpfs
@@ -190,7 +190,7 @@ import asyncio, os, signal
 from pathlib import Path
 from swarm import api
 from swarm.worker.runtime.driver import TaskRun
-from swarm.worker.runtime.process.runtime import ProcessRuntime
+from swarm.worker.drivers.process.runtime import ProcessRuntime
 async def main():
     runtime = ProcessRuntime(Path({str(tmp_path / "process")!r}))
     for task_id, tail in (("short", "exit 5"), ("long", "read x")):

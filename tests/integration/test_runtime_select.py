@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from swarm.model.images.reference import is_demo
+from swarm.worker.drivers.select import choose_runtime, driver_class
 from swarm.worker.runtime.builtin_images import demo
 from swarm.worker.runtime.driver import Identity, RuntimeConfig, RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.select import choose_runtime, driver_class
 
 
 def config(tmp_path: Path, **fields: str) -> RuntimeConfig:

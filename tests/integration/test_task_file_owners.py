@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from swarm.worker.drivers.task_files import TaskFiles
 from swarm.worker.runtime.driver import TaskFile
-from swarm.worker.runtime.task_files import TaskFiles
 from tests.support.needs import needs
 
 

@@ -28,8 +28,8 @@ from swarm.worker.agent import Agent, AgentDependencies
 from swarm.worker.core.events import Loaded
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
+from swarm.worker.drivers.monitored.power_failure import kill_node
 from swarm.worker.runtime.driver import HealthStatus, RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.monitored.power_failure import kill_node
 from tests.support.agent.routes import build_routes
 from tests.support.bundles import issue_bundle
 from tests.support.fakes.runtime import FakeRuntime

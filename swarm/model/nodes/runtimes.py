@@ -6,10 +6,10 @@ PROCESS_RUNTIME = "process"
 # Driver classes keyed by name. They are imported lazily, because Docker's HTTP client alone would
 # double the agent's import time.
 DRIVERS = {
-    "docker": "swarm.worker.runtime.docker.runtime:DockerRuntime",
-    "oci": "swarm.worker.runtime.oci.runtime:OciRuntime",
-    DEMO_RUNTIME: "swarm.worker.runtime.process.demo:DemoRuntime",
-    PROCESS_RUNTIME: "swarm.worker.runtime.process.runtime:ProcessRuntime",
+    "docker": "swarm.worker.drivers.docker.runtime:DockerRuntime",
+    "oci": "swarm.worker.drivers.oci.runtime:OciRuntime",
+    DEMO_RUNTIME: "swarm.worker.drivers.process.demo:DemoRuntime",
+    PROCESS_RUNTIME: "swarm.worker.drivers.process.runtime:ProcessRuntime",
 }
 # `--runtime auto` tries these in order. The process runtime runs commands directly on the machine,
 # so users have to ask for it.

@@ -12,6 +12,7 @@ from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.model.images.reference import is_demo, parse, short_name
 from swarm.worker.api.guard import Context
 from swarm.worker.builds.folders import ask_client, unpack_context
+from swarm.worker.builds.node import NodeBuilder
 from swarm.worker.images.archive import read_chunks
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.push import push
@@ -24,11 +25,11 @@ from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused
 class ImageNode(image_pb2_grpc.ImageNodeServicer):
     add_to_server = image_pb2_grpc.add_ImageNodeServicer_to_server
 
-    def __init__(self, runtime: Runtime, images: NodeImages) -> None:
+    def __init__(self, runtime: Runtime, images: NodeImages, builder: NodeBuilder) -> None:
         self._runtime = runtime
         self._store = images.store
         self._fetcher = images.fetcher
-        self._builder = images.builder
+        self._builder = builder
         self._insecure = images.insecure
         self._resolver = Resolver(images.insecure)
 

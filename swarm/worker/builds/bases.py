@@ -15,13 +15,13 @@ from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import Descriptor, ImageDamaged, StoredImage
 from swarm.images.platforms import automatic_arguments
 from swarm.model.images.reference import InvalidReference, is_demo, parse
+from swarm.worker.drivers.docker.images import LOCAL_DOMAIN, DockerImages
 from swarm.worker.images.archive import load_uncompressed
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.registry import can_pull, pull_with_skopeo
 from swarm.worker.images.resolver import Resolver
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
-from swarm.worker.runtime.docker.images import LOCAL_DOMAIN, DockerImages
 from swarm.worker.runtime.driver import RuntimeRefused
 
 

@@ -21,8 +21,8 @@ from swarm.worker.builds.buildkit import run_buildkit
 from swarm.worker.builds.folders import Folders, write_folder
 from swarm.worker.builds.progress import ArgumentHider, Progress
 from swarm.worker.builds.session import Inputs
+from swarm.worker.drivers.docker.images import DockerImages
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
 # An additional context becomes an image, because Docker's API can't name a second folder.

@@ -11,9 +11,9 @@ from typing import Any
 import aiohttp
 
 from swarm.worker.builds.session import Inputs, open_session
+from swarm.worker.drivers.docker.errors import engine_errors
+from swarm.worker.drivers.docker.images import DockerImages
 from swarm.worker.images.registry import explain_tls_failure
-from swarm.worker.runtime.docker.errors import engine_errors
-from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
 # Matches the parts of BuildKit's errors that only name its internals or repeat the command.

@@ -11,19 +11,17 @@ from typing import TYPE_CHECKING, cast
 from swarm import api
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.host.uninterrupted import finish_in_thread
-from swarm.images.insecure import InsecureRegistries
 from swarm.model.nodes.runtimes import needs_containers_message
 from swarm.worker.builds.folders import Folders
 from swarm.worker.builds.sandbox import list_missing_programs, list_sandboxes, remove_sandbox
 from swarm.worker.images.engine import image_engine
-from swarm.worker.images.fetcher import ImageFetcher
-from swarm.worker.images.store import ImageStore
+from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.driver import Runtime, RuntimeFailed
 
 # Most nodes never build, so they don't import Docker's client and an HTTP server.
 if TYPE_CHECKING:
     from swarm.worker.builds.private_engine import PrivateEngine
-    from swarm.worker.runtime.docker.images import DockerImages
+    from swarm.worker.drivers.docker.images import DockerImages
 
 ConnectBuild = Callable[[], AbstractAsyncContextManager[str]]
 
@@ -36,18 +34,13 @@ class NodeBuilder:
     """
 
     def __init__(
-        self,
-        runtime: Runtime,
-        store: ImageStore,
-        fetcher: ImageFetcher,
-        insecure: InsecureRegistries,
-        connect_build: ConnectBuild | None = None,
+        self, runtime: Runtime, images: NodeImages, connect_build: ConnectBuild | None = None
     ) -> None:
-        self.folder = store.layout.directory.parent / "builder"
+        self.folder = images.store.layout.directory.parent / "builder"
         self._runtime = runtime
-        self._store = store
-        self._fetcher = fetcher
-        self._insecure = insecure
+        self._store = images.store
+        self._fetcher = images.fetcher
+        self._insecure = images.insecure
         self._connect_build = connect_build
         self._engine_by_user: dict[str, PrivateEngine] = {}
         self._builds = 0

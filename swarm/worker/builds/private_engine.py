@@ -28,9 +28,9 @@ from swarm.images.layout import replace_file
 from swarm.images.room import DISK_FULL_HINT, NoRoom, is_disk_full
 from swarm.model.images.reference import is_loopback
 from swarm.worker.builds.sandbox import Sandbox, open_sandbox
+from swarm.worker.drivers.docker.client import EngineClient
+from swarm.worker.drivers.docker.images import DockerImages
 from swarm.worker.network.kernel.namespace import Namespace
-from swarm.worker.runtime.docker.client import EngineClient
-from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
 NO_NETWORK_WARNING = "WARNING: This node can't have networks, so RUN and ADD have no network.\n"

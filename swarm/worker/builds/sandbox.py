@@ -27,12 +27,12 @@ from swarm.images.room import room_bytes
 from swarm.model.containers.oom_scores import HELPER_OOM_SCORE
 from swarm.worker.builds import step_runtime
 from swarm.worker.core.network.facts import DNS_ADDRESS
+from swarm.worker.drivers.oci import bundle, cgroup
+from swarm.worker.drivers.oci.container import DEFAULT_PATH, BindMount, HostSetup, runtime_config
+from swarm.worker.drivers.oci.user import ContainerUser
 from swarm.worker.runtime import apparmor
 from swarm.worker.runtime.driver import TaskRun
 from swarm.worker.runtime.measured import CGROUPS
-from swarm.worker.runtime.oci import bundle, cgroup
-from swarm.worker.runtime.oci.container import DEFAULT_PATH, BindMount, HostSetup, runtime_config
-from swarm.worker.runtime.oci.user import ContainerUser
 
 # /etc/ssl and /etc/pki also hold the machine's private keys, so only their public parts are named.
 _MACHINE_PATHS = (

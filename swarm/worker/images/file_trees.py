@@ -20,7 +20,7 @@ from swarm.images.layout import Layout, StoredImage
 from swarm.images.room import check_room
 from swarm.model.images.file_trees import TOP, Entry, check_tree, parse_entries, read_ids
 from swarm.model.limits import TREE_ENTRIES_MAX, TREE_INDEX_BYTES_MAX
-from swarm.worker.runtime.oci.rootfs import resolve_inside, sync_file_system
+from swarm.worker.runtime.rootfs import resolve_inside, sync_file_system
 
 _INDEX = "index.json"
 

@@ -23,7 +23,6 @@ from swarm.model.limits import IMAGE_RELEASE_KEYS_MAX
 from swarm.model.stacks.project_files import is_files_image
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel, node_channel
-from swarm.worker.builds.node import ConnectBuild, NodeBuilder
 from swarm.worker.images.engine import ImageEngine, image_engine
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
 from swarm.worker.images.pulled import PulledImages, Puller
@@ -67,7 +66,6 @@ class NodeImages:
         runtime: Runtime,
         bundle: Callable[[], NodeBundle],
         changed: Callable[[], None],
-        connect_build: ConnectBuild | None = None,
     ) -> None:
         self.managers: Callable[[], list[str]] = list
         self.insecure = InsecureRegistries()
@@ -92,7 +90,6 @@ class NodeImages:
             self._find_image,
             lambda address, node: node_channel(address, node, bundle()),
         )
-        self.builder = NodeBuilder(runtime, self.store, self.fetcher, self.insecure, connect_build)
         self._keeping: dict[str, asyncio.Task[None]] = {}
         # Maps an image and its credentials to the task that fetches it for a service.
         self._service_fetches: dict[tuple[str, str], asyncio.Task[None]] = {}
@@ -112,13 +109,11 @@ class NodeImages:
     async def start(self) -> None:
         """Remove the leftovers of an earlier agent, and start collecting garbage."""
         await asyncio.to_thread(self.store.clear_scratch)
-        await self.builder.remove_leftovers()
         self._background.spawn(self._collect_garbage())
         self._background.spawn(self._watch_kept())
 
     async def close(self) -> None:
         await self._background.cancel()
-        await self.builder.close()
 
     def keep(self, digests: Sequence[str], forget: Sequence[str]) -> None:
         self._to_keep = digests

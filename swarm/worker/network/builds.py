@@ -11,8 +11,8 @@ from contextlib import asynccontextmanager, closing
 from swarm.host.uninterrupted import uninterrupted
 from swarm.worker.core import effects, events
 from swarm.worker.network.kernel.namespace import Namespace, remove_namespace
+from swarm.worker.network.task_namespaces import TaskNamespaces
 from swarm.worker.runtime.driver import Identity, RuntimeFailed, TaskLinks, TaskNetwork
-from swarm.worker.runtime.namespaces import TaskNamespaces
 
 _CONNECT_TIMEOUT_S = 30.0  # The agent retries a failed change of the router every 10 s.
 

@@ -23,8 +23,8 @@ from swarm.worker.network.kernel.open_requests import has_open_requests
 from swarm.worker.network.peers import PeerWatcher
 from swarm.worker.network.ports import NodePorts, PortError
 from swarm.worker.network.router import CHECK_PERIOD_S, Router, RouterForbidden
+from swarm.worker.network.task_namespaces import add_links
 from swarm.worker.runtime.driver import Capabilities, Identity, Runtime, RuntimeFailed
-from swarm.worker.runtime.namespaces import add_links
 
 log = logging.getLogger(__name__)
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from swarm import api
 from swarm.model.volumes import describe_volume
-from swarm.worker.runtime.monitored.contents import LocalContents
-from swarm.worker.runtime.oci.rootfs import sync_file_system
+from swarm.worker.drivers.monitored.contents import LocalContents
+from swarm.worker.runtime.rootfs import sync_file_system
 from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.pool.pool_file import room_bytes

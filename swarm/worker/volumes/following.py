@@ -30,7 +30,7 @@ from swarm.model.images.file_trees import IN_SECRET, KEY, TOP, Entry, hash_conte
 from swarm.model.limits import TREE_ENTRIES_MAX, TREE_INDEX_BYTES_MAX
 from swarm.model.stacks.project_files import RECORD_FOLDER
 from swarm.worker.images.file_trees import Tree, set_metadata
-from swarm.worker.runtime.oci.rootfs import is_empty, sync_file_system
+from swarm.worker.runtime.rootfs import is_empty, sync_file_system
 from swarm.worker.volumes.live_folder import LiveFolder
 
 _FOLDER_MODE, _PRIVATE_MODE = stat.S_IFDIR | 0o755, stat.S_IFREG | 0o600

@@ -13,7 +13,7 @@ from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.model.transfers import ARCHIVE_SOURCE
 from swarm.model.volumes import is_folder
-from swarm.worker.runtime.oci.rootfs import sync_file_system
+from swarm.worker.runtime.rootfs import sync_file_system
 from swarm.worker.volumes import stalls
 from swarm.worker.volumes.copying.pipe import ACCEPT_TIMEOUT_S
 from swarm.worker.volumes.copying.snapshot import FolderCopy

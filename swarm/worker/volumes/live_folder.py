@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import BinaryIO, cast
 
-from swarm.worker.runtime.oci.rootfs import open_without_links
+from swarm.worker.runtime.rootfs import open_without_links
 
 
 class LiveFolder:

@@ -25,7 +25,7 @@ from swarm.images.room import is_disk_full, is_disk_full_error
 from swarm.model.limits import PIPE_CHUNK_BYTES_MAX, PIPES_PER_NODE_MAX
 from swarm.security.certificates import Role
 from swarm.security.roles import Peer
-from swarm.worker.runtime.oci.rootfs import sync_file_system
+from swarm.worker.runtime.rootfs import sync_file_system
 from swarm.worker.volumes.copying import rsync
 from swarm.worker.volumes.copying.sftp import SFTP_SERVER, SftpWatcher
 from swarm.worker.volumes.inventory import Inventory

@@ -13,8 +13,8 @@ import platform
 from collections.abc import Collection
 from functools import cache
 
-from swarm.worker.runtime.oci.seccomp import NAMESPACE_FLAGS
-from swarm.worker.runtime.oci.system_calls import ALLOWED_BY_MACHINE, ALWAYS_ALLOWED
+from swarm.worker.drivers.oci.seccomp import NAMESPACE_FLAGS
+from swarm.worker.drivers.oci.system_calls import ALLOWED_BY_MACHINE, ALWAYS_ALLOWED
 from swarm.worker.volumes.outcome import StepFailed
 
 # CAP_SYS_ADMIN gives these calls more power than they have in a container.

@@ -39,7 +39,7 @@ from swarm.model.volumes import is_folder
 from swarm.worker.core.events import StoredGeneration
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.driver import Identity, RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.oci.rootfs import sync_file_system
+from swarm.worker.runtime.rootfs import sync_file_system
 from swarm.worker.runtime.volumes import Volumes
 from swarm.worker.volumes import places
 from swarm.worker.volumes.outcome import StepFailed

@@ -8,8 +8,8 @@ import tempfile
 from pathlib import Path
 
 from swarm import api
+from swarm.worker.drivers.oci.runtime import OciRuntime
 from swarm.worker.runtime.driver import Identity
-from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.volumes.copying.snapshot import take_snapshot
 from tests.support.agent.runtimes import make_run
 from tests.support.needs import OCI, TRANSFERS, needs

@@ -22,7 +22,7 @@ from typing import Any
 import pytest
 
 from swarm import api
-from swarm.worker.runtime.process.runtime import ProcessRuntime
+from swarm.worker.drivers.process.runtime import ProcessRuntime
 from swarm.worker.volumes import stalls
 from swarm.worker.volumes.backups.restic import Restic
 from swarm.worker.volumes.copying.passes import VolumeSize

@@ -14,20 +14,21 @@ from swarm import api
 from swarm.images.context import ContextReader, Folder
 from swarm.images.layout import Layout
 from swarm.worker.builds.folders import Folders
-from swarm.worker.builds.node import ConnectBuild
+from swarm.worker.builds.node import ConnectBuild, NodeBuilder
+from swarm.worker.drivers.docker.runtime import DockerRuntime
+from swarm.worker.drivers.oci.runtime import OciRuntime
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
-from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.driver import Identity
-from swarm.worker.runtime.oci.runtime import OciRuntime
 
 
 class Builder:
     """Builds the folder `context`. It keeps the last build's output and the bytes that it read."""
 
-    def __init__(self, images: NodeImages, context: Path) -> None:
+    def __init__(self, images: NodeImages, builder: NodeBuilder, context: Path) -> None:
         context.mkdir(exist_ok=True)
         self.images, self.store, self.context = images, images.store, context
+        self.node_builder = builder
         self.folder_by_name = {"": Folder(context)}
         self.id_by_base: dict[str, str] = {}
         self.output = ""
@@ -51,7 +52,7 @@ class Builder:
             context_key=str(self.context),
             **fields,
         )
-        return await self.images.builder.build_image(settings, Folders(ask), show)
+        return await self.node_builder.build_image(settings, Folders(ask), show)
 
     async def run_steps(self, steps: str, **fields: Any) -> list[str]:
         """Build on the image `base:1`, and return the lines of the output."""
@@ -84,11 +85,13 @@ async def open_builder(
         if docker
         else OciRuntime(identity, folder / "oci", layout=layout)
     )
-    images = NodeImages(layout, "node", runtime, pytest.fail, lambda: None, connect_build)
+    images = NodeImages(layout, "node", runtime, pytest.fail, lambda: None)
+    node_builder = NodeBuilder(runtime, images, connect_build)
     async with AsyncExitStack() as stack:
         stack.push_async_callback(runtime.close)
         stack.push_async_callback(images.close)
-        builder = Builder(images, folder / "context")
+        stack.push_async_callback(node_builder.close)
+        builder = Builder(images, node_builder, folder / "context")
         await write_demo_image(folder / "base.tar", "base:1")
         builder.id_by_base["base:1"] = (await images.store.load(folder / "base.tar"))[0].id
         yield builder

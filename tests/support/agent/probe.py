@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 
 from swarm import api
+from swarm.worker.drivers.docker.runtime import DockerRuntime
+from swarm.worker.drivers.oci.runtime import OciRuntime
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
-from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.driver import ExecOptions, Identity, Runtime
-from swarm.worker.runtime.oci.runtime import OciRuntime
 from tests.support.agent.runtimes import make_run
 
 CONTAINER_ID = "0123456789abcdef" * 4

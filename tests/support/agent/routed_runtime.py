@@ -10,10 +10,10 @@ from aiodocker import Docker
 
 from swarm.local.tasks import remove_all
 from swarm.worker.core.network import facts
+from swarm.worker.drivers.select import driver_class
 from swarm.worker.network.router import Router
 from swarm.worker.runtime import driver
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
-from swarm.worker.runtime.select import driver_class
 from tests.support.agent.runtimes import make_run
 from tests.support.linux.leftovers import network_files_of
 

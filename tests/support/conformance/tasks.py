@@ -11,7 +11,7 @@ import pytest
 
 from swarm import api
 from swarm.local import processes, record
-from swarm.worker.runtime.task_files import memory_folders
+from swarm.worker.drivers.task_files import memory_folders
 from tests.support.docker.cli import DockerCli
 from tests.support.linux.leftovers import files_containing
 from tests.support.loopback.cluster import Cluster, Clusters

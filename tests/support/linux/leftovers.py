@@ -11,8 +11,8 @@ from pathlib import Path
 from swarm.client import Client
 from swarm.model.networks.networks import PREDEFINED
 from swarm.worker.core.network.facts import router_mark
+from swarm.worker.drivers.monitored.task_dir import TaskDir
 from swarm.worker.runtime.driver import Identity
-from swarm.worker.runtime.monitored.task_dir import TaskDir
 from swarm.worker.runtime.processes import is_alive
 from tests.support.waiting import until
 

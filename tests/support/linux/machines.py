@@ -26,8 +26,8 @@ from pathlib import Path
 from swarm.local.tasks import identity_of
 from swarm.worker.builds.sandbox import list_sandboxes
 from swarm.worker.core.network.facts import router_mark
+from swarm.worker.drivers.oci import cgroup
 from swarm.worker.runtime.driver import Identity
-from swarm.worker.runtime.oci import cgroup
 from tests.support.needs import OCI, require
 from tests.support.paths import EXAMPLES, ROOT
 from tests.support.plugin import count_daemons

@@ -22,7 +22,7 @@ from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
 from swarm.host.sockets.unix_path import docker_socket_of
 from swarm.local.tasks import identity_of, remove_all
-from swarm.worker.runtime.monitored.power_failure import kill_node
+from swarm.worker.drivers.monitored.power_failure import kill_node
 from tests.support.linux.leftovers import check_log, read_log, task_pids
 from tests.support.needs import BY_RUNTIME, require
 from tests.support.plugin import count_daemons

@@ -14,8 +14,8 @@ from pathlib import Path
 
 from swarm import api
 from swarm.client import Client
+from swarm.worker.drivers.oci.cgroup import remove_group
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from swarm.worker.runtime.oci.cgroup import remove_group
 from tests.support.linux.leftovers import read_log
 from tests.support.linux.machines import Machine, Machines
 from tests.support.needs import require

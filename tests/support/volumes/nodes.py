@@ -18,11 +18,11 @@ from swarm.worker.api.server import AgentServer
 from swarm.worker.api.volumes import VolumeNode
 from swarm.worker.core import effects, events
 from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.drivers.docker.runtime import DockerRuntime
+from swarm.worker.drivers.oci.runtime import OciRuntime
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
-from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.driver import Identity, LogQuery, RunVolume
-from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.volumes.activation import store_manifest
 from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.sizes import VolumeSizes

@@ -16,8 +16,8 @@ from swarm import api
 from swarm.client import NotFoundError, SwarmError
 from swarm.client.archives import send_archive
 from swarm.client.copying import copy_in, copy_out
+from swarm.worker.drivers.monitored.contents import LocalContents
 from swarm.worker.runtime.driver import PathNotFound
-from swarm.worker.runtime.monitored.contents import LocalContents
 
 
 class Tasks:

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from swarm.local import tasks
-from swarm.worker.runtime.process.runtime import ProcessRuntime
+from swarm.worker.drivers.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, is_alive
 from tests.support.agent.runtimes import make_run
 

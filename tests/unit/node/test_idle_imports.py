@@ -19,7 +19,7 @@ OPTIONAL = {
 @pytest.mark.parametrize(
     ("modules", "foreign"),
     [
-        ("swarm.worker.main, swarm.worker.runtime.oci.runtime", {"swarm.manager", "click"}),
+        ("swarm.worker.main, swarm.worker.drivers.oci.runtime", {"swarm.manager", "click"}),
         (
             "swarm.node.main, swarm.node.daemon_api, swarm.node.docker_socket",
             {"swarm.worker.agent"},

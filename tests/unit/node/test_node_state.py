@@ -8,8 +8,8 @@ import pytest
 from swarm.host.disk import NoSpaceError
 from swarm.node.errors import StateError
 from swarm.node.state import StateFolder, StoredState
+from swarm.worker.drivers.oci.runtime import OciRuntime
 from swarm.worker.runtime.driver import Identity
-from swarm.worker.runtime.oci.runtime import OciRuntime
 
 STATE = StoredState(cluster_id="c", node_id="n", raft_id=7, managers=("a:1", "b:2"))
 

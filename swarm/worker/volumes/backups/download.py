@@ -14,7 +14,7 @@ from swarm.host.uninterrupted import finish_in_thread
 from swarm.model.transfers import name_volumes
 from swarm.model.units import human_size
 from swarm.model.volumes import describe_volume
-from swarm.worker.runtime.oci.rootfs import sync_file_system
+from swarm.worker.runtime.rootfs import sync_file_system
 from swarm.worker.volumes.backups.restic import Restic, stored_path
 from swarm.worker.volumes.copying.passes import VolumeSize
 from swarm.worker.volumes.copying.scratch import report_growth, temporary_path

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm import api
-from swarm.worker.runtime.oci.rootfs import sync_file_system
+from swarm.worker.runtime.rootfs import sync_file_system
 from swarm.worker.volumes.backups.restic import Restic
 from swarm.worker.volumes.copying.passes import Survey, measure_volume, survey_volume
 from swarm.worker.volumes.copying.snapshot import Snapshot

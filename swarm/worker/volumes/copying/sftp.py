@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 from swarm.model.limits import FULL_TARGET_BYTES_MAX
-from swarm.worker.runtime.oci.rootfs import sync_file_system
+from swarm.worker.runtime.rootfs import sync_file_system
 from swarm.worker.volumes.sandbox import disk_full
 
 # restic needs no links, and plain restic would follow them on this machine.

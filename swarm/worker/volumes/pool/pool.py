@@ -27,7 +27,7 @@ from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.room import room_bytes
 from swarm.model.limits import POOL_FREE_BYTES_DEFAULT
 from swarm.worker.runtime.mounts import file_system_type
-from swarm.worker.runtime.oci.rootfs import sync_file_system
+from swarm.worker.runtime.rootfs import sync_file_system
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
 from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.pool import btrfs

@@ -12,8 +12,8 @@ from collections.abc import Generator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
+from swarm.worker.drivers.oci.cgroup import CGROUPS
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from swarm.worker.runtime.oci.cgroup import CGROUPS
 from tests.support.clients.compare.script import WORKING_FOLDER, Part
 from tests.support.clients.docker_hub import TRUST, start_dns_server, start_docker_hub
 from tests.support.clients.nodes import INSTALL

@@ -30,6 +30,7 @@ from swarm.worker.api.networks import NetworkNode
 from swarm.worker.api.server import AgentServer
 from swarm.worker.api.usage import TaskNode, UsageNode
 from swarm.worker.api.volumes import VolumeNode
+from swarm.worker.builds.node import NodeBuilder
 from swarm.worker.images.fetcher import TICKET
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.driver import RuntimeFailed
@@ -90,7 +91,7 @@ class Node:
             lambda: own,
             ContainerNode(runtime, images.store, broken),
             DiskNode(broken),
-            ImageNode(runtime, images),
+            ImageNode(runtime, images, NodeBuilder(runtime, images)),
             ImagePeer(runtime, images.store, self.guard),
             NetworkNode(broken),
             TaskNode(runtime),

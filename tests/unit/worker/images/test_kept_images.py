@@ -8,6 +8,7 @@ import pytest
 
 from swarm import api
 from swarm.images.layout import Layout
+from swarm.worker.builds.node import NodeBuilder
 from swarm.worker.disk_space import DiskSpace
 from swarm.worker.images import node
 from swarm.worker.runtime.driver import LocalImage, RuntimeRefused
@@ -80,7 +81,8 @@ async def test_cleanup_and_prune_spare_kept_images(tmp_path: Path, is_full: bool
     images.release = AsyncMock(
         side_effect=lambda keys, **_: api.ReleaseImagesResponse(unneeded=keys)
     )
-    disk = DiskSpace(tmp_path, runtime, images, Mock(), {}, lambda _: None, lambda: 80)
+    builder = NodeBuilder(runtime, images)
+    disk = DiskSpace(tmp_path, runtime, images, builder, Mock(), {}, lambda _: None, lambda: 80)
     for kept, removed in (({"db": ""}, stored[2:]), ({}, stored)):
         images.keep_for_services(kept)
         if is_full:
@@ -99,7 +101,9 @@ async def test_new_image_shrinks_the_pool_before_a_cleanup(
 ) -> None:
     inventory = Mock()
     inventory.store.pool.give_way = AsyncMock(return_value=has_shrunk)
-    disk = DiskSpace(tmp_path, FakeRuntime(), Mock(), inventory, {}, Mock(), lambda: percent)
+    disk = DiskSpace(
+        tmp_path, FakeRuntime(), Mock(), Mock(), inventory, {}, Mock(), lambda: percent
+    )
     disk._clean_up = AsyncMock(return_value=True)
     assert await disk.free_for_image() == (has_shrunk or bool(cleanups))
     assert disk._clean_up.await_count == cleanups

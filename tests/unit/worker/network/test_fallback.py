@@ -3,9 +3,9 @@
 import pytest
 
 from swarm import api
+from swarm.worker.drivers.select import driver_class
 from swarm.worker.network.node import choose_fallback
 from swarm.worker.network.router import RouterError, RouterForbidden
-from swarm.worker.runtime.select import driver_class
 
 
 @pytest.mark.parametrize(

@@ -15,14 +15,14 @@ from pathlib import Path
 import pytest
 
 from swarm import api
+from swarm.worker.drivers.monitored.log_file import parse_record
+from swarm.worker.drivers.monitored.spawner import Spawner
+from swarm.worker.drivers.monitored.task_dir import TaskDir
+from swarm.worker.drivers.process.runtime import ProcessRuntime
 from swarm.worker.runtime.driver import LogQuery, RuntimeFailed
 from swarm.worker.runtime.monitor import start
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.monitor.log import Log
-from swarm.worker.runtime.monitored.log_file import parse_record
-from swarm.worker.runtime.monitored.spawner import Spawner
-from swarm.worker.runtime.monitored.task_dir import TaskDir
-from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 from tests.support.agent.runtimes import make_run
 from tests.support.paths import ROOT

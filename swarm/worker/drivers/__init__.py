@@ -1,0 +1,1 @@
+"""The drivers that implement `swarm.worker.runtime.driver`. Start at select.py."""

@@ -1,0 +1,152 @@
+"""Copies files to and from tasks, and lists their processes, for the process and oci runtimes."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from asyncio.subprocess import PIPE, Process
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Mapping
+from contextlib import aclosing, asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from swarm import api
+from swarm.model.limits import PROCESS_LIST_BYTES_MAX
+from swarm.worker.runtime import jail
+from swarm.worker.runtime.driver import PathNotFound, RuntimeFailed, RuntimeRefused, Snapshot
+
+_CHUNK_BYTES = 1 << 20
+
+
+@dataclass(frozen=True)
+class LocalContents:
+    """Implements `Contents` by running copier.py and ps(1) on this machine.
+
+    `file_system` describes the container's root and bind mounts, with the keys that copier.py
+    documents. If it is empty, paths refer to the host's files. `image_digest` is empty if unknown.
+    """
+
+    list_pids: Callable[[], Awaitable[Collection[int]]]
+    file_system: dict[str, Any] = field(default_factory=dict[str, Any])
+    image_digest: str = ""
+
+    async def read_files(
+        self, path: str, *, stat_only: bool
+    ) -> AsyncGenerator[api.ReadFilesResponse]:
+        async with self._run_copier("stat" if stat_only else "read", path) as process:
+            assert process.stdout is not None
+            if line := await process.stdout.readline():
+                yield api.ReadFilesResponse(stat=api.PathStat(**json.loads(line)))
+            async for data in read_full_chunks(process.stdout.readexactly):
+                yield api.ReadFilesResponse(data=data)
+
+    async def write_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
+        async with self._run_copier("write", path) as process:
+            assert process.stdin is not None
+            # If the copier exits early, `_run_copier` reports the error from its exit code.
+            with suppress(ConnectionError):
+                async for data in archive:
+                    process.stdin.write(data)
+                    await process.stdin.drain()
+            process.stdin.close()
+
+    def read_root(self, *, list_changes: bool) -> AsyncGenerator[bytes]:
+        return self._read_root("diff" if list_changes else "export")
+
+    @asynccontextmanager
+    async def take_snapshot(self, *, pause: bool) -> AsyncGenerator[Snapshot]:
+        # A paused container would fail its health checks, and stay frozen if the agent died.
+        del pause
+        async with aclosing(self._read_root("layer")) as chunks:
+            yield Snapshot(chunks, self.image_digest)
+
+    async def _read_root(self, action: str) -> AsyncGenerator[bytes]:
+        if not self.file_system:
+            raise RuntimeRefused("This task is a plain process, so it has no files of its own.")
+        async with self._run_copier(action, "/") as process:
+            assert process.stdout is not None
+            async for data in read_full_chunks(process.stdout.readexactly):
+                yield data
+
+    @asynccontextmanager
+    async def _run_copier(self, action: str, path: str) -> AsyncGenerator[Process]:
+        if "\0" in path:
+            raise RuntimeRefused("a path can't contain a null byte")
+        process = await asyncio.create_subprocess_exec(
+            *copier_command(self.file_system, action, path), stdin=PIPE, stdout=PIPE, stderr=PIPE
+        )
+        try:
+            yield process
+            _, error = await process.communicate()
+        finally:
+            if process.returncode is None:
+                process.kill()
+                await process.communicate()
+        if process.returncode == jail.EXIT_NOT_FOUND:
+            raise PathNotFound(path, "volume" if "volume" in self.file_system else "container")
+        if process.returncode:
+            raise RuntimeRefused(f"cannot copy {path or '/'}: {error.decode(errors='replace')}")
+
+    async def list_processes(self, ps_args: str) -> api.ListProcessesResponse:
+        if "\0" in ps_args:
+            raise RuntimeRefused("the arguments of ps can't contain a null byte")
+        pids = await self.list_pids()
+        try:
+            ps = await asyncio.create_subprocess_exec(
+                "ps", *ps_args.split(), "-ww", stdout=PIPE, stderr=PIPE
+            )
+        except FileNotFoundError:
+            raise RuntimeFailed("The task's node has no ps. Install procps there.") from None
+        assert ps.stdout is not None
+        try:
+            table = await read_process_list(ps.stdout.read)
+        except BaseException:
+            with suppress(ProcessLookupError):
+                ps.kill()
+            raise
+        finally:
+            _, error = await ps.communicate()
+        if ps.returncode:
+            reason = error.decode(errors="replace").partition("\n")[0]
+            raise RuntimeRefused(f"ps: {reason or 'no process matches these arguments'}")
+        return await asyncio.to_thread(select_processes, table.decode(errors="replace"), pids)
+
+
+async def read_full_chunks(read_exactly: Callable[[int], Awaitable[bytes]]) -> AsyncIterator[bytes]:
+    """Yield a stream in large chunks, because a gRPC message costs far more than its bytes."""
+    try:
+        while True:
+            yield await read_exactly(_CHUNK_BYTES)
+    except asyncio.IncompleteReadError as end:
+        if end.partial:
+            yield end.partial
+
+
+async def read_process_list(read: Callable[[int], Awaitable[bytes]]) -> bytes:
+    """Read a stream to its end. Raise RuntimeRefused if it is too long for a list of processes."""
+    listed = bytearray()
+    while data := await read(_CHUNK_BYTES):
+        listed += data
+        if len(listed) > PROCESS_LIST_BYTES_MAX:
+            raise RuntimeRefused(
+                "The list of processes is too long. Leave out their arguments with `-eo pid,comm`."
+            )
+    return bytes(listed)
+
+
+def copier_command(file_system: Mapping[str, Any], action: str, path: str) -> list[str]:
+    """Return the command line of copier.py, which documents the parameters."""
+    job = json.dumps({**file_system, "action": action, "path": path or "/"})
+    return jail.command_for("swarm.worker.drivers.monitored.copier", job)
+
+
+def select_processes(table: str, pids: Collection[int]) -> api.ListProcessesResponse:
+    """Parse the output of ps(1), and keep only the rows of the given processes."""
+    header, _, body = table.partition("\n")
+    titles = header.split()
+    if "PID" not in titles:
+        raise RuntimeRefused("Couldn't find PID field in ps output")
+    column, wanted = titles.index("PID"), set(map(str, pids))
+    rows = (line.split(maxsplit=len(titles) - 1) for line in body.splitlines())
+    chosen = [api.ProcessRow(cells=row) for row in rows if wanted & set(row[column : column + 1])]
+    return api.ListProcessesResponse(titles=titles, rows=chosen)

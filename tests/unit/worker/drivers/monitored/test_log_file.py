@@ -1,0 +1,179 @@
+"""Tests for task log files, including tail, since, follow, rotation and partial records."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from swarm.worker.drivers.monitored.log_file import parse_record, read_log
+from swarm.worker.runtime.driver import LogLine, LogQuery
+from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX, LONG_LINE_BYTES, LineSplitter, Log
+
+
+async def read(path: Path, tail: int | None = None, since_ns: int = 0, until_ns: int = 0):
+    lines = read_log(
+        path,
+        LogQuery(
+            follow=False,
+            tail=tail,
+            since_ns=since_ns,
+            until_ns=until_ns,
+            streams=("stdout", "stderr"),
+        ),
+        ended=lambda: True,
+    )
+    return [line async for line in lines]
+
+
+def write_numbers(log: Log, numbers: range) -> None:
+    lines = LineSplitter(b"o")
+    for number in numbers:
+        log.append(lines.feed(b"line %d\n" % number, number))
+
+
+def names(directory: Path) -> list[str]:
+    return sorted(path.name for path in directory.iterdir())
+
+
+def numbers(lines: list[LogLine]) -> list[int]:
+    return [int(line.data.split()[1]) for line in lines]
+
+
+def test_lines_are_cut_at_newlines_and_the_rest_is_kept():
+    lines = LineSplitter(b"e")
+    assert lines.feed(b"a\nb", 1) == b"1 e F a\n"
+    # Lines that arrive together get distinct timestamps.
+    assert lines.feed(b"c\n\n", 2) == b"2 e F bc\n3 e F \n"
+    assert lines.feed(b"end", 4) == b""
+    assert lines.flush(5) == b"5 e P end\n"
+    assert lines.flush(6) == b""
+
+
+@pytest.mark.parametrize("read_bytes", [999, 65536])
+@pytest.mark.parametrize(("letters", "records"), [(20_000, 1), (1_500_000, 3)])
+def test_long_line_is_cut_at_limit_between_characters(read_bytes: int, letters: int, records: int):
+    lines = LineSplitter(b"o")
+    written = b""
+    data = b"a" + "ü".encode() * letters + b"\n"
+    for start in range(0, len(data), read_bytes):
+        written += lines.feed(data[start : start + read_bytes], 1)
+    parsed = [line for record in written.splitlines() if (line := parse_record(record))]
+    assert "".join(line.data.decode() for line in parsed).encode() == data
+    assert len(parsed) == records
+    assert max(len(line.data) for line in parsed) <= LINE_BYTES_MAX + 1
+
+
+def test_long_line_fits_into_a_small_log():
+    lines = LineSplitter(b"o", log_bytes_max=20_000)
+    records = lines.feed(b"x" * 50_000 + b"\n", 1).splitlines()
+    assert [len(record) for record in records] == [20_006, 20_006, 10_006]
+
+
+def test_unfinished_long_line_is_written_after_a_second():
+    lines = LineSplitter(b"o")
+    text = b"x" * LONG_LINE_BYTES
+    lines.feed(text + "ü".encode()[:1], 1)
+    assert lines.timeout_s() == 1
+    assert lines.flush_overdue(10**9) == b""
+    assert lines.flush_overdue(10**9 + 1) == b"1000000001 o P %b\n" % text
+    assert lines.timeout_s() is None
+    assert lines.feed("ü".encode()[1:] + b"\n", 2 * 10**9) == "2000000000 o F ü\n".encode()
+
+
+@pytest.mark.parametrize("record", [b"", b"1 o F", b"x o F a", b"1 z F a", b"1 o Q a", b"12"])
+def test_torn_record_is_skipped(record: bytes):
+    assert parse_record(record) is None
+
+
+async def test_since_until_and_a_torn_end(tmp_path: Path):
+    log = Log(str(tmp_path / "log"), 10_000, 3)
+    write_numbers(log, range(10))
+    log.append(b"99 o F torn")
+    log.close()
+    assert numbers(await read(tmp_path / "log")) == list(range(10))
+    assert numbers(await read(tmp_path / "log", since_ns=4, until_ns=6)) == [4, 5, 6]
+
+
+async def test_rotation_keeps_the_newest_files_in_order(tmp_path: Path):
+    log = Log(str(tmp_path / "log"), 200, 3)
+    write_numbers(log, range(100))
+    log.close()
+    assert names(tmp_path) == ["log", "log.1", "log.2"]
+    kept = numbers(await read(tmp_path / "log"))
+    assert kept == list(range(kept[0], 100))
+    assert len(kept) > 20
+
+
+async def test_single_log_file_restarts_on_rotation(tmp_path: Path):
+    log = Log(str(tmp_path / "log"), 200, 1)
+    write_numbers(log, range(100))
+    log.close()
+    assert names(tmp_path) == ["log"]
+    assert numbers(await read(tmp_path / "log"))[-1] == 99
+
+
+@pytest.mark.parametrize("bytes_max", [100, 300, 1_000_000])
+@pytest.mark.parametrize("tail", [0, 1, 3, 7, 20])
+async def test_tail_across_files(tmp_path: Path, bytes_max: int, tail: int):
+    log = Log(str(tmp_path / "log"), bytes_max, 20)
+    write_numbers(log, range(20))
+    log.close()
+    assert numbers(await read(tmp_path / "log", tail)) == list(range(20))[20 - tail :]
+
+
+async def test_tail_over_many_blocks_and_unfinished_line(tmp_path: Path):
+    log = Log(str(tmp_path / "log"), 100_000_000, 2)
+    lines = LineSplitter(b"o")
+    log.append(lines.feed(b"".join(b"line %d %b\n" % (n, b"x" * 900) for n in range(2000)), 5))
+    lines.feed(b"line 2000", 6)
+    log.append(lines.flush(7))
+    log.close()
+    assert numbers(await read(tmp_path / "log", 1500)) == list(range(501, 2001))
+    assert [line.data for line in await read(tmp_path / "log", 1)] == [b"line 2000"]
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_follow_passes_through_rotation_and_ends(tmp_path: Path):
+    log = Log(str(tmp_path / "log"), 120, 50)
+    ended = False
+    seen: list[int] = []
+    write_numbers(log, range(5))
+    follower = read_log(
+        tmp_path / "log",
+        LogQuery(follow=True, tail=2, since_ns=0, until_ns=0, streams=("stdout",)),
+        ended=lambda: ended,
+    )
+    async with asyncio.timeout(10):
+        async for line in follower:
+            seen += numbers([line])
+            if seen[-1] == 4:
+                write_numbers(log, range(5, 60))
+            if seen[-1] == 59:
+                ended = True
+    log.close()
+    assert seen == list(range(3, 60))
+
+
+@pytest.mark.parametrize("bytes_max", [200, 1_000_000])
+async def test_read_without_follow_ends_while_log_grows(tmp_path: Path, bytes_max: int) -> None:
+    log = Log(str(tmp_path / "log"), bytes_max, 3)
+    write_numbers(log, range(5))
+    seen: list[int] = []
+    lines = read_log(
+        tmp_path / "log",
+        LogQuery(follow=False, tail=None, since_ns=0, until_ns=0, streams=("stdout",)),
+        ended=lambda: False,
+    )
+    async for line in lines:
+        seen += numbers([line])
+        assert len(seen) < 100
+        write_numbers(log, range(5 * len(seen), 5 * len(seen) + 5))
+    log.close()
+    assert seen == list(range(5))
+
+
+async def test_no_log_yet(tmp_path: Path):
+    assert await read(tmp_path / "log") == []
+    assert await read(tmp_path / "log", 5) == []
