@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import grpc
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
@@ -16,6 +15,7 @@ from swarm import api
 from swarm.host.keepalive import CHANNEL_KEEPALIVE
 from swarm.model.calls.acting import ACTS_AS, ACTS_FOR, Visitor
 from swarm.model.calls.local_calls import ACCEPTS_LOCAL
+from swarm.model.calls.rejections import ErrorKind, rejection_of
 from swarm.model.cluster.ca import MANAGERS_TRAILER, NEW_ROOT_TRAILER, ROOT_HEADER, root_id_of
 
 _OPTIONS = (
@@ -34,19 +34,20 @@ _TLS_CONNECT_MS = 3000
 # sshd forwards nothing until it has set up the session, which is slow after a boot.
 _TUNNEL_CONNECT_MS = 20_000
 _TLS_OPTIONS = (*_OPTIONS, ("grpc.ssl_target_name_override", "swarm-manager"))
-_SUCCESS_BY_STATE = {
-    grpc.ChannelConnectivity.READY.value[0]: True,
-    grpc.ChannelConnectivity.TRANSIENT_FAILURE.value[0]: False,
-}
+# swarmd has no such method, so gRPC itself answers, and no manager does any work.
+_PROBE_METHOD = "/swarm.api.v1.Probe/Connect"
 
 
 class CallError(Exception):
     """One attempt at a call failed. It becomes the `__cause__` of the caller's SwarmError."""
 
-    def __init__(self, code: grpc.StatusCode, details: str) -> None:
+    def __init__(
+        self, code: grpc.StatusCode, details: str, kind: str = ErrorKind.OTHER, subject: str = ""
+    ) -> None:
         super().__init__(f"{code.name}: {details}")
         self.code = code
         self.details = details
+        self.kind, self.subject = kind, subject
 
 
 class Channel:
@@ -70,6 +71,7 @@ class Channel:
         self._target = target
         self._credentials = credentials
         self._on_token_update = on_token_update
+        self._probe: Any = None
         self._metadata = ((ACTS_FOR, acts_for),) if acts_for else ()
         if acts_as is not None:
             self._metadata += ((ACTS_AS, acts_as.to_header()),)
@@ -106,11 +108,14 @@ class Channel:
 
     def poll_connection(self, wait_s: float) -> bool | None:
         """Begin to connect. Return whether that has worked, or None if it takes over `wait_s`."""
-        # gRPC's public `subscribe` starts a thread, which delays `close` by up to 0.2 s.
-        core = cast("Any", self._channel)._channel  # noqa: SLF001
-        if (state := core.check_connectivity_state(True)) not in _SUCCESS_BY_STATE:
-            core.watch_connectivity_state(state, time.time() + wait_s)
-        return _SUCCESS_BY_STATE.get(core.check_connectivity_state(False))
+        # gRPC's `subscribe` would save a round trip, but it delays `close` by up to 0.2 s.
+        if self._probe is None:
+            self._probe = self._channel.unary_unary(_PROBE_METHOD, bytes, bytes).future(b"")
+        try:
+            self._probe.exception(wait_s)
+        except grpc.FutureTimeoutError:
+            return None
+        return self._probe.code() == grpc.StatusCode.UNIMPLEMENTED
 
     def _update_token(self, credentials: api.Credentials, trailers: dict[str, bytes]) -> None:
         known = set(credentials.manager_addresses)
@@ -156,4 +161,5 @@ def _translate_errors() -> Generator[None]:
     try:
         yield
     except grpc.RpcError as error:
-        raise CallError(error.code(), error.details() or "") from error
+        sent = rejection_of(error)
+        raise CallError(error.code(), str(sent), sent.kind, sent.subject) from error

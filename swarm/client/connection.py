@@ -39,11 +39,7 @@ from swarm.client.errors import (
 from swarm.client.tokens import find_token_problem, is_from_former_root
 from swarm.model.calls.acting import Visitor
 from swarm.model.calls.rejections import (
-    IMAGE_CONFLICT,
-    NEEDED_BY_RELEASE,
-    NOT_A_MANAGER,
-    ON_A_WORKER,
-    VOLUME_IN_USE,
+    ErrorKind,
 )
 
 if TYPE_CHECKING:
@@ -78,9 +74,7 @@ _ROUND_PAUSE_S = 0.1
 _UNREACHABLE_ROUNDS = 3
 """How many times to try each address before giving up, if no manager has ever responded."""
 _CHANGE_ATTEMPTS = 10
-_IN_USE = ("is in use by the following", VOLUME_IN_USE, IMAGE_CONFLICT, NEEDED_BY_RELEASE)
 _TOO_LARGE = "message larger than max"
-_AMBIGUOUS = " is ambiguous ("
 # Maps the beginnings of gRPC's own sentences to ours. A manager passes these sentences on if its
 # call to another node fails.
 _REASON_BY_GRPC_TEXT = {
@@ -527,15 +521,22 @@ class _Attempts:
 
 def from_rpc_error(error: CallError) -> SwarmError:
     """Convert a gRPC error to the matching SwarmError, with a one-line message."""
-    details = _reword(error.details)
+    converted = _choose_error(error, _reword(error.details))
+    converted.kind, converted.subject = error.kind, error.subject
+    return converted
+
+
+def _choose_error(error: CallError, details: str) -> SwarmError:
     match error.code:
+        case StatusCode.NOT_FOUND if error.kind == ErrorKind.NO_SUCH_OBJECT:
+            return NotFoundError(f"Error: no such {error.subject.replace(' ', ': ', 1)}")
         case StatusCode.NOT_FOUND:
-            return NotFoundError(f"Error: {_no_such(details)}")
-        case StatusCode.INVALID_ARGUMENT if _AMBIGUOUS in details:
+            return NotFoundError(f"Error: {details}")
+        case StatusCode.INVALID_ARGUMENT if error.kind == ErrorKind.AMBIGUOUS:
             return AmbiguousError(f"Error: {details}")
-        case StatusCode.FAILED_PRECONDITION if any(words in details for words in _IN_USE):
+        case StatusCode.FAILED_PRECONDITION if error.kind == ErrorKind.IN_USE:
             return InUseError(f"Error: {details}")
-        case StatusCode.FAILED_PRECONDITION if details == ON_A_WORKER:
+        case StatusCode.FAILED_PRECONDITION if error.kind == ErrorKind.ON_A_WORKER:
             return WorkerNodeError(f"Error: {details}")
         case StatusCode.PERMISSION_DENIED:
             return RefusedError(f"Error: {details}")
@@ -558,14 +559,6 @@ def from_rpc_error(error: CallError) -> SwarmError:
             )
         case _:
             return SwarmError(f"Error: {details or error.code.name}")
-
-
-def _no_such(details: str) -> str:
-    """Reword "service web not found" as Docker's "no such service: web"."""
-    words = details.split(" ")
-    if len(words) == 4 and details.endswith(" not found"):
-        return f"no such {words[0]}: {words[1]}"
-    return details
 
 
 def _is_unreachable(error: CallError) -> bool:
@@ -592,8 +585,7 @@ def _detail_rank(error: CallError) -> int:
 
 def _is_not_manager(error: CallError) -> bool:
     """Return True if the error came from a worker or from a daemon outside any cluster."""
-    details = error.details
-    return error.code == StatusCode.FAILED_PRECONDITION and NOT_A_MANAGER in details
+    return error.kind in (ErrorKind.ON_A_WORKER, ErrorKind.NOT_IN_A_SWARM)
 
 
 def _reword(details: str) -> str:

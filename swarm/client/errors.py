@@ -1,13 +1,15 @@
 """The exceptions that the client raises."""
 
+from swarm.model.calls.rejections import Rejection
 
-class SwarmError(Exception):
+
+class SwarmError(Rejection):
     """Base class of all client errors. swarmctl prints `message` and exits with `exit_code`."""
 
     exit_code: int = 1
 
-    def __init__(self, message: str) -> None:
-        super().__init__(message)
+    def __init__(self, message: str, *, subject: str = "") -> None:
+        super().__init__(message, subject=subject)
         self.message = message
 
     @property

@@ -8,6 +8,7 @@ import re
 import shutil
 from pathlib import Path
 
+from swarm.model.calls.rejections import ErrorKind, rejection_of
 from swarm.model.limits import reserved_inodes
 from swarm.model.units import human_size
 
@@ -15,10 +16,8 @@ from swarm.model.units import human_size
 RESERVE_BYTES_MAX = 512 << 20
 RESERVE_PART = 10
 DISK_FULL_HINT = "Free some space there, for example with `swarmctl image prune`."
-# The kernel, Docker, our helper processes and this module each have their own words.
-_DISK_FULL_WORDS = re.compile(
-    "no space left|disk is full|disk has (no )?room|fit on .* disk", re.IGNORECASE
-)
+# Other programs pass on the words of the kernel or of SQLite.
+_DISK_FULL_WORDS = re.compile("no space left|database or disk is full", re.IGNORECASE)
 
 
 class NoRoom(OSError):  # noqa: N818 - says what is the case
@@ -28,9 +27,19 @@ class NoRoom(OSError):  # noqa: N818 - says what is the case
         super().__init__(errno.ENOSPC, text)
 
 
-def is_disk_full_error(message: str) -> bool:
-    """Return True if an error message says that a disk lacks space."""
-    return _DISK_FULL_WORDS.search(message) is not None
+def says_disk_is_full(output: str) -> bool:
+    """Return True if another program's error message says that a disk lacks space."""
+    return _DISK_FULL_WORDS.search(output) is not None
+
+
+def is_disk_full_error(error: BaseException | None) -> bool:
+    """Return True if a full disk has caused the error, or the one that it has replaced."""
+    return error is not None and (
+        (isinstance(error, OSError) and error.errno == errno.ENOSPC)
+        or rejection_of(error).kind == ErrorKind.DISK_FULL
+        or says_disk_is_full(str(error))
+        or is_disk_full_error(error.__context__)
+    )
 
 
 def reserve_bytes(folder: Path) -> int:

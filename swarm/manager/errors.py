@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from swarm.model.calls.rejections import Rejection
 
-class Unavailable(Exception):  # noqa: N818 - gRPC's own word for it
+
+class Unavailable(Rejection):
     """The request failed or its outcome is unknown. Retry it with the same request id."""

@@ -34,6 +34,7 @@ from swarm.manager.node_log import log_node_change
 from swarm.manager.storage.raft_disk import RaftDisk
 from swarm.manager.transport import RelayStream, Transport
 from swarm.manager.watches import Watches
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.messages import copy_with
 from swarm.model.services.sites import Visit
 
@@ -77,6 +78,7 @@ class AgentSession:
     node_id: str
     outgoing: "asyncio.Queue[api.ManagerMessage | fx.SessionSend | None]"
     close_reason: str = ""
+    close_kind: str = ErrorKind.OTHER
 
 
 class Manager:
@@ -369,9 +371,10 @@ class Manager:
                 self._on_changed(effect)
             case fx.SessionSend():
                 self._send_to_agent(effect)
-            case fx.SessionClose(session_id, reason):
+            case fx.SessionClose(session_id, reason, kind):
                 session = self._forget_session(session_id)
                 if session is not None:
+                    session.close_kind = kind
                     self._end_session(session, reason)
             case fx.Relay(raft_id, batch):
                 self._relay.send(raft_id, batch)

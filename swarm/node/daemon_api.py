@@ -24,7 +24,13 @@ from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.manager.storage.backup import BackupError
 from swarm.model.calls.local_calls import ACCEPTS_LOCAL, LOCAL_METHODS
-from swarm.model.calls.rejections import FOREIGN_MACHINE, NOT_IN_A_SWARM, ON_A_WORKER
+from swarm.model.calls.rejections import (
+    FOREIGN_MACHINE,
+    NOT_IN_A_SWARM,
+    ON_A_WORKER,
+    ErrorKind,
+    rejection_of,
+)
 from swarm.node import restoring
 from swarm.node.agent_control import call_agent, stream_from_agent
 from swarm.node.errors import DISK_ERRORS, AddressError, NodeError
@@ -223,13 +229,16 @@ class ControlOnSocket:
         )
 
     def _require_server(self) -> ManagerServer:
-        server = self._node.manager_server
-        if server is None:
-            identity = self._node.identity
-            reason = ON_A_WORKER if identity.exists else NOT_IN_A_SWARM
-            reason = LOCKED if identity.is_locked else reason
-            raise FailedPrecondition(FOREIGN_MACHINE if identity.machine.is_foreign else reason)
-        return server
+        server, identity = self._node.manager_server, self._node.identity
+        if server is not None:
+            return server
+        if identity.machine.is_foreign:
+            raise FailedPrecondition(FOREIGN_MACHINE)
+        if identity.is_locked:
+            raise FailedPrecondition(LOCKED, kind=ErrorKind.LOCKED)
+        if identity.exists:
+            raise FailedPrecondition(ON_A_WORKER, kind=ErrorKind.ON_A_WORKER)
+        raise FailedPrecondition(NOT_IN_A_SWARM, kind=ErrorKind.NOT_IN_A_SWARM)
 
 
 async def _fail_when_ended(server: ManagerServer) -> None:
@@ -244,4 +253,4 @@ def _as_request_errors() -> Generator[None]:
     try:
         yield
     except (BackupError, NothingToRecover, NodeError, *DISK_ERRORS) as error:
-        raise FailedPrecondition(str(error)) from error
+        raise FailedPrecondition(str(error), kind=rejection_of(error).kind) from error

@@ -1,10 +1,11 @@
 """The failures that a node reports to its user as a message, without a traceback."""
 
 from swarm.host.disk import CorruptFileError, FatalDiskError, NoSpaceError
+from swarm.model.calls.rejections import Rejection
 from swarm.security.errors import SecurityError
 
 
-class NodeError(Exception):
+class NodeError(Rejection):
     """This node can't fulfil a request. The message tells the user what to do."""
 
 

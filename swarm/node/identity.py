@@ -3,7 +3,7 @@
 import logging
 from datetime import UTC, datetime
 
-from swarm.model.calls.rejections import FOREIGN_MACHINE
+from swarm.model.calls.rejections import FOREIGN_MACHINE, ErrorKind
 from swarm.model.networks.networks import JOIN_PORT
 from swarm.node.addresses import (
     LOOPBACK,
@@ -100,7 +100,8 @@ class NodeIdentity:
         if self.exists:
             raise NodeError(
                 "This node is already part of a swarm. Use `swarmctl leave` to leave this swarm "
-                "and join another one."
+                "and join another one.",
+                kind=ErrorKind.IN_A_SWARM,
             )
 
     def resolve_addresses(self) -> Addresses:

@@ -19,7 +19,7 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
-from swarm.manager.api.join import TOO_MANY
+from swarm.model.calls.rejections import ErrorKind, rejection_of
 from swarm.model.limits import JOIN_CALL_S
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import JOIN_PORT, join_address_of, join_host_port, node_port_of
@@ -109,9 +109,9 @@ async def _join_any(
             unreachable.append(str(error))
             is_cut_off |= isinstance(error.__cause__, SSLEOFError | ConnectionResetError)
         except grpc.aio.AioRpcError as error:
-            if TOO_MANY in (error.details() or ""):
+            if rejection_of(error).kind == ErrorKind.TOO_MANY_JOINS:
                 is_busy = True
-                unreachable.append(f"{target}: {TOO_MANY}")
+                unreachable.append(f"{target}: {error.details()}")
             elif error.code() not in _RETRYABLE_CODES:
                 raise JoinError(error.details() or str(error.code())) from None
             else:

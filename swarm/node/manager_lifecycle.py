@@ -25,6 +25,7 @@ from swarm.manager.core.cluster.recovery import NothingToRecover
 from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.manager import RemovedFromCluster
 from swarm.manager.storage.raft_disk import RaftDisk
+from swarm.model.calls.rejections import ErrorKind
 from swarm.node.addresses import Addresses
 from swarm.node.bootstrap import new_raft_id, recreate_cluster
 from swarm.node.errors import EXPECTED_ERRORS, NodeError, StateError
@@ -227,7 +228,8 @@ class ManagerLifecycle:
         if not self._identity.exists:
             raise NodeError(
                 "This node is not part of a swarm. Create a new one with `swarmctl init`, "
-                "or restore a backup with `swarmctl cluster restore`."
+                "or restore a backup with `swarmctl cluster restore`.",
+                kind=ErrorKind.NOT_IN_A_SWARM,
             )
         if not self._identity.is_manager:
             raise NodeError(

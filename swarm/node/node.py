@@ -22,7 +22,7 @@ from swarm.host.trees import remove_tree
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import RemovedFromCluster
-from swarm.model.calls.rejections import FOREIGN_MACHINE, NODE_DISPLACED
+from swarm.model.calls.rejections import FOREIGN_MACHINE, NODE_DISPLACED, ErrorKind
 from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.model.networks.networks import agent_port
@@ -185,7 +185,7 @@ class Node:
         async with self._changing:
             identity.refuse_if_foreign()
             if identity.is_locked:
-                raise errors.NodeError(LOCKED)
+                raise errors.NodeError(LOCKED, kind=ErrorKind.LOCKED)
             self._lifecycle.check_force()
             old = identity.known_addresses
             listen = request.listen_address or identity.listen_addr()
@@ -298,15 +298,17 @@ class Node:
         identity = self.identity
         async with self._changing:
             if not identity.exists:
-                raise errors.NodeError("This node is not part of a swarm")
+                raise errors.NodeError(
+                    "This node is not part of a swarm", kind=ErrorKind.NOT_IN_A_SWARM
+                )
             identity.refuse_if_foreign()
             if not identity.is_locked:
-                raise errors.NodeError("swarm is not locked")
+                raise errors.NodeError("swarm is not locked", kind=ErrorKind.NOT_LOCKED)
             lock = identity.folder.lock
             try:
                 lock.unlock(unlock_key)
             except SecurityError as error:
-                raise errors.NodeError(str(error)) from None
+                raise errors.NodeError(str(error), kind=ErrorKind.WRONG_UNLOCK_KEY) from None
             identity.problems.pop("manager", None)
             try:
                 await self._start_member(identity.state, identity.load_bundle())
@@ -375,11 +377,14 @@ class Node:
 
     def _check_leave(self, *, force: bool) -> None:
         if not self.identity.exists:
-            raise errors.NodeError("This node is not part of a swarm")
+            raise errors.NodeError(
+                "This node is not part of a swarm", kind=ErrorKind.NOT_IN_A_SWARM
+            )
         if self.identity.is_manager and not force:
             raise errors.NodeError(
                 "You are attempting to leave the swarm on a node that is participating as a "
-                f"manager. {self._advise_leaving_manager()}"
+                f"manager. {self._advise_leaving_manager()}",
+                kind=ErrorKind.IN_A_SWARM,
             )
 
     def _advise_leaving_manager(self) -> str:
@@ -578,7 +583,7 @@ class Node:
             case "roots":
                 self._announced_root_ids = list(event.get("ids", ()))
                 self._background.spawn(self._change_roots())
-            case "no_session" if str(event.get("reason")).endswith(NODE_DISPLACED):
+            case "no_session" if event.get("kind") == ErrorKind.NODE_DISPLACED:
                 self._background.spawn(self._run_shielded(self._step_aside()))
             case "no_session":
                 self._managers_of_agent = list(event.get("managers", ()))

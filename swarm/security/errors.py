@@ -1,7 +1,9 @@
 """Exceptions for certificates, tokens, roles and keys."""
 
+from swarm.model.calls.rejections import Rejection
 
-class SecurityError(Exception):
+
+class SecurityError(Rejection):
     """A certificate, token or key is invalid. The message never contains a secret."""
 
 

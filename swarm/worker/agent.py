@@ -333,7 +333,7 @@ class Agent:
         except Exception as error:
             refused = isinstance(error, RuntimeRefused) and not await self._repair_image(run, error)
             text = error_text(error)
-            is_node = await self._vitals.is_node_at_fault(text)
+            is_node = await self._vitals.is_node_at_fault(error)
             cause = error.cause if isinstance(error, RuntimeRefused) else api.TASK_CAUSE_OTHER
             self.deliver(events.PrepareFailed(run.task_id, text, refused, is_node, cause))
         else:
@@ -398,7 +398,7 @@ class Agent:
             refused = isinstance(error, RuntimeRefused)
             exit_code = error.exit_code if isinstance(error, RuntimeFailed) else None
             text = error_text(error)
-            is_node = await self._vitals.is_node_at_fault(text)
+            is_node = await self._vitals.is_node_at_fault(error)
             self.deliver(events.StartFailed(task_id, text, refused, exit_code, is_node))
         else:
             if effect.has_several_networks and started.pid:

@@ -174,9 +174,9 @@ class EventWriter:
         match report:
             case effects.SessionUp(address):
                 self.write_event(event="session", manager=address)
-            case effects.SessionDown(reason, refused, managers):
+            case effects.SessionDown(reason, refused, managers, kind):
                 self.write_event(
-                    event="no_session", reason=reason, refused=refused, managers=managers
+                    event="no_session", reason=reason, refused=refused, managers=managers, kind=kind
                 )
             case effects.RoleChanged(role):
                 name = "manager" if role == api.NODE_ROLE_MANAGER else "worker"

@@ -13,6 +13,7 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.host.background import cancel_and_wait
+from swarm.model.calls.rejections import ErrorKind, rejection_of
 from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.security.clocks import clock_problem
 from swarm.worker.core.events import Event, Received, SessionClosed
@@ -104,7 +105,7 @@ class ManagerStreams:
         self._streams.clear()
 
     async def _run_stream(self, session: int, address: str, stream: _Stream) -> None:
-        reason, refused = "the manager ended the session", False
+        reason, refused, kind = "the manager ended the session", False, ErrorKind.OTHER
         try:
             async with self._open_channel(address) as channel:
                 async for message in DispatcherStub(channel).Session(stream.iter_messages()):
@@ -112,7 +113,7 @@ class ManagerStreams:
                         self._deliver(Received(session, message))
         except grpc.aio.AioRpcError as error:
             reason, refused = error.details() or "", error.code() in _REJECTIONS
-            now = datetime.now(UTC)
+            kind, now = rejection_of(error).kind, datetime.now(UTC)
             reason = await asyncio.to_thread(clock_problem, address, reason, now=now) or reason
         except Exception as error:
             reason = str(error)
@@ -126,4 +127,4 @@ class ManagerStreams:
         if self._streams.pop(session, None) is stream:
             for _ in range(LOG_BATCHES_WAITING):
                 stream.log_room.release()
-            self._deliver(SessionClosed(session, f"{address}: {reason}", refused))
+            self._deliver(SessionClosed(session, f"{address}: {reason}", refused, kind))

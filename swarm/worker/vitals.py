@@ -44,7 +44,7 @@ class Vitals:
             self._deliver(events.RuntimeChecked(await self._check_runtime()))
             await asyncio.sleep(RUNTIME_CHECK_PERIOD_S)
 
-    async def is_node_at_fault(self, error: str) -> bool:
+    async def is_node_at_fault(self, error: Exception) -> bool:
         """Return True if the node, rather than a task, explains why the task couldn't start."""
         if is_disk_full_error(error):
             return True

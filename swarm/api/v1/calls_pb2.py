@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18swarm/api/v1/calls.proto\x12\x0cswarm.api.v1\"b\n\x04\x43\x61ll\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0e\n\x06method\x18\x02 \x01(\t\x12\x0f\n\x07request\x18\x03 \x01(\x0c\x12\x12\n\ntimeout_ms\x18\x04 \x01(\r\x12\x15\n\rforwarded_for\x18\x05 \x01(\x0c\".\n\tCallBatch\x12!\n\x05\x63\x61lls\x18\x01 \x03(\x0b\x32\x12.swarm.api.v1.Call\"K\n\nCallAnswer\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0c\n\x04\x63ode\x18\x02 \x01(\r\x12\r\n\x05\x65rror\x18\x03 \x01(\t\x12\x10\n\x08response\x18\x04 \x01(\x0c\"<\n\x0f\x43\x61llAnswerBatch\x12)\n\x07\x61nswers\x18\x01 \x03(\x0b\x32\x18.swarm.api.v1.CallAnswerb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18swarm/api/v1/calls.proto\x12\x0cswarm.api.v1\"b\n\x04\x43\x61ll\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0e\n\x06method\x18\x02 \x01(\t\x12\x0f\n\x07request\x18\x03 \x01(\x0c\x12\x12\n\ntimeout_ms\x18\x04 \x01(\r\x12\x15\n\rforwarded_for\x18\x05 \x01(\x0c\".\n\tCallBatch\x12!\n\x05\x63\x61lls\x18\x01 \x03(\x0b\x32\x12.swarm.api.v1.Call\"p\n\nCallAnswer\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0c\n\x04\x63ode\x18\x02 \x01(\r\x12\r\n\x05\x65rror\x18\x03 \x01(\t\x12\x10\n\x08response\x18\x04 \x01(\x0c\x12\x12\n\nerror_kind\x18\x05 \x01(\t\x12\x0f\n\x07subject\x18\x06 \x01(\t\"<\n\x0f\x43\x61llAnswerBatch\x12)\n\x07\x61nswers\x18\x01 \x03(\x0b\x32\x18.swarm.api.v1.CallAnswerb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,7 +36,7 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_CALLBATCH']._serialized_start=142
   _globals['_CALLBATCH']._serialized_end=188
   _globals['_CALLANSWER']._serialized_start=190
-  _globals['_CALLANSWER']._serialized_end=265
-  _globals['_CALLANSWERBATCH']._serialized_start=267
-  _globals['_CALLANSWERBATCH']._serialized_end=327
+  _globals['_CALLANSWER']._serialized_end=302
+  _globals['_CALLANSWERBATCH']._serialized_start=304
+  _globals['_CALLANSWERBATCH']._serialized_end=364
 # @@protoc_insertion_point(module_scope)

@@ -84,6 +84,8 @@ class CallAnswer(_message.Message):
     CODE_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
     RESPONSE_FIELD_NUMBER: _builtins.int
+    ERROR_KIND_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     code: _builtins.int
     """The gRPC status code. 0 means success."""
@@ -91,6 +93,9 @@ class CallAnswer(_message.Message):
     """The error message if the call failed."""
     response: _builtins.bytes
     """The method's response, serialized."""
+    error_kind: _builtins.str
+    """See `Rejection` in swarm/model/calls/rejections.py."""
+    subject: _builtins.str
     def __init__(
         self,
         *,
@@ -98,10 +103,12 @@ class CallAnswer(_message.Message):
         code: _builtins.int = ...,
         error: _builtins.str = ...,
         response: _builtins.bytes = ...,
+        error_kind: _builtins.str = ...,
+        subject: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "error", b"error", "number", b"number", "response", b"response"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "error", b"error", "error_kind", b"error_kind", "number", b"number", "response", b"response", "subject", b"subject"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -215,19 +215,23 @@ class PipeEnd(_message.Message):
 
     ERROR_FIELD_NUMBER: _builtins.int
     IS_PARTIAL_FIELD_NUMBER: _builtins.int
+    ERROR_KIND_FIELD_NUMBER: _builtins.int
     error: _builtins.str
     """Empty if the program has done its work, and the receiver has synced its disk."""
     is_partial: _builtins.bool
     """True if rsync has skipped some files."""
+    error_kind: _builtins.str
+    """See `Rejection` in swarm/model/calls/rejections.py."""
     def __init__(
         self,
         *,
         error: _builtins.str = ...,
         is_partial: _builtins.bool = ...,
+        error_kind: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "is_partial", b"is_partial"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "error_kind", b"error_kind", "is_partial", b"is_partial"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

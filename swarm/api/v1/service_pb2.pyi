@@ -1429,17 +1429,27 @@ class PendingReason(_message.Message):
 
     REVISION_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
+    FILTERS_FIELD_NUMBER: _builtins.int
+    ADVICE_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     message: _builtins.str
+    advice: _builtins.str
+    """The part of `message` that follows the counts of nodes."""
+    @_builtins.property
+    def filters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The scheduler's filters that have rejected a node, sorted."""
+
     def __init__(
         self,
         *,
         revision: _builtins.int = ...,
         message: _builtins.str = ...,
+        filters: _abc.Iterable[_builtins.int] | None = ...,
+        advice: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["message", b"message", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "filters", b"filters", "message", b"message", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -420,6 +420,8 @@ class Result(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     STORE_VERSION_FIELD_NUMBER: _builtins.int
     REJECTED_FIELD_NUMBER: _builtins.int
+    ERROR_KIND_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
     code: Global___ResultCode.ValueType
     message: _builtins.str
     """The error message for the user if the transaction was rejected."""
@@ -427,6 +429,9 @@ class Result(_message.Message):
     """The store version after the transaction."""
     rejected: _builtins.bool
     """True if validation rejected the request. Such a request is not attempted again."""
+    error_kind: _builtins.str
+    """See `Rejection` in swarm/model/calls/rejections.py."""
+    subject: _builtins.str
     def __init__(
         self,
         *,
@@ -434,10 +439,12 @@ class Result(_message.Message):
         message: _builtins.str = ...,
         store_version: _builtins.int = ...,
         rejected: _builtins.bool = ...,
+        error_kind: _builtins.str = ...,
+        subject: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "message", b"message", "rejected", b"rejected", "store_version", b"store_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "error_kind", b"error_kind", "message", b"message", "rejected", b"rejected", "store_version", b"store_version", "subject", b"subject"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

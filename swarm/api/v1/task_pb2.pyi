@@ -199,6 +199,8 @@ class TaskStatus(_message.Message):
     FOUND_PATHS_FIELD_NUMBER: _builtins.int
     NEVER_STARTED_FIELD_NUMBER: _builtins.int
     NODE_AT_FAULT_FIELD_NUMBER: _builtins.int
+    STARTED_WITHOUT_PORT_FIELD_NUMBER: _builtins.int
+    HAS_EXITED_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     timestamp_ns: _builtins.int
     """When the state was reached."""
@@ -211,6 +213,10 @@ class TaskStatus(_message.Message):
     """True if the task has ended before the agent tried to start it, so it has written nothing."""
     node_at_fault: _builtins.bool
     """True if the task couldn't start because of its node, for example because the disk is full."""
+    started_without_port: _builtins.bool
+    """True if the task has stopped waiting for the port of a domain. `message` says why."""
+    has_exited: _builtins.bool
+    """True if the task has failed because its program has ended by itself, with an exit code."""
     @_builtins.property
     def container(self) -> Global___ContainerStatus: ...
     @_builtins.property
@@ -251,10 +257,12 @@ class TaskStatus(_message.Message):
         found_paths: _abc.Iterable[_builtins.str] | None = ...,
         never_started: _builtins.bool = ...,
         node_at_fault: _builtins.bool = ...,
+        started_without_port: _builtins.bool = ...,
+        has_exited: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["container", b"container"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "databases", b"databases", "declared_paths", b"declared_paths", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "databases", b"databases", "declared_paths", b"declared_paths", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "has_exited", b"has_exited", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "started_without_port", b"started_without_port", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -29,7 +29,7 @@ from swarm.api.v1 import transfer_pb2 as swarm_dot_api_dot_v1_dot_transfer__pb2
 from swarm.api.v1 import types_pb2 as swarm_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19swarm/api/v1/volume.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/backup.proto\x1a\x1aswarm/api/v1/dataset.proto\x1a\x1aswarm/api/v1/standby.proto\x1a\x1bswarm/api/v1/transfer.proto\x1a\x18swarm/api/v1/types.proto\"\xaa\x05\n\x06Volume\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x0e\n\x06\x64river\x18\x03 \x01(\t\x12\x12\n\nmountpoint\x18\x04 \x01(\t\x12\x15\n\rcreated_at_ns\x18\x05 \x01(\x03\x12\x30\n\x06labels\x18\x06 \x03(\x0b\x32 .swarm.api.v1.Volume.LabelsEntry\x12\x32\n\x07options\x18\x07 \x03(\x0b\x32!.swarm.api.v1.Volume.OptionsEntry\x12\x0e\n\x06in_use\x18\x08 \x01(\x08\x12\x10\n\x08\x64\x61ngling\x18\t \x01(\x08\x12\x10\n\x08hostname\x18\n \x01(\t\x12\n\n\x02id\x18\x0b \x01(\t\x12 \n\x04meta\x18\x0c \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\x17\n\nsize_bytes\x18\r \x01(\x04H\x00\x88\x01\x01\x12\x15\n\rgeneration_id\x18\x0e \x01(\t\x12\x12\n\ndataset_id\x18\x0f \x01(\t\x12)\n\x05owner\x18\x10 \x01(\x0b\x32\x1a.swarm.api.v1.DatasetOwner\x12\x0e\n\x06status\x18\x11 \x01(\t\x12\x0f\n\x07is_lost\x18\x12 \x01(\x08\x12\x14\n\x0cnode_removed\x18\x13 \x01(\x08\x12\x14\n\x0cservice_name\x18\x14 \x01(\t\x12(\n\x08\x63overage\x18\x15 \x01(\x0b\x32\x16.swarm.api.v1.Coverage\x12*\n\x07standby\x18\x16 \x01(\x0b\x32\x19.swarm.api.v1.StandbyView\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a.\n\x0cOptionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\r\n\x0b_size_bytes\"C\n\x0bVolumePlace\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x15\n\rgeneration_id\x18\x03 \x01(\t\"\x88\x01\n\rVolumeRemoval\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x0f\n\x07refusal\x18\x03 \x01(\t\x12\x1c\n\x0freclaimed_bytes\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\rgeneration_id\x18\x05 \x01(\tB\x12\n\x10_reclaimed_bytes\"\x14\n\x12NodeVolumesRequest\"\xb8\x01\n\x13NodeVolumesResponse\x12%\n\x07volumes\x18\x01 \x03(\x0b\x32\x14.swarm.api.v1.Volume\x12G\n\x0c\x63opy_ages_ns\x18\x02 \x03(\x0b\x32\x31.swarm.api.v1.NodeVolumesResponse.CopyAgesNsEntry\x1a\x31\n\x0f\x43opyAgesNsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"%\n\x16NodeGenerationsRequest\x12\x0b\n\x03ids\x18\x01 \x03(\t\"L\n\x17NodeGenerationsResponse\x12\x31\n\x0bgenerations\x18\x01 \x03(\x0b\x32\x1c.swarm.api.v1.GenerationView\"\x1a\n\tNodePaths\x12\r\n\x05paths\x18\x01 \x03(\t\"F\n\x18RemoveNodeVolumesRequest\x12*\n\x07volumes\x18\x01 \x03(\x0b\x32\x19.swarm.api.v1.VolumePlace\"J\n\x19RemoveNodeVolumesResponse\x12-\n\x08removals\x18\x01 \x03(\x0b\x32\x1b.swarm.api.v1.VolumeRemoval\"\x15\n\x13NodeProgressRequest\"\xdd\x01\n\x14NodeProgressResponse\x12\x31\n\ttransfers\x18\x01 \x03(\x0b\x32\x1e.swarm.api.v1.TransferProgress\x12W\n\x13pending_generations\x18\x02 \x03(\x0b\x32:.swarm.api.v1.NodeProgressResponse.PendingGenerationsEntry\x1a\x39\n\x17PendingGenerationsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"i\n\x15ReadRepositoryRequest\x12,\n\nrepository\x18\x01 \x01(\x0b\x32\x18.swarm.api.v1.Repository\x12\x0e\n\x06\x63reate\x18\x02 \x01(\x08\x12\x12\n\nforget_ids\x18\x03 \x03(\t\"E\n\x16ReadRepositoryResponse\x12+\n\x07\x62\x61\x63kups\x18\x01 \x03(\x0b\x32\x1a.swarm.api.v1.VolumeBackup\"r\n\x11\x44umpBackupRequest\x12,\n\nrepository\x18\x01 \x01(\x0b\x32\x18.swarm.api.v1.Repository\x12\x11\n\tbackup_id\x18\x02 \x01(\t\x12\x0e\n\x06volume\x18\x03 \x01(\t\x12\x0c\n\x04path\x18\x04 \x01(\t2\xa5\x05\n\nVolumeNode\x12K\n\x04List\x12 .swarm.api.v1.NodeVolumesRequest\x1a!.swarm.api.v1.NodeVolumesResponse\x12V\n\x07Measure\x12$.swarm.api.v1.NodeGenerationsRequest\x1a%.swarm.api.v1.NodeGenerationsResponse\x12=\n\tFindPaths\x12\x17.swarm.api.v1.NodePaths\x1a\x17.swarm.api.v1.NodePaths\x12Y\n\x06Remove\x12&.swarm.api.v1.RemoveNodeVolumesRequest\x1a\'.swarm.api.v1.RemoveNodeVolumesResponse\x12Q\n\x08Progress\x12!.swarm.api.v1.NodeProgressRequest\x1a\".swarm.api.v1.NodeProgressResponse\x12[\n\x0eReadRepository\x12#.swarm.api.v1.ReadRepositoryRequest\x1a$.swarm.api.v1.ReadRepositoryResponse\x12Q\n\nDumpBackup\x12\x1f.swarm.api.v1.DumpBackupRequest\x1a .swarm.api.v1.ReadBackupResponse0\x01\x12U\n\x0cWriteArchive\x12 .swarm.api.v1.SendArchiveRequest\x1a!.swarm.api.v1.SendArchiveResponse(\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19swarm/api/v1/volume.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/backup.proto\x1a\x1aswarm/api/v1/dataset.proto\x1a\x1aswarm/api/v1/standby.proto\x1a\x1bswarm/api/v1/transfer.proto\x1a\x18swarm/api/v1/types.proto\"\xaa\x05\n\x06Volume\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x0e\n\x06\x64river\x18\x03 \x01(\t\x12\x12\n\nmountpoint\x18\x04 \x01(\t\x12\x15\n\rcreated_at_ns\x18\x05 \x01(\x03\x12\x30\n\x06labels\x18\x06 \x03(\x0b\x32 .swarm.api.v1.Volume.LabelsEntry\x12\x32\n\x07options\x18\x07 \x03(\x0b\x32!.swarm.api.v1.Volume.OptionsEntry\x12\x0e\n\x06in_use\x18\x08 \x01(\x08\x12\x10\n\x08\x64\x61ngling\x18\t \x01(\x08\x12\x10\n\x08hostname\x18\n \x01(\t\x12\n\n\x02id\x18\x0b \x01(\t\x12 \n\x04meta\x18\x0c \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\x17\n\nsize_bytes\x18\r \x01(\x04H\x00\x88\x01\x01\x12\x15\n\rgeneration_id\x18\x0e \x01(\t\x12\x12\n\ndataset_id\x18\x0f \x01(\t\x12)\n\x05owner\x18\x10 \x01(\x0b\x32\x1a.swarm.api.v1.DatasetOwner\x12\x0e\n\x06status\x18\x11 \x01(\t\x12\x0f\n\x07is_lost\x18\x12 \x01(\x08\x12\x14\n\x0cnode_removed\x18\x13 \x01(\x08\x12\x14\n\x0cservice_name\x18\x14 \x01(\t\x12(\n\x08\x63overage\x18\x15 \x01(\x0b\x32\x16.swarm.api.v1.Coverage\x12*\n\x07standby\x18\x16 \x01(\x0b\x32\x19.swarm.api.v1.StandbyView\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a.\n\x0cOptionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\r\n\x0b_size_bytes\"C\n\x0bVolumePlace\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x15\n\rgeneration_id\x18\x03 \x01(\t\"\x9c\x01\n\rVolumeRemoval\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x0f\n\x07refusal\x18\x03 \x01(\t\x12\x1c\n\x0freclaimed_bytes\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\rgeneration_id\x18\x05 \x01(\t\x12\x12\n\nerror_kind\x18\x06 \x01(\tB\x12\n\x10_reclaimed_bytes\"\x14\n\x12NodeVolumesRequest\"\xb8\x01\n\x13NodeVolumesResponse\x12%\n\x07volumes\x18\x01 \x03(\x0b\x32\x14.swarm.api.v1.Volume\x12G\n\x0c\x63opy_ages_ns\x18\x02 \x03(\x0b\x32\x31.swarm.api.v1.NodeVolumesResponse.CopyAgesNsEntry\x1a\x31\n\x0f\x43opyAgesNsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"%\n\x16NodeGenerationsRequest\x12\x0b\n\x03ids\x18\x01 \x03(\t\"L\n\x17NodeGenerationsResponse\x12\x31\n\x0bgenerations\x18\x01 \x03(\x0b\x32\x1c.swarm.api.v1.GenerationView\"\x1a\n\tNodePaths\x12\r\n\x05paths\x18\x01 \x03(\t\"F\n\x18RemoveNodeVolumesRequest\x12*\n\x07volumes\x18\x01 \x03(\x0b\x32\x19.swarm.api.v1.VolumePlace\"J\n\x19RemoveNodeVolumesResponse\x12-\n\x08removals\x18\x01 \x03(\x0b\x32\x1b.swarm.api.v1.VolumeRemoval\"\x15\n\x13NodeProgressRequest\"\xdd\x01\n\x14NodeProgressResponse\x12\x31\n\ttransfers\x18\x01 \x03(\x0b\x32\x1e.swarm.api.v1.TransferProgress\x12W\n\x13pending_generations\x18\x02 \x03(\x0b\x32:.swarm.api.v1.NodeProgressResponse.PendingGenerationsEntry\x1a\x39\n\x17PendingGenerationsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"i\n\x15ReadRepositoryRequest\x12,\n\nrepository\x18\x01 \x01(\x0b\x32\x18.swarm.api.v1.Repository\x12\x0e\n\x06\x63reate\x18\x02 \x01(\x08\x12\x12\n\nforget_ids\x18\x03 \x03(\t\"E\n\x16ReadRepositoryResponse\x12+\n\x07\x62\x61\x63kups\x18\x01 \x03(\x0b\x32\x1a.swarm.api.v1.VolumeBackup\"r\n\x11\x44umpBackupRequest\x12,\n\nrepository\x18\x01 \x01(\x0b\x32\x18.swarm.api.v1.Repository\x12\x11\n\tbackup_id\x18\x02 \x01(\t\x12\x0e\n\x06volume\x18\x03 \x01(\t\x12\x0c\n\x04path\x18\x04 \x01(\t2\xa5\x05\n\nVolumeNode\x12K\n\x04List\x12 .swarm.api.v1.NodeVolumesRequest\x1a!.swarm.api.v1.NodeVolumesResponse\x12V\n\x07Measure\x12$.swarm.api.v1.NodeGenerationsRequest\x1a%.swarm.api.v1.NodeGenerationsResponse\x12=\n\tFindPaths\x12\x17.swarm.api.v1.NodePaths\x1a\x17.swarm.api.v1.NodePaths\x12Y\n\x06Remove\x12&.swarm.api.v1.RemoveNodeVolumesRequest\x1a\'.swarm.api.v1.RemoveNodeVolumesResponse\x12Q\n\x08Progress\x12!.swarm.api.v1.NodeProgressRequest\x1a\".swarm.api.v1.NodeProgressResponse\x12[\n\x0eReadRepository\x12#.swarm.api.v1.ReadRepositoryRequest\x1a$.swarm.api.v1.ReadRepositoryResponse\x12Q\n\nDumpBackup\x12\x1f.swarm.api.v1.DumpBackupRequest\x1a .swarm.api.v1.ReadBackupResponse0\x01\x12U\n\x0cWriteArchive\x12 .swarm.api.v1.SendArchiveRequest\x1a!.swarm.api.v1.SendArchiveResponse(\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -53,35 +53,35 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_VOLUMEPLACE']._serialized_start=866
   _globals['_VOLUMEPLACE']._serialized_end=933
   _globals['_VOLUMEREMOVAL']._serialized_start=936
-  _globals['_VOLUMEREMOVAL']._serialized_end=1072
-  _globals['_NODEVOLUMESREQUEST']._serialized_start=1074
-  _globals['_NODEVOLUMESREQUEST']._serialized_end=1094
-  _globals['_NODEVOLUMESRESPONSE']._serialized_start=1097
-  _globals['_NODEVOLUMESRESPONSE']._serialized_end=1281
-  _globals['_NODEVOLUMESRESPONSE_COPYAGESNSENTRY']._serialized_start=1232
-  _globals['_NODEVOLUMESRESPONSE_COPYAGESNSENTRY']._serialized_end=1281
-  _globals['_NODEGENERATIONSREQUEST']._serialized_start=1283
-  _globals['_NODEGENERATIONSREQUEST']._serialized_end=1320
-  _globals['_NODEGENERATIONSRESPONSE']._serialized_start=1322
-  _globals['_NODEGENERATIONSRESPONSE']._serialized_end=1398
-  _globals['_NODEPATHS']._serialized_start=1400
-  _globals['_NODEPATHS']._serialized_end=1426
-  _globals['_REMOVENODEVOLUMESREQUEST']._serialized_start=1428
-  _globals['_REMOVENODEVOLUMESREQUEST']._serialized_end=1498
-  _globals['_REMOVENODEVOLUMESRESPONSE']._serialized_start=1500
-  _globals['_REMOVENODEVOLUMESRESPONSE']._serialized_end=1574
-  _globals['_NODEPROGRESSREQUEST']._serialized_start=1576
-  _globals['_NODEPROGRESSREQUEST']._serialized_end=1597
-  _globals['_NODEPROGRESSRESPONSE']._serialized_start=1600
-  _globals['_NODEPROGRESSRESPONSE']._serialized_end=1821
-  _globals['_NODEPROGRESSRESPONSE_PENDINGGENERATIONSENTRY']._serialized_start=1764
-  _globals['_NODEPROGRESSRESPONSE_PENDINGGENERATIONSENTRY']._serialized_end=1821
-  _globals['_READREPOSITORYREQUEST']._serialized_start=1823
-  _globals['_READREPOSITORYREQUEST']._serialized_end=1928
-  _globals['_READREPOSITORYRESPONSE']._serialized_start=1930
-  _globals['_READREPOSITORYRESPONSE']._serialized_end=1999
-  _globals['_DUMPBACKUPREQUEST']._serialized_start=2001
-  _globals['_DUMPBACKUPREQUEST']._serialized_end=2115
-  _globals['_VOLUMENODE']._serialized_start=2118
-  _globals['_VOLUMENODE']._serialized_end=2795
+  _globals['_VOLUMEREMOVAL']._serialized_end=1092
+  _globals['_NODEVOLUMESREQUEST']._serialized_start=1094
+  _globals['_NODEVOLUMESREQUEST']._serialized_end=1114
+  _globals['_NODEVOLUMESRESPONSE']._serialized_start=1117
+  _globals['_NODEVOLUMESRESPONSE']._serialized_end=1301
+  _globals['_NODEVOLUMESRESPONSE_COPYAGESNSENTRY']._serialized_start=1252
+  _globals['_NODEVOLUMESRESPONSE_COPYAGESNSENTRY']._serialized_end=1301
+  _globals['_NODEGENERATIONSREQUEST']._serialized_start=1303
+  _globals['_NODEGENERATIONSREQUEST']._serialized_end=1340
+  _globals['_NODEGENERATIONSRESPONSE']._serialized_start=1342
+  _globals['_NODEGENERATIONSRESPONSE']._serialized_end=1418
+  _globals['_NODEPATHS']._serialized_start=1420
+  _globals['_NODEPATHS']._serialized_end=1446
+  _globals['_REMOVENODEVOLUMESREQUEST']._serialized_start=1448
+  _globals['_REMOVENODEVOLUMESREQUEST']._serialized_end=1518
+  _globals['_REMOVENODEVOLUMESRESPONSE']._serialized_start=1520
+  _globals['_REMOVENODEVOLUMESRESPONSE']._serialized_end=1594
+  _globals['_NODEPROGRESSREQUEST']._serialized_start=1596
+  _globals['_NODEPROGRESSREQUEST']._serialized_end=1617
+  _globals['_NODEPROGRESSRESPONSE']._serialized_start=1620
+  _globals['_NODEPROGRESSRESPONSE']._serialized_end=1841
+  _globals['_NODEPROGRESSRESPONSE_PENDINGGENERATIONSENTRY']._serialized_start=1784
+  _globals['_NODEPROGRESSRESPONSE_PENDINGGENERATIONSENTRY']._serialized_end=1841
+  _globals['_READREPOSITORYREQUEST']._serialized_start=1843
+  _globals['_READREPOSITORYREQUEST']._serialized_end=1948
+  _globals['_READREPOSITORYRESPONSE']._serialized_start=1950
+  _globals['_READREPOSITORYRESPONSE']._serialized_end=2019
+  _globals['_DUMPBACKUPREQUEST']._serialized_start=2021
+  _globals['_DUMPBACKUPREQUEST']._serialized_end=2135
+  _globals['_VOLUMENODE']._serialized_start=2138
+  _globals['_VOLUMENODE']._serialized_end=2815
 # @@protoc_insertion_point(module_scope)

@@ -210,6 +210,7 @@ class VolumeRemoval(_message.Message):
     REFUSAL_FIELD_NUMBER: _builtins.int
     RECLAIMED_BYTES_FIELD_NUMBER: _builtins.int
     GENERATION_ID_FIELD_NUMBER: _builtins.int
+    ERROR_KIND_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     node_id: _builtins.str
     refusal: _builtins.str
@@ -217,6 +218,8 @@ class VolumeRemoval(_message.Message):
     reclaimed_bytes: _builtins.int
     """Unset if the node's engine doesn't report the size."""
     generation_id: _builtins.str
+    error_kind: _builtins.str
+    """See `Rejection` in swarm/model/calls/rejections.py."""
     def __init__(
         self,
         *,
@@ -225,10 +228,11 @@ class VolumeRemoval(_message.Message):
         refusal: _builtins.str = ...,
         reclaimed_bytes: _builtins.int | None = ...,
         generation_id: _builtins.str = ...,
+        error_kind: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_reclaimed_bytes", b"_reclaimed_bytes", "reclaimed_bytes", b"reclaimed_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_reclaimed_bytes", b"_reclaimed_bytes", "generation_id", b"generation_id", "name", b"name", "node_id", b"node_id", "reclaimed_bytes", b"reclaimed_bytes", "refusal", b"refusal"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_reclaimed_bytes", b"_reclaimed_bytes", "error_kind", b"error_kind", "generation_id", b"generation_id", "name", b"name", "node_id", b"node_id", "reclaimed_bytes", b"reclaimed_bytes", "refusal", b"refusal"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__reclaimed_bytes: _TypeAlias = _typing.Literal["reclaimed_bytes"]  # noqa: Y015
     _WhichOneofArgType__reclaimed_bytes: _TypeAlias = _typing.Literal["_reclaimed_bytes", b"_reclaimed_bytes"]  # noqa: Y015

@@ -24,7 +24,6 @@ from swarm.client.operations.container_lookup import find_container
 from swarm.model.containers.detach_keys import DETACH_KEYS, DetachKeys
 
 # Agents report an error with this prefix when a task's process exits with a non-zero code.
-_NONZERO_EXIT = "task: non-zero exit"
 
 detach_keys_option = click.option(
     "--detach-keys",
@@ -87,7 +86,7 @@ class ExitStatus:
         """
         if self.exit_code is None:
             raise CliError(f"swarmctl: {self.reason}", EXIT_USAGE)
-        if self.exit_code and self.reason and not self.reason.startswith(_NONZERO_EXIT):
+        if self.exit_code and self.reason:
             click.echo(f"swarmctl: {self.reason}", err=True)
         return self.exit_code
 

@@ -180,4 +180,5 @@ def _follow_until_exit(client: Client, service_id: str) -> ExitStatus:
     code = status.container.exit_code if status.container.HasField("exit_code") else None
     # An error with exit code 0 means that the container failed to start or was interrupted.
     never_ran = code == 0 and bool(status.err)
-    return ExitStatus(None if never_ran else code, status.err or ("" if code else status.message))
+    reason = "" if status.has_exited else status.err or ("" if code else status.message)
+    return ExitStatus(None if never_ran else code, reason)

@@ -16,7 +16,13 @@ from click.core import ParameterSource
 
 from swarm.cli.framework import help as help_text
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
-from swarm.cli.framework.flag_parser import FlagError, FlagSpec, UnknownFlagError, parse_line
+from swarm.cli.framework.flag_parser import (
+    FlagError,
+    FlagSpec,
+    UnknownFlagError,
+    UnsupportedFlagError,
+    parse_line,
+)
 from swarm.cli.framework.flags import BadFlagValue, BoolFlag, parse_bool
 
 CONTEXT_SETTINGS = {"help_option_names": ["--help", "-h"]}
@@ -96,6 +102,8 @@ class _DockerSyntax(click.Command):
             _reject_removed(ctx, error.name)
             near = did_you_mean(error.name, [name for name in specs if specs[name].supported])
             raise self._flag_error(ctx, f"{error}{near}") from error
+        except UnsupportedFlagError as error:
+            raise CliError(str(error), EXIT_USAGE) from error
         except FlagError as error:
             raise self._flag_error(ctx, str(error)) from error
         try:
@@ -116,8 +124,6 @@ class _DockerSyntax(click.Command):
         return specs
 
     def _flag_error(self, ctx: click.Context, reason: str) -> CliError:
-        if reason.endswith("not supported yet"):
-            return CliError(reason, EXIT_USAGE)
         return CliError(f"{reason}\n\n{self._usage_hint(ctx)}", EXIT_USAGE)
 
     def _usage_hint(self, ctx: click.Context) -> str:

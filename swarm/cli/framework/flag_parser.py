@@ -14,6 +14,10 @@ class FlagError(Exception):
     """A flag is unknown or is missing its value. The message matches Docker's."""
 
 
+class UnsupportedFlagError(FlagError):
+    """Docker has this flag, but swarmctl doesn't."""
+
+
 class UnknownFlagError(FlagError):
     """Raised for an unrecognized long flag."""
 
@@ -111,4 +115,4 @@ def _short_flags(
 
 def _require_supported(spec: FlagSpec, name: str) -> None:
     if not spec.supported:
-        raise FlagError(f"{name} is not supported yet")
+        raise UnsupportedFlagError(f"{name} is not supported yet")

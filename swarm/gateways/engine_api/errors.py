@@ -9,6 +9,7 @@ from grpc import StatusCode
 from swarm.client import NotFoundError, SwarmError
 from swarm.client.channel import CallError
 from swarm.gateways.engine_api.protocol import ConflictError, UnsupportedError
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.docker.json_values import ApiError, ForbiddenError
 
 _OWN_STATUSES: dict[type[ApiError], int] = {
@@ -25,31 +26,16 @@ _STATUSES = {
     StatusCode.ABORTED: 409,
     StatusCode.PERMISSION_DENIED: 403,
 }
-# Clients and scripts match on these errors, so they must look like Docker's. Each row holds a regex
-# for the start of our message, Docker's HTTP status, and a template for Docker's message. An empty
-# template keeps our message.
-_DOCKERS_ERRORS = (
-    ("This node is (already part of a swarm|not part of a swarm|not a swarm manager)", 503, ""),
-    ("You are attempting to leave the swarm", 503, ""),
-    ("Swarm is encrypted", 503, ""),
-    ("swarm is not locked", 409, ""),
-    ("swarm could not be unlocked", 401, ""),
-    (
-        r"(secret|config) \S+ already exists(?=\.)",
-        409,
-        r"rpc error: code = AlreadyExists desc = \g<0>",
-    ),
-    (
-        r"service \S+ already exists(?=\.)",
-        409,
-        r"rpc error: code = AlreadyExists desc = name conflicts with an existing object: \g<0>",
-    ),
-    (
-        "only updates to Labels are allowed",
-        400,
-        r"rpc error: code = InvalidArgument desc = \g<0>",
-    ),
-)
+# Docker has a status of its own for these errors.
+_STATUS_BY_KIND: dict[str, int] = {
+    ErrorKind.ON_A_WORKER: 503,
+    ErrorKind.NOT_IN_A_SWARM: 503,
+    ErrorKind.IN_A_SWARM: 503,
+    ErrorKind.LOCKED: 503,
+    ErrorKind.NOT_LOCKED: 409,
+    ErrorKind.WRONG_UNLOCK_KEY: 401,
+}
+_EXISTS = "rpc error: code = AlreadyExists desc ="
 _NOUNS = "service|node|network|secret|config|volume|swarm"
 _VERBS = "create|update|inspect|ls|rm|prune|promote|demote"
 # Our advice names swarmctl. Each row holds a regex for commands that Docker's client has too, and a
@@ -68,17 +54,14 @@ _DOCKERS_COMMANDS = (
 
 def describe_error(error: SwarmError | ApiError) -> tuple[int, str]:
     """Return the HTTP status and the one-line message that Docker would use for this error."""
-    status, message = _describe_as_ours(error)
+    status, message = _choose_answer(error)
     message = " ".join(message.split())
     for pattern, dockers_command in _DOCKERS_COMMANDS:
         message = re.sub(pattern, dockers_command, message)
-    for pattern, dockers_status, dockers_message in _DOCKERS_ERRORS:
-        if found := re.match(pattern, message):
-            return dockers_status, found.expand(dockers_message) or message
     return status, message
 
 
-def _describe_as_ours(error: SwarmError | ApiError) -> tuple[int, str]:
+def _choose_answer(error: SwarmError | ApiError) -> tuple[int, str]:
     if isinstance(error, ApiError):
         return _OWN_STATUSES.get(type(error), 400), str(error)
     # Docker's client adds its own prefix.
@@ -88,4 +71,19 @@ def _describe_as_ours(error: SwarmError | ApiError) -> tuple[int, str]:
         return 404 if isinstance(error, NotFoundError) else 400, message
     if cause.code not in _STATUSES:
         return 500, message
-    return _STATUSES[cause.code], cause.details or message
+    return _STATUS_BY_KIND.get(cause.kind, _STATUSES[cause.code]), _word_as_docker(cause) or message
+
+
+def _word_as_docker(error: CallError) -> str:
+    """Return Docker's message if clients and scripts match on it, and otherwise ours."""
+    match error.kind, error.subject.partition(" ")[0]:
+        case ErrorKind.NAME_TAKEN, "secret" | "config":
+            return f"{_EXISTS} {error.subject} already exists"
+        case ErrorKind.NAME_TAKEN, "service":
+            return (
+                f"{_EXISTS} name conflicts with an existing object: {error.subject} already exists"
+            )
+        case ErrorKind.ONLY_LABELS_CHANGE, _:
+            return "rpc error: code = InvalidArgument desc = only updates to Labels are allowed"
+        case _:
+            return error.details

@@ -15,6 +15,7 @@ from swarm.gateways.engine_api.protocol import (
     json_line,
 )
 from swarm.images.registry_client import DeniedError, RegistryError, check_login
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.images.login import Login
 from swarm.model.images.reference import parse, server_of
@@ -39,7 +40,7 @@ def _pull_image(request: Request) -> Stream | Response:
     except RefusedError:
         raise
     except SwarmError as error:
-        if "is not in the registry" in error.reason:
+        if error.kind == ErrorKind.NOT_IN_REGISTRY:
             return Response(404, {"message": f"No such image: {name}. {error.reason}"})
         return Response(500, {"message": error.reason})
     digest = result.images[0].id

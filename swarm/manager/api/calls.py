@@ -23,6 +23,7 @@ from swarm.manager.api.callers import FORWARDED_FOR
 from swarm.manager.api.incoming import check_request, safe_parser
 from swarm.manager.api.interceptor import Check, Context, status_of
 from swarm.manager.core.errors import InvalidRequest
+from swarm.model.calls.rejections import Rejection, rejection_of, trailers_of
 
 # A batch is sent once it reaches this size. A larger request uses its own gRPC call, because it
 # would delay the other calls and could break the shared stream.
@@ -104,7 +105,8 @@ class ControlWithCalls:
             answer.code = grpc.StatusCode.DEADLINE_EXCEEDED.value[0]
         except Exception as error:
             code, answer.error = status_of(error, call.method)
-            answer.code = code.value[0]
+            answer.code, fields = code.value[0], rejection_of(error)
+            answer.error_kind, answer.subject = fields.kind, fields.subject
         answers.put_nowait(answer)
 
     async def _invoke_method(self, call: api.Call, context: Any) -> bytes:
@@ -193,7 +195,8 @@ class CallStream:
             except TimeoutError:
                 raise _rpc_error(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
             if answer.code:
-                raise _rpc_error(_CODES[answer.code], answer.error)
+                sent = Rejection(answer.error, kind=answer.error_kind, subject=answer.subject)
+                raise _rpc_error(_CODES[answer.code], answer.error, sent if sent.kind else None)
             return response_deserializer(answer.response)
 
         return call
@@ -254,7 +257,7 @@ class _Stream:
         for waiting in self._waiting.values():
             if not waiting.done():
                 waiting.set_exception(
-                    _rpc_error(code, why or "the connection to the manager ended")
+                    _rpc_error(code, why or "the connection to the manager ended", error)
                 )
 
     async def _write_calls(
@@ -291,5 +294,8 @@ async def _next_batch(queue: "asyncio.Queue[_Item | None]") -> list[_Item]:
     return items
 
 
-def _rpc_error(code: grpc.StatusCode, details: str) -> grpc.aio.AioRpcError:
-    return grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details=details)
+def _rpc_error(
+    code: grpc.StatusCode, details: str, cause: BaseException | None = None
+) -> grpc.aio.AioRpcError:
+    trailers = grpc.aio.Metadata(*(trailers_of(cause) if cause else ()))
+    return grpc.aio.AioRpcError(code, grpc.aio.Metadata(), trailers, details=details)

@@ -14,7 +14,7 @@ from swarm.manager.attach import AttachBroker
 from swarm.manager.core.controlapi.images.unused_images import release
 from swarm.manager.core.dispatcher.image_peers import find_pull_peers, may_copy_pulled
 from swarm.manager.core.effects import SessionSend
-from swarm.manager.core.errors import ErrorCode, InvalidRequest
+from swarm.manager.core.errors import ErrorCode, InvalidRequest, not_found
 from swarm.manager.core.events import LargeMessageSent
 from swarm.manager.core.store import image_names
 from swarm.manager.errors import Unavailable
@@ -62,7 +62,8 @@ class DispatcherApi(DispatcherServicer):
                     yield message.to_bytes()
                     if message.is_large:
                         self._manager.submit(LargeMessageSent(session.session_id))
-                raise Unavailable(session.close_reason or "the agent ended the session")
+                reason = session.close_reason or "the agent ended the session"
+                raise Unavailable(reason, kind=session.close_kind)
             finally:
                 reading.cancel()
                 self._logs.session_closed(session)
@@ -83,7 +84,7 @@ class DispatcherApi(DispatcherServicer):
         store, wanted = self._manager.store, request.digest or request.reference
         image = store.image(wanted) if request.digest else image_names.find_by_name(store, wanted)
         if image is None:
-            raise InvalidRequest(f"image {wanted} not found", ErrorCode.NOT_FOUND)
+            raise not_found("image", wanted)
         peers = self._image_nodes.choose_peers(image, node_id)
         return api.FindImageResponse(
             image=image, peers=peers, ticket=self._image_nodes.ticket_for(node_id)

@@ -20,7 +20,7 @@ from swarm.manager.api.calls import CallStream
 from swarm.manager.core.requests import requests
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
-from swarm.model.calls.rejections import NO_LONGER_A_MANAGER
+from swarm.model.calls.rejections import NO_LONGER_A_MANAGER, ErrorKind, rejection_of
 
 if TYPE_CHECKING:
     from swarm.api.v1.control_pb2_grpc import ControlAsyncStub
@@ -109,7 +109,7 @@ class Forwarding:
         except grpc.aio.AioRpcError as error:
             if error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
                 raise Unavailable(error.details() or self.manager.no_leader_message()) from None
-            if error.details() == NO_LONGER_A_MANAGER:
+            if rejection_of(error).kind == ErrorKind.NO_LONGER_A_MANAGER:
                 raise Unavailable(NO_LONGER_A_MANAGER) from None
             raise
         finally:

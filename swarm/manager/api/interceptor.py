@@ -17,6 +17,7 @@ from swarm.manager.api.call_limit import CallLimit
 from swarm.manager.api.incoming import read_request, read_requests, safe_parser
 from swarm.manager.core.errors import ChangedSincePlan, ErrorCode, InvalidRequest
 from swarm.manager.errors import Unavailable
+from swarm.model.calls.rejections import trailers_of
 from swarm.model.limits import REQUESTS_PER_NODE_MAX, WAITING_REQUESTS_PER_NODE_MAX
 from swarm.security.errors import AccessDenied, SecurityError
 
@@ -104,8 +105,8 @@ class Interceptor(grpc.aio.ServerInterceptor):
                 _confirm_caller(may_continue)
                 return answer
             except Exception as error:
-                code, said = status_of(error, method)
-            return await context.abort(code, _truncate_status(said))
+                (code, said), trailers = status_of(error, method), trailers_of(error)
+            return await context.abort(code, _truncate_status(said), trailers)
 
         async def answer_stream(_: object, context: Context) -> AsyncIterator[Any]:
             try:
@@ -117,8 +118,8 @@ class Interceptor(grpc.aio.ServerInterceptor):
                 _confirm_caller(may_continue)
                 return
             except Exception as error:
-                code, said = status_of(error, method)
-            await context.abort(code, _truncate_status(said))
+                (code, said), trailers = status_of(error, method), trailers_of(error)
+            await context.abort(code, _truncate_status(said), trailers)
 
         parse = safe_parser(handler.request_deserializer, method)
         serialize = _pass_bytes_through(handler.response_serializer)

@@ -28,7 +28,7 @@ from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.manager.probes import send_probes
 from swarm.model.calls.rate_limit import TokenBucket
-from swarm.model.calls.rejections import NODE_REMOVED
+from swarm.model.calls.rejections import NODE_REMOVED, ErrorKind
 from swarm.model.cluster.ca import cross_certificates, trusted_roots
 from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.limits import JOIN_PORT_CALLS, JOIN_REQUESTS
@@ -88,7 +88,7 @@ class JoinApi(ControlRequests, JoinServicer):
         await self._obey_rate_limit()
         await self._check_token(request.token)
         if not self._probes.try_acquire(time.monotonic()):
-            raise Unavailable(TOO_MANY)
+            raise Unavailable(TOO_MANY, kind=ErrorKind.TOO_MANY_JOINS)
         await send_probes(request.probes)
         return api.SendProbesResponse()
 
@@ -98,7 +98,7 @@ class JoinApi(ControlRequests, JoinServicer):
         await self._obey_rate_limit()
         await self._check_token(request.token)
         if not self._joins.try_acquire(time.monotonic()):
-            raise Unavailable(TOO_MANY)
+            raise Unavailable(TOO_MANY, kind=ErrorKind.TOO_MANY_JOINS)
         passed_on = _PASSED_ON in dict(context.invocation_metadata() or ())
         deadline = time.monotonic() + (0 if passed_on else _LEADER_TIMEOUT_S)
         while True:

@@ -13,7 +13,7 @@ from swarm.manager.api.interceptor import Context
 from swarm.manager.api.raft import check_sender
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
-from swarm.model.calls.rejections import NO_LONGER_A_MANAGER, NODE_REMOVED
+from swarm.model.calls.rejections import NO_LONGER_A_MANAGER, NODE_REMOVED, ErrorKind
 from swarm.model.cluster.ca import split_pem
 from swarm.security.certificates import Role, verify_chain
 from swarm.security.errors import AccessDenied, SecurityError
@@ -46,8 +46,9 @@ class NodeAdmission:
                 return
             raise
         if not self._is_admitted(node_id, method):
-            is_known = self.manager.store.node(node_id) is not None
-            raise AccessDenied(NO_LONGER_A_MANAGER if is_known else NODE_REMOVED)
+            if self.manager.store.node(node_id) is None:
+                raise AccessDenied(NODE_REMOVED, kind=ErrorKind.NODE_REMOVED)
+            raise AccessDenied(NO_LONGER_A_MANAGER, kind=ErrorKind.NO_LONGER_A_MANAGER)
 
     def watch_call(self, context: Context, method: str) -> Callable[[], bool]:
         """Return a function that says if an admitted call may continue."""

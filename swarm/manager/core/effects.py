@@ -9,6 +9,7 @@ from typing import Any
 
 from swarm import api
 from swarm.manager.core.store import StoreChange
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.services.sites import Visit
 
 
@@ -109,6 +110,7 @@ class SessionSend:
 class SessionClose:
     session_id: str
     reason: str
+    kind: str = ErrorKind.OTHER
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,7 @@ from enum import Enum
 from typing import TypeVar
 
 from swarm import api
+from swarm.model.calls.rejections import ErrorKind, Rejection
 from swarm.model.limits import ERROR_LENGTH_MAX
 
 _GAP = " ... "
@@ -23,31 +24,42 @@ class ErrorCode(Enum):
     UNAUTHENTICATED = "unauthenticated"
 
 
-class InvalidRequest(Exception):  # noqa: N818
+class InvalidRequest(Rejection):
     """A request was rejected. The one-line message says what is wrong and what to do."""
 
-    def __init__(self, message: str, code: ErrorCode = ErrorCode.INVALID) -> None:
-        # The message may quote user input, so escape control characters to keep it on one line.
-        escaped = (
-            c if c.isprintable() else c.encode("unicode_escape").decode() for c in _shorten(message)
-        )
-        self.message = _shorten("".join(escaped))
-        super().__init__(self.message)
+    def __init__(
+        self,
+        message: str,
+        code: ErrorCode = ErrorCode.INVALID,
+        *,
+        kind: str = ErrorKind.OTHER,
+        subject: str = "",
+    ) -> None:
+        self.message = _escape(message)
+        super().__init__(self.message, kind=kind, subject=_escape(subject))
         self.code = code
 
 
 class FailedPrecondition(InvalidRequest):
     """A request is valid, but not allowed in the cluster's current state."""
 
-    def __init__(self, message: str) -> None:
-        super().__init__(message, ErrorCode.FAILED_PRECONDITION)
+    def __init__(self, message: str, *, kind: str = ErrorKind.OTHER) -> None:
+        super().__init__(message, ErrorCode.FAILED_PRECONDITION, kind=kind)
 
 
 class Refused(InvalidRequest):
     """The user has no right to do this. The message names the user, the object and the setting."""
 
-    def __init__(self, message: str) -> None:
-        super().__init__(message, ErrorCode.REFUSED)
+    def __init__(self, message: str, *, subject: str = "") -> None:
+        super().__init__(message, ErrorCode.REFUSED, subject=subject)
+
+
+def _escape(text: str) -> str:
+    """Keep a text that may quote user input short and on one line."""
+    escaped = (
+        c if c.isprintable() else c.encode("unicode_escape").decode() for c in _shorten(text)
+    )
+    return _shorten("".join(escaped))
 
 
 def _shorten(message: str) -> str:
@@ -66,6 +78,13 @@ def apply_rule(rule: Callable[[_Value], _Result], value: _Value) -> _Result:
         raise InvalidRequest(str(error)) from None
 
 
+def not_found(noun: str, reference: str) -> InvalidRequest:
+    what = f"{noun} {reference}"
+    return InvalidRequest(
+        f"{what} not found", ErrorCode.NOT_FOUND, kind=ErrorKind.NO_SUCH_OBJECT, subject=what
+    )
+
+
 def out_of_sequence(what: str) -> InvalidRequest:
     """Return the error for an update that is based on an outdated version of an object."""
     message = f"update out of sequence: somebody else has changed {what}. Run the command again."
@@ -81,7 +100,8 @@ class ChangedSincePlan(InvalidRequest):
     def __init__(self, noun: str, name: str, written: int, check_index: int) -> None:
         super().__init__(
             f"{noun} {name} has changed since --check-index {check_index} (at index {written}). "
-            "Look at the new plan with --plan."
+            "Look at the new plan with --plan.",
+            subject=f"{noun} {name}",
         )
 
 
@@ -108,7 +128,11 @@ _RESULTS = {
 
 def rejection_error(result: api.Result) -> InvalidRequest:
     """Convert the result of a rejected transaction to an exception."""
-    return InvalidRequest(result.message, _CODES.get(result.code, ErrorCode.CONFLICT))
+    code = _CODES.get(result.code, ErrorCode.CONFLICT)
+    kind = ErrorKind.IN_USE if result.code == api.RESULT_IN_USE else result.error_kind
+    return InvalidRequest(
+        result.message, code, kind=kind or ErrorKind.OTHER, subject=result.subject
+    )
 
 
 def result_of(invalid: InvalidRequest) -> api.Result:
@@ -116,4 +140,10 @@ def result_of(invalid: InvalidRequest) -> api.Result:
 
     The exception's code must not be INVALID or UNAUTHENTICATED.
     """
-    return api.Result(code=_RESULTS[invalid.code], message=invalid.message, rejected=True)
+    return api.Result(
+        code=_RESULTS[invalid.code],
+        message=invalid.message,
+        rejected=True,
+        error_kind=invalid.kind,
+        subject=invalid.subject,
+    )

@@ -24,7 +24,7 @@ from swarm.manager.core.leader.reconciler import Budget
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.store import Ids, Store, StoreChange
 from swarm.model.calls.message_limits import clamp_message
-from swarm.model.calls.rejections import NODE_DISPLACED, NODE_TOO_OLD
+from swarm.model.calls.rejections import NODE_DISPLACED, NODE_TOO_OLD, ErrorKind
 from swarm.model.cluster.features import is_too_old
 from swarm.model.cluster.scale import Scale
 from swarm.model.limits import FROM_NODE, NOTICE_PERIOD_S
@@ -299,7 +299,7 @@ class ManagerCore:
         if kind != "hello" and not self.sessions.is_open(session_id):
             return  # Otherwise a node could stay up while a recovered cluster awaits its report.
         if self.sessions.is_displaced(session_id, message, self.store.node(node_id)):
-            self._close_session(session_id, NODE_DISPLACED, out)
+            self._close_session(session_id, NODE_DISPLACED, out, ErrorKind.NODE_DISPLACED)
             return
         self._forwarder.add_heartbeat(node_id, session_id, message, now)
         match kind:
@@ -379,10 +379,12 @@ class ManagerCore:
             for session_id in list(self._node_id_by_session):
                 self._close_session(session_id, "this manager can't find a leader", out)
 
-    def _close_session(self, session_id: str, reason: str, out: list[fx.Effect]) -> None:
+    def _close_session(
+        self, session_id: str, reason: str, out: list[fx.Effect], kind: str = ErrorKind.OTHER
+    ) -> None:
         self._node_id_by_session.pop(session_id, None)
         self.sessions.close_session(session_id)
-        out.append(fx.SessionClose(session_id, reason))
+        out.append(fx.SessionClose(session_id, reason, kind))
 
     def _on_applied(self, entry: AppliedEntry, out: list[fx.Effect]) -> None:
         """Pass an applied entry to waiting clients and the reconciler."""

@@ -1,13 +1,101 @@
-"""The rejections that clients recognise by their words.
+"""The kinds of errors that callers tell apart, and the messages that several packages need.
 
-swarmd sends them, and the client turns them into errors. Docker's tools look for the same words.
+A message is for people. Programs read the status code, and two trailers that follow the idea of
+google.rpc.ErrorInfo.
 """
 
+import re
 from collections.abc import Iterable
+from enum import StrEnum
+from typing import Any
 
+_KIND_TRAILER, _SUBJECT_TRAILER = "swarm-error-kind", "swarm-error-subject-bin"
+# A subject may quote user input, and gRPC drops a status whose trailers are too large.
+_KIND_LENGTH_MAX, _SUBJECT_BYTES_MAX = 64, 512
+
+
+class ErrorKind(StrEnum):
+    """These values are sent between versions, so they never change."""
+
+    OTHER = "other"
+    NO_SUCH_OBJECT = "no-such-object"
+    AMBIGUOUS = "ambiguous"
+    NAME_TAKEN = "name-taken"
+    IN_USE = "in-use"
+    ONLY_LABELS_CHANGE = "only-labels-change"
+    NOT_IN_REGISTRY = "not-in-registry"
+    DISK_FULL = "disk-full"
+    RECEIVE_FAILED = "receive-failed"
+    TOO_MANY_JOINS = "too-many-joins"
+    # The state of the node that answers
+    ON_A_WORKER = "on-a-worker"
+    NOT_IN_A_SWARM = "not-in-a-swarm"
+    IN_A_SWARM = "in-a-swarm"
+    LOCKED = "locked"
+    NOT_LOCKED = "not-locked"
+    WRONG_UNLOCK_KEY = "wrong-unlock-key"
+    # The state of the node that calls
+    NO_LONGER_A_MANAGER = "no-longer-a-manager"
+    NODE_REMOVED = "node-removed"
+    NODE_DISPLACED = "node-displaced"
+
+
+class Rejection(Exception):  # noqa: N818 - the glossary's term
+    """An error with fields for programs. `subject` names an object, such as "service web"."""
+
+    def __init__(self, message: str, *, kind: str = ErrorKind.OTHER, subject: str = "") -> None:
+        super().__init__(message)
+        self.kind = kind
+        self.subject = subject
+
+
+def rejection_of(error: BaseException) -> Rejection:
+    """Return the fields of any exception. A failed gRPC call has those that its peer has sent."""
+    if isinstance(error, Rejection):
+        return error
+    if not hasattr(error, "trailing_metadata"):
+        return Rejection(str(error))
+    call: Any = error
+    message, trailers = call.details() or "", dict[str, Any](tuple(call.trailing_metadata() or ()))
+    if _KIND_TRAILER not in trailers:
+        return read_old_rejection(message)
+    subject = trailers.get(_SUBJECT_TRAILER, b"")[:_SUBJECT_BYTES_MAX].decode(errors="replace")
+    return Rejection(message, kind=trailers[_KIND_TRAILER][:_KIND_LENGTH_MAX], subject=subject)
+
+
+def trailers_of(error: BaseException) -> tuple[tuple[str, str | bytes], ...]:
+    """Return the gRPC trailers that carry an exception's fields."""
+    fields = rejection_of(error)
+    subject = fields.subject.encode(errors="replace")[:_SUBJECT_BYTES_MAX]
+    return (_KIND_TRAILER, str(fields.kind)), (_SUBJECT_TRAILER, subject)
+
+
+# Nodes of 0.4.0 send no kind, and their words can't change any more. The next release won't meet
+# such nodes, and can delete this table.
+_KIND_BY_OLD_WORDS = {
+    r"^(?P<subject>\S+ \S+) not found$": ErrorKind.NO_SUCH_OBJECT,
+    r"^(?P<subject>\S+ \S+) already exists\.": ErrorKind.NAME_TAKEN,
+    r" is ambiguous \(": ErrorKind.AMBIGUOUS,
+    "is in use by |volume is in use|conflict: unable to": ErrorKind.IN_USE,
+    "^Too many nodes are joining": ErrorKind.TOO_MANY_JOINS,
+    r"^This node is not a swarm manager\. Worker": ErrorKind.ON_A_WORKER,
+    r"^This node is not a swarm manager\. Use": ErrorKind.NOT_IN_A_SWARM,
+    "^This node is no longer a manager": ErrorKind.NO_LONGER_A_MANAGER,
+    "^This node was removed from the swarm": ErrorKind.NODE_REMOVED,
+    "^Another machine has resumed this node": ErrorKind.NODE_DISPLACED,
+}
+
+
+def read_old_rejection(message: str) -> Rejection:
+    """Return the fields for a message that has come without them."""
+    for pattern, kind in _KIND_BY_OLD_WORDS.items():
+        if found := re.search(pattern, message):
+            return Rejection(message, kind=kind, subject=found.groupdict().get("subject", ""))
+    return Rejection(message)
+
+
+# Docker's tools look for the first words of these messages.
 IMAGE_CONFLICT = "conflict: unable to"
-NEEDED_BY_RELEASE = "is in use by a stack's earlier release"
-VOLUME_IN_USE = "volume is in use"
 NOT_A_MANAGER = "This node is not a swarm manager"
 ON_A_WORKER = (
     f"{NOT_A_MANAGER}. Worker nodes can't be used to view or modify cluster state. "
@@ -20,7 +108,7 @@ NOT_IN_A_SWARM = (
 
 
 def volume_in_use_message(name: str, users: Iterable[str]) -> str:
-    return f"remove {name}: {VOLUME_IN_USE} - [{', '.join(users)}]"
+    return f"remove {name}: volume is in use - [{', '.join(users)}]"
 
 
 NODE_REMOVED = (

@@ -10,8 +10,6 @@ from swarm.model.units import NS_PER_SECOND, join_names
 ERRORS_TOLERATED_NS = 15 * NS_PER_SECOND
 # A task that has stopped waiting for its domain's port may still begin to listen.
 SILENCE_TOLERATED_NS = 60 * NS_PER_SECOND
-# If a task has stopped waiting for its domain's port, its status has this text and the reason.
-STARTED_WITHOUT_PORT = "started, although "
 # The proxy's own 404 looks like an application's. So if a request with this user agent matches no
 # route, the proxy answers it with this header (swarm/gateways/certificates/traefik.py).
 VISIT_USER_AGENT = "swarm-site-check"

@@ -4,13 +4,13 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Collection
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, NoReturn
 
 import grpc.aio
 
 from swarm import api
 from swarm.images.layout import ImageDamaged
-from swarm.model.calls.rejections import NO_LONGER_A_MANAGER
+from swarm.model.calls.rejections import NO_LONGER_A_MANAGER, ErrorKind, trailers_of
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
@@ -103,7 +103,9 @@ class Guard:
                 yield
         except TimeoutError:
             if timeout.expired():
-                raise AccessDenied(NO_LONGER_A_MANAGER) from None
+                raise AccessDenied(
+                    NO_LONGER_A_MANAGER, kind=ErrorKind.NO_LONGER_A_MANAGER
+                ) from None
             raise
         finally:
             del self._manager_id_by_timeout[timeout]
@@ -139,14 +141,18 @@ class Guard:
             if self._manager_ids is None:
                 # A restarted agent can't recognize managers until it has a session.
                 await context.abort(grpc.StatusCode.UNAVAILABLE, "the agent is starting")
-            await context.abort(grpc.StatusCode.PERMISSION_DENIED, str(error))
+            await abort(context, grpc.StatusCode.PERMISSION_DENIED, error)
         except SecurityError as error:
-            await context.abort(grpc.StatusCode.UNAUTHENTICATED, str(error))
+            await abort(context, grpc.StatusCode.UNAUTHENTICATED, error)
         except (UnknownImage, PathNotFound) as error:
-            await context.abort(grpc.StatusCode.NOT_FOUND, str(error))
+            await abort(context, grpc.StatusCode.NOT_FOUND, error)
         except RuntimeRefused as error:
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
+            await abort(context, grpc.StatusCode.INVALID_ARGUMENT, error)
         except (RuntimeFailed, ImageDamaged, StepFailed) as error:
-            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
+            await abort(context, grpc.StatusCode.FAILED_PRECONDITION, error)
         except OSError as error:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, error.strerror or str(error))
+
+
+async def abort(context: Context, code: grpc.StatusCode, error: Exception) -> NoReturn:
+    await context.abort(code, str(error), trailers_of(error))

@@ -20,13 +20,14 @@ from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
 from swarm.host.sockets.unix_path import short_path
 from swarm.model.calls.local_calls import CONTROL_SOCKET
+from swarm.model.calls.rejections import ErrorKind, Rejection
 from swarm.model.networks.networks import predefined_networks
 from swarm.model.services.containers import is_container, latest_run
 from swarm.model.services.tasks import container_name_of, is_desired_running
 from swarm.model.units import ellipsis
 from swarm.worker.agent import error_text
 from swarm.worker.api.containers import list_processes
-from swarm.worker.api.guard import Context
+from swarm.worker.api.guard import Context, abort
 from swarm.worker.api.usage import TaskNode
 from swarm.worker.attach import Call, execute
 from swarm.worker.core.task import Phase, TaskStateMachine
@@ -257,9 +258,10 @@ async def _report_runtime_errors(context: Context) -> AsyncGenerator[None]:
     try:
         yield
     except (RuntimeFailed, RuntimeRefused) as error:
-        await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
+        await abort(context, grpc.StatusCode.FAILED_PRECONDITION, error)
 
 
 async def _abort_not_found(context: Context, noun: str, reference: str) -> NoReturn:
-    shown = ellipsis(reference, _REFERENCE_WIDTH_MAX)
-    await context.abort(grpc.StatusCode.NOT_FOUND, f"{noun} {shown} not found")
+    what = f"{noun} {ellipsis(reference, _REFERENCE_WIDTH_MAX)}"
+    error = Rejection(f"{what} not found", kind=ErrorKind.NO_SUCH_OBJECT, subject=what)
+    await abort(context, grpc.StatusCode.NOT_FOUND, error)

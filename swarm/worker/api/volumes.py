@@ -11,6 +11,7 @@ from swarm.api.v1.pipe_pb2_grpc import VolumePeerServicer, add_VolumePeerService
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeServicer, add_VolumeNodeServicer_to_server
 from swarm.host.disk import FatalDiskError
 from swarm.model.calls.message_limits import clamp_message
+from swarm.model.calls.rejections import rejection_of
 from swarm.model.limits import FROM_NODE
 from swarm.worker.api.guard import Context, Guard
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
@@ -76,7 +77,7 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
             if (freed_bytes := await self._steps.inventory.remove(place)) is not None:
                 removal.reclaimed_bytes = freed_bytes
         except (RuntimeFailed, RuntimeRefused, StepFailed, FatalDiskError, OSError) as error:
-            removal.refusal = describe_failure(error)
+            removal.refusal, removal.error_kind = describe_failure(error), rejection_of(error).kind
         return removal
 
     async def Progress(  # type: ignore[override]

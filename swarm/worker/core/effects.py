@@ -379,6 +379,7 @@ class SessionDown:
     refused: bool
     # The addresses of all managers that the agent knows.
     managers: Sequence[str]
+    kind: str
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from swarm import api
+from swarm.model.calls.rejections import ErrorKind
 from swarm.worker.core.network.facts import Fact
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.runtime.driver import Exit, Found, Health, Started, TaskNetwork
@@ -193,6 +194,7 @@ class SessionClosed:
     session: int
     reason: str
     refused: bool = False
+    kind: str = ErrorKind.OTHER
 
 
 @dataclass(frozen=True, slots=True)

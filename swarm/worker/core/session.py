@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarm import api
-from swarm.model.calls.rejections import NODE_REMOVED
+from swarm.model.calls.rejections import ErrorKind
 from swarm.worker.core import effects, events
 from swarm.worker.core.outbox import Outbox
 
@@ -182,9 +182,9 @@ class Session:
             case events.Received(session=session, message=message):
                 if session == self._session:
                     self._on_message(message, now)
-            case events.SessionClosed(session=session, reason=reason, refused=refused):
+            case events.SessionClosed(session, reason, refused, kind):
                 if session == self._session:
-                    self._on_closed(reason, now, refused=refused)
+                    self._on_lost(reason, now, refused=refused, kind=kind)
             case events.ManagersGiven(addresses=addresses):
                 self._managers_given(addresses, now)
             case events.CertificateRenewed(role=role):
@@ -451,21 +451,20 @@ class Session:
         self._out.append(effects.Disconnect(self._session))
         self._on_lost(reason, now, refused=False)
 
-    def _on_closed(self, reason: str, now: float, *, refused: bool) -> None:
-        self._on_lost(reason, now, refused=refused)
-        if refused and reason.endswith(NODE_REMOVED):
-            self._routes_version = 0  # A cluster that is restored may know the node again.
-            self._out.append(NodeRemoved())
-
-    def _on_lost(self, reason: str, now: float, *, refused: bool) -> None:
+    def _on_lost(
+        self, reason: str, now: float, *, refused: bool, kind: str = ErrorKind.OTHER
+    ) -> None:
         if self._answered:
             self._untried = [
                 address for address in self._all_managers() if address != self._manager
             ]
         self._end_session()
-        self._out.append(effects.SessionDown(reason, refused, self._all_managers()))
+        self._out.append(effects.SessionDown(reason, refused, self._all_managers(), kind))
         self._connect_at = now + self._backoff_s * (0.5 + self._rng.random())
         self._backoff_s = min(self._backoff_s * 2, self._backoff_max_s)
+        if refused and kind == ErrorKind.NODE_REMOVED:
+            self._routes_version = 0  # A cluster that is restored may know the node again.
+            self._out.append(NodeRemoved())
 
     def _end_session(self) -> None:
         self._session = None

@@ -18,6 +18,7 @@ class Failure(NamedTuple):
     error: str
     cause: api.TaskCause.ValueType = api.TASK_CAUSE_OTHER
     node_at_fault: bool = False
+    has_exited: bool = False
 
 
 def next_status(
@@ -33,6 +34,7 @@ def next_status(
     if state == api.TASK_STATE_READY:
         status.databases.extend(previous.data)
     status.found_paths.extend(previous.found_paths)
+    status.started_without_port = previous.started_without_port
     status.never_started = (
         previous.state < api.TASK_STATE_STARTING and state > api.TASK_STATE_RUNNING
     )
@@ -64,5 +66,5 @@ def failure_of(end: Exit) -> Failure:
         return Failure(f"task: {end.message or 'nobody saw how it ended'}")
     error = f"task: non-zero exit ({end.exit_code})"
     if end.oom:
-        return Failure(f"{error}: out of memory", api.TASK_CAUSE_OUT_OF_MEMORY)
-    return Failure(f"{error}: {end.message}" if end.message else error)
+        return Failure(f"{error}: out of memory", api.TASK_CAUSE_OUT_OF_MEMORY, has_exited=True)
+    return Failure(f"{error}: {end.message}" if end.message else error, has_exited=True)

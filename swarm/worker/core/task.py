@@ -30,7 +30,6 @@ from swarm.model.messages import copy_with
 from swarm.model.networks.networks import HOST, addresses_of, predefined_network_of
 from swarm.model.services import defaults
 from swarm.model.services.containers import is_container, is_one_off
-from swarm.model.services.sites import STARTED_WITHOUT_PORT
 from swarm.model.services.tasks import is_desired_running
 from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.draining import BackendState
@@ -725,8 +724,8 @@ class TaskStateMachine:
             self._out += self.port_wait.begin_check(self._started, self._networks, now)
         elif not self._backend.is_opening:
             obstacle = self.port_wait.obstacle if self.port_wait.ports else ""
-            message = f"{STARTED_WITHOUT_PORT}{obstacle}" if obstacle else "started"
-            self._set_state(api.TASK_STATE_RUNNING, message, now_ns)
+            message = f"started, although {obstacle}" if obstacle else "started"
+            self._set_state(api.TASK_STATE_RUNNING, message, now_ns, lacks_port=bool(obstacle))
 
     def _task_ports(self) -> list[effects.TaskPort]:
         """Return the ports on which the agent should listen on the task's behalf."""
@@ -815,14 +814,17 @@ class TaskStateMachine:
         at_ns: int,
         failure: Failure | None = None,
         exit_code: int | None = None,
+        *,
+        lacks_port: bool = False,
     ) -> None:
         """Advance the task's observed state, unless it is already further along or terminal."""
         if state <= self.status.state or self.is_terminal:
             return
         status = self._next_status(state, at_ns)
         status.message = message
+        status.started_without_port |= lacks_port
         if failure is not None:
-            status.err, status.cause, status.node_at_fault = failure
+            status.err, status.cause, status.node_at_fault, status.has_exited = failure
         if exit_code is not None:
             status.container.exit_code = exit_code
         self._put_status(status)

@@ -73,7 +73,7 @@ async def choose_runtime(name: str, config: RuntimeConfig, kept: str = "") -> Ch
                 "runtime, or choose another one with --runtime."
             ) from None
         except RuntimeFailed as error:
-            if candidate == kept and is_disk_full_error(str(error)):
+            if candidate == kept and is_disk_full_error(error):
                 # Only a running agent can remove the task that has filled the disk.
                 return Choice(runtime, reasons, stays=stays)
             reasons.append(f"{candidate}: {error}")

@@ -18,6 +18,7 @@ from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.insecure import InsecureRegistries, plain_http_message, untrusted_message
 from swarm.images.layout import MALFORMED, Descriptor, ImageDamaged, Layout
 from swarm.images.room import DISK_FULL_HINT, room_bytes
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.images.login import Login
 from swarm.model.images.manifests import CONFIG_TYPES
 from swarm.model.images.reference import parse
@@ -259,13 +260,16 @@ def pull_error(reference: str, said: str) -> RuntimeRefused | RuntimeFailed:
         )
     if any(word in lower for word in _MISSING_WORDS):
         return RuntimeRefused(
-            f'Image "{reference}" is not in the registry. Check its name.', "image"
+            f'Image "{reference}" is not in the registry. Check its name.',
+            "image",
+            kind=ErrorKind.NOT_IN_REGISTRY,
         )
     if any(word in lower for word in _DENIED_WORDS):
         return RuntimeRefused(
             f'Image "{reference}" is not in the registry, or it needs a login. Check its '
             "name, or run `swarmctl login`.",
             "image",
+            kind=ErrorKind.NOT_IN_REGISTRY,
         )
     if "unsupported docker v2s2 media type" in lower:
         return RuntimeRefused(
@@ -300,7 +304,10 @@ def explain_tls_failure(said: str, *, by_engine: bool = False) -> str:
 
 
 def _no_room(reference: str) -> RuntimeFailed:
-    return RuntimeFailed(f"Image \"{reference}\" doesn't fit on this node's disk. {DISK_FULL_HINT}")
+    return RuntimeFailed(
+        f"Image \"{reference}\" doesn't fit on this node's disk. {DISK_FULL_HINT}",
+        kind=ErrorKind.DISK_FULL,
+    )
 
 
 def decode_logins(auth_by_registry: Mapping[str, str]) -> dict[str, Login]:

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, Self
 
 from swarm import api
+from swarm.model.calls.rejections import ErrorKind, Rejection
 from swarm.model.units import SHORT_ID_LENGTH
 from swarm.model.volumes import is_folder
 from swarm.worker.runtime.pauses import Pauses
@@ -29,27 +30,29 @@ if TYPE_CHECKING:
     from swarm.images.layout import Layout, StoredImage
 
 
-class RuntimeRefused(Exception):  # noqa: N818 - it is the verdict REJECTED
+class RuntimeRefused(Rejection):
     """The task can never run on this node as specified, so it becomes REJECTED.
 
     `field` names the setting at fault, such as "image", "mounts" or "limits.memory".
     """
 
-    def __init__(self, message: str, field: str = "") -> None:
-        super().__init__(message)
+    def __init__(self, message: str, field: str = "", *, kind: str = ErrorKind.OTHER) -> None:
+        super().__init__(message, kind=kind)
         self.field = field
         is_of_image = field in ("image", "registry_auth", "command", "user", "groups")
         self.cause = api.TASK_CAUSE_IMAGE if is_of_image else api.TASK_CAUSE_OTHER
 
 
-class RuntimeFailed(Exception):  # noqa: N818 - it is the verdict FAILED
+class RuntimeFailed(Rejection):
     """The operation failed but a retry may succeed, so the task becomes FAILED.
 
     For a failed start, `exit_code` follows shell conventions, such as 127 for a missing command.
     """
 
-    def __init__(self, message: str, exit_code: int | None = None) -> None:
-        super().__init__(message)
+    def __init__(
+        self, message: str, exit_code: int | None = None, *, kind: str = ErrorKind.OTHER
+    ) -> None:
+        super().__init__(message, kind=kind)
         self.exit_code = exit_code
 
 

@@ -12,7 +12,7 @@ from typing import Protocol
 
 from swarm import api
 from swarm.host.trees import file_stats, tree_bytes
-from swarm.model.calls.rejections import volume_in_use_message
+from swarm.model.calls.rejections import ErrorKind, volume_in_use_message
 from swarm.model.transfers import name_volumes
 from swarm.model.units import truncate_id
 from swarm.model.volumes import binds_folder, describe_volume, is_folder
@@ -136,7 +136,7 @@ class Inventory:
         if not name and not self.agent.is_removable(key):
             raise RuntimeRefused(f"Generation {truncate_id(key)} is in use.")
         if users := self._list_users(key, name):
-            raise RuntimeRefused(volume_in_use_message(name, users))
+            raise RuntimeRefused(volume_in_use_message(name, users), kind=ErrorKind.IN_USE)
         rows = self.agent.datasets.get(key, api.Dataset()).volumes
         if not is_folder(name) and any(row.name == name and row.device for row in rows):
             return await self._volumes.remove(name)

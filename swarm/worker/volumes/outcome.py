@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable
 
 from swarm.host.disk import FatalDiskError, NoSpaceError
+from swarm.model.calls.rejections import Rejection
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
 log = logging.getLogger(__name__)
@@ -15,7 +16,7 @@ log = logging.getLogger(__name__)
 ReportProgress = Callable[[str, int, int], None]
 
 
-class StepFailed(Exception):  # noqa: N818 - like RuntimeFailed
+class StepFailed(Rejection):
     """A step has failed. The text is shown to the user, and has no secret."""
 
 

@@ -21,7 +21,8 @@ from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.host.disk import make_folder
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
-from swarm.images.room import is_disk_full, is_disk_full_error
+from swarm.images.room import is_disk_full, says_disk_is_full
+from swarm.model.calls.rejections import rejection_of
 from swarm.model.limits import PIPE_CHUNK_BYTES_MAX, PIPES_PER_NODE_MAX
 from swarm.security.certificates import Role
 from swarm.security.roles import Peer
@@ -132,7 +133,7 @@ class Receiver:
             async with permit.lock:
                 return await self._receive_volumes(permit.step, first.rsync, stream)
         except Exception as error:
-            return api.PipeEnd(error=describe_failure(error))
+            return api.PipeEnd(error=describe_failure(error), error_kind=rejection_of(error).kind)
 
     async def _receive_volumes(
         self, step: api.VolumeStep, pipe: api.RsyncPipe, stream: _Stream
@@ -150,7 +151,7 @@ class Receiver:
         )
         command = rsync.server_command(in_place=pipe.in_place)
         code, error = await stream.connect(sandbox, command, stream.read())
-        if code and is_disk_full_error(error):
+        if code and says_disk_is_full(error):
             raise disk_full(disk.parent)
         # If the sender has hung up, its own error says why.
         if code not in (0, rsync.HUNG_UP_CODE, *rsync.PARTIAL_CODES):

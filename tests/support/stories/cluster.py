@@ -220,7 +220,7 @@ class _Channel:
             ):
                 return _run_coroutine(getattr(self._api, method.name)(request, CallContext(ROOT)))
         except InvalidRequest as error:
-            raise CallError(_STATUS[error.code], error.message) from None
+            raise CallError(_STATUS[error.code], error.message, error.kind, error.subject) from None
 
     # Manager and Forwarding
 

@@ -13,6 +13,7 @@ import pytest
 
 from swarm import api
 from swarm.api.v1.join_pb2_grpc import JoinServicer, add_JoinServicer_to_server
+from swarm.manager.api.join import TOO_MANY
 from swarm.node import joining
 from swarm.node.addresses import Addresses
 from swarm.node.errors import JoinError
@@ -212,6 +213,6 @@ async def test_join_waits_when_hundreds_of_machines_join(
     root = create_root("c1", now=datetime.now(UTC))
     request = api.JoinClusterRequest(token=generate_token(root.certificate_pem))
     assert await joining.join_cluster(["m1"], request, keys) == "joined"
-    refusals += 3 * [(grpc.StatusCode.UNAVAILABLE, joining.TOO_MANY)]
+    refusals += 3 * [(grpc.StatusCode.UNAVAILABLE, TOO_MANY)]
     with pytest.raises(JoinError, match="Too many nodes are joining at the same time"):
         await joining.join_cluster(["m1"], request, keys)

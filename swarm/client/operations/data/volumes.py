@@ -13,7 +13,7 @@ from swarm.client import Client, InUseError, NotFoundError, SwarmError
 from swarm.client.operations.filters import NO_FILTERS, Filters, Prunable, matcher
 from swarm.client.operations.names import natural_key
 from swarm.client.operations.waiting.convergence import wait_for_removal
-from swarm.model.calls.rejections import VOLUME_IN_USE
+from swarm.model.calls.rejections import ErrorKind, read_old_rejection
 from swarm.model.services.containers import is_container
 from swarm.model.stacks.stacks import ANONYMOUS_LABEL, SERVICE_LABEL
 from swarm.model.volumes import describe_unknown_generation, is_named_by
@@ -111,11 +111,10 @@ def remove_volumes(
 
     If any of them is known to be in use, fail before removing anything.
     """
-    _, errors = _try_remove(client, volumes, dangling=False)
+    removals, errors = _try_remove(client, volumes, dangling=False)
     if errors:
-        # If only the node knows that a container uses the volume, its error arrives as text.
-        message = "\n".join(errors)
-        raise InUseError(message) if VOLUME_IN_USE in message else SwarmError(message)
+        kinds = {one.error_kind or read_old_rejection(one.refusal).kind for one in removals}
+        raise (InUseError if ErrorKind.IN_USE in kinds else SwarmError)("\n".join(errors))
     if not keep_definition:
         _remove_definitions(client, volumes)
 
@@ -216,6 +215,7 @@ def prune_volumes(
         and should_prune(Prunable(found.created_at_ns, found.labels))
     ]
     removals, errors = _try_remove(client, dangling if confirm(dangling) else [], dangling=True)
+    removals = [one for one in removals if not one.refusal]
     freed = {(one.name, one.node_id): one.reclaimed_bytes for one in removals}
     gone = [(one, freed[key]) for one in known if (key := (one.name, one.node_id)) in freed]
     remaining = {one.name for one in known if (one.name, one.node_id) not in freed}
@@ -238,7 +238,7 @@ def _remove_definitions(client: Client, volumes: Sequence[api.Volume]) -> None:
 def _try_remove(
     client: Client, volumes: Sequence[api.Volume], *, dangling: bool
 ) -> tuple[list[api.VolumeRemoval], list[str]]:
-    """Remove volumes. Return the successful removals and an error line for each failure."""
+    """Remove volumes. Return the nodes' answers, and an error line for each failure."""
     if not volumes:
         return [], []
     request = api.RemoveVolumesRequest(volumes=map(_place_of, volumes), dangling=dangling)
@@ -251,4 +251,4 @@ def _try_remove(
         for found in volumes
         if (found.node_id, found.name) not in answered
     ]
-    return [removal for removal in removals if not removal.refusal], errors
+    return list(removals), errors

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -34,7 +33,6 @@ if TYPE_CHECKING:
     from swarm.compose.loader import Loader
 
 Reader = Callable[[str], bytes]
-_OBJECT_NAME = re.compile(r"(?:service|network|secret|config) [^ :]+")
 UPGRADE_BY_FILE = "set `pull_policy: always`"
 
 
@@ -74,18 +72,14 @@ def deploy_request(
 
 @contextmanager
 def locate_errors(stack: Stack) -> Generator[None]:
-    """Add the Compose file location to errors that mention an object in the stack."""
+    """Add the Compose file location to errors about an object or a domain of the stack."""
     try:
         yield
     except SwarmError as error:
-        words = " ".join(word.rstrip(".") for word in re.findall(r"[\w.-]+", error.reason.lower()))
-        for service, domain, place in stack.list_domains():
-            if f" service {service.lower()} " in f" {words} " and domain in words.split():
-                raise type(error)(f"{place}: {error.reason}") from None
-        named = _OBJECT_NAME.match(error.reason)
-        if named is None or named[0] not in stack.places:
+        domains = {f"domain {name}": place for _, name, place in stack.list_domains()}
+        if (place := (stack.places | domains).get(error.subject)) is None:
             raise
-        raise SwarmError(f"{stack.places[named[0]]}: {error.reason}") from None
+        raise type(error)(f"{place}: {error.reason}") from None
 
 
 def resolve_images(

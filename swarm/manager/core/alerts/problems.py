@@ -20,7 +20,6 @@ from swarm.manager.core.datasets.policy import (
 )
 from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
 from swarm.manager.core.orchestrator.health_criteria import criteria_of, is_global_without_tasks
-from swarm.manager.core.scheduler.explain import explain_counts
 from swarm.manager.core.scheduler.filters import Reason
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import View, is_down
@@ -48,7 +47,7 @@ from swarm.model.services.health import (
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.schedules import describe_failed_run, describe_left_out, is_idle
 from swarm.model.services.settings import BACKUP_FOLDERS, SHARED_VOLUMES
-from swarm.model.services.sites import SILENCE_TOLERATED_NS, STARTED_WITHOUT_PORT, describe_answers
+from swarm.model.services.sites import SILENCE_TOLERATED_NS, describe_answers
 from swarm.model.services.tasks import (
     is_desired_running,
     is_terminal,
@@ -310,7 +309,7 @@ def _describe_site(view: View, service: api.Service) -> api.Problem:
         problem.task_id = task.id
         # If the site has worked since, the task has opened its port.
         has_never_worked = failure.since_ns < task.running_at_ns + SILENCE_TOLERATED_NS
-        if has_never_worked and task.status.message.startswith(STARTED_WITHOUT_PORT):
+        if has_never_worked and task.status.started_without_port:
             problem.text += f" Its task {ellipsis(task.status.message, _ERROR_WIDTH_MAX)}."
     return problem
 
@@ -503,7 +502,8 @@ def _describe_unplaced(
     if all(stranded) and stranded[0] is not None:
         cause_id = f"{DOWN}:{stranded[0].node_id}"
         # The scheduler's count adds nothing, because the rest of the message names the node.
-        reason = reason.removeprefix(f"{explain_counts({Reason.NOT_AVAILABLE: 1})}: ")
+        if service.pending.filters == [Reason.NOT_AVAILABLE]:
+            reason = service.pending.advice or reason
     text = f"{_count_tasks(waiting)} without a node{reason and ': '}{reason}"
     # The tasks' age doesn't date the problem, because each deployment replaces them.
     problem = (_problem if reason else _warning)(TASKS, text, SERVICE_ALERT_DELAY_NS)

@@ -3,10 +3,11 @@
 from collections.abc import Iterable
 
 from swarm import api
-from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest, not_found
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, Row, StoreObject, noun_of, table_of
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
+from swarm.model.calls.rejections import ErrorKind
 
 
 def require(view: View, row_type: type[Row], key: str) -> Row:
@@ -14,14 +15,19 @@ def require(view: View, row_type: type[Row], key: str) -> Row:
     row = view.get(row_type, key)
     if row is None:
         noun = noun_of(KIND_BY_TYPE[row_type].table)
-        raise InvalidRequest(f"{noun} {key} not found", ErrorCode.NOT_FOUND)
+        raise not_found(noun, key)
     return row
 
 
 def check_name_free(view: View, row_type: type[StoreObject], name: str) -> None:
     if view.get_by_name(row_type, name) is not None:
-        message = KIND_BY_TYPE[row_type].name_taken_message(name)
-        raise InvalidRequest(message, ErrorCode.ALREADY_EXISTS)
+        kind = KIND_BY_TYPE[row_type]
+        raise InvalidRequest(
+            kind.name_taken_message(name),
+            ErrorCode.ALREADY_EXISTS,
+            kind=ErrorKind.NAME_TAKEN,
+            subject=f"{noun_of(kind.table)} {name}",
+        )
 
 
 def create(row: StoreObject, who: str) -> api.Transaction:

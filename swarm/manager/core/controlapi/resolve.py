@@ -4,9 +4,10 @@ from collections.abc import Collection, Iterable
 from typing import Any
 
 from swarm import api
-from swarm.manager.core.errors import ErrorCode, InvalidRequest
+from swarm.manager.core.errors import InvalidRequest, not_found
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, Row, StoreObject, noun_of
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.services.tasks import is_desired_running
 
@@ -72,11 +73,12 @@ def _rows_named(view: View, row_type: type[StoreObject], name: str) -> Collectio
 
 def _single_match(noun: str, reference: str, found: list[Row], how: str) -> Row:
     if not found:
-        raise InvalidRequest(f"{noun} {reference} not found", ErrorCode.NOT_FOUND)
+        raise not_found(noun, reference)
     if len(found) > 1:
         raise InvalidRequest(
             f"{noun} {reference} is ambiguous ({len(found)} matches found based on {how}). "
-            "Use the id."
+            "Use the id.",
+            kind=ErrorKind.AMBIGUOUS,
         )
     return found[0]
 

@@ -5,7 +5,6 @@ The summaries use Docker's wording. See Explain in SwarmKit's manager/scheduler/
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import islice
@@ -52,7 +51,6 @@ _TRANSFER = "has a volume of the task that is being moved, copied or restored"
 _MAY_PASS = (None, Reason.UNHEALTHY)
 _PORT_FAULTS_SHOWN = 5
 _NODES_SHOWN = 10
-_NUMBERS = re.compile(r"\b\d+ nodes?\b")
 
 
 def count_reasons(reasons: Iterable[Reason]) -> dict[Reason, int]:
@@ -72,16 +70,9 @@ def explain_counts(counts: Mapping[Reason, int]) -> str:
     return f"no suitable node ({'; '.join(parts)})"
 
 
-def same_kinds(message: str, other: str) -> bool:
-    """Return True if two messages give the same reasons, ignoring node counts and order."""
-    return _reason_kinds(message) == _reason_kinds(other)
-
-
-def _reason_kinds(message: str) -> tuple[list[str], str]:
-    if "(" not in message:
-        return [], message
-    inside, _, advice = message.partition("(")[2].rpartition(")")
-    return sorted(_NUMBERS.sub("N", part) for part in inside.split("; ")), advice
+def is_same_reason(one: api.PendingReason, other: api.PendingReason) -> bool:
+    """Return True if two reasons differ at most in their counts of nodes."""
+    return (one.revision, one.filters, one.advice) == (other.revision, other.filters, other.advice)
 
 
 def advice_for(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[Reason]) -> str:

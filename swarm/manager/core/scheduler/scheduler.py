@@ -500,10 +500,13 @@ class Scheduler:
             return None
         for key in self._blocked_of[service_id]:
             if key.revision == revision and key in self._shortages:
-                return api.PendingReason(revision=revision, message=self._shortages[key])
+                shortage = self._shortages[key]
+                return api.PendingReason(revision=revision, message=shortage, advice=shortage)
         advice = self._pending_advice(draft, service_id, revision, counts)
-        parts = [explain.explain_counts(counts), advice]
-        return api.PendingReason(revision=revision, message=": ".join(filter(None, parts)))
+        message = ": ".join(filter(None, [explain.explain_counts(counts), advice]))
+        return api.PendingReason(
+            revision=revision, message=message, filters=sorted(counts), advice=advice
+        )
 
     def _pending_advice(
         self, draft: Draft, service_id: str, revision: int, reasons: Collection[Reason]
@@ -566,11 +569,7 @@ def _write_reason(draft: Draft, service: api.Service, reason: api.PendingReason 
     if reason is None:
         if not has:
             return
-    elif (
-        has
-        and service.pending.revision == reason.revision
-        and explain.same_kinds(service.pending.message, reason.message)
-    ):
+    elif has and explain.is_same_reason(service.pending, reason):
         return
     changed = copy_with(service)
     changed.ClearField("pending")

@@ -3,17 +3,19 @@
 from swarm import api
 from swarm.manager.core.store.kinds import by_domain
 from swarm.manager.core.store.view import View
+from swarm.model.calls.rejections import Rejection
 from swarm.model.networks.proxy import PROXY_NETWORK
 
 
-def find_domain_conflict(view: View, service: api.Service) -> str | None:
-    """Return an error message if another service has one of this service's domains, or None."""
+def find_domain_conflict(view: View, service: api.Service) -> Rejection | None:
+    """Return an error if another service has one of this service's domains, or None."""
     for name in service.domain_names:
         for other in view.find(api.Service, by_domain, name):
             if other.id != service.id:
-                return (
+                return Rejection(
                     f"service {service.name} can't have the domain {name}, because {other.name} "
-                    "has it. Choose another domain, or remove it there first."
+                    "has it. Choose another domain, or remove it there first.",
+                    subject=f"domain {name}",
                 )
     return None
 

@@ -34,10 +34,10 @@ _ADDRESS_TAKEN = "Another request was given the same address meanwhile. Run the 
 
 
 class _Rejected(Exception):  # noqa: N818
-    def __init__(self, code: api.ResultCode.ValueType, message: str) -> None:
+    def __init__(self, code: api.ResultCode.ValueType, message: str, subject: str = "") -> None:
         super().__init__(message)
         self.code: api.ResultCode.ValueType = code
-        self.message = message
+        self.message, self.subject = message, subject
 
 
 class Store(Tables):
@@ -145,7 +145,10 @@ class Store(Tables):
         except _Rejected as rejected:
             self._undo_changes(done)
             result = api.Result(
-                code=rejected.code, message=rejected.message, store_version=self._version
+                code=rejected.code,
+                message=rejected.message,
+                subject=rejected.subject,
+                store_version=self._version,
             )
         except objects.Malformed as error:
             self._undo_changes(done)
@@ -203,7 +206,7 @@ class Store(Tables):
             if conflict := find_port_conflict(self, reserved_ports(row), row.id):
                 raise _Rejected(api.RESULT_PORT_TAKEN, conflict)
             if conflict := find_domain_conflict(self, row):
-                raise _Rejected(api.RESULT_PORT_TAKEN, conflict)
+                raise _Rejected(api.RESULT_PORT_TAKEN, str(conflict), conflict.subject)
 
     def _commit_changes(self, done: list[StoreChange], changes: list[StoreChange]) -> None:
         if done:

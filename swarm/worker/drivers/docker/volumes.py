@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 from aiodocker import Docker, DockerError
 
 from swarm import api
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.messages import copy_with
 from swarm.model.volumes import is_anonymous_name, is_named_volume
 from swarm.worker.drivers.docker.contents import request_engine
@@ -127,7 +128,7 @@ class DockerVolumes(Volumes):
                 await volume.delete()
             except DockerError as error:
                 if error.status == 409:
-                    raise RuntimeRefused(describe_error(error)) from None
+                    raise RuntimeRefused(describe_error(error), kind=ErrorKind.IN_USE) from None
                 if error.status != 404:
                     raise
         return None

@@ -16,6 +16,7 @@ from swarm.host.trees import remove_tree, tree_bytes
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.layout import ImageDamaged, Layout, StoredImage
 from swarm.images.room import reserve_bytes
+from swarm.model.calls.rejections import ErrorKind
 from swarm.worker.images.archive import load_archive, name_loaded
 from swarm.worker.runtime import jail
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
@@ -278,8 +279,9 @@ async def _run_helper(
     if process.returncode:
         why = error.decode(errors="replace") or f"exit code {process.returncode}"
         # A full disk or the OOM killer says nothing about the layer.
-        may_pass = process.returncode == jail.EXIT_NO_ROOM or process.returncode < 0
-        raise (RuntimeFailed if may_pass else RuntimeRefused)(why)
+        if process.returncode == jail.EXIT_NO_ROOM:
+            raise RuntimeFailed(why, kind=ErrorKind.DISK_FULL)
+        raise (RuntimeFailed if process.returncode < 0 else RuntimeRefused)(why)
     return out
 
 

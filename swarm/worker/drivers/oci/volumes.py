@@ -16,7 +16,7 @@ from typing import Any
 from swarm import api
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.images.layout import replace_file
-from swarm.model.calls.rejections import volume_in_use_message
+from swarm.model.calls.rejections import ErrorKind, volume_in_use_message
 from swarm.model.messages import copy_with
 from swarm.model.volumes import is_named_volume
 from swarm.worker.drivers.oci.bundle import VOLUME_NAME
@@ -166,7 +166,7 @@ class OciVolumes(Volumes):
         gone = self.directory / f".{name}.{secrets.token_hex(4)}.gone"
         if self._is_ours(self._read_record(name)):
             if users := self._in_use().get(name):
-                raise RuntimeRefused(volume_in_use_message(name, users))
+                raise RuntimeRefused(volume_in_use_message(name, users), kind=ErrorKind.IN_USE)
             with suppress(FileNotFoundError):
                 (self.directory / name).rename(gone)
             self._record_path(name).unlink(missing_ok=True)

@@ -101,7 +101,7 @@ class CopyDriver(SnapshotDriver):
             async with report_growth(self.work, "taking a snapshot", used_bytes, self.progress):
                 yield
         except StepFailed as error:
-            if isinstance(error, DiskFull) or is_disk_full_error(str(error)):
+            if isinstance(error, DiskFull) or is_disk_full_error(error):
                 text = f"The node's disk is too full for a copy. {_NO_COPY_HINT}"
                 raise StepFailed(text) from None
             raise

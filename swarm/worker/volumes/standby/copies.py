@@ -33,7 +33,6 @@ SNAPSHOTS = "/.swarm/copies"
 # After this many failed receives in a row, the standby asks for everything. The snapshot that the
 # streams start from may be damaged.
 RECEIVE_FAILURES_MAX = 2
-RECEIVE_FAILED = "btrfs can't receive the copy"
 RETRY_S = 2.0  # A failover may be waiting for the pool.
 
 

@@ -14,7 +14,8 @@ from typing import Protocol
 from swarm import api
 from swarm.host.trees import tree_bytes
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
-from swarm.images.room import is_disk_full_error
+from swarm.images.room import says_disk_is_full
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.limits import FROM_NODE
 from swarm.worker.volumes import stalls
 from swarm.worker.volumes.inventory import AgentView
@@ -24,7 +25,6 @@ from swarm.worker.volumes.pool import btrfs
 from swarm.worker.volumes.pool.pool_file import room_bytes
 from swarm.worker.volumes.sandbox import DiskFull, Sandbox, disk_full
 from swarm.worker.volumes.standby.copies import (
-    RECEIVE_FAILED,
     RECEIVE_FAILURES_MAX,
     SNAPSHOTS,
     CopyStore,
@@ -156,11 +156,13 @@ class CopyReceiver:
         )
         command = ["btrfs", "-q", "receive", "-e", "-m", SNAPSHOTS, SNAPSHOTS]
         exit_code, errors = await sandbox.run(command, stdin=read_chunks())
-        if exit_code and is_disk_full_error(errors[-1]):
+        if exit_code and says_disk_is_full(errors[-1]):
             raise disk_full(folder)
         if exit_code:
             self._failures_by_dataset_id[folder.name] += 1
-            raise StepFailed(f"{RECEIVE_FAILED}: {errors[-1]}")
+            raise StepFailed(
+                f"btrfs can't receive the copy: {errors[-1]}", kind=ErrorKind.RECEIVE_FAILED
+            )
         if not is_complete and not (await _read_in_time(stream)).is_copy_complete:
             raise StepFailed(_INCOMPLETE)
 

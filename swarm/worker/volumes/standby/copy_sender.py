@@ -15,6 +15,7 @@ import grpc.aio
 from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.host.trees import tree_bytes
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.volumes import describe_volume
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
@@ -26,7 +27,6 @@ from swarm.worker.volumes.pool import btrfs
 from swarm.worker.volumes.pool.pool_file import room_bytes
 from swarm.worker.volumes.sandbox import Sandbox
 from swarm.worker.volumes.standby.copies import (
-    RECEIVE_FAILED,
     RECEIVE_FAILURES_MAX,
     SNAPSHOTS,
     CopyStore,
@@ -87,7 +87,7 @@ class CopySender:
                 try:
                     return await self.send_copy(copy, pipe.ACCEPT_TIMEOUT_S)
                 except StepFailed as error:
-                    if not tries_left or RECEIVE_FAILED not in str(error):
+                    if not tries_left or error.kind != ErrorKind.RECEIVE_FAILED:
                         raise
         finally:
             self._progress_by_dataset_id.pop(copy.label.dataset_id, None)
@@ -141,7 +141,11 @@ class CopySender:
                 if answer.HasField("end") and not answer.end.error:
                     await self._copies.keep_only(dataset_id, [snapshot])
                     return
-            raise StepFailed(pipe.describe_end(copy.to, answer.end if answer.end.error else None))
+            text = pipe.describe_end(copy.to, answer.end if answer.end.error else None)
+            is_retriable = answer.end.error_kind == ErrorKind.RECEIVE_FAILED
+            raise StepFailed(
+                text, kind=ErrorKind.RECEIVE_FAILED if is_retriable else ErrorKind.OTHER
+            )
 
     def _check_volumes(self, copy: api.CopyStep) -> None:
         live = self._pool.live_of(copy.label.generation_id)

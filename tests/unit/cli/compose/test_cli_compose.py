@@ -457,15 +457,15 @@ def test_manager_error_gets_its_file_and_line(folder):
     (folder / "parts.yaml").write_text(text)
     parts = read_stack(read_project(["parts.yaml"], {}), "shop")
     with pytest.raises(SwarmError) as refused, locate_errors(parts):
-        raise CliError("Error: secret key: it is too large")
+        raise SwarmError("Error: secret key: it is too large", subject="secret key")
     assert refused.value.message == "parts.yaml:3: secret key: it is too large"
     stack = read_stack(read_project(["compose.yaml"], {}, services=["web"]), "shop")
     said = "Error: service shop_web: invalid cpu limit"
     with pytest.raises(SwarmError) as refused, locate_errors(stack):
-        raise CliError(said)
+        raise SwarmError(said, subject="service shop_web")
     assert refused.value.message == "compose.yaml:3: service shop_web: invalid cpu limit"
     with pytest.raises(SwarmError) as refused, locate_errors(stack):
-        raise CliError("Error: service other: no")
+        raise SwarmError("Error: service other: no", subject="service other")
     assert refused.value.message == "Error: service other: no"
 
 

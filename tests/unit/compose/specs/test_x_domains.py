@@ -183,4 +183,4 @@ def test_one_off_container_gets_no_routes(files):
 def test_refusal_of_a_domain_gets_the_line_of_its_entry(files):
     stack = files.stack(web("a.org:80,\n      www.a.org:80"))
     with pytest.raises(RefusedError, match=r"^compose\.yml:5: User"), locate_errors(stack):
-        raise RefusedError("User ci may not use www.a.org in service s_web. Ask an admin.")
+        raise RefusedError("User ci may not use it.", subject="domain www.a.org")

@@ -14,23 +14,25 @@ from swarm.client.connection import from_rpc_error
 from swarm.gateways.engine_api import images, volumes
 from swarm.gateways.engine_api.errors import describe_error
 from swarm.manager.core.store.kinds import KIND_BY_TYPE
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.docker.json_values import ApiError
 
 IN_USE = "remove data: volume is in use - [t1]"
 
 
 def rejected(message: str) -> SwarmError:
-    return from_rpc_error(CallError(StatusCode.FAILED_PRECONDITION, message))
+    return from_rpc_error(CallError(StatusCode.FAILED_PRECONDITION, message, ErrorKind.IN_USE))
 
 
 @pytest.mark.parametrize(
     ("answer", "expected"),
     [
         (rejected(IN_USE), (409, IN_USE)),
+        ([api.VolumeRemoval(name="data", refusal="busy", error_kind="in-use")], (409, "busy")),
         ([api.VolumeRemoval(name="data", refusal=IN_USE)], (409, IN_USE)),
         ([api.VolumeRemoval(name="data", refusal="disk error")], (400, "disk error")),
     ],
-    ids=["manager", "node", "other-failure"],
+    ids=["manager", "node", "node-of-0.4.0", "other-failure"],
 )
 def test_only_a_volume_in_use_is_a_conflict(answer, expected, monkeypatch) -> None:
     monkeypatch.setattr(volumes, "_containers_with", lambda *_: [])

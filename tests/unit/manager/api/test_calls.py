@@ -22,7 +22,9 @@ from swarm.manager.api.callers import CallContext
 from swarm.manager.api.calls import CallStream, ControlWithCalls
 from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Interceptor
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.errors import Unavailable
+from swarm.model.calls.rejections import ErrorKind, rejection_of
 from tests.support.users import ROOT
 from tests.support.waiting import WAIT_S
 
@@ -32,7 +34,7 @@ async def check_nothing(context: object, method: str) -> None:
 
 
 class Leader(ControlServicer):
-    """A fake leader that answers every request except those for the name "never"."""
+    """A fake leader that answers every request except those for "never" and "twice"."""
 
     def __init__(self) -> None:
         self.turn = 0
@@ -42,6 +44,8 @@ class Leader(ControlServicer):
 
     async def GetService(self, request: api.GetServiceRequest, context: Any) -> Any:  # type: ignore[override]
         self.begun[self.turn] += 1
+        if request.reference == "twice":
+            raise InvalidRequest("any words", kind=ErrorKind.AMBIGUOUS, subject="service é")
         if request.reference == "never":
             try:
                 await asyncio.Event().wait()
@@ -99,6 +103,18 @@ async def codes_of(calls: list[Awaitable[object]]) -> list[grpc.StatusCode]:
     return [
         a.code() if isinstance(a, grpc.aio.AioRpcError) else grpc.StatusCode.OK for a in answers
     ]
+
+
+@pytest.mark.parametrize("is_forwarded", [False, True])
+async def test_error_keeps_its_kind_and_subject(serve: Serve, is_forwarded: bool) -> None:
+    address = await serve(ControlWithCalls(Leader(), check_nothing))
+    async with grpc.aio.insecure_channel(address) as channel:
+        calls = CallStream(channel)
+        with pytest.raises(grpc.aio.AioRpcError) as raised:
+            await ControlStub(calls if is_forwarded else channel).GetService(get("twice"))  # type: ignore[arg-type]
+        await calls.close()
+    received = rejection_of(raised.value)
+    assert (received.kind, received.subject) == (ErrorKind.AMBIGUOUS, "service é")
 
 
 async def test_oversized_call_fails_without_affecting_others(serve: Serve) -> None:

@@ -66,6 +66,7 @@ def test_exit_while_agent_was_down_is_reported(world):
     world.pass_time(1)
     assert world.status("t1").state == api.TASK_STATE_COMPLETE
     assert world.status("t2").err == "task: non-zero exit (3)"
+    assert world.status("t2").has_exited
     assert world.status("t2").container.exit_code == 3
     assert world.status("t2").container.container_id == "c-t2"
     assert len(world.of(effects.Start)) == 2

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.model.calls.rejections import NODE_REMOVED
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.limits import DATA_REPORT_BYTES_MAX
 from swarm.model.messages import copy_with
 from swarm.worker.core import effects, events
@@ -223,14 +223,14 @@ def test_leaving_node_keeps_its_generations_as_they_are(world):
     assert world.generations["g1"].manifest == a_dataset("g1")
 
 
-@pytest.mark.parametrize(("reason", "stops"), [(NODE_REMOVED, True), ("expired", False)])
-def test_removed_node_stops_serving_and_keeps_its_data(world, reason: str, stops: bool):
+@pytest.mark.parametrize(("kind", "stops"), [(ErrorKind.NODE_REMOVED, True), ("other", False)])
+def test_removed_node_stops_serving_and_keeps_its_data(world, kind: str, stops: bool):
     world.manager.services = [api.IngressService(service_id="s", ports=[{"published_port": 80}])]
     world.send_complete()
     world.send_data(datasets=[a_dataset("g1")])
     run_on(world, "db", "g1")
     world.manager_up = False
-    world.give(events.SessionClosed(world.manager.session, f"m1: {reason}", refused=True))
+    world.give(events.SessionClosed(world.manager.session, "m1: no", refused=True, kind=kind))
     world.pass_time(5)
     assert (world.containers["db"].exit is not None) == stops
     assert (world.of(effects.UpdateRoutes)[-1].changes.services == {"s": None}) == stops

@@ -252,6 +252,7 @@ def test_wrong_port_only_delays_a_task_outside_an_update(node):
     node.pass_time(7)
     assert (node.status("t1").state, node.status("t1").err) == (api.TASK_STATE_RUNNING, "")
     assert node.status("t1").message.startswith("started, although the domain's port is 8080")
+    assert node.status("t1").started_without_port
 
 
 def test_wait_for_the_port_begins_after_the_health_check(node):

@@ -7,13 +7,14 @@ from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.annotations import check_labels, check_name
 from swarm.manager.core.controlapi.ownership import check_no_nested_stack
 from swarm.manager.core.errors import (
-    ErrorCode,
     FailedPrecondition,
     InvalidRequest,
+    not_found,
     out_of_sequence,
 )
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.kinds import by_token
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.limits import PORT_MAX, TOKENS_PER_USER_MAX, USERS_MAX, time_after
 from swarm.model.messages import copy_with
 from swarm.model.networks.domains import ANY_DOMAIN, is_domain
@@ -104,9 +105,12 @@ def remove_token(
             f"You have no token {reference}. List yours with `swarmctl user token ls`."
         )
     if not found:
-        raise InvalidRequest(f"token {reference} not found", ErrorCode.NOT_FOUND)
+        raise not_found("token", reference)
     if len(found) > 1:
-        raise InvalidRequest(f"token {reference} is ambiguous ({len(found)} matches). Use the id.")
+        raise InvalidRequest(
+            f"token {reference} is ambiguous ({len(found)} matches). Use the id.",
+            kind=ErrorKind.AMBIGUOUS,
+        )
     [(user, token)] = found
     return _replace_tokens(user, [other for other in user.tokens if other.id != token.id], who)
 

@@ -16,7 +16,7 @@ from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequ
 from swarm.manager.core.store import Draft, Ids, View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.transfers.failovers import judge_standby, warn_of_quorum
-from swarm.model.calls.rejections import volume_in_use_message
+from swarm.model.calls.rejections import ErrorKind, volume_in_use_message
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.services.tasks import is_desired_running, is_terminal
@@ -293,7 +293,9 @@ def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
     users_by_name = _users_by_name(view, nodes_by_name, all_node_ids)
     for name, node_ids in nodes_by_name.items():
         if users := [*_users_on_nodes(users_by_name[name], node_ids), *users_by_unnamed[name]]:
-            raise FailedPrecondition(volume_in_use_message(name, [*dict.fromkeys(users)]))
+            raise FailedPrecondition(
+                volume_in_use_message(name, [*dict.fromkeys(users)]), kind=ErrorKind.IN_USE
+            )
 
 
 def _check_generation(view: View, place: api.VolumePlace, *, is_current: bool) -> None:

@@ -6,7 +6,7 @@ from graphlib import CycleError, TopologicalSorter
 
 from swarm import api
 from swarm.manager.core.controlapi import objects
-from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, not_found
 from swarm.manager.core.store import View
 from swarm.manager.core.store.image_names import (
     find_by_name,
@@ -17,7 +17,7 @@ from swarm.manager.core.store.image_names import (
 from swarm.manager.core.store.kinds import KIND_BY_TYPE
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
 from swarm.manager.core.store.tables import revisions_in_use
-from swarm.model.calls.rejections import IMAGE_CONFLICT
+from swarm.model.calls.rejections import IMAGE_CONFLICT, ErrorKind
 from swarm.model.images.manifests import INDEX_TYPES, MANIFEST_TYPE, platforms_of_image
 from swarm.model.images.reference import InvalidReference, Reference, is_demo, parse
 from swarm.model.limits import BUILD_DIGESTS_MAX, IMAGE_NAMES_MAX
@@ -67,7 +67,7 @@ def resolve(view: View, text: str) -> api.Image:
     if found is None:
         if not text.startswith(_SHA256):
             parse_reference(text)
-        raise InvalidRequest(f"image {text} not found", ErrorCode.NOT_FOUND)
+        raise not_found("image", text)
     return found
 
 
@@ -242,10 +242,13 @@ def remove(view: View, text: str, force: bool, who: str) -> Removal:
     if len(image.names) > 1 and not force:
         raise FailedPrecondition(
             f"{IMAGE_CONFLICT} delete {truncate_id(image.id)} (must be forced) - image is "
-            "referenced in multiple repositories"
+            "referenced in multiple repositories",
+            kind=ErrorKind.IN_USE,
         )
     if users := view.services_using(api.TABLE_IMAGE, image.id):
-        raise FailedPrecondition(KIND_BY_TYPE[api.Image].in_use_message(text, users))
+        raise FailedPrecondition(
+            KIND_BY_TYPE[api.Image].in_use_message(text, users), kind=ErrorKind.IN_USE
+        )
     return _delete_images([image], who)
 
 

@@ -2,7 +2,7 @@
 
 from swarm import api
 from swarm.manager.core.controlapi import objects
-from swarm.manager.core.errors import ErrorCode, InvalidRequest
+from swarm.manager.core.errors import InvalidRequest, not_found
 from swarm.manager.core.store import View
 from swarm.manager.core.store.image_names import normal_host
 from swarm.model.limits import REGISTRY_HOSTS_MAX
@@ -19,7 +19,7 @@ def update(view: View, request: api.UpdateRegistryRequest, who: str) -> api.Tran
     hosts = dict.fromkeys(cluster.registry.hosts)
     for text in request.remove_hosts:
         if normal_host(text) not in hosts:
-            raise InvalidRequest(f"host {text[:64]} not found", ErrorCode.NOT_FOUND)
+            raise not_found("host", text[:64])
         del hosts[normal_host(text)]
     for text in request.add_hosts:
         if not normal_host(text):

@@ -17,7 +17,7 @@ from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Draft, Ids, View
 from swarm.manager.core.store.address_index import network_conflict, subnets_overlap
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, by_route
-from swarm.model.calls.rejections import NEEDED_BY_RELEASE
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.limits import (
     ALIASES_MAX,
     AUX_ADDRESSES_MAX,
@@ -67,7 +67,9 @@ def remove(view: View, network_id: str, who: str, *, prune: bool = False) -> api
     that are stopping don't block the deletion, and keep their addresses until they have ended.
     """
     if prune and view.is_needed_by_release(api.TABLE_NETWORK, network_id):
-        raise FailedPrecondition(f"network {network_id} {NEEDED_BY_RELEASE}")
+        raise FailedPrecondition(
+            f"network {network_id} is in use by a stack's earlier release", kind=ErrorKind.IN_USE
+        )
     if network_id in networks.PREDEFINED:
         raise FailedPrecondition(f"{network_id} is a pre-defined network and cannot be removed")
     if objects.require(view, api.Network, network_id).spec.ingress:

@@ -11,6 +11,7 @@ from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.annotations import check_labels
 from swarm.manager.core.errors import InvalidRequest, out_of_sequence
 from swarm.manager.core.store import Ids, View, noun_of, table_of
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.limits import CONFIG_BYTES_END, SECRET_BYTES_END
 
 NAME_LENGTH_MAX = 64
@@ -63,7 +64,8 @@ def update(
     if not same:
         raise InvalidRequest(
             f"only updates to Labels are allowed. For other content, create a new {noun} and "
-            "update the services to use it."
+            "update the services to use it.",
+            kind=ErrorKind.ONLY_LABELS_CHANGE,
         )
     new = deepcopy(current)
     new.spec.annotations.labels.clear()

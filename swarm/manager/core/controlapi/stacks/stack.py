@@ -131,9 +131,9 @@ def prefix_errors(part: str) -> Generator[None]:
     try:
         yield
     except InvalidRequest as error:
-        if error.message.startswith(part):
+        if error.subject == part:
             raise
-        raise InvalidRequest(f"{part}: {error.message}", error.code) from None
+        raise InvalidRequest(f"{part}: {error.message}", error.code, subject=part) from None
 
 
 def remove(view: View, name: str, who: str) -> tuple[api.Transaction, list[api.StackChange]]:
@@ -442,6 +442,7 @@ class Deployment:
             f"{noun} {name} already exists and is {holder}. Remove it, or choose another "
             "stack name.",
             ErrorCode.ALREADY_EXISTS,
+            subject=f"{noun} {name}",
         )
 
     def add_part(self, part: api.Transaction) -> None:
@@ -531,6 +532,7 @@ def _check_dependencies(draft: Draft, stack: str, specs: Sequence[api.ServiceSpe
                     f"service {spec.annotations.name} depends on {dependency.service_name}, "
                     "which doesn't exist",
                     ErrorCode.NOT_FOUND,
+                    subject=f"service {spec.annotations.name}",
                 )
     # A dependency cycle may include services of the stack that are not in this request.
     specs = [draft.current_spec(row.id) for row in draft.services_of_stack(stack)]

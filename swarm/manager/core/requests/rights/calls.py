@@ -25,7 +25,12 @@ from swarm.manager.core.controlapi.ownership import (
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests.rights.callers import identify_token, is_admin
-from swarm.manager.core.requests.rights.refusals import ask_for, refuse, require_stack
+from swarm.manager.core.requests.rights.refusals import (
+    ask_for,
+    describe_foreign_stack,
+    refuse,
+    require_stack,
+)
 from swarm.manager.core.requests.rights.transactions import (
     check_image_name,
     describe_row,
@@ -113,6 +118,8 @@ class _Named(NamedTuple):
     action: str
     # The service or task in whose containers the call acts.
     entered: StoreObject | None = None
+    # True if the object is the stack itself.
+    is_stack: bool = False
 
 
 def check_call(view: View, user: api.User, method: str, request: Message) -> None:
@@ -128,6 +135,8 @@ def check_call(view: View, user: api.User, method: str, request: Message) -> Non
         action = f"use `{action_of(method)}`, which needs the role {role_name(lowest)}"
         raise refuse(user, action)
     for named in _find_named(view, request):
+        if named.is_stack and not owns_stack(user, named.stack):
+            raise refuse(user, *describe_foreign_stack(user, named.action))
         require_stack(user, named.stack, named.action)
         if isinstance(named.entered, api.Service | api.Task):
             _check_entry(view, user, named.entered, named.action)
@@ -170,18 +179,18 @@ def _find_named(view: View, request: Message) -> Iterator[_Named]:
                 for _, planned in change.ListFields():
                     yield from _find_named(view, planned)
         case api.DeployStackRequest() | api.RollbackStackRequest() | api.RemoveStackRequest():
-            yield _Named(request.name, f"change stack {request.name}")
+            yield _name_stack(request.name, "change")
         case api.RecordAdviceRequest():
-            yield _Named(request.name, f"change stack {request.name}")
+            yield _name_stack(request.name, "change")
         case api.CopyStackRequest():
-            yield _Named(request.stack, f"copy stack {request.stack}")
-            yield _Named(request.as_name, f"change stack {request.as_name}")
+            yield _name_stack(request.stack, "copy")
+            yield _name_stack(request.as_name, "change")
         case api.EndCanariesRequest() if not request.HasField("service"):
-            yield _Named(request.stack, f"change stack {request.stack}")
+            yield _name_stack(request.stack, "change")
         case api.StackHistoryRequest():
-            yield _Named(request.name, f"read stack {request.name}")
+            yield _name_stack(request.name, "read")
         case api.CheckHealthRequest() if not request.HasField("service"):
-            yield _Named(request.stack, f"read stack {request.stack}")
+            yield _name_stack(request.stack, "read")
         case api.CreateTransferRequest():
             yield from _find_transferred(view, request)
         case api.ListBackupsRequest():
@@ -290,7 +299,7 @@ def _find_transferred(view: View, request: api.CreateTransferRequest) -> Iterato
         case _:
             yield from _find_saved(view, request.name)
             if request.as_name:
-                yield _Named(request.as_name, f"change stack {request.as_name}")
+                yield _name_stack(request.as_name, "change")
 
 
 def _name_volume(view: View, reference: str) -> _Named:
@@ -409,3 +418,7 @@ def _confine_request(view: View, user: api.User, request: Message) -> None:
             request.build_digests[:] = [scope_build_digest(d, name) for d in request.build_digests]
         case _:
             pass
+
+
+def _name_stack(name: str, verb: str) -> _Named:
+    return _Named(name, f"{verb} stack {name}", is_stack=True)

@@ -31,11 +31,14 @@ def find_domain_violations(
     # Another stack's middleware may add that stack's credentials to a request.
     kept = {name for domain in old.domains for name in domain.middlewares}
     for domain in new.domains:
+        subject = f"domain {domain.name}"
         for name in (name for name in domain.middlewares if name not in kept):
-            yield Violation(f"use the middleware {name} {place}", f"Remove it, or {_ONCE}.")
+            yield Violation(
+                f"use the middleware {name} {place}", f"Remove it, or {_ONCE}.", subject
+            )
         if not _may_have_domain(view, user, stack, domain.name):
             remedy = f"Use one of your domains, or {ask_for(user, f'--domain-add {domain.name}')}"
-            yield Violation(f"use the domain {domain.name} {place}", remedy)
+            yield Violation(f"use the {subject} {place}", remedy, subject)
 
 
 def _may_have_domain(view: View, user: api.User, stack: str, name: str) -> bool:

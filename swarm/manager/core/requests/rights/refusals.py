@@ -16,10 +16,11 @@ class Violation(NamedTuple):
 
     action: str
     remedy: str
+    subject: str = ""
 
 
-def refuse(user: api.User, action: str, remedy: str = ASK_ADMIN) -> Refused:
-    return Refused(f"User {user.spec.annotations.name} may not {action}. {remedy}")
+def refuse(user: api.User, action: str, remedy: str = ASK_ADMIN, subject: str = "") -> Refused:
+    return Refused(f"User {user.spec.annotations.name} may not {action}. {remedy}", subject=subject)
 
 
 def ask_for(user: api.User, flag: str) -> str:
@@ -34,8 +35,11 @@ def require_stack(user: api.User, stack: str, action: str) -> None:
 
 
 def describe_foreign(user: api.User, stack: str, action: str) -> Violation:
-    if not action.endswith(f" stack {stack}"):
-        action += f", which belongs to {f'stack {stack}' if stack else 'no stack'}"
+    holder = f"stack {stack}" if stack else "no stack"
+    return describe_foreign_stack(user, f"{action}, which belongs to {holder}")
+
+
+def describe_foreign_stack(user: api.User, action: str) -> Violation:
     if not user.spec.stacks:
         return Violation(action, "Ask an admin for the stack.")
     own = ", ".join(user.spec.stacks)

@@ -89,6 +89,7 @@ def test_silent_site_names_the_port_of_its_new_task(shop, worked_s, is_named):
     shop.deploy(site("web", "v2"), seconds=20 + worked_s)
     task = copy_with(shop.running(shop.row("web").id)[0])
     task.status.message = "started, although the program listens on 3000"
+    task.status.started_without_port = True
     shop.propose(lambda draft: draft.replace(task))
     shop.forced_status = 502
     shop.pass_time(90)

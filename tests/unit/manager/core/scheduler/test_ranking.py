@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from swarm import api
 from swarm.manager.core.scheduler import ranking, sample
 from swarm.manager.core.scheduler.demand import demand_of, spread_value
-from swarm.manager.core.scheduler.explain import count_reasons, explain_counts, same_kinds
+from swarm.manager.core.scheduler.explain import count_reasons, explain_counts, is_same_reason
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.scheduler.ranking import Rankings
@@ -414,7 +414,10 @@ def test_explanations_match_docker_swarm():
     ],
 )
 def test_kinds_of_reasons_are_compared_without_numbers(one, other, same):
-    assert same_kinds(explain_counts(one), explain_counts(other)) == same
+    reasons = (
+        api.PendingReason(message=explain_counts(c), filters=sorted(c)) for c in (one, other)
+    )
+    assert is_same_reason(*reasons) == same
 
 
 def many_nodes(count=1_000):
