@@ -46,7 +46,9 @@ class OverlapInvariants:
             return
         for other in self._mirror.tasks[slot_key(started)].values():
             rows = self._mirror.nodes.get(other.node_id, [])
-            is_up = bool(rows) and not any(map(is_down, rows))
+            # The cluster has given an orphaned task up, and never learns when it stops.
+            is_orphaned = other.status.state == api.TASK_STATE_ORPHANED
+            is_up = bool(rows) and not any(map(is_down, rows)) and not is_orphaned
             if other.id != started.id and is_up and self._container_runs(other.node_id, other.id):
                 raise Violation(
                     "no two tasks of a slot run at once when the order is stop-first",

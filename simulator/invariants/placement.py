@@ -132,11 +132,10 @@ class PlacementInvariants:
         for (node_id, service_id), tasks in of_place.items():
             there = [t for t in self._claimants(node_id) if t.service_id == service_id]
             # An update that adds the limit doesn't count the tasks that it replaces.
-            slots = {task.slot for task in tasks if task.by_update}
             there = [
                 t
                 for t in there
-                if t in tasks or self._limit_of(t) < math.inf or not (t.outgoing or t.slot in slots)
+                if t in tasks or self._limit_of(t) < math.inf or not self._is_being_replaced(t)
             ]
             count = sum(map(is_desired_running, there)) - sum(map(is_desired_running, tasks))
             for task in sorted(tasks, key=self._limit_of):
@@ -148,6 +147,11 @@ class PlacementInvariants:
                         f"{', '.join(f'{t.slot} r{t.revision}' for t in there)}; "
                         f"{self._limit_of(task)} allowed",
                     )
+
+    def _is_being_replaced(self, task: api.Task) -> bool:
+        """Return True if an update has given the task a successor, on whichever node."""
+        others = self._mirror.desired_in_slot(task).values()
+        return task.outgoing or any(t.by_update and t.revision > task.revision for t in others)
 
     def _limit_of(self, task: api.Task) -> float:
         limit = self._mirror.spec_of(task).task.placement.max_replicas_per_node
