@@ -38,9 +38,7 @@ from swarm.client.errors import (
 )
 from swarm.client.tokens import find_token_problem, is_from_former_root
 from swarm.model.calls.acting import Visitor
-from swarm.model.calls.rejections import (
-    ErrorKind,
-)
+from swarm.model.calls.rejections import ErrorKind
 
 if TYPE_CHECKING:
     import grpc

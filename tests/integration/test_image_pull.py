@@ -14,9 +14,7 @@ from swarm import api
 from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import Layout
 from swarm.model.images.login import Login
-from swarm.security.certificates import (
-    create_root,
-)
+from swarm.security.certificates import create_root
 from swarm.security.node_keys import NodeBundle
 from swarm.worker.drivers.oci.runtime import OciRuntime
 from swarm.worker.images.fetcher import UnknownImage

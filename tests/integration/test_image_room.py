@@ -25,10 +25,7 @@ from swarm.api.v1.image_pb2_grpc import ImageNodeStub
 from swarm.images.layout import Layout
 from swarm.images.room import NoRoom, reserve_bytes, room_bytes
 from swarm.manager.image_nodes import Upload
-from swarm.security.certificates import (
-    Role,
-    create_root,
-)
+from swarm.security.certificates import Role, create_root
 from swarm.security.tls import node_channel
 from swarm.worker.api.guard import Guard
 from swarm.worker.api.images import ImageNode

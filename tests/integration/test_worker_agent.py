@@ -18,10 +18,7 @@ import pytest
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherServicer, add_DispatcherServicer_to_server
 from swarm.local.tasks import remove_all
-from swarm.security.certificates import (
-    Role,
-    create_root,
-)
+from swarm.security.certificates import Role, create_root
 from swarm.security.roles import peer_from_auth_context
 from swarm.security.tls import manager_channel, node_server_credentials
 from swarm.worker.agent import Agent, AgentDependencies

@@ -51,12 +51,7 @@ from swarm.model.services.containers import REMOVE_AFTER_NS
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.settings import CANARY, SCHEDULE, SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 from swarm.model.stacks.project_files import PATH_LABEL, list_edited_paths, map_copied_images
-from swarm.model.stacks.stacks import (
-    CONTAINER_NAME_LABEL,
-    ONE_OFF_OF_LABEL,
-    RUN_LABEL,
-    short_name,
-)
+from swarm.model.stacks.stacks import CONTAINER_NAME_LABEL, ONE_OFF_OF_LABEL, RUN_LABEL, short_name
 from swarm.model.units import join_names
 
 # A generated name is the service name plus "-run-" and 8 random characters. The service name is

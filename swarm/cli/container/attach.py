@@ -23,8 +23,6 @@ from swarm.client.attach_input import STDIN_READ_BYTES, InputQueue
 from swarm.client.operations.container_lookup import find_container
 from swarm.model.containers.detach_keys import DETACH_KEYS, DetachKeys
 
-# Agents report an error with this prefix when a task's process exits with a non-zero code.
-
 detach_keys_option = click.option(
     "--detach-keys",
     type=Value("string", DetachKeys),

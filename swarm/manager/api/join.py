@@ -28,7 +28,7 @@ from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.manager.probes import send_probes
 from swarm.model.calls.rate_limit import TokenBucket
-from swarm.model.calls.rejections import NODE_REMOVED, ErrorKind
+from swarm.model.calls.rejections import NODE_REMOVED, ErrorKind, rejection_of
 from swarm.model.cluster.ca import cross_certificates, trusted_roots
 from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.limits import JOIN_PORT_CALLS, JOIN_REQUESTS
@@ -154,7 +154,9 @@ class JoinApi(ControlRequests, JoinServicer):
                 )
             except grpc.aio.AioRpcError as error:
                 if error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
-                    raise Unavailable(error.details() or "") from None
+                    raise Unavailable(
+                        error.details() or "", kind=rejection_of(error).kind
+                    ) from None
                 raise
 
     async def _admit_node(self, request: api.JoinClusterRequest) -> api.JoinClusterResponse:

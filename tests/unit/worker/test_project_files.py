@@ -22,12 +22,7 @@ from swarm.images.layout import Layout
 from swarm.model.images.file_trees import KEY, Entry, check_tree, parse_entries
 from swarm.worker.images.store import ImageStore
 from swarm.worker.project_files import ProjectFiles
-from swarm.worker.runtime.driver import (
-    RuntimeFailed,
-    RunVolume,
-    TaskFile,
-    TaskRun,
-)
+from swarm.worker.runtime.driver import RuntimeFailed, RunVolume, TaskFile, TaskRun
 from swarm.worker.volumes import following
 from tests.support.needs import needs
 

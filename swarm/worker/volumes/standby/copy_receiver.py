@@ -24,11 +24,7 @@ from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.pool import btrfs
 from swarm.worker.volumes.pool.pool_file import room_bytes
 from swarm.worker.volumes.sandbox import DiskFull, Sandbox, disk_full
-from swarm.worker.volumes.standby.copies import (
-    RECEIVE_FAILURES_MAX,
-    SNAPSHOTS,
-    CopyStore,
-)
+from swarm.worker.volumes.standby.copies import RECEIVE_FAILURES_MAX, SNAPSHOTS, CopyStore
 from swarm.worker.volumes.store import DATA
 
 _SNAPSHOT_NAME = re.compile("[0-9a-f]{16}")

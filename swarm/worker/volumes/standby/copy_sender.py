@@ -26,11 +26,7 @@ from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.pool import btrfs
 from swarm.worker.volumes.pool.pool_file import room_bytes
 from swarm.worker.volumes.sandbox import Sandbox
-from swarm.worker.volumes.standby.copies import (
-    RECEIVE_FAILURES_MAX,
-    SNAPSHOTS,
-    CopyStore,
-)
+from swarm.worker.volumes.standby.copies import RECEIVE_FAILURES_MAX, SNAPSHOTS, CopyStore
 from swarm.worker.volumes.store import DATA, name_file
 
 # The standby may get its assignments a moment later. After this time, the next copy tries again.

@@ -6,11 +6,7 @@ from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.annotations import check_labels
 from swarm.manager.core.controlapi.cluster.node import new_node
 from swarm.manager.core.controlapi.networks import networks
-from swarm.manager.core.errors import (
-    FailedPrecondition,
-    InvalidRequest,
-    out_of_sequence,
-)
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, out_of_sequence
 from swarm.manager.core.store import View
 from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.failover import parse_failover

@@ -6,12 +6,7 @@ from swarm import api
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.annotations import check_labels, check_name
 from swarm.manager.core.controlapi.ownership import check_no_nested_stack
-from swarm.manager.core.errors import (
-    FailedPrecondition,
-    InvalidRequest,
-    not_found,
-    out_of_sequence,
-)
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, not_found, out_of_sequence
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.kinds import by_token
 from swarm.model.calls.rejections import ErrorKind

@@ -21,12 +21,7 @@ from swarm.model.services.modes import is_job, is_scaled_to_zero
 from swarm.model.services.settings import MULTI_WRITER, SHARED_VOLUMES
 from swarm.model.stacks.project_files import has_path_volume
 from swarm.model.stacks.stacks import project_of, stack_of
-from swarm.model.volumes import (
-    describe_volume,
-    is_anonymous_mount,
-    is_local_volume,
-    unnamed_volume,
-)
+from swarm.model.volumes import describe_volume, is_anonymous_mount, is_local_volume, unnamed_volume
 
 SHARING_HINT = (
     f"If the program can share its files, add the label {MULTI_WRITER.label}=true, in a Compose "

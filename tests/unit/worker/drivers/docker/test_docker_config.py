@@ -13,14 +13,7 @@ from swarm.worker.drivers.docker.errors import pull_error
 from swarm.worker.drivers.docker.logs import LogParser, unix_ns
 from swarm.worker.drivers.docker.state import parse_exit, parse_started
 from swarm.worker.drivers.task_files import MountedFile
-from swarm.worker.runtime.driver import (
-    Exit,
-    Identity,
-    LogLine,
-    Port,
-    RuntimeFailed,
-    RuntimeRefused,
-)
+from swarm.worker.runtime.driver import Exit, Identity, LogLine, Port, RuntimeFailed, RuntimeRefused
 from tests.support.agent.runtimes import make_run
 
 IDENTITY = Identity("c1", "n1")
