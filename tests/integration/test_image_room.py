@@ -14,6 +14,7 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
+from unittest.mock import Mock
 
 import grpc
 import grpc.aio
@@ -24,10 +25,7 @@ from swarm.api.v1.image_pb2_grpc import ImageNodeStub
 from swarm.images.layout import Layout
 from swarm.images.room import NoRoom, reserve_bytes, room_bytes
 from swarm.manager.image_nodes import Upload
-from swarm.security.certificates import (
-    Role,
-    create_root,
-)
+from swarm.security.certificates import Role, create_root
 from swarm.security.tls import node_channel
 from swarm.worker.api.guard import Guard
 from swarm.worker.api.images import ImageNode
@@ -142,7 +140,7 @@ async def test_oversized_upload_is_rejected_midway(store: ImageStore) -> None:
     node_id, bundle = a_node_bundle(create_root("cluster", now=datetime.now(UTC)), Role.MANAGER)
     images = NodeImages(store.layout, node_id, FakeRuntime(), lambda: bundle, lambda: None)
     guard = Guard("cluster", lambda: bundle)
-    server = AgentServer(guard, lambda: bundle, ImageNode(FakeRuntime(), images))
+    server = AgentServer(guard, lambda: bundle, ImageNode(FakeRuntime(), images, Mock()))
     sent = 0
 
     async def requests() -> AsyncIterator[api.LoadImageRequest]:

@@ -18,18 +18,15 @@ import pytest
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherServicer, add_DispatcherServicer_to_server
 from swarm.local.tasks import remove_all
-from swarm.security.certificates import (
-    Role,
-    create_root,
-)
+from swarm.security.certificates import Role, create_root
 from swarm.security.roles import peer_from_auth_context
 from swarm.security.tls import manager_channel, node_server_credentials
 from swarm.worker.agent import Agent, AgentDependencies
 from swarm.worker.core.events import Loaded
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
+from swarm.worker.drivers.monitored.power_failure import kill_node
 from swarm.worker.runtime.driver import HealthStatus, RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.monitored.power_failure import kill_node
 from tests.support.agent.routes import build_routes
 from tests.support.bundles import issue_bundle
 from tests.support.fakes.runtime import FakeRuntime
