@@ -24,8 +24,8 @@ def parse(
     """Parse NAME=VALUE lines, mapping a bare NAME to None.
 
     Values can refer to `variables`, to previous lines and to the variables of `earlier` files.
-    References to undefined variables are recorded in `unset`. Raise ComposeError for invalid
-    syntax.
+    A value that refers to an undefined variable is recorded in `unset`. Raise ComposeError for
+    invalid syntax.
     """
     found: dict[str, str | None] = {}
     known: dict[str, str] = {}
@@ -52,7 +52,7 @@ def parse(
                 raise ComposeError(place, f"the closing quote of {name} is missing")
             value = "\n".join([value, *lines[number : number + count]])
             number += count
-        found[name] = known[name] = _parse_value(value, seen, place, unset)
+        found[name] = known[name] = _parse_value(name, value, seen, place, unset)
         size += len(known[name])
         if size > interpolation.CHARACTERS_MAX:
             raise ComposeError(place, str(interpolation.TooLongError()))
@@ -81,7 +81,7 @@ def _end_of_quotes(text: str, quote: str, start: int) -> int:
 
 
 def _parse_value(
-    value: str, variables: Mapping[str, str], place: Place, unset: dict[str, Place]
+    name: str, value: str, variables: Mapping[str, str], place: Place, unset: dict[str, Place]
 ) -> str:
     if value.startswith("'"):
         # Single-quoted values are literal, except for escaped quotes.
@@ -93,8 +93,9 @@ def _parse_value(
     else:
         value = literal = re.split(r"\s#", value, maxsplit=1)[0].rstrip()
     try:
+        # The text after a $ may be the end of a password, so the note must not repeat it.
         return interpolation.substitute(
-            value, variables, lambda name: unset.setdefault(name, place)
+            value, variables, lambda _: unset.setdefault(f"the one after $ in {name}", place)
         )
     except (interpolation.MissingVariableError, interpolation.TooLongError) as error:
         raise ComposeError(place, str(error)) from None

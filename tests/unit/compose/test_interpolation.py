@@ -82,13 +82,13 @@ def test_unset_variable_is_reported_once_with_its_line(files):
     assert [(note.place.line, note.item) for note in stack.notes] == [(3, "A")]
 
 
-def test_unescaped_dollar_in_a_password_gets_a_note(files):
+def test_note_on_a_dollar_in_a_password_hides_its_end(files):
     files.write(".env", "A=$a\n")
     files.write("web.env", "\nPASSWORD=se$cret\n")
     stack = files.stack("services: {web: {image: x, env_file: web.env}}\n")
-    assert format_notes(stack.notes) == [
-        ".env:1, web.env:2: These variables aren't set, so they are empty: a, cret"
-    ]
+    (note,) = format_notes(stack.notes)
+    assert note.startswith(".env:1, web.env:2: These variables aren't set")
+    assert note.endswith("empty: the one after $ in A, the one after $ in PASSWORD")
 
 
 def test_names_of_variables_may_begin_with_a_digit(files):
@@ -108,7 +108,7 @@ def test_env_file_sees_variables_of_earlier_files(files):
         "services: {web: {image: x, hostname: '$URL'}}\n", env_files=["a.env", "b.env"]
     )
     assert stack.services[0].task.container.hostname == "db:2/"
-    assert [(str(note.place), note.item) for note in stack.notes] == [("b.env:2", "NAME")]
+    assert [(str(note.place), note.item[-8:]) for note in stack.notes] == [("b.env:2", "$ in URL")]
 
 
 def test_raw_env_file_is_parsed_like_the_env_file_flag(files):
