@@ -39,6 +39,7 @@ class Survey:
     # The machine's clock is this far ahead of ours.
     clock_lead_s: float
     free_bytes: int
+    # A card's own address comes before its floating ones.
     interfaces: tuple[Interface, ...]
     used_ports: frozenset[Port]
     # The installed version, which may not be the one that runs.
@@ -80,6 +81,7 @@ def parse_survey(lines: Iterable[str], now_s: float) -> Survey:
     text = defaultdict(str, {key: found[-1] for key, found in values.items()})
     try:
         routes = dict(map(_parse_route, values["route"]))
+        addresses = sorted(values["address"], key=_may_float)
         return Survey(
             hostname=text["hostname"],
             identity=text["identity"],
@@ -88,7 +90,7 @@ def parse_survey(lines: Iterable[str], now_s: float) -> Survey:
             has_python=bool(text["python"]),
             clock_lead_s=int(text["time"]) - now_s,
             free_bytes=min(map(int, values["free_kib"]), default=0) << 10,
-            interfaces=tuple(_parse_interface(one, routes) for one in values["address"]),
+            interfaces=tuple(_parse_interface(one, routes) for one in addresses),
             used_ports=frozenset(
                 Port(protocol, int(socket.rpartition(":")[2], 16))
                 for protocol in ("tcp", "udp")
@@ -117,8 +119,13 @@ def _parse_route(text: str) -> tuple[IPv4Network, str]:
     return IPv4Network(f"{destination}/{mask}"), name
 
 
+def _may_float(text: str) -> bool:
+    """Return True for a /32 that doesn't come from DHCP. It may move to another machine."""
+    return "/32 " in text and not text.endswith(" dynamic")
+
+
 def _parse_interface(text: str, name_by_subnet: dict[IPv4Network, str]) -> Interface:
-    written, _, name = text.partition(" ")
+    written, _, name = text.removesuffix(" dynamic").partition(" ")
     address = ip_interface(written)
     subnets = [subnet for subnet in name_by_subnet if address.ip in subnet]
     if address.network.num_addresses > 1 or not subnets:

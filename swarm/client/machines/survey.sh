@@ -48,7 +48,7 @@ if swarmctl version >/dev/null; then echo running=yes; fi
 timeout 60 df -Pk /opt /var/lib "$state_dir" | awk 'NR > 1 { print "free_kib=" $4 }'
 
 if has ip; then
-    ip -o addr show up scope global | awk '{ print "address=" $4, $2 }'
+    ip -o addr show up scope global | awk '{ print "address=" $4, $2, (/ dynamic / ? "dynamic" : "") }'
 else
     for address in $(hostname -I); do echo "address=$address"; done
 fi

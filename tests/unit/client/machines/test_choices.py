@@ -41,6 +41,9 @@ def choose(*addresses: str, wanted: str = "", known: tuple[str, ...] = ()) -> li
         (["5.5.5.N/20 eth0", "10.19.0.N/16 eth0", "10.114.0.N/20 eth1"], "10.114.0.2"),
         (["10.19.0.N/16 eth0", "5.5.5.N/20 eth0", "10.11N.0.2/20 eth1"], "5.5.5.2"),
         (["5.5.5.N/20 eth0", "10.19.0.N/16 eth0"], "5.5.5.2"),
+        # A floating address can come first. Hetzner's own address is a /32 too.
+        (["10.9.9.N/32 ens10", "10.9.0.N/16 ens10"], "10.9.0.2"),
+        (["6.6.6.N/32 eth0", "5.5.5.N/32 eth0 dynamic"], "5.5.5.2"),
         # AWS has a public IPv6 address next to the private one.
         (["172.31.0.N/20 ens5", "2a05::N/128 ens5", "172.18.0.N/16 br-0123456789ab"], "172.31.0.2"),
     ],
