@@ -15,7 +15,7 @@ Options:
       --force      Uninstall even if this node is a manager, can't reach its cluster,
                    or can't remove its tasks
       --purge      Also remove the state, certificates, configuration and user.
-                   This deletes the volumes and backups in /var/lib/swarm
+                   This deletes the volumes and backups in the node's state-dir
       --root DIR   Remove an installation that was made with --root DIR
   -h, --help       Show this help
 END
@@ -36,6 +36,8 @@ while [ $# -gt 0 ]; do
 done
 root=${root%/}
 [ -n "$root" ] || [ "$(id -u)" = 0 ] || fail "Run this as root."
+state_dir=$(sed -n "s/^ *state[-_]dir *= *[\"']\([^\"']*\).*/\1/p" "$root/etc/swarm/swarmd.toml" 2>/dev/null || true)
+state_dir=${state_dir:-/var/lib/swarm}
 
 leave() {
     state=$(swarmctl info --format '{{.Swarm.LocalNodeState}}' 2>/dev/null) || return 0
@@ -52,16 +54,22 @@ stop_in_background() {
 
 # If swarmd wasn't running, it couldn't leave the cluster, and nothing else would stop its tasks.
 remove_tasks() {
-    [ -e /var/lib/swarm/node.json ] || return 0
+    [ -e "$state_dir/node.json" ] || return 0
     echo "swarmd was not running. Removing its tasks. Remove this node with \`swarmctl node rm\` on a manager."
     program=$(readlink -f /usr/local/bin/swarmctl)
-    "${program%/*/*}/bin/python" -P -m swarm.local.tasks /var/lib/swarm
+    "${program%/*/*}/bin/python" -P -m swarm.local.tasks "$state_dir"
 }
+
+# Another state-dir than ours may be a folder such as /srv, which also has other files.
+purge_state_dir() (
+    cd "$root$state_dir" 2>/dev/null && [ -e lock ] || exit 0
+    rm -rf autolock certificates cloned-data downloads format-[0-9] join.sock machine.json \
+        node.json node.json.forgotten raft raft.old socket worker lock
+    rmdir "$root$state_dir" 2>/dev/null || [ -z "$(ls -A)" ] || echo "Other files stay in $state_dir."
+)
 
 # The commands need only what every Linux has, because swarm's programs are gone.
 say_where_data_is() {
-    state_dir=$(sed -n "s/^ *state[-_]dir *= *[\"']\([^\"']*\).*/\1/p" "$root/etc/swarm/swarmd.toml" 2>/dev/null || true)
-    state_dir=${state_dir:-/var/lib/swarm}
     store=$state_dir/worker/generations
     echo "Removed swarm. Its settings and data stay in /etc/swarm and $state_dir."
     if [ -e "$root$store/.pool.img" ]; then
@@ -102,6 +110,7 @@ rm -f "$root/usr/local/bin/swarmd" "$root/usr/local/bin/swarmctl" "$root/usr/loc
     "$root/run/swarm-changed" "$root/run/swarm-install.lock"
 rm -rf "$root/opt/swarm" "$root/opt/swarm-builds"
 if [ $purge = yes ]; then
+    [ "${state_dir%/}" = /var/lib/swarm ] || purge_state_dir
     rm -rf "$root/etc/swarm" "$root/run/swarm" "$root/var/log/swarmd.log"
     # The folder may be a mount point, which can be emptied but not removed.
     if [ -d "$root/var/lib/swarm" ]; then

@@ -89,6 +89,14 @@ def test_install_verify_and_uninstall_in_a_scratch_root(tmp_path: Path) -> None:
     assert not (root / "var/lib/swarm").exists()
 
 
+def test_purge_takes_only_our_files_from_another_state_dir(tmp_path: Path) -> None:
+    for name in ("etc/swarm/swarmd.toml", "srv/lock", "srv/worker/volume", "srv/www/page"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text('state-dir = "/srv"')
+    assert "stay in /srv" in run(ROOT / "deploy/uninstall.sh", "--root", tmp_path, "--purge")
+    assert [path.name for path in (tmp_path / "srv").iterdir()] == ["www"]
+
+
 @needs("systemd-sysusers")
 @pytest.mark.parametrize(("path", "is_linked"), [("/usr/bin", True), ("/usr/local/bin", False)])
 def test_sudo_finds_the_programs(tmp_path: Path, path: str, is_linked: bool) -> None:
