@@ -52,6 +52,16 @@ ui-vendor: venv  ## copy the dashboard's libraries from their lock file, and for
 test-networks:  ## run the network tests at full size, as root (45 minutes): [ARGS="-k churn"]
 	@SWARM_TEST_FULL_SIZE=1 ./tests/run --timeout 1800 tests/e2e/networks tests/extended/networks tests/extended/network_setup $(ARGS)
 
+# With machines, this needs no root. Without, tests/extended/readme types the same command on stand-ins.
+.PHONY: test-readme
+test-readme:  ## follow the README on three throw-away machines: [MACHINES="ssh://root@n1 ..." DOMAIN=name BUCKET=s3:URL]
+ifeq ($(MACHINES)$(BUCKET),)
+	.ci/extended readme
+else
+	@"$$(./deploy/python)" deploy/environment.py --venv $(VENV)
+	@$(BIN)/python -m tests.support.readme $(MACHINES) --domain '$(DOMAIN)' --bucket '$(BUCKET)' --keys $(or $(KEYS),~/keys.env) $(ARGS)
+endif
+
 .PHONY: protos-check
 protos-check: venv  ## check that the generated code in swarm/api/v1 matches protos/
 	@$(BIN)/python tools/check_protos.py

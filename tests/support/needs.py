@@ -117,7 +117,6 @@ NEEDS = {
     "python3-psycopg2": Need("python3-psycopg2", is_met=_system_python_has("psycopg2")),
     "python3-pytest": Need("python3-pytest", is_met=_system_python_has("pytest")),
     "python3-venv": Need("python3-venv", is_met=_system_python_has("ensurepip")),
-    "redis-server": Need("redis-server"),
     "restic": Need("restic"),
     "rsync": Need("rsync"),
     "runc": Need("runc"),

@@ -28,15 +28,17 @@ from tests.support.linux.machines import Machine, Machines
 from tests.support.paths import EXAMPLES, ROOT
 
 DOCS = ROOT / "docs"
+# This page needs a domain and a bucket, so extended/readme runs it.
+README = ROOT / "README.md"
 # The front page only repeats the README.
-PAGES = [ROOT / "README.md", *sorted(set(DOCS.rglob("*.md")) - {DOCS / "index.md"})]
+PAGES = [README, *sorted(set(DOCS.rglob("*.md")) - {DOCS / "index.md"})]
 # This page needs a certificate authority, so e2e/test_https.py and extended/https run it.
 HTTPS_PAGE = DOCS / "how-to" / "domain-and-https.md"
 # This page needs images from Docker Hub, so extended/monitoring/test_page.py runs it.
 MONITOR_PAGE = DOCS / "how-to" / "monitor.md"
 # This page needs a Docker Swarm with data, so extended/docker/test_moving_over.py runs it.
 MOVING_PAGE = DOCS / "how-to" / "from-docker-swarm.md"
-# This page needs Docker and a stack with data, so extended/pages/test_leaving.py runs it.
+# This page needs Docker and a stack with data, so extended/readme runs it.
 LEAVING_PAGE = DOCS / "how-to" / "leave.md"
 # This page needs 0.3.0, so extended/recovery/test_older_release.py runs it.
 OLDER_RELEASE_PAGE = DOCS / "how-to" / "from-an-older-release.md"

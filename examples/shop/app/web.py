@@ -14,7 +14,7 @@ PRODUCTS = """
     FROM products LEFT JOIN orders ON product_id = products.id
     GROUP BY products.id ORDER BY name
 """
-ORDER = "INSERT INTO orders (product_id) SELECT id FROM products WHERE id::text = %s"
+ORDER = "INSERT INTO orders (product_id) SELECT id FROM products WHERE id::text = %s RETURNING id"
 
 
 class Shop(BaseHTTPRequestHandler):
@@ -32,8 +32,9 @@ class Shop(BaseHTTPRequestHandler):
     def do_POST(self):
         with transaction() as cursor:
             cursor.execute(ORDER, [self.path.removeprefix("/order/")])
-        if cursor.rowcount:
-            self.send_page(HTTPStatus.CREATED, 'Thank you. <a href="/">Back to the shop</a>')
+            order = cursor.fetchone()
+        if order:
+            self.send_page(HTTPStatus.CREATED, f'Thanks for order {order[0]}. <a href="/">Back</a>')
         else:
             self.send_error(HTTPStatus.NOT_FOUND)
 

@@ -1,22 +1,20 @@
-"""A laptop that has only the wheel follows the how-to, with a stand-in for the internet."""
+"""A laptop follows the how-to, and then meets its errors. extended/readme has the usual path."""
 
 from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator
-from contextlib import ExitStack
 from hashlib import sha256
 from pathlib import Path
 
 import pytest
 
-from tests.support.https.images import load_images, write_traefik_image
-from tests.support.https.programs import DOCKER_HUB, REGISTRY_PORT
-from tests.support.https.site import DOMAIN, replace_internet
-from tests.support.images.registry import Registry, publish, serve_registry
-from tests.support.linux.namespaces import enter_network
-from tests.support.networks.lab import Node
+from tests.support.https.images import write_traefik_image
+from tests.support.https.programs import DOCKER_HUB
+from tests.support.https.site import DOMAIN
+from tests.support.images.registry import Registry, publish
 from tests.support.pages import HTTPS_PAGE, blocks_of
+from tests.support.ssh.internet import serve_internet
 from tests.support.ssh.site import SshSite, start_site
 from tests.support.waiting import until
 
@@ -51,18 +49,11 @@ def refuse_stack(site: SshSite, domain: str, setting: str = "") -> str:
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SshSite]:
     """Run all commands of the page as they stand. Then leave the laptop only its token."""
     init, enable, *others = (block.text for block in blocks_of(HTTPS_PAGE) if block.is_run)
-    folder = tmp_path_factory.mktemp("hub") / "layout"
-    with start_site("n1", "n2", "n3", others=["outside"]) as site, ExitStack() as cleanup:
-        machines = (site.others["outside"], site.laptop, *site.nodes.values())
-        outside, laptop, *nodes = map(Node.on_machine, machines)
-        root = replace_internet(outside, nodes, visitor=laptop)
-        with enter_network(outside.process):
-            cleanup.enter_context(serve_registry(folder, ("127.0.0.1", REGISTRY_PORT)))
-        for node in nodes:
-            node.shell(f"echo {outside.address} {DOCKER_HUB} >>/etc/hosts")
-            node.shell(f"echo '{root}' >>/etc/ssl/certs/ca-certificates.crt")
+    with (
+        start_site("n1", "n2", "n3", others=["outside"]) as site,
+        serve_internet(site, tmp_path_factory.mktemp("hub")),
+    ):
         site.run(init)
-        load_images(lambda archive: publish(folder, archive, "library/"), root, is_bare=True)
         assert "swarmctl addon enable https" in refuse_stack(site, DOMAIN)
         screen = site.run(f"echo y | script -qec {shlex.quote(enable)} /dev/null")
         assert "accept the terms of Let's Encrypt" in screen
@@ -73,17 +64,6 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SshSite]:
             swarmctl context create direct --token-stdin <token
             swarmctl context use direct""")
         yield site
-
-
-def test_three_commands_give_https_on_every_node(site: SshSite) -> None:
-    for node in site.nodes.values():
-        site.run(f"curl -fsS --connect-to ::{node.address}: https://{DOMAIN}/")
-
-
-def test_service_with_a_domain_reaches_its_database(site: SshSite) -> None:
-    write_stack(site, DOMAIN)
-    site.run(f"{DEPLOY} shop")
-    site.run("swarmctl exec shop_web.1 wget -qO- http://db:8000/")
 
 
 def test_each_domain_has_its_own_port_and_middlewares(site: SshSite) -> None:
@@ -123,7 +103,8 @@ def test_upgrade_brings_new_images_and_undoes_a_bad_one(site: SshSite, tmp_path:
     def check_served_by(image: str) -> None:
         running = "--no-trunc --filter desired-state=running --format '{{.Image}}' traefik_traefik"
         assert site.run(f"swarmctl service ps {running}").split() == 3 * [image]
-        test_three_commands_give_https_on_every_node(site)
+        for node in site.nodes.values():
+            site.run(f"curl -fsS --connect-to ::{node.address}: https://{DOMAIN}/")
 
     upgrade, good = "swarmctl cluster upgrade", release_traefik("/^accessLog/d")
     # A space gives the base a new digest.

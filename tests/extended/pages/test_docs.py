@@ -11,6 +11,7 @@ from tests.support.pages import (
     MOVING_PAGE,
     OLDER_RELEASE_PAGE,
     PAGES,
+    README,
     blocks_of,
     run_page,
 )
@@ -18,7 +19,7 @@ from tests.support.pages import (
 OTHER_PAGES = [
     page
     for page in PAGES
-    if page not in (HTTPS_PAGE, LEAVING_PAGE, MONITOR_PAGE, MOVING_PAGE, OLDER_RELEASE_PAGE)
+    if page not in (README, HTTPS_PAGE, LEAVING_PAGE, MONITOR_PAGE, MOVING_PAGE, OLDER_RELEASE_PAGE)
     and any(block.is_run for block in blocks_of(page))
 ]
 

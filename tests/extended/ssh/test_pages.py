@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 
-from tests.support.pages import DOCS, HTTPS_PAGE, PAGES, blocks_of
+from tests.support.pages import DOCS, HTTPS_PAGE, PAGES, README, blocks_of
 from tests.support.ssh.releases import NEXT
 from tests.support.ssh.site import SshSite, start_site
 
@@ -26,7 +26,7 @@ def test_reader_creates_grows_and_upgrades_a_cluster() -> None:
     commands = {
         page: "".join(b.text for b in blocks_of(page) if b.is_run and b.machine == "laptop")
         for page in PAGES
-        if page != HTTPS_PAGE
+        if page not in (README, HTTPS_PAGE)
     }
     first_line = TUTORIAL.read_text().splitlines().index("## Run a service")
     *uses, removal = (block.text for block in blocks_of(TUTORIAL) if block.line > first_line)

@@ -109,16 +109,17 @@ def start_site(workers: int = 2, **options: Any) -> Generator[HttpsSite]:
         yield site
 
 
-def replace_internet(outside: Node, nodes: Sequence[Node], visitor: Node) -> str:
+def replace_internet(outside: Node, nodes: Sequence[Node], visitor: Node, sites: str = "") -> str:
     """Run Pebble under the name of Let's Encrypt, and return the root certificate of its API.
 
     DOMAIN leads to the nodes. The visitor's machine trusts only what Pebble issues.
+    `sites` is added to the Caddyfile of the outside machine.
     """
     start_name_server(outside, nodes, LETS_ENCRYPT)
     for machine in (outside, visitor):
         _add_hosts(machine, DOMAIN, nodes)
     authority = Authority(outside)
-    authority.start(PEBBLE_AS_LETS_ENCRYPT + REGISTRY_AS_DOCKER_HUB)
+    authority.start(PEBBLE_AS_LETS_ENCRYPT + REGISTRY_AS_DOCKER_HUB + sites)
     visitor.path("/etc/ssl/certs/ca-certificates.crt").write_text(authority.start_pebble())
     # On a busy machine, Traefik can load a certificate after the deployment has ended.
     for home in (visitor.path("/root"), *visitor.path("/home").glob("anna")):

@@ -38,12 +38,16 @@ _TEMPORARY = shlex.join(sorted({"/tmp", "/var/tmp", os.path.realpath(tempfile.ge
 # The host's init dies with the test process, and takes all the host's processes with it.
 _UNSHARE = ("setpriv", "--pdeathsig", "KILL", "--", "unshare", "--mount", "--net", "--uts", "--pid")
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+NEW_BOOT_ID = (
+    "cd /proc/sys/kernel/random && cat uuid >/run/boot_id && mount --bind /run/boot_id boot_id"
+)
 _INIT = """
 set -e
-mount -t tmpfs none {upper}
-mkdir {upper}/files {upper}/work
+# An overlay's upper layer can't be inside its lower one.
+[ {system} != / ] || mount -t tmpfs none {upper}
+mkdir -p {upper}/files {upper}/work
 mount -t overlay -o lowerdir={system},upperdir={upper}/files,workdir={upper}/work host {root}
-mkdir {root}/var/lib/swarm
+mkdir -p {root}/var/lib/swarm
 mount --bind {state} {root}/var/lib/swarm
 hide() {{
     mkdir -p {root}$1
@@ -226,7 +230,10 @@ class Machines:
             raise
 
     def reboot(self, name: str) -> Machine:
-        """Cut a host's power and start it again. Only its /var/lib/swarm survives."""
+        """Cut a host's power and start it again.
+
+        A host with its own system keeps its files. Any other keeps only /var/lib/swarm.
+        """
         old = self.all[name]
         old.close()
         self.all[name] = Machine(self.folder, name, old.address, self._shared, old.system)

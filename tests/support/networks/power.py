@@ -7,6 +7,7 @@ import os
 import shutil
 import struct
 
+from tests.support.linux.machines import NEW_BOOT_ID
 from tests.support.needs import require
 from tests.support.networks.lab import STATE, Lab, Node
 from tests.support.waiting import until
@@ -24,8 +25,7 @@ def boot_on_disk(node: Node, runtime: str) -> None:
         node.shell(f"mkdir {_FOLDER} && truncate -s 6G {_IMAGE} && mkfs.ext4 -q -m 0 {_IMAGE}")
     until(lambda: not node.shell(f"losetup -j {_IMAGE}"), saying="the last boot has freed the disk")
     node.shell(f"mount -o loop,noinit_itable {_IMAGE} {_FOLDER}")
-    random = "/proc/sys/kernel/random"
-    node.shell(f"cat {random}/uuid >/run/boot_id && mount --bind /run/boot_id {random}/boot_id")
+    node.shell(NEW_BOOT_ID)
     node.start_swarmd(runtime)
 
 

@@ -20,7 +20,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.linux.machines import Machine, Machines
+from tests.support.linux.machines import NEW_BOOT_ID, Machine, Machines
 from tests.support.needs import require
 from tests.support.paths import ROOT
 from tests.support.ssh.releases import NEXT, build_wheel
@@ -35,14 +35,15 @@ _AS_ANNA = (
     *("setpriv", "--reuid=anna", "--regid=anna", "--init-groups", "env", "-iC", "/home/anna"),
     *("HOME=/home/anna", "USER=anna", "LANG=C.UTF-8", "PATH=/usr/local/bin:/usr/bin:/bin"),
 )
-_START_SSHD = f"""
+_START_SSHD = "mkdir -p /run/sshd; /usr/sbin/sshd -E /var/log/sshd.log </dev/null >/dev/null 2>&1"
+_SET_UP_SSHD = f"""
 {_ADD_ANNA}
-mkdir -p /etc/sudoers.d /run/sshd
+mkdir -p /etc/sudoers.d
 echo 'anna ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/anna
 echo 'AuthorizedKeysFile /etc/ssh/anna.pub' >/etc/ssh/sshd_config.d/anna.conf
 rm -f /etc/ssh/ssh_host_*
 ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/ssh_host_ed25519_key
-/usr/sbin/sshd -E /var/log/sshd.log </dev/null >/dev/null 2>&1
+{_START_SSHD}
 cat /etc/ssh/ssh_host_ed25519_key.pub
 """
 LOG = "/var/log/swarmd.log"
@@ -68,7 +69,7 @@ class SshSite:
     """Machines that are ready for logins from the one named laptop."""
 
     def __init__(self, machines: Machines, others: Sequence[str] = ()) -> None:
-        self.nodes = dict(machines.all)
+        self._machines, self.nodes = machines, dict(machines.all)
         self.others = {name: self.nodes.pop(name) for name in others}
         self.laptop = self.nodes.pop("laptop")
         self.laptop.shell(_ADD_ANNA)
@@ -76,11 +77,17 @@ class SshSite:
         key = self.laptop.path("/home/anna/.ssh/id_ed25519.pub")
         for node in self.nodes.values():
             shutil.copy(key, node.path("/etc/ssh/anna.pub"))
-            known = f"{node.name},{node.address} {node.shell(_START_SSHD)}"
+            known = f"{node.name},{node.address} {node.shell(_SET_UP_SSHD)}"
             self.laptop.run(*_AS_ANNA, "tee", "-a", ".ssh/known_hosts", stdin=known)
 
     def __getitem__(self, name: str) -> Machine:
         return self.nodes[name]
+
+    def reboot(self, name: str) -> Machine:
+        """Cut a machine's power, and start it again with a new boot id. Only its sshd runs."""
+        node = self.nodes[name] = self._machines.reboot(name)
+        node.shell(f"{NEW_BOOT_ID}; {_START_SSHD}")
+        return node
 
     def command(self, script: str) -> list[str]:
         """Return the command line that runs a script as anna on the laptop."""

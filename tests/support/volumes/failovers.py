@@ -142,7 +142,7 @@ def prepare_shop(lab: Lab) -> dict[str, Any]:
     }
     web = {
         "image": IMAGE,
-        "command": "/usr/bin/python3 /app web",
+        "command": "/usr/bin/python3 /app",
         "environment": ["PGHOST=db", "PGUSER=shop"],
         "secrets": ["db_password"],
         "configs": ["app"],

@@ -1,4 +1,4 @@
-"""A web server that stores each order as a file and then in databases, and a worker for its queue.
+"""A web server that stores each order as a file and then in databases.
 
 It runs in a container. As in most applications, connections stay open, and queries have no timeout.
 """
@@ -11,8 +11,7 @@ import sqlite3
 import subprocess
 import sys
 import threading
-import time
-from contextlib import closing, suppress
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -48,25 +47,8 @@ def ask_sqlite(sql):
         return [row[0] for row in connection.execute(sql)]
 
 
-def ask_redis(command):
-    """Return the string that Redis answers, or "" for another answer."""
-    if (stream := connections.pop("redis", None)) is None:
-        sock = socket.create_connection(("redis", 6379), timeout=5)
-        sock.settimeout(None)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
-        stream = sock.makefile("rw")
-    print(command, file=stream, flush=True)
-    if (line := stream.readline())[:1] in ("", "-"):
-        raise ConnectionError(line)
-    answer = stream.readline().strip() if line[0] == "$" and line[1] != "-" else ""
-    connections["redis"] = stream
-    return answer
-
-
 ASK_BY_NAME = {"postgres": ask_postgres, "mariadb": ask_mariadb, "sqlite": ask_sqlite}
 DATABASES = os.environ.get("DATABASES", "postgres").split()
-HAS_QUEUE = "QUEUE" in os.environ
 
 
 def ask_about_sales(database, sql):
@@ -82,19 +64,13 @@ class Orders(BaseHTTPRequestHandler):
             (UPLOADS / str(number)).write_text(str(number))
             for name in DATABASES:
                 ask_about_sales(name, f"INSERT INTO sales VALUES ({number})")
-            if HAS_QUEUE:
-                ask_redis(f"LPUSH queue {number}")
         self.answer(socket.gethostname())
 
     def do_GET(self):
-        if self.path == "/health":
-            return self.answer("healthy")
         with lock:
-            if self.path == "/shipped":
-                return self.answer(ask_postgres("SELECT max(n) FROM shipments")[0])
             stored = {name: ask_about_sales(name, "SELECT n FROM sales") for name in DATABASES}
             files = [int(one.name) for one in UPLOADS.iterdir() if one.read_text() == one.name]
-        return self.answer(stored | {"files": files})
+        self.answer(stored | {"files": files})
 
     def answer(self, value):
         body = json.dumps(value).encode()
@@ -104,16 +80,5 @@ class Orders(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 
-def ship_orders():
-    while True:
-        with suppress(OSError, psycopg2.Error):
-            while number := ask_redis("RPOP queue"):
-                ask_postgres(TABLE.replace("sales", "shipments"))
-                ask_postgres(f"INSERT INTO shipments VALUES ({number})")
-        time.sleep(0.2)
-
-
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
-if sys.argv[1] == "worker":
-    ship_orders()
 ThreadingHTTPServer(("", 8000), Orders).serve_forever()
