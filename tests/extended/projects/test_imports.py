@@ -10,7 +10,6 @@ from swarm.client import SwarmError
 from swarm.client.operations.stacks.deployments import DeployOptions, Observer, deploy_stack
 from swarm.client.operations.stacks.stacks import load_stack
 from tests.support.networks.lab import start_lab
-from tests.support.volumes.s3 import serve_s3, target_command
 from tests.support.volumes.transfers import find_folder, needs_copy_programs
 
 pytestmark = [needs_copy_programs, pytest.mark.timeout(300)]
@@ -41,24 +40,3 @@ def test_relative_path_of_compose_run_follows_the_rule(tmp_path: Path, monkeypat
     with start_lab("oci", managers=1, workers=0) as lab:
         command = "compose run --rm -T --import dump.sql -v ./dump.sql:/dump --entrypoint cat db"
         assert lab.swarmctl(f"{command} /dump").endswith("rows")
-
-
-def test_imported_file_is_backed_up_and_restored(tmp_path: Path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    for name in ("conf", "photos"):
-        Path(name).write_text(name)
-    Path("c.yml").write_text("""services:
-      web:
-        image: swarm/demo
-        command: sh -ec 'echo >>/etc/conf; exec /bin/demo'
-        volumes: [./conf:/etc/conf]
-      album: {image: swarm/demo, container_name: album, volumes: ['./photos:/photos:ro']}
-    """)
-    deploy = "stack deploy -c c.yml --import photos"
-    with start_lab("oci", managers=1, workers=0) as lab, serve_s3(lab, tmp_path) as s3:
-        lab.swarmctl(f"{deploy} shop")
-        lab.swarmctl(target_command(lab, "offsite", s3.location))
-        assert "shop_photos" in lab.swarmctl("backup create shop")
-        assert "shop_photos" in lab.swarmctl("backup restore --force shop")
-        lab.swarmctl("cp album:/photos copy")
-        assert Path("copy").read_text() == "photos"

@@ -40,6 +40,8 @@ PEBBLE_AS_LETS_ENCRYPT = f"""{LETS_ENCRYPT} {{
 DOCKER_HUB, REGISTRY_PORT = "registry-1.docker.io", 5000
 REGISTRY_AS_DOCKER_HUB = f"""{DOCKER_HUB} {{
     tls internal
+    # Our registry asks for a login here, and Docker then pulls nothing without one.
+    respond /v2/ 200
     reverse_proxy 127.0.0.1:{REGISTRY_PORT}
 }}
 """

@@ -17,20 +17,21 @@ QUESTION = """This test takes about half an hour. Give it only machines that you
 - It writes to a new folder in {bucket}, and deletes nothing there.
 Continue?"""
 _ERROR_LINES = 30
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 @click.command()
 @click.argument("machines", nargs=3)
 @click.option("--domain", required=True, help="A name with an A record for each machine")
 @click.option("--bucket", required=True, help="A location such as s3:https://HOST/BUCKET")
-@click.option("--keys", required=True, type=click.File(), help="The README's keys.env")
+@click.option("--keys", required=True, type=_FILE, help="The README's keys.env")
 @click.option("--advertise-addr", default="", help="The interface that the machines share")
 def main(**given) -> None:
     """Follow the README on three MACHINES, such as ssh://root@n1."""
     click.confirm(QUESTION.format_map(given), abort=True)
     folder = ROOT / ".state" / time.strftime("readme-%Y%m%d-%H%M%S")
     folder.mkdir(mode=0o700, parents=True)
-    story = Story(folder, **given | {"keys": given["keys"].read()})
+    story = Story(folder, **given)
     rows, error = run_steps(story)
     report = write_report(folder, story, rows, error)
     print(f"\n{report.read_text()}\nThis report is in {report}, next to log.txt.", flush=True)

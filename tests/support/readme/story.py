@@ -79,13 +79,13 @@ class Story:
         machines: list[str],
         domain: str,
         bucket: str,
-        keys: str,
+        keys: Path,
         advertise_addr: str,
     ) -> None:
         self._db_password, backup_password = secrets.token_hex(), secrets.token_hex()
         (home / "backup-password").write_text(backup_password)
-        (home / "keys.env").write_text(keys)
-        self._keys = dict(re.findall(r"(\w+)=['\"]?([^'\"\s]+)", keys))
+        (home / "keys.env").symlink_to(keys.resolve())
+        self._keys = dict(re.findall(r"(\w+)=['\"]?([^'\"\s]+)", keys.read_text()))
         hidden = [value for name, value in self._keys.items() if re.search("SECRET|TOKEN", name)]
         self.laptop = Laptop(home, [self._db_password, backup_password, *hidden])
         self.systems = [f"laptop: {platform.platform()}, Python {platform.python_version()}"]
@@ -104,10 +104,7 @@ class Story:
             yield f"`{re.split(' --| ssh:', command)[0]}`", partial(self.type_command, command)
         yield "Order at each address, write files, and back up", self.use_shop
         yield "Reboot the database's machine", self.reboot
-        yield (
-            f"Cut the database off for {_CUT_S} s, with `--failover {_FAILOVER}`",
-            self.cut_off,
-        )
+        yield f"Cut the database off, with `--failover {_FAILOVER}`", self.cut_off
         yield "Restore from the bucket", self.restore
         yield "Go back to Docker Compose", self.leave
         yield "Uninstall", self.uninstall
@@ -171,7 +168,7 @@ class Story:
 
     def use_shop(self) -> str:
         self._customer.order_everywhere()
-        self.laptop.run(f"{_WRITE_FILES}\nswarmctl backup create")
+        self.laptop.run(f"{_WRITE_FILES}\nswarmctl backup create shop")
         self._saved_orders, self._files = self._list_orders(), self._read_files()
         assert self._customer.list_lost(self._saved_orders) == []
         assert self._files.startswith("report\nhello\nhello\nphoto\npage\nsaved\n"), self._files
@@ -205,7 +202,7 @@ class Story:
             wait_for(lambda: self._list_nodes()[old.name] == "Down", f"{old.name} is down")
             wait_for(lambda: self._list_nodes()[old.name] == "Ready", f"{old.name} is back")
             assert self._await_standby()[0] is standby, "The standby hasn't taken over."
-        tidy = "nft delete table inet readme_test; echo done"
+        tidy = "nft delete table inet readme_test || true; echo done"
         wait_for(lambda: self.laptop.run_on(old, tidy), f"{old.name} allows a login")
         explained = self.laptop.run("swarmctl explain cluster || true")
         (copied,) = set(re.findall(r"with its data of (.*?) UTC", " ".join(explained.split())))
@@ -215,7 +212,7 @@ class Story:
         return self._customer.describe_outage(lost)
 
     def restore(self) -> None:
-        self.laptop.run("swarmctl compose exec -T --user 0 web rm /uploads/new")
+        self._exec("--user 0 web sh -c 'rm /uploads/new; echo wrong >/settings.ini'", docker=None)
         assert self.laptop.run("swarmctl backup cp shop:uploads/new .; cat new") == "photo\n"
         self.laptop.run("swarmctl backup restore --force shop")
         assert self._list_orders() == self._saved_orders, "The orders differ from the backup's."
