@@ -10,7 +10,7 @@ import click
 from tests.support.paths import ROOT
 from tests.support.readme.story import Story
 
-QUESTION = """This test takes about half an hour. Give it only machines that you can throw away.
+QUESTION = """This test takes ten minutes or more. Give it only machines that you can throw away.
 - It logs in to {machines[0]}, {machines[1]} and {machines[2]}.
 - It installs packages, reboots one machine, cuts one off the network for a while, and uninstalls.
 - It accepts Let's Encrypt's terms, and orders a certificate for {domain}. You get five a week.

@@ -62,7 +62,8 @@ class Laptop:
             done = subprocess.run(
                 [*_BASH, script], input=stdin.encode(), stdout=stdout, stderr=stderr, **options
             )
-            stdout.seek(0), stderr.seek(0)
+            stdout.seek(0)
+            stderr.seek(0)
             output, errors = stdout.read(), stderr.read()
         self.log(errors + output)
         assert done.returncode == 0, f"{script}\n{errors}{output}"

@@ -249,7 +249,7 @@ class Story:
                 self.laptop.run_on(machine, f"{uninstall.strip()} --purge")
             self.laptop.run_on(machine, "test ! -e /opt/swarm-builds")
         assert "sold" in self.laptop.run_on(self._docker_machine, _VISIT_CADDY)
-        remove = "cd /srv/shop; docker compose down -v; rm -r /srv/{shop,shop-secrets,cache}"
+        remove = "(cd /srv/shop; docker compose down -v); rm -r /srv/{shop,shop-secrets,cache}"
         self.laptop.run_on(self._docker_machine, f"{remove}; systemctl stop docker.socket docker")
 
     def _read_leaving_page(self) -> list[str]:
