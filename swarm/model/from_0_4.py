@@ -23,10 +23,16 @@ _ROUTE_PREFIXES = ("traefik.http", "traefik.tcp")
 _SWITCHES = ("traefik.enable", "traefik.swarm.lbswarm", "traefik.docker.lbswarm")
 # Only the add-on of 0.4.0 has this label.
 _OLD_ADDON_LABEL = f"{_MIDDLEWARES}traefik-retry-get.retry.status"
-_HOST = re.compile(r"host\(\s*[`\"]([^`\"]{1,253}?)\.?[`\"]\s*\)", re.IGNORECASE)
+_HOST = re.compile(r"host\(\s*[`\"]([^`\"]{0,252}[^`\".])\.?[`\"]\s*\)", re.IGNORECASE)
 _HOST_LIST = re.compile(rf"{_HOST.pattern}(?:\s*\|\|\s*{_HOST.pattern})*", re.IGNORECASE)
+_PATH = re.compile(r"(?<!!)path(?:prefix)?\(\s*[`\"]([^`\"]*)", re.IGNORECASE)
+_HAS_ONLY_WILDCARDS = re.compile(r"(host(regexp\(`|\(`\*)[^`]*`\)[ |]*)+", re.IGNORECASE)
+_PROTECTING_TYPE = re.compile(r"\w+auth|ip(allow|white)list|chain|plugin")
+_EXCEPT = ") && !("
 # A wildcard comes after all names, but before the fallbacks, whose usual priority is 1.
 _WILDCARD_PRIORITY = 2
+# The work grows with the square of both. 0.4.0 also compared at most 20 routers.
+_ROUTERS_MAX, _RULES_LENGTH_MAX = 20, 16 << 10
 
 
 def has_old_domains(spec: api.ServiceSpec) -> bool:
@@ -45,48 +51,56 @@ def spell_out_all(specs: Sequence[api.ServiceSpec]) -> None:
             spec.CopyFrom(spell_out(spec))
 
 
-def spell_out(spec: api.ServiceSpec) -> api.ServiceSpec:
+def spell_out(spec: api.ServiceSpec, *, with_generated: bool = True) -> api.ServiceSpec:
     """Return a copy with labels that keep their protections if Traefik reads them unchanged.
 
     Traefik prefers the longer rule, so a list of hosts would take /admin from the router with the
-    password. Such a list therefore counts as its shortest host, and a router for whole sites ranks
-    below those that have middlewares.
+    password. So a wider router excludes that rule, and a list ranks as its shortest host.
     """
     spec = _gather_labels(spec)
     labels, generated = _lower_keys(spec.annotations.labels), set(_list_generated_routers(spec))
-    protected = _list_protected_routers(spec)
-    for router, rule in _list_rules(spec):
-        if router in protected or f"{router.lower()}.priority" in labels:
+    rule_by_router, protected = _list_rules(spec), _list_protected_routers(spec)
+    for router, rule in rule_by_router.items():
+        if router in generated and not with_generated:
             continue
-        priority = len(_HOST_LIST.sub(_pick_shortest_host, rule))
-        if _HOST_LIST.fullmatch(rule):
-            priority = min([priority, *map(len, protected.values())]) - 1
-        if router in generated:
-            priority = _WILDCARD_PRIORITY if "*" in rule else priority - 1
-        if router in generated or protected or "||" in rule:
+        narrowed = rule
+        for other in protected:
+            excluded = f"{_EXCEPT}{rule_by_router[other]})"
+            if excluded not in rule and _is_bypass(labels, router, other, router in protected):
+                narrowed = f"({narrowed}{excluded}"
+        spec.annotations.labels[_find_key(spec, f"{router}.rule")] = narrowed
+        priority = len(_HOST_LIST.sub(_pick_shortest_host, rule)) - (router in generated)
+        if _HAS_ONLY_WILDCARDS.fullmatch(rule):
+            priority = _WILDCARD_PRIORITY
+        elif router in protected and router not in generated:
+            continue  # Its whole length keeps it above the domains.
+        if priority != len(narrowed) and f"{router.lower()}.priority" not in labels:
             spec.annotations.labels[f"{router}.priority"] = str(priority)
     return spec
 
 
-def convert_domains(spec: api.ServiceSpec, others: Iterable[api.ServiceSpec]) -> api.ServiceSpec:
+def convert_domains(old: api.ServiceSpec, others: Sequence[api.ServiceSpec]) -> api.ServiceSpec:
     """Return a copy in which domains replace the generated routers. Its tasks stay the same.
 
-    A domain gets its router's middlewares, whose labels stay. If a router has settings that no
-    domain can have, all routers stay. `others` may send requests to this service's ports.
+    A domain gets its router's middlewares, whose labels stay. Return `old` if a router has settings
+    that no domain can have. `others` are all services, which may use this one's names and ports.
     """
-    gathered = _gather_labels(spec)
-    spec, routers = copy_with(gathered), list(_list_generated_routers(gathered))
+    if not _is_small(old) or has_old_addon(others):
+        return old
+    spec, routers = spell_out(old, with_generated=False), list(_list_generated_routers(old))
     try:
         domains = [domain for router in routers for domain in _take_domains(spec, router)]
         spec.domains.extend(sorted(domains, key=lambda domain: domain.name))
         check_domains(spec)
         proxy.check_labels(hide_converted_labels(spec))
     except ValueError:
-        return gathered
+        return old
+    others = [one for one in others if one.annotations.name != spec.annotations.name]
+    if {one.name for one in domains} & {one.name for other in others for one in other.domains}:
+        return old
     names = {router.removeprefix(_ROUTERS).lower() for router in routers}
     unused = {*_SWITCHES, *(f"{_SERVICES}{name}.loadbalancer.server.port" for name in names)}
     own, _ = proxy.list_proxy_labels(spec)
-    others = (one for one in others if one.annotations.name != spec.annotations.name)
     if unused >= _lower_keys(own).keys() and names.isdisjoint(_list_used_services(others)):
         for key in own:
             del spec.annotations.labels[key]
@@ -111,15 +125,16 @@ def hide_converted_labels(spec: api.ServiceSpec) -> api.ServiceSpec:
 def _gather_labels(spec: api.ServiceSpec) -> api.ServiceSpec:
     """Return a copy with the routes of its container's labels, and with protected `www` names."""
     spec = copy_with(spec)
-    labels = spec.annotations.labels
-    labels.update(_list_container_routes(spec))
-    rule_by_router, generated = dict(_list_rules(spec)), list(_list_generated_routers(spec))
-    sites = [_HOST.findall(rule_by_router[one]) for one in generated if "-redirect-" not in one]
-    twins = [(host, f"www.{host}") for hosts in sites for host in hosts if f"www.{host}" in hosts]
-    twin_by_host = dict([*twins, *(pair[::-1] for pair in twins)])
-    key_by_lower = {key.lower(): key for key in labels}
-    for router, rule in _list_protected_routers(spec).items():
-        labels[key_by_lower[f"{router.lower()}.rule"]] = _add_twins(rule, twin_by_host)
+    spec.annotations.labels.update(_list_container_routes(spec))
+    rule_by_router, generated = _list_rules(spec), list(_list_generated_routers(spec))
+    twin_by_host: dict[str, str] = {}
+    for router in (one for one in generated if "-redirect-" not in one):
+        hosts: set[str] = set(_HOST.findall(rule_by_router[router]))
+        for host in (one for one in hosts if f"www.{one}" in hosts):
+            twin_by_host |= {host: f"www.{host}", f"www.{host}": host}
+    for router in (one for one in _list_protected_routers(spec) if one not in generated):
+        rule = _add_twins(rule_by_router[router], twin_by_host)
+        spec.annotations.labels[_find_key(spec, f"{router}.rule")] = rule
     return spec
 
 
@@ -173,22 +188,53 @@ def _list_used_services(specs: Iterable[api.ServiceSpec]) -> Iterator[str]:
         yield from (name.lower().removesuffix("@swarm") for name in used)
 
 
-def _list_rules(spec: api.ServiceSpec) -> list[tuple[str, str]]:
-    """Return each HTTP router, as the beginning of its labels, with its rule."""
+def _list_rules(spec: api.ServiceSpec) -> dict[str, str]:
+    """Map each HTTP router, as the beginning of its labels, to its rule."""
     labels = sorted(spec.annotations.labels.items())
     routers = (one for one in labels if one[0].lower().startswith(_ROUTERS))
-    return [(key[: -len(".rule")], rule) for key, rule in routers if key.lower().endswith(".rule")]
+    return {key[: -len(".rule")]: rule for key, rule in routers if key.lower().endswith(".rule")}
 
 
-def _list_protected_routers(spec: api.ServiceSpec) -> dict[str, str]:
-    """Map each hand-written router that has middlewares to its rule."""
-    labels, generated = _lower_keys(spec.annotations.labels), set(_list_generated_routers(spec))
-    own = ((router, rule) for router, rule in _list_rules(spec) if router not in generated)
-    return {router: rule for router, rule in own if f"{router.lower()}.middlewares" in labels}
+def _is_small(spec: api.ServiceSpec) -> bool:
+    labels = (one for each in proxy.list_proxy_labels(spec) for one in each.items())
+    rules = [value for key, value in labels if key.lower().endswith(".rule")]
+    return len(rules) <= _ROUTERS_MAX and sum(map(len, rules)) <= _RULES_LENGTH_MAX
+
+
+def _list_protected_routers(spec: api.ServiceSpec) -> list[str]:
+    """Return the routers with a middleware that may refuse a visitor, or that we can't see."""
+    labels = _lower_keys(spec.annotations.labels)
+    defined = [key.split(".")[3:5] for key in labels if key.startswith(_MIDDLEWARES)]
+    protecting = {one[0] for one in defined if _PROTECTING_TYPE.fullmatch(one[-1])}
+    harmless = {"https-redirect", *(one[0] for one in defined)} - protecting
+
+    def is_protected(router: str) -> bool:
+        names = _split_list(labels.get(f"{router.lower()}.middlewares", "").lower())
+        return any(name.removesuffix("@swarm") not in harmless for name in names)
+
+    return list(filter(is_protected, _list_rules(spec))) if _is_small(spec) else []
+
+
+def _is_bypass(labels: Mapping[str, str], router: str, other: str, is_protected: bool) -> bool:
+    """Return True if a router could take requests that are meant for the protected `other`."""
+    rule, other_rule = (labels[f"{one.lower()}.rule"] for one in (router, other))
+    path, other_path = (
+        min(_PATH.findall(one.partition(_EXCEPT)[0]), default="/") for one in (rule, other_rule)
+    )
+    points, other_points = (labels.get(f"{one.lower()}.entrypoints") for one in (router, other))
+    if (points == "http") != (other_points == "http") or not other_path.startswith(path):
+        return False
+    # A further condition, such as the office's address, is an exception that the user has chosen.
+    is_exception = rule.startswith(f"{other_rule} && ClientIP")
+    return path != other_path or not (is_protected or is_exception)
+
+
+def _find_key(spec: api.ServiceSpec, key: str) -> str:
+    return min(one for one in spec.annotations.labels if one.lower() == key.lower())
 
 
 def _list_generated_routers(spec: api.ServiceSpec) -> Iterator[str]:
-    for router, _ in _list_rules(spec):
+    for router in _list_rules(spec):
         if re.fullmatch(rf"{_name_router(spec)}(-redirect)?-[0-9]{{1,5}}", router, re.IGNORECASE):
             yield router
 

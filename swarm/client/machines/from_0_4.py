@@ -8,6 +8,7 @@ from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.model import from_0_4
 from swarm.model.cluster.features import FEATURE_LEVEL_MIN
+from swarm.model.services.updates import is_paused
 
 OUTAGE = (
     "This upgrade interrupts your sites, because nodes with 0.4.0 and newer nodes don't reach each "
@@ -43,13 +44,23 @@ def list_unconverted(client: Client) -> list[str]:
 def convert_domains(client: Client, names: Sequence[str]) -> Iterator[str]:
     """Make the managers convert these services, and describe each one that stays unchanged."""
     for name in names:
-        cause = "That needs the new version on all nodes, the new add-on, and plain routers."
-        try:
-            client.services.edit(name, lambda _: None)
-        except SwarmError as error:
-            cause = error.message
-        if not client.services.get(name).spec.domains:
+        if obstacle := _convert_service(client, name):
             yield (
-                f"The domains of {name} aren't converted. {cause} They keep working, but you get "
-                "no message if they go down."
+                f"The domains of {name} aren't converted. {obstacle} They keep working, but you "
+                "get no message if they go down."
             )
+
+
+def _convert_service(client: Client, name: str) -> str:
+    """Return a sentence with the obstacle, or "" after the conversion."""
+    view = client.services.get(name)
+    # Saving such a service could replace its tasks.
+    if is_paused(view.service) or "@" not in view.spec.task.container.image:
+        return "Its update is paused, or its image has no digest. Deploy it again."
+    try:
+        client.services.edit(name, lambda _: None)
+    except SwarmError as error:
+        return error.message
+    if client.services.get(name).spec.domains:
+        return ""
+    return "That needs the new version on all nodes, the new add-on, and plain routers."

@@ -7,21 +7,20 @@ import subprocess
 import threading
 import time
 from collections.abc import Generator, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
+from itertools import product
 from pathlib import Path
 
 import pytest
 
 from swarm.version import VERSION
-from tests.support.https.images import load_images
-from tests.support.https.programs import DOCKER_HUB, REGISTRY_PORT
-from tests.support.https.site import DOMAIN, replace_internet
+from tests.support.https.site import DOMAIN
 from tests.support.images.debian import write_postgres_image, write_shop_images
-from tests.support.images.registry import publish, serve_registry
-from tests.support.linux.namespaces import enter_network
+from tests.support.images.registry import publish
 from tests.support.loopback.shop import copy_shop
 from tests.support.networks.lab import Node
 from tests.support.ssh.faults import find_processes
+from tests.support.ssh.internet import serve_internet
 from tests.support.ssh.site import LOG, SshSite, start_site
 from tests.support.volumes.s3 import PASSWORD, S3
 from tests.support.waiting import until
@@ -96,24 +95,17 @@ swarmctl backup target add --password-file password --env-file keys.env offsite 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[SshSite]:
     """Yield three machines on which 0.4.0 runs the shop with HTTPS and backups."""
-    old = start_site("n1", "n2", "n3", version="0.4.0", others=["outside", "bucket"])
-    with old as site, ExitStack() as cleanup:
-        machines = (site.others["outside"], site.laptop, *site.nodes.values())
-        outside, laptop, *nodes = map(Node.on_machine, machines)
-        root = replace_internet(outside, nodes, visitor=laptop)
-        for machine in (outside, laptop):
-            for node in nodes:
-                machine.shell(f"echo {node.address} {' '.join(DOMAINS)} >>/etc/hosts")
-        with enter_network(outside.process):
-            cleanup.enter_context(serve_registry(tmp_path / "hub", ("127.0.0.1", REGISTRY_PORT)))
-        for node in nodes:
-            node.shell(f"echo {outside.address} {DOCKER_HUB} >>/etc/hosts")
-            node.shell(f"echo '{root}' >>/etc/ssl/certs/ca-certificates.crt")
-        load_images(lambda archive: publish(tmp_path / "hub", archive, "library/"), root)
+    (tmp_path / "s3").mkdir()
+    with (
+        start_site("n1", "n2", "n3", version="0.4.0", others=["outside", "bucket"]) as site,
+        serve_internet(site, tmp_path),
+        S3(Node.on_machine(site.others["bucket"]), tmp_path / "s3") as s3,
+    ):
+        laptop = site.laptop
+        for machine, node in product((site.others["outside"], laptop), site.nodes.values()):
+            machine.shell(f"echo {node.address} {' '.join(DOMAINS)} >>/etc/hosts")
         for archive in write_shop_images(tmp_path):
             publish(tmp_path / "hub", archive, "library/")
-        (tmp_path / "s3").mkdir()
-        s3 = cleanup.enter_context(S3(Node.on_machine(site.others["bucket"]), tmp_path / "s3"))
         (copy_shop(laptop.path("/home/anna/shop")) / "site.yaml").write_text(OLD_SITE)
         laptop.path("/home/anna/keys.env").write_text(s3.format_keys("swarm"))
         laptop.shell("chown -R anna /home/anna")
@@ -189,7 +181,7 @@ def test_upgrade_from_0_4_loses_nothing(site: SshSite, tmp_path: Path) -> None:
     order(site)
     site.run("swarmctl backup create")
     order(site)
-    site.run("swarmctl volume ls; swarmctl drill || true")
+    until(lambda: " s old" in site.run("swarmctl volume ls"), saying="the standby has a copy")
     before = list_images(site), list_certificates(site), read_files(site), find_database(site)
     assert "welcome" in before[2]
     assert "PRIVATE KEY" in before[2]
@@ -209,7 +201,6 @@ def test_upgrade_from_0_4_loses_nothing(site: SshSite, tmp_path: Path) -> None:
     assert count_orders(site) == 2
     assert f"admin.{DOMAIN}" in site.run("swarmctl explain stack shop")
     assert "Converting" not in site.run(UPGRADE)
-    site.run("swarmctl volume ls; swarmctl drill || true; swarmctl stack history shop")
 
     # The old file is refused, because it would lose its passwords.
     site.run(DEPLOY, exit_code=1)

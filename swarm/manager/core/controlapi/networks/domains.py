@@ -38,14 +38,21 @@ def convert_old(view: View, spec: api.ServiceSpec) -> api.ServiceSpec:
         or view.get_by_name(api.Network, proxy.PROXY_NETWORK) is None
     ):
         return spec
-    return from_0_4.convert_domains(spec, (view.current_spec(row.id) for row in view.services()))
+    row = view.service_by_name(spec.annotations.name)
+    if row and is_paused(row) and not row.domain_names:
+        return spec  # Its first domain would resume the update.
+    return from_0_4.convert_domains(spec, [view.current_spec(one.id) for one in view.services()])
 
 
 def check_spec(view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | None) -> None:
     """Raise InvalidRequest if the cluster can't serve the spec's domains, or protect them."""
     apply_rule(check_domains, spec)
     old = old_spec or api.ServiceSpec()
-    if spec.domains or proxy.list_proxy_labels(spec) != proxy.list_proxy_labels(old):
+    labels = proxy.list_proxy_labels(spec)
+    if spec.domains or (
+        labels != proxy.list_proxy_labels(old)
+        and labels != proxy.list_proxy_labels(from_0_4.spell_out(old))
+    ):
         apply_rule(proxy.check_labels, from_0_4.hide_converted_labels(spec))
     if spec.domains and any(one.network_name == proxy.PROXY_NETWORK for one in spec.task.networks):
         raise InvalidRequest(

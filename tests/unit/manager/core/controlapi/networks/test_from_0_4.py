@@ -3,13 +3,16 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi.networks import domains
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.store.objects import replacement_of
 from swarm.model import from_0_4
 from swarm.model.cluster.features import FEATURE_LEVEL_MIN
 from swarm.model.messages import copy_with
 from swarm.model.networks.domains import format_domain
 from swarm.model.networks.proxy import list_proxy_labels
+from swarm.model.services.updates import is_paused
 from tests.support.cores.routed_cluster import create_network
 from tests.support.cores.stacks_with_users import PASSWORD_HASH, StacksWithDomains, site_of
 from tests.support.users import ROOT
@@ -59,8 +62,7 @@ def cluster() -> StacksWithDomains:
 
 def set_level(cluster, level: int) -> None:
     row = copy_with(cluster.store.cluster(), feature_level=level)
-    change = api.Change(replace=api.Object(cluster=row), expected_version=row.meta.version)
-    assert cluster.apply([api.Transaction(changes=[change])]).results[0].code == api.RESULT_OK
+    cluster.apply([api.Transaction(changes=[replacement_of(row)])])
 
 
 def deploy(cluster, spec: api.ServiceSpec) -> api.ServiceSpec:
@@ -70,8 +72,8 @@ def deploy(cluster, spec: api.ServiceSpec) -> api.ServiceSpec:
 
 def test_generated_labels_become_domains(cluster) -> None:
     stored = deploy(cluster, old_site(GENERATED | REDIRECT))
-    domains = list(map(format_domain, stored.domains))
-    assert domains == ["a.test:80", "b.test=a.test", "www.a.test:80"]
+    entries = list(map(format_domain, stored.domains))
+    assert entries == ["a.test:80", "b.test=a.test", "www.a.test:80"]
     assert list_proxy_labels(stored) == ({}, {})
 
 
@@ -129,14 +131,80 @@ def test_router_that_no_domain_can_replace_stays(labels: dict[str, str]) -> None
     assert from_0_4.convert_domains(spec, []) == spec
 
 
-@pytest.mark.parametrize("rule", ["Host(`a.test`)", "Host(`a.test`) && Path(`/`)", "Path(`/a`)"])
+@pytest.mark.parametrize("rule", ["Host(`a.test`)", "Host(`a.test`) && Path(`/a`)", "Path(`/a`)"])
 @pytest.mark.parametrize("name", ["shop_web-80", "by_hand"])
-def test_protected_router_ranks_above_a_list_of_hosts(rule: str, name: str) -> None:
+@pytest.mark.parametrize(
+    "wider",
+    [
+        {},
+        {"priority": "100"},
+        {"middlewares": "zip"},
+        {"rule": "Host(`a.test`) && !PathPrefix(`/static`)"},
+    ],
+)
+def test_wider_router_excludes_the_protected_rule(rule: str, name: str, wider) -> None:
     labels = {key.replace("shop_web-80", name): value for key, value in GENERATED.items()}
+    labels |= {f"{ROUTERS}.{name}.{option}": value for option, value in wider.items()}
+    labels["traefik.http.middlewares.zip.compress"] = "true"
     spec = from_0_4.spell_out(old_site(labels, ONE_PATH | {f"{ROUTERS}.admin.rule": rule}))
-    assert int(spec.annotations.labels[f"{ROUTERS}.{name}.priority"]) < len(rule)
-    assert f"{ROUTERS}.admin.priority" not in spec.annotations.labels
+    found = spec.annotations.labels
+    assert found[f"{ROUTERS}.{name}.rule"].endswith(f" && !({found[f'{ROUTERS}.admin.rule']})")
+    assert "!" not in found[f"{ROUTERS}.admin.rule"]
     assert from_0_4.spell_out(spec) == spec
+
+
+@pytest.mark.parametrize(
+    ("rule", "is_excluded"),
+    [
+        ("Host(`a.test`)", True),
+        ("Host(`a.test`) && PathPrefix(`/public`)", False),
+        ("Host(`a.test`) || Host(`www.a.test`) && ClientIP(`192.0.2.1`)", False),
+    ],
+)
+def test_only_a_narrower_router_skips_a_sites_password(rule: str, is_excluded: bool) -> None:
+    spec = old_site(GENERATED | WHOLE_SITE | {f"{ROUTERS}.open.rule": rule})
+    converted = from_0_4.convert_domains(spec, [])
+    assert converted.domains
+    assert ("!" in converted.annotations.labels[f"{ROUTERS}.open.rule"]) == is_excluded
+
+
+@pytest.mark.parametrize("rule", ["Host(`*.test`)", "HostRegexp(`^.+[.]test$`)"])
+def test_wildcard_ranks_below_all_names(rule: str) -> None:
+    spec = from_0_4.spell_out(old_site({"traefik.enable": "true", f"{ROUTERS}.all.rule": rule}))
+    assert spec.annotations.labels[f"{ROUTERS}.all.priority"] == "2"
+
+
+def test_spelled_out_labels_are_never_refused(cluster) -> None:
+    labels = {"traefik.enable": "true", f"{ROUTERS}.own.rule": "Host(`a.test`) || Host(`b.test`)"}
+    old = old_site(labels | {f"{ROUTERS}.own.service": "blog_web-80"})
+    domains.check_spec(cluster.store, from_0_4.spell_out(old), old)
+
+
+@pytest.mark.parametrize("other", [site_of("a", "a.test:80"), site_of("traefik_t", "", OLD_ADDON)])
+def test_taken_domain_or_old_addon_prevents_conversion(other: api.ServiceSpec) -> None:
+    assert not from_0_4.convert_domains(old_site(GENERATED), [other]).domains
+
+
+@pytest.mark.parametrize("hosts", [500, 5000])
+def test_hostile_rule_is_left_alone(hosts: int) -> None:
+    rule = " || ".join(["Host(`a.test.`)"] * hosts) + " x"
+    spec = old_site(GENERATED | {f"{ROUTERS}.shop_web-80.rule": rule})
+    assert from_0_4.convert_domains(spec, []) == spec
+
+
+def test_paused_update_is_not_resumed_by_a_conversion(cluster) -> None:
+    level, spec = cluster.store.cluster().feature_level, old_site(GENERATED)
+    set_level(cluster, FEATURE_LEVEL_MIN)
+    deploy(cluster, spec)
+    spec.task.container.image = "bad"
+    deploy(cluster, spec)
+    row = copy_with(cluster.store.service_by_name("shop_web"))
+    row.update.state = api.UPDATE_STATE_PAUSED
+    cluster.apply([api.Transaction(changes=[replacement_of(row)])])
+    set_level(cluster, level)
+    spec.replicated.replicas = 2
+    assert not deploy(cluster, spec).domains
+    assert is_paused(cluster.store.service_by_name("shop_web"))
 
 
 @pytest.mark.parametrize("addon", [OLD_ADDON, {}])
