@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import product
 
 from swarm import api
 from swarm.model.messages import copy_with
@@ -77,6 +78,26 @@ def spell_out(spec: api.ServiceSpec, *, with_generated: bool = True) -> api.Serv
         if priority != len(narrowed) and f"{router.lower()}.priority" not in labels:
             spec.annotations.labels[f"{router}.priority"] = str(priority)
     return spec
+
+
+def list_bypasses(spec: api.ServiceSpec) -> Iterator[tuple[str, str]]:
+    """Yield each router that outranks a protected one with its pages, and that one's name.
+
+    0.4.0 has prevented this, so a file from that time may rely on it.
+    """
+    labels, rule_by_router = _lower_keys(spec.annotations.labels), _list_rules(spec)
+    protected = [] if has_old_domains(spec) else _list_protected_routers(spec)
+
+    def rank(router: str) -> float:
+        priority = labels.get(f"{router.lower()}.priority", "")
+        return float(priority) if priority.isdecimal() else len(rule_by_router[router])
+
+    for other, (router, rule) in product(protected, rule_by_router.items()):
+        hosts = set(_HOST.findall(rule_by_router[other]))
+        is_near = _EXCEPT not in rule and not (hosts and hosts.isdisjoint(_HOST.findall(rule)))
+        is_above = is_near and rank(router) >= rank(other)
+        if is_above and _is_bypass(labels, router, other, router in protected):
+            yield router.removeprefix(_ROUTERS), other.removeprefix(_ROUTERS)
 
 
 def convert_domains(old: api.ServiceSpec, others: Sequence[api.ServiceSpec]) -> api.ServiceSpec:

@@ -4,7 +4,7 @@ See docs/design/domains.md.
 """
 
 from collections.abc import Iterator
-from itertools import product
+from itertools import islice, product
 
 from swarm import api
 from swarm.manager.core.controlapi.data.visible_data import new_revisions
@@ -125,6 +125,11 @@ def warn_of_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
         is_labelled = any(name in proxy.list_labelled_hosts(each) for each in specs)
         if is_labelled and any(one.passwords or one.allow for one in named):
             yield f"A router in hand-written labels also serves {name}, without its protections."
+    for wider, protected in islice(from_0_4.list_bypasses(spec), 1):
+        yield (
+            f"Traefik prefers the router {wider[:100]} to {protected[:100]}, whose pages may so "
+            "lose their protection. Give the protected router a higher priority."
+        )
     steps = list(proxy.list_missing_steps(spec))
     if steps and view.get_by_name(api.Network, proxy.PROXY_NETWORK):
         remedy = "Remove them" if spec.domains else "Replace them with `x-domains: [DOMAIN:PORT]`"

@@ -220,3 +220,21 @@ def test_containers_password_counts_after_a_rollback() -> None:
     specs = [old_site({"traefik.enable": "true"}, ONE_PATH), old_site({}, ONE_PATH)]
     from_0_4.spell_out_all(specs)
     assert [one.annotations.labels.items() >= ONE_PATH.items() for one in specs] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("wider", "is_warned"),
+    [
+        ({"rule": "Host(`a.test`) || Host(`www.a.test`)"}, True),
+        ({"rule": "Host(`a.test`)", "priority": "100"}, True),
+        ({"rule": "Host(`a.test`)"}, False),
+        ({"rule": "Host(`b.test`) || Host(`www.b.test`)"}, False),
+        ({"rule": "Host(`a.test`) || Host(`www.a.test`)", "entrypoints": "http"}, False),
+    ],
+)
+def test_deployment_warns_if_a_wider_router_wins(cluster, wider, is_warned: bool) -> None:
+    labels = {f"{ROUTERS}.all.{option}": value for option, value in wider.items()}
+    spec = old_site({"traefik.enable": "true"} | ONE_PATH | labels)
+    found = " ".join(domains.warn_of_labels(cluster.store, spec))
+    assert ("prefers the router all to admin" in found) == is_warned
+    assert not list(from_0_4.list_bypasses(from_0_4.spell_out(spec)))
