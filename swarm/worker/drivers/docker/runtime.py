@@ -333,9 +333,7 @@ class DockerRuntime(driver.Runtime):
             except DockerError as error:
                 await self._release_held(task_id)
                 exit_code = await self._exit_code(container)
-                # The container may run despite the error, and its task is about to be replaced.
-                with suppress(DockerError, aiohttp.ClientError, OSError):
-                    await container.kill()
+                await self._kill_after_failed_start(container)
                 raise driver.RuntimeFailed(describe_error(error), exit_code) from None
         else:
             found = await self._inspect(container)
@@ -346,6 +344,19 @@ class DockerRuntime(driver.Runtime):
             loop = asyncio.get_running_loop()
             loop.call_later(HOLD_S, lambda: loop.create_task(self._release_held(task_id)))
         return started
+
+    async def _kill_after_failed_start(self, container: DockerContainer) -> None:
+        """Return only when the container doesn't run, because its task is about to be replaced."""
+        while True:
+            with suppress(DockerError, aiohttp.ClientError, OSError):
+                if (await container.show())["State"]["Status"] in ("created", "exited", "dead"):
+                    return None
+            try:
+                return await container.kill()
+            except (DockerError, aiohttp.ClientError, OSError) as error:
+                if getattr(error, "status", 0) in (404, 409):  # It is gone, or has ended.
+                    return None
+            await asyncio.sleep(RECONNECT_S)
 
     async def _start_once(self, container: DockerContainer) -> dict[str, Any]:
         """Start the container exactly once, and inspect it.

@@ -25,6 +25,7 @@ class Engine:
         self.breaks = False
         self.dropped_inspections = 0
         self.fails_inspections = False
+        self.failing_kills = 0
         self.made = asyncio.Event()
         self.volumes: list[dict[str, object]] = []
         self.waiting = 0
@@ -92,6 +93,9 @@ class Engine:
         return web.Response(status=204)
 
     async def _kill(self, request: web.Request) -> web.Response:
+        if self.failing_kills:
+            self.failing_kills -= 1
+            return web.json_response({"message": "too busy"}, status=500)
         self.states[request.match_info["id"]] = "exited"
         return web.Response(status=204)
 
@@ -213,7 +217,7 @@ async def test_failed_start_leaves_no_container_running(
     engine: Engine, runtime: DockerRuntime
 ) -> None:
     await runtime.prepare(make_run("t1", "t1", "image"))
-    engine.fails_inspections = True
+    engine.fails_inspections, engine.failing_kills = True, 1
     with pytest.raises(RuntimeFailed, match="too busy"):
         await runtime.start("t1")
     assert (engine.starts, engine.states) == (1, {"t1": "exited"})
