@@ -127,7 +127,7 @@ def warn_of_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
             yield f"A router in hand-written labels also serves {name}, without its protections."
     for wider, protected in islice(from_0_4.list_bypasses(spec), 1):
         yield (
-            f"Traefik prefers the router {wider[:100]} to {protected[:100]}, whose pages may so "
+            f"The proxy prefers the router {wider[:100]} to {protected[:100]}, whose pages may "
             "lose their protection. Give the protected router a higher priority."
         )
     steps = list(proxy.list_missing_steps(spec))
