@@ -19,7 +19,10 @@ from swarm.model.services.tasks import data_of
 from swarm.model.stacks.stacks import COMPOSE_LABEL, stack_of
 from swarm.model.units import join_names
 
-_WRITER_HINT = f" That is refused for a service that writes to a volume. {SHARING_HINT}"
+_WRITER_HINT = (
+    " That is refused for a service that writes to a volume, because it destroys a database. "
+    f"{SHARING_HINT}"
+)
 _NO_ROOM = (
     "no node has room for a second task. To avoid that, lower its reservations, or allow more "
     "replicas per node"

@@ -196,7 +196,8 @@ def test_line_for_a_writer_names_the_label_that_it_needs() -> None:
     web = from_file(app("web"))
     web.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="uploads", target="/u")
     warning = Project(web, from_file(nginx())).update("web")
-    assert "start-first}}`. That is refused for a service that writes to a volume." in warning
+    assert "start-first}}`. That is refused for a service that writes to a volume" in warning
+    assert "because it destroys a database. If the program can share its files, add" in warning
 
 
 def test_service_next_to_a_proxy_without_depends_on_gets_it() -> None:
