@@ -94,8 +94,8 @@ def find_latest(
         reason = f"The latest backup of {what} is no longer in its target."
     elif lost:
         reason = (
-            f"The data of {what} has started empty after earlier data was lost. The last backup of "
-            f"the lost data is {truncate_id(lost[-1].id)}, and the latest is "
+            f"The data of {what} has started again, empty or from an import. The last backup of "
+            f"the earlier data is {truncate_id(lost[-1].id)}, and the latest is "
             f"{truncate_id(own[-1].id)}."
         )
     elif own or len(last_by_series) == 1:

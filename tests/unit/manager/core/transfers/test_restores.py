@@ -259,10 +259,10 @@ def test_restore_asks_until_a_user_accepts_the_emptied_data(cluster: DataCluster
     cluster.transfer("reset", volumes=["g_data", "g_files"])
     cluster.transfer("backup")
     lost, empty = cluster.repositories["g"]
-    with pytest.raises(InvalidRequest, match=f"lost data is {lost.id[:12]}, and the latest is"):
+    with pytest.raises(InvalidRequest, match=f"earlier data is {lost.id[:12]}, and the latest is"):
         cluster.plan("restore")
     cluster.transfer("restore", backup_id=lost.id)
-    with pytest.raises(InvalidRequest, match="has started empty"):
+    with pytest.raises(InvalidRequest, match="has started again, empty or from an import"):
         cluster.plan("restore")
     cluster.transfer("restore", backup_id=empty.id)
     assert cluster.plan("restore")[0].backup == empty
