@@ -111,7 +111,8 @@ async def test_socket_watch_ends_when_node_stops_managing(
         invocation_metadata=tuple,
         time_remaining=lambda: None,
     )
-    on_socket = ControlOnSocket(cast("Node", SimpleNamespace(manager_server=manager.role)))
+    node = SimpleNamespace(manager_server=manager.role, identity=None)
+    on_socket = ControlOnSocket(cast("Node", node))
     news = on_socket.Watch(api.WatchRequest(tables=[api.TABLE_SERVICE]), context)
     assert (await anext(news)).current
     waiting = asyncio.ensure_future(anext(news))
