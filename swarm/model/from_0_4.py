@@ -181,7 +181,7 @@ def _take_domains(spec: api.ServiceSpec, router: str) -> list[api.Domain]:
     """Remove a generated router's labels, and return its domains. Raise ValueError."""
     name, labels = router.removeprefix(_ROUTERS), spec.annotations.labels
     options = _take_options(spec, router)
-    rule, middlewares = options.pop("rule"), _split_list(options.pop("middlewares", ""))
+    rule, middlewares = options.pop("rule", ""), _split_list(options.pop("middlewares", ""))
     if options.get("service") == "noop@internal":
         redirect = _take_options(spec, _MIDDLEWARES + name).get("redirectregex.replacement", "")
         template = api.Domain(redirect=redirect.removeprefix("https://"))

@@ -122,6 +122,7 @@ def test_port_stays_for_the_router_of_another_service() -> None:
         {f"{ROUTERS}.shop_web-80.entrypoints": "traefik"},
         {"traefik.http.services.shop_web-80.loadbalancer.sticky.cookie": "true"},
         {"traefik.enable": "false"},
+        {f"{ROUTERS}.Shop_web-80.rule": "Host(`b.test`)"},
         REDIRECT | {f"{ROUTERS}.shop_web-redirect-1.middlewares": "auth"},
         ONE_PATH | {f"{ROUTERS}.admin.rule": "PathPrefix(`/a`)"},
     ],
