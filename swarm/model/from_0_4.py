@@ -16,9 +16,8 @@ from swarm import api
 from swarm.model.messages import copy_with
 from swarm.model.networks import proxy
 from swarm.model.networks.domains import check_domains
+from swarm.model.networks.proxy import ROUTERS, SERVICES, split_list
 
-_ROUTERS = "traefik.http.routers."
-_SERVICES = "traefik.http.services."
 _MIDDLEWARES = "traefik.http.middlewares."
 _ROUTE_PREFIXES = ("traefik.http", "traefik.tcp")
 _SWITCHES = ("traefik.enable", "traefik.swarm.lbswarm", "traefik.docker.lbswarm")
@@ -97,7 +96,7 @@ def list_bypasses(spec: api.ServiceSpec) -> Iterator[tuple[str, str]]:
         is_near = _EXCEPT not in rule and not (hosts and hosts.isdisjoint(_HOST.findall(rule)))
         is_above = is_near and rank(router) >= rank(other)
         if is_above and _is_bypass(labels, router, other, router in protected):
-            yield router.removeprefix(_ROUTERS), other.removeprefix(_ROUTERS)
+            yield router.removeprefix(ROUTERS), other.removeprefix(ROUTERS)
 
 
 def convert_domains(old: api.ServiceSpec, others: Sequence[api.ServiceSpec]) -> api.ServiceSpec:
@@ -119,8 +118,8 @@ def convert_domains(old: api.ServiceSpec, others: Sequence[api.ServiceSpec]) -> 
     others = [one for one in others if one.annotations.name != spec.annotations.name]
     if {one.name for one in domains} & {one.name for other in others for one in other.domains}:
         return old
-    names = {router.removeprefix(_ROUTERS).lower() for router in routers}
-    unused = {*_SWITCHES, *(f"{_SERVICES}{name}.loadbalancer.server.port" for name in names)}
+    names = {router.removeprefix(ROUTERS).lower() for router in routers}
+    unused = {*_SWITCHES, *(f"{SERVICES}{name}.loadbalancer.server.port" for name in names)}
     own, _ = proxy.list_proxy_labels(spec)
     if unused >= _lower_keys(own).keys() and names.isdisjoint(_list_used_services(others)):
         for key in own:
@@ -138,7 +137,7 @@ def hide_converted_labels(spec: api.ServiceSpec) -> api.ServiceSpec:
     for key, value in list(labels.items()):
         found = re.fullmatch(rf"{router}-([0-9]{{1,5}})\.middlewares", key, re.IGNORECASE)
         served = [one for one in spec.domains if found and one.port == int(found[1])]
-        if served and all(list(one.middlewares) == _split_list(value) for one in served):
+        if served and all(list(one.middlewares) == split_list(value) for one in served):
             del labels[key]
     return spec
 
@@ -179,16 +178,16 @@ def _add_twins(rule: str, twin_by_host: Mapping[str, str]) -> str:
 
 def _take_domains(spec: api.ServiceSpec, router: str) -> list[api.Domain]:
     """Remove a generated router's labels, and return its domains. Raise ValueError."""
-    name, labels = router.removeprefix(_ROUTERS), spec.annotations.labels
+    name, labels = router.removeprefix(ROUTERS), spec.annotations.labels
     options = _take_options(spec, router)
-    rule, middlewares = options.pop("rule", ""), _split_list(options.pop("middlewares", ""))
+    rule, middlewares = options.pop("rule", ""), split_list(options.pop("middlewares", ""))
     if options.get("service") == "noop@internal":
         redirect = _take_options(spec, _MIDDLEWARES + name).get("redirectregex.replacement", "")
         template = api.Domain(redirect=redirect.removeprefix("https://"))
         is_plain = middlewares == [name] and options.keys() == {"service", "tls"}
     else:
         template = api.Domain(port=int(name.rpartition("-")[2]), middlewares=middlewares)
-        target = _take_options(copy_with(spec), _SERVICES + name)
+        target = _take_options(copy_with(spec), SERVICES + name)
         is_plain = options == {"service": name, "tls": "true"}
         is_plain &= target == {"loadbalancer.server.port": str(template.port)}
     if not (is_plain and proxy.is_enabled(labels) and _HOST_LIST.fullmatch(rule)):
@@ -212,7 +211,7 @@ def _list_used_services(specs: Iterable[api.ServiceSpec]) -> Iterator[str]:
 def _list_rules(spec: api.ServiceSpec) -> dict[str, str]:
     """Map each HTTP router, as the beginning of its labels, to its rule."""
     labels = sorted(spec.annotations.labels.items())
-    routers = (one for one in labels if one[0].lower().startswith(_ROUTERS))
+    routers = (one for one in labels if one[0].lower().startswith(ROUTERS))
     return {key[: -len(".rule")]: rule for key, rule in routers if key.lower().endswith(".rule")}
 
 
@@ -230,7 +229,7 @@ def _list_protected_routers(spec: api.ServiceSpec) -> list[str]:
     harmless = {"https-redirect", *(one[0] for one in defined)} - protecting
 
     def is_protected(router: str) -> bool:
-        names = _split_list(labels.get(f"{router.lower()}.middlewares", "").lower())
+        names = split_list(labels.get(f"{router.lower()}.middlewares", "").lower())
         return any(name.removesuffix("@swarm") not in harmless for name in names)
 
     return list(filter(is_protected, _list_rules(spec))) if _is_small(spec) else []
@@ -262,7 +261,7 @@ def _list_generated_routers(spec: api.ServiceSpec) -> Iterator[str]:
 
 def _name_router(spec: api.ServiceSpec) -> str:
     """Return a regular expression for the beginning of each generated router's labels."""
-    return re.escape(_ROUTERS + spec.annotations.name.replace(".", "-"))
+    return re.escape(ROUTERS + spec.annotations.name.replace(".", "-"))
 
 
 def _pick_shortest_host(hosts: re.Match[str]) -> str:
@@ -271,7 +270,3 @@ def _pick_shortest_host(hosts: re.Match[str]) -> str:
 
 def _lower_keys(labels: Mapping[str, str]) -> dict[str, str]:
     return {key.lower(): value for key, value in labels.items()}
-
-
-def _split_list(text: str) -> list[str]:
-    return text.replace(",", " ").split()

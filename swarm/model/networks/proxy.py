@@ -24,7 +24,7 @@ NEEDS_ADDON = (
 # The labels with these prefixes configure Traefik, or another proxy that an admin may run.
 LABEL_PREFIXES = ("traefik.", "caddy")
 
-_ROUTERS, _SERVICES = "traefik.http.routers.", "traefik.http.services."
+ROUTERS, SERVICES = "traefik.http.routers.", "traefik.http.services."
 _PORT = "loadbalancer.server.port"
 _HOST = re.compile(r"host(?:sni)?\(\s*[`\"]([-*.a-z0-9]{1,253})[`\"]")
 # A wildcard's rule can rank below a domain's, and Traefik 3 refuses several names in one Host.
@@ -73,18 +73,18 @@ def list_missing_steps(spec: api.ServiceSpec) -> Iterator[str]:
     """Yield what a user must do before the add-on serves the service's hand-written routers."""
     own, of_container = map(_lower_labels, list_proxy_labels(spec))
     labels = own if is_enabled(own) else of_container | own
-    if not any(key.startswith(_ROUTERS) for key in labels):
+    if not any(key.startswith(ROUTERS) for key in labels):
         return
     if not is_enabled(own):
         yield "put them under deploy.labels with traefik.enable=true"
     if not any(_is_of_addon(network) for network in spec.task.networks):
         yield f"join the network {PUBLIC_NETWORK}"
-    if not any(key.startswith(_SERVICES) and ".server." in key for key in labels):
-        yield f"add {_SERVICES}NAME.{_PORT}"
+    if not any(key.startswith(SERVICES) and ".server." in key for key in labels):
+        yield f"add {SERVICES}NAME.{_PORT}"
     if all(any(key.startswith(f"traefik.{p}.") for key in labels) for p in ("docker", "swarm")):
         yield "rename the labels traefik.docker.* to traefik.swarm.*"
     points = ",".join(value for key, value in labels.items() if key.endswith(".entrypoints"))
-    if {"web", "websecure"} & set(_split_list(points)):
+    if {"web", "websecure"} & set(split_list(points)):
         yield "rename the entry points web and websecure to http and https"
 
 
@@ -124,19 +124,19 @@ def check_labels(spec: api.ServiceSpec) -> None:
 
 def _has_whole_router(labels: Mapping[str, str], key: str) -> bool:
     """Return True if the router that a label names beats a domain, and has all that it uses."""
-    if not key.startswith((_ROUTERS, _SERVICES)):
+    if not key.startswith((ROUTERS, SERVICES)):
         return False
-    router = _ROUTERS + key.split(".")[3]
-    services = _list_names(labels, _SERVICES)
+    router = ROUTERS + key.split(".")[3]
+    services = _list_names(labels, SERVICES)
     service = labels.get(f"{router}.service", min(services) if len(services) == 1 else "")
     defined = {*_list_names(labels, "traefik.http.middlewares."), "https-redirect"}
-    middlewares = _split_list(labels.get(f"{router}.middlewares", ""))
+    middlewares = split_list(labels.get(f"{router}.middlewares", ""))
     rule, priority = labels.get(f"{router}.rule", ""), labels.get(f"{router}.priority", "")
     return (
         # Only a rule with a full name is sure to be longer than a domain's, and to rank above it.
         bool(_HOST.search(rule) and not _WILDCARD_OR_LIST.search(rule))
         and (not priority or (priority.isdecimal() and float(priority) >= len(rule)))
-        and "https" in _split_list(labels.get(f"{router}.entrypoints", "https"))
+        and "https" in split_list(labels.get(f"{router}.entrypoints", "https"))
         and (service.removesuffix("@swarm") in services or service.endswith("@internal"))
         # We can't see another service's definitions, so its middleware needs the provider's name.
         and all(one in defined or one.endswith("@swarm") for one in middlewares)
@@ -147,5 +147,5 @@ def _list_names(labels: Mapping[str, str], prefix: str) -> set[str]:
     return {key.split(".")[3] for key in labels if key.startswith(prefix)}
 
 
-def _split_list(text: str) -> list[str]:
+def split_list(text: str) -> list[str]:
     return text.replace(",", " ").split()
