@@ -214,8 +214,19 @@ class TaskStateMachine:
 
         A user can start a standalone container again, and then expects to find its files.
         """
-        is_service = self.spec is not None and not is_container(self.spec)
-        return is_service and self.phase is Phase.ENDED and not self.is_discarded
+        return self._is_of_service and self.phase is Phase.ENDED and not self.is_discarded
+
+    @property
+    def needs_volumes(self) -> bool:
+        """True if the task may run, or is a standalone container that a user can start again.
+
+        A service's ended task stays only for its logs, and no command would remove it.
+        """
+        return self.may_run or (self.has_output and not self._is_of_service)
+
+    @property
+    def _is_of_service(self) -> bool:
+        return self.spec is not None and not is_container(self.spec)
 
     @property
     def is_being_removed(self) -> bool:

@@ -123,8 +123,7 @@ class Inventory:
         return [
             machine.id
             for machine in self.agent.tasks.values()
-            # A service's ended task stays for its logs, and no command would remove it.
-            if machine.may_run or (machine.has_output and not machine.is_disposable)
+            if machine.needs_volumes
             if any((v.generation_id, v.name) == (generation_id, name) for v in machine.task.volumes)
         ]
 

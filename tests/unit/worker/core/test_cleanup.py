@@ -45,6 +45,9 @@ def test_ended_task_of_a_service_holds_no_volume(world, tmp_path) -> None:
         machine.task.volumes.add(name="data", generation_id="g")
     inventory = Inventory(Mock(), Mock(), world.core, tmp_path)
     assert inventory._list_users("g", "data") == ["running", "standalone"]
+    world.give(events.DiscardTasks(["ended"]))
+    assert world.core.tasks["ended"].is_being_removed
+    assert inventory._list_users("g", "data") == ["running", "standalone"]
 
 
 def test_discarded_task_keeps_its_status_but_no_image(world) -> None:
