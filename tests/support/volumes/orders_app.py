@@ -5,8 +5,8 @@ It runs in a container. As in most applications, connections stay open, and quer
 
 import json
 import os
+import secrets
 import signal
-import socket
 import sqlite3
 import subprocess
 import sys
@@ -21,6 +21,8 @@ UPLOADS = Path("/uploads")
 TABLE = "CREATE TABLE IF NOT EXISTS sales (n bigint PRIMARY KEY)"
 # Without probes, a client that awaits an answer never learns that its server has died.
 KEEPALIVE_S = 15
+# A replica keeps its hostname, so that doesn't tell its containers apart.
+CONTAINER = secrets.token_hex(6)
 connections = {}
 lock = threading.Lock()
 
@@ -64,7 +66,7 @@ class Orders(BaseHTTPRequestHandler):
             (UPLOADS / str(number)).write_text(str(number))
             for name in DATABASES:
                 ask_about_sales(name, f"INSERT INTO sales VALUES ({number})")
-        self.answer(socket.gethostname())
+        self.answer(CONTAINER)
 
     def do_GET(self):
         with lock:
