@@ -40,8 +40,11 @@ PORT_BY_VOLUME = {ROWS: 8001, FILES: 8002}
 # A power cut may leave half a line, so each key begins a new one.
 _APPEND = r"""#!/bin/sh
 printf '\n%s\n' "$QUERY_STRING" >>/d/log && busybox sync /d/log /d &&
-    printf 'Content-Type: text/plain\r\n\r\nstored by %s.' "$(busybox hostname)"
+    printf 'Content-Type: text/plain\r\n\r\nstored by %s.' "$CONTAINER"
 """
+# A replica keeps its hostname, so each container draws a name.
+_SERVE = """read -r CONTAINER </proc/sys/kernel/random/uuid; export CONTAINER
+trap exit TERM; busybox httpd -f -h /www & wait"""
 
 
 class Ack(NamedTuple):
@@ -108,7 +111,7 @@ class Day:
         """Write the project's next release, and return the command that deploys it."""
         release = str(next(self._releases))
         (self._folder / "www/index.html").write_text(release)
-        command = ["sh", "-c", "trap exit TERM; busybox httpd -f -h /www & wait"]
+        command = ["sh", "-c", _SERVE]
         app = {"image": IMAGE, "command": command, "environment": {"RELEASE": release}}
         www = "./www:/www:ro"
         services = {
@@ -223,6 +226,7 @@ def check_acks(lab: Lab, volume: str, acks: list[Ack]) -> None:
     _note(f"{volume}: {len(failovers)} failovers have lost {len(lost)} writes")
     for ack in lost:
         assert any(ack.at > at and ack.key in keys for at, keys in failovers), ack
+    assert len(turns) > 1, "the releases have replaced the container"
     assert len(turns) == len(set(turns)), "two containers took turns"
 
 
