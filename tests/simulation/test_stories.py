@@ -102,6 +102,20 @@ def test_recovery_takes_the_newer_generation(monkeypatch) -> None:
         tell()
 
 
+def test_recovered_task_gets_the_volume_of_its_image() -> None:
+    story = Story()
+    story.begin(workers=0, file={"app_db": ("pair", "a")})  # This file is refused.
+    story.set_pace(pause_s=0.1)
+    story.service_create(kind="single", mount="", name="app_db")
+    (task,) = story.world.store.tasks()
+    assert task.node_id
+    assert not task.volumes
+    story.come_to_rest()
+    story.cluster_restore(commands_ago=2, late=set())
+    story.come_to_rest()
+    assert [one.name for one in story.world.store.task(task.id).volumes] == ["app_db.data"]
+
+
 def test_late_node_with_newer_data_stops_the_service(monkeypatch) -> None:
     def tell() -> Story:
         story = restore_while_n2_is_off()

@@ -233,8 +233,8 @@ class TaskStatus(_message.Message):
 
     @_builtins.property
     def declared_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The image's VOLUME paths that the task has no volume for. It stays PREPARING until it gets
-        them, or is replaced by a task on another node.
+        """The image's VOLUME paths that the task had no volume for. It stays PREPARING until it gets
+        them, or is replaced by a task on another node. Later states repeat them for a recovery.
         """
 
     @_builtins.property

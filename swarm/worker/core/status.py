@@ -34,6 +34,7 @@ def next_status(
     if state == api.TASK_STATE_READY:
         status.databases.extend(previous.data)
     status.found_paths.extend(previous.found_paths)
+    status.declared_paths.extend(previous.declared_paths)
     status.started_without_port = previous.started_without_port
     status.never_started = (
         previous.state < api.TASK_STATE_STARTING and state > api.TASK_STATE_RUNNING

@@ -90,10 +90,12 @@ class Memory:
             )
         assert not volume.is_torn, f"{owner.name} runs on an unfinished copy"
         volume.rows.add(f"row {next(self._numbers)}")
-        dataset_id = next(one.dataset_id for one in task.volumes if one.name == name)
+        # A recovery may forget the volume of a task's image, until the nodes have reported.
+        dataset_id = {one.name: one.dataset_id for one in task.volumes}.get(name)
+        assert dataset_id is not None or self._world.store.incarnation > 1
         # Rows that are still missing count again as soon as their node returns.
         self._sight_by_replica[replica] = Sight(
-            name, dataset_id, rows_in(volume) | missing, before.may_leave and not has_left
+            name, dataset_id or "", rows_in(volume) | missing, before.may_leave and not has_left
         )
 
     def _list_disks(self) -> list[VolumeStore]:

@@ -124,7 +124,7 @@ def _add_reported(ctx: PassContext, task: api.Task) -> bool:
             return False
         node_id = volume_affinity.choose_for_started(ctx.scheduler.nodes, task, affinity)
         _add_volumes(ctx, affinity.location, changed, node_id)
-    elif _has_new_folders(draft, task):
+    if _has_new_folders(draft, task):
         if describe_awaited(draft):
             return False
         _add_folders(ctx, changed)
@@ -136,8 +136,11 @@ def _add_reported(ctx: PassContext, task: api.Task) -> bool:
 
 
 def _list_declared(task: api.Task) -> list[str]:
-    """Return the paths for which a task waits. A replica gets only a limited number."""
-    if task.status.state != api.TASK_STATE_PREPARING or not is_desired_running(task):
+    """Return the image's paths that the task has no volume for. A replica gets a limited number.
+
+    The task waits for them, unless it has got them before a recovery that has forgotten that.
+    """
+    if is_terminal(task) or not is_desired_running(task):
         return []
     known = {volume.target for volume in task.volumes}
     paths = (path for path in task.status.declared_paths if path not in known)

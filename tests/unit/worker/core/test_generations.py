@@ -251,10 +251,8 @@ def test_task_waits_for_volumes_at_its_images_paths(world):
     world.send_change([task])
     world.pass_time(1)
     assert world.of(effects.Prepare)[-1].run.volumes == (RunVolume("db.data", "/data"),)
-    assert (world.status("db").state, world.status("db").declared_paths) == (
-        api.TASK_STATE_RUNNING,
-        [],
-    )
+    status = world.status("db")
+    assert (status.state, status.declared_paths) == (api.TASK_STATE_RUNNING, ["/data"])
 
 
 def test_missing_volume_is_created_only_if_it_is_new():

@@ -49,7 +49,8 @@ def raise_incarnation(cluster, *reported: str) -> None:
         (api.TASK_STATE_STARTING, {"data": ["/srv"]}, ["/srv"]),
         (api.TASK_STATE_FAILED, {"data": ["/srv"], "never_started": True}, []),
         (PREPARING, {"declared_paths": ["/d"]}, ["g_db.d"]),
-        (RUNNING, {"declared_paths": ["/d"]}, []),
+        (RUNNING, {"declared_paths": ["/d"]}, ["g_db.d"]),
+        (api.TASK_STATE_FAILED, {"declared_paths": ["/d"]}, []),
     ],
 )
 def test_report_counts_only_in_the_right_state(cluster, state: int, status, recorded) -> None:
