@@ -33,7 +33,8 @@ def mount_image(folder: Path, kind: str, size_mib: int = 400) -> Iterator[Path]:
     try:
         yield folder
     finally:
-        subprocess.run(["umount", folder], check=True)
+        # A pool's loop device keeps its file open while another test's mount namespace has a copy.
+        subprocess.run(["umount", "--lazy", folder], check=True)
         image.unlink()
 
 
