@@ -47,7 +47,7 @@ def remove(view: View, row_type: type[StoreObject], key: str, who: str) -> api.T
     """Build a transaction that deletes an object. Raise InvalidRequest if services use it."""
     row = require(view, row_type, key)
     if message := view.in_use_message(row):
-        raise FailedPrecondition(message)
+        raise FailedPrecondition(message, kind=ErrorKind.IN_USE)
     return delete_row(row, who)
 
 

@@ -82,7 +82,8 @@ def remove(view: View, network_id: str, who: str, *, prune: bool = False) -> api
     for service in view.services():
         if any(one.network_id == network_id for one in service.connections):
             raise FailedPrecondition(
-                KIND_BY_TYPE[api.Network].in_use_message(network_id, [service.name])
+                KIND_BY_TYPE[api.Network].in_use_message(network_id, [service.name]),
+                kind=ErrorKind.IN_USE,
             )
     return objects.remove(view, api.Network, network_id, who)
 

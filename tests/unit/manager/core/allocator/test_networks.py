@@ -12,6 +12,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.networks.networks import ip_of
 from swarm.model.stacks.stacks import COMPOSE_LABEL, RUN_LABEL, STACK_LABEL
 from tests.support.cores.routed_cluster import (
@@ -394,8 +395,9 @@ def test_rollback_to_a_removed_network_is_refused(routed):
     back = create_network(routed, "back")
     web = create_service(routed, "web", "back")
     update_service(routed, web, "")
-    with pytest.raises(InvalidRequest, match="in use by the following service: web"):
+    with pytest.raises(InvalidRequest, match="in use by the following service: web") as refused:
         networks.remove(routed.store, back.id, "")
+    assert refused.value.kind == ErrorKind.IN_USE, "so that a prune skips the network"
     routed.pass_time(10)
     commit(routed, networks.remove(routed.store, back.id, ""))
     with pytest.raises(InvalidRequest, match="revision 1: network back was removed"):
