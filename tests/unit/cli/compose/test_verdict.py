@@ -122,7 +122,8 @@ def test_all_views_agree(story, manager_class, cluster, monkeypatch, swarmctl, r
     answer = check_stack(shop, "g")
     monkeypatch.setattr(manager_class, "CheckHealth", lambda *_: answer)
     for name in ("DeployStack", "RollbackStack"):
-        monkeypatch.setattr(manager_class, name, partial(_change_nothing, name), raising=False)
+        method = staticmethod(partial(_change_nothing, name))
+        monkeypatch.setattr(manager_class, name, method, raising=False)
     host = request.getfixturevalue("manager").host
     # The stack's tasks are in `answer`, so only the wait for its sites is left.
     cluster.create(api.ServiceSpec(annotations={"name": "g_web", "labels": {STACK_LABEL: "g"}}))
