@@ -57,8 +57,11 @@ def _convert_service(client: Client, name: str) -> str:
     # Saving such a service could replace its tasks.
     if is_paused(view.service) or "@" not in view.spec.task.container.image:
         return "Its update is paused, or its image has no digest. Deploy it again."
+    # A save without a conversion would only take the place of the revision for a rollback.
+    specs = [one.spec for one in client.services.list()]
     try:
-        client.services.edit(name, lambda _: None)
+        if from_0_4.convert_domains(view.spec, specs).domains:
+            client.services.edit(name, lambda _: None)
     except SwarmError as error:
         return error.message
     if client.services.get(name).spec.domains:
