@@ -39,8 +39,8 @@ _closed_count = itertools.count(1)
 # All connections read into this buffer, and copy the bytes immediately.
 _BUFFER = memoryview(bytearray(256 << 10))
 _UNTRUSTED_READ_BYTES = 4 << 10
-# The event loop reports nothing more about a socket once its client has stopped sending.
-_HALF_CLOSED_POLL_S = 0.2
+# The event loop doesn't report that a socket has closed while it is paused, or after its EOF.
+_CLOSED_POLL_S = 0.2
 # With 64 connections of strangers ahead of it, a real login waits about a second.
 _LOGIN_INTERVAL_S = 0.02
 _CLIENT_ERRORS = (HttpProcessingError, web.RequestPayloadError, UnicodeError, ConnectionError)
@@ -130,6 +130,7 @@ class _Connection(web.RequestHandler, asyncio.BufferedProtocol):
         self._is_trusted = False
         self._is_trusted_or_lost = asyncio.Event()
         self._deadline: asyncio.Timeout | None = None
+        self._next_poll: asyncio.TimerHandle | None = None
 
     async def guard(self, tls_context: TlsContext | None) -> None:
         """Start serving, and return when the connection is trusted, lost or out of time."""
@@ -186,9 +187,14 @@ class _Connection(web.RequestHandler, asyncio.BufferedProtocol):
             return
         self._received_bytes += nbytes
         self.data_received(bytes(_BUFFER[:nbytes]))
+        if self._is_trusted or self.transport is None:
+            return
         # An upload can arrive before its client has been authenticated, so it isn't an error yet.
-        if self._is_full and self.transport is not None:
+        if self._is_full:
             self.transport.pause_reading()
+        # aiohttp pauses too, when many requests wait for their turn.
+        if not self.transport.is_reading():
+            self._abort_when_closed()
 
     def eof_received(self) -> bool:  # pyright: ignore[reportIncompatibleMethodOverride]
         """Stay open for the answer if a client such as socat has only stopped sending.
@@ -204,10 +210,12 @@ class _Connection(web.RequestHandler, asyncio.BufferedProtocol):
     def _abort_when_closed(self) -> None:
         if self._opened is None or self._socket.fileno() < 0:
             return
+        if self._next_poll is not None:
+            self._next_poll.cancel()
         if is_closed(self._socket):
             self._opened.abort()
         else:
-            self._loop.call_later(_HALF_CLOSED_POLL_S, self._abort_when_closed)
+            self._next_poll = self._loop.call_later(_CLOSED_POLL_S, self._abort_when_closed)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self._is_trusted_or_lost.set()

@@ -5,6 +5,7 @@ import socket
 import struct
 from collections.abc import AsyncGenerator, Callable
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -146,20 +147,28 @@ async def test_stalled_download_ends_when_it_must_make_room(tmp_path: Path) -> N
                 others.enter_context(socket.create_connection(client.getpeername()))
 
 
-async def test_half_closed_client_is_served_until_it_closes(tmp_path: Path) -> None:
-    cancelled = asyncio.Event()
+async def hang(cancelled: asyncio.Event, request: web.Request) -> web.StreamResponse:
+    """Start a stream that ends only when its handler is cancelled."""
+    await asyncio.sleep(0.01)  # The rest of the client's bytes arrive before the answer.
+    await web.StreamResponse().prepare(request)
+    try:
+        return await asyncio.Future[web.StreamResponse]()
+    finally:
+        cancelled.set()
 
-    async def hang(request: web.Request) -> web.StreamResponse:
-        await asyncio.sleep(0.01)  # The client's EOF arrives before the answer.
-        await web.StreamResponse().prepare(request)
-        try:
-            return await asyncio.Future[web.StreamResponse]()
-        finally:
-            cancelled.set()
 
-    app, path = web.Application(), str(tmp_path / "s")
-    app.add_routes([web.post("/upload", upload), web.post("/hang", hang)])
+@asynccontextmanager
+async def serving_stream(path: str) -> AsyncGenerator[asyncio.Event]:
+    """Serve on a unix socket, and yield an event that is set when the stream has ended."""
+    app, cancelled = web.Application(), asyncio.Event()
+    app.add_routes([web.post("/upload", upload), web.post("/hang", partial(hang, cancelled))])
     listening = socket.create_server(path, family=socket.AF_UNIX)
+    async with asyncio.timeout(WAIT_S), serve_http(app, listening, SMALL, cancels_handlers=True):
+        yield cancelled
+
+
+async def test_half_closed_client_is_served_until_it_closes(tmp_path: Path) -> None:
+    path = str(tmp_path / "s")
 
     async def send_request(target: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         reader, writer = await asyncio.open_unix_connection(path)
@@ -167,11 +176,22 @@ async def test_half_closed_client_is_served_until_it_closes(tmp_path: Path) -> N
         writer.write_eof()
         return reader, writer
 
-    async with asyncio.timeout(WAIT_S), serve_http(app, listening, SMALL, cancels_handlers=True):
+    async with serving_stream(path) as cancelled:
         reader, writer = await send_request("/upload")
         assert (await reader.read()).endswith(b"\r\n\r\n0")
         writer.close()
         reader, writer = await send_request("/hang")
         assert b"200" in await reader.readline()
         writer.close()
+        await cancelled.wait()
+
+
+async def test_stream_ends_when_a_client_over_its_limit_leaves(tmp_path: Path) -> None:
+    path = str(tmp_path / "s")
+    async with serving_stream(path) as cancelled:
+        reader, writer = await asyncio.open_unix_connection(path)
+        request = b"POST /hang HTTP/1.1\r\nHost: a\r\n\r\n"
+        writer.write(request * SMALL.received_bytes)
+        assert b"200" in await reader.readline()
+        writer.transport.abort()
         await cancelled.wait()
