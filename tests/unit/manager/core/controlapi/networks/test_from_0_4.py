@@ -112,6 +112,18 @@ def test_password_of_a_path_still_covers_www(cluster) -> None:
     assert stored.annotations.labels[f"{ROUTERS}.admin.middlewares"] == "auth"
 
 
+def test_domain_on_another_port_needs_no_password(cluster) -> None:
+    stored = copy_with(deploy(cluster, old_site(GENERATED, WHOLE_SITE)))
+    stored.domains.add(name="c.test", port=81)
+    assert len(deploy(cluster, stored).domains) == 3
+
+
+def test_sites_password_does_not_replace_that_of_a_path() -> None:
+    office = {f"{ROUTERS}.shop_web-80.middlewares": "office@file"}
+    found = from_0_4.spell_out(old_site(GENERATED | ONE_PATH | office)).annotations.labels
+    assert found[f"{ROUTERS}.shop_web-80.rule"].endswith(f"!({found[f'{ROUTERS}.admin.rule']})")
+
+
 def test_port_stays_for_the_router_of_another_service() -> None:
     other = site_of("shop_api", "", {f"{ROUTERS}.admin.service": "shop_web-80@swarm"})
     assert from_0_4.convert_domains(old_site(GENERATED), [other]).annotations.labels[PORT] == "80"
@@ -127,6 +139,7 @@ def test_port_stays_for_the_router_of_another_service() -> None:
         {"traefik.enable": "false"},
         {f"{ROUTERS}.Shop_web-80.rule": "Host(`b.test`)"},
         REDIRECT | {f"{ROUTERS}.shop_web-redirect-1.middlewares": "auth"},
+        REDIRECT | {f"{ROUTERS}.shop_web-redirect-1.tls.options": "clients@file"},
         ONE_PATH | {f"{ROUTERS}.admin.rule": "PathPrefix(`/a`)"},
     ],
 )
@@ -203,6 +216,13 @@ def test_taken_domain_or_old_addon_prevents_conversion(other: api.ServiceSpec) -
 def test_hostile_rule_is_left_alone(hosts: int) -> None:
     rule = " || ".join(["Host(`a.test.`)"] * hosts) + " x"
     spec = old_site(GENERATED | {f"{ROUTERS}.shop_web-80.rule": rule})
+    assert from_0_4.convert_domains(spec, []) == spec
+
+
+@pytest.mark.parametrize(("routers", "path"), [(200, "/"), (1, "/" * 50_000)], ids=["many", "long"])
+def test_huge_routes_are_left_alone(routers: int, path: str) -> None:
+    rules = {f"{ROUTERS}.r{n}.rule": f"Host(`a.test`) && Path(`{path}`)" for n in range(routers)}
+    spec = old_site(GENERATED | rules)
     assert from_0_4.convert_domains(spec, []) == spec
 
 
