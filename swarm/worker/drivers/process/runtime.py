@@ -17,9 +17,8 @@ import pwd
 import resource
 import shutil
 import signal
-import socket
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple, Self, TypedDict
 
@@ -37,6 +36,7 @@ from swarm.worker.drivers.monitored.subprocess_exec import SubprocessExec, start
 from swarm.worker.drivers.monitored.task_dir import TaskDir
 from swarm.worker.drivers.oom_score import oom_score_of
 from swarm.worker.drivers.process import demo_server
+from swarm.worker.drivers.process.ports import PortClaims
 from swarm.worker.drivers.task_files import TaskFiles
 from swarm.worker.runtime.builtin_images.probe import run_probe
 from swarm.worker.runtime.driver import (
@@ -87,6 +87,7 @@ class ProcessRuntime(MonitoredRuntime):
         directory = state_dir / "tasks"
         super().__init__(directory)
         self._files = TaskFiles(str(directory.absolute()))
+        self._ports = PortClaims()
 
     @classmethod
     def from_config(cls, config: RuntimeConfig) -> Self:
@@ -146,7 +147,9 @@ class ProcessRuntime(MonitoredRuntime):
     def _launch_record(self, task: TaskDir) -> dict[str, Any]:
         run = task.read_run() or {}
         targets = {key: key.partition("/")[0] for key in run["ports"]}
-        numbers = _free_ports(targets.values() or [""])
+        # TCP and UDP share one `$PORT_<target>`.
+        wanted = dict.fromkeys(targets.values() or [""])
+        numbers = {target: self._ports.claim(task.task_id) for target in wanted}
         env = [item for item in run["env"] if not item.startswith("PORT=")]
         env.append(f"PORT={next(iter(numbers.values()))}")
         env += [f"PORT_{target}={number}" for target, number in numbers.items() if target]
@@ -165,6 +168,7 @@ class ProcessRuntime(MonitoredRuntime):
 
     async def remove(self, task_id: str) -> None:
         await self.cancel_or_kill(task_id)
+        self._ports.release(task_id)
         await asyncio.to_thread(self._files.remove, task_id)
         await self.remove_dir(task_id)
 
@@ -360,26 +364,6 @@ def _home_and_name(uid: int) -> tuple[str, str]:
     except KeyError:
         return "/", str(uid)
     return entry.pw_dir, entry.pw_name
-
-
-def _free_ports(targets: Iterable[str]) -> dict[str, int]:
-    """Pick a different free host port for each target port.
-
-    Each must be free for both TCP and UDP, because the two protocols share one `$PORT_<target>`
-    variable. It must also be free on every address, because many programs listen on 0.0.0.0.
-    """
-    with contextlib.ExitStack() as held:
-
-        def bind_free() -> int:
-            while True:
-                tcp = held.enter_context(socket.socket(socket.AF_INET, socket.SOCK_STREAM))
-                udp = held.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
-                tcp.bind(("", 0))
-                with contextlib.suppress(OSError):
-                    udp.bind(tcp.getsockname())
-                    return int(tcp.getsockname()[1])
-
-        return {target: bind_free() for target in dict.fromkeys(targets)}
 
 
 def _session_pids(child: ProcessId) -> list[int]:
