@@ -39,7 +39,7 @@ _closed_count = itertools.count(1)
 # All connections read into this buffer, and copy the bytes immediately.
 _BUFFER = memoryview(bytearray(256 << 10))
 _UNTRUSTED_READ_BYTES = 4 << 10
-# The event loop doesn't report that a socket has closed while it is paused, or after its EOF.
+# The event loop misses a disconnect while reading is paused or after an EOF, so we poll for it.
 _CLOSED_POLL_S = 0.2
 # With 64 connections of strangers ahead of it, a real login waits about a second.
 _LOGIN_INTERVAL_S = 0.02

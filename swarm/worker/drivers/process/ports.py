@@ -10,8 +10,8 @@ import socket
 class PortClaims:
     """Gives each port to one task, even if several agents run on this machine.
 
-    A port looks free until its task has started to listen. So an abstract unix socket with the
-    port's number claims it, which the kernel releases if the agent ends.
+    A port looks free until its task starts to listen. To claim it, we bind an abstract unix socket
+    that is named after the port. The kernel releases that name if the agent exits.
     """
 
     def __init__(self) -> None:

@@ -5,7 +5,7 @@ from swarm.worker.drivers.process.ports import PortClaims
 
 def test_two_agents_never_pick_the_same_port() -> None:
     agents = [PortClaims(), PortClaims()]
-    # The kernel alone would repeat one of so many ports almost surely.
+    # Without the claims, the kernel would almost certainly pick some port twice.
     ports = [agent.claim("task") for _ in range(300) for agent in agents]
     for agent in agents:
         agent.release("task")
