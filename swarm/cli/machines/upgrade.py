@@ -29,7 +29,7 @@ from swarm.cli.service.plan import EXIT_CHANGES
 from swarm.client import InvalidTokenError, SwarmError
 from swarm.client.contexts import find_managers
 from swarm.client.endpoints import SshAddress, parse_ssh_address, user_config_dir
-from swarm.client.machines import admission, from_0_4, software, upgrades
+from swarm.client.machines import admission, software, upgrades
 from swarm.client.machines.machine import SSH_LABEL, Machine
 from swarm.client.machines.upgrades import is_outdated, is_up, name_of, version_of
 from swarm.client.operations.waiting.health import list_broken_stacks
@@ -68,7 +68,6 @@ def upgrade(
     steps = _Upgrade(session, machines)
     steps.reach_managers(may_repair=not plan)
     nodes = steps.find_machines()
-    print_warnings([from_0_4.OUTAGE] if steps.splits_network else [])
     if plan:
         for view in nodes:
             steps.print_node(view, "planned")
@@ -97,12 +96,9 @@ def upgrade(
             click.echo(f"All nodes run {steps.version}.")
         try:
             exit_code = upgrade_addons(session.client, plan=plan)
-            if not plan:
-                steps.convert_domains()
         except CliError:
             print_warnings(steps.skipped)
             raise
-    print_warnings([from_0_4.CHANGES] if from_0_4.has_old_node(nodes) else [])
     stop_at(steps.skipped, "Run this command again when they are back, or remove those nodes.")
     return exit_code
 
@@ -125,8 +121,6 @@ class _Upgrade:
         self.version = software.find_version()
         # These lines name the workers that are down.
         self.skipped: list[str] = []
-        # If True, stacks can't work from the first node's restart until the last one's.
-        self.splits_network = False
         self._session, self._client = session, session.client
         self._fleet = Fleet()
         # A failed login is an error only if its node is up.
@@ -185,7 +179,6 @@ class _Upgrade:
         if problems:
             stop_at(self._failed_logins + problems, UNCHANGED)
         print_warnings(self._failed_logins)
-        self.splits_network = len(nodes) > 1 and from_0_4.has_old_node(chosen)
         return upgrades.sort_nodes(chosen)
 
     def _check_version(self, name: str, version: str) -> Iterator[str]:
@@ -281,7 +274,7 @@ class _Upgrade:
             if is_up(view):
                 advice = f"{_describe_stop(waiting)} Fix that, and run this command again."
                 stop_at(self._find_unmet_preconditions(nodes), advice)
-                if is_strict and not self.splits_network:
+                if is_strict:
                     ending = f"{advice} If the stack has failed for another reason, add --force."
                     self._await_stacks(ending)
             machine = self._machine_by_node_id.pop(view.node.id)
@@ -289,16 +282,6 @@ class _Upgrade:
             self.print_node(view, "failed" if problems else "ready")
             again = f"run `swarmctl cluster upgrade {machine.address}`"
             stop_at(problems, f"{_describe_stop(waiting[1:])} Repair {machine.name}, and {again}.")
-        if self.splits_network:
-            self._await_stacks("All nodes are upgraded. Fix that, and run this command again.")
-
-    def convert_domains(self) -> None:
-        """Turn the labels of 0.4.0 into domains, and make sure that their sites answer."""
-        if names := from_0_4.list_unconverted(self._client):
-            self._broken_stacks = list_broken_stacks(self._client)
-            click.echo(f"Converting the domains of {join_names(names)}")
-            print_warnings(from_0_4.convert_domains(self._client, names))
-            self._await_stacks("Run `swarmctl explain stack` with its name.")
 
     def _await_stacks(self, advice: str) -> None:
         """Raise CliError if a stack stays broken. A task that restarts needs only a moment."""
@@ -319,17 +302,13 @@ class _Upgrade:
             view = client.nodes.get(old.node.id)
             if not is_up(view) or version_of(view) != self.version:
                 return "the node to be ready"
-            if self.splits_network:
-                return ""
             now = client.tasks.list(service_ids=service_ids) if service_ids else ()
             return join_names(upgrades.list_missing_tasks(before, [one.task for one in now]))
 
         machine.install(unlock_key=unlock_key if is_manager else "")
         if is_manager:
             wait_for(machine, lambda: "" if machine.has_caught_up() else "the manager to catch up")
-        wait_for(machine, find_missing, 0 if self.splits_network else _STEADY_S)
-        if self.splits_network:
-            return
+        wait_for(machine, find_missing, _STEADY_S)
         now = (view.task for view in client.tasks.list(node_ids=[old.node.id]))
         if broken := join_names(upgrades.list_broken_tasks(before, now)):
             raise CliError(

@@ -6,7 +6,6 @@ import re
 from ipaddress import IPv4Address, ip_network
 
 from swarm.client import Client, SwarmError
-from swarm.client.machines.from_0_4 import spell_out_labels
 from swarm.client.operations.addons import floating_ip
 from swarm.client.operations.addons.addon import Addon, SecretFile, Values, Variable
 from swarm.client.operations.addons.dns_credentials import PROVIDERS, read_credentials
@@ -89,7 +88,6 @@ HTTPS = Addon(
     secret="certificates-key",  # noqa: S106
     describe_terms=_describe_authority,
     check_before=_check_failover,
-    check_built=spell_out_labels,
     next_step="Give a service a domain with `x-domains: [shop.example.com:8000]`.",
 )
 FLOATING_IP = Addon(

@@ -29,11 +29,10 @@ def resume(monkeypatch: pytest.MonkeyPatch) -> Iterator[Mock]:
     session.client.nodes.list.return_value = [ready_worker("a", "2"), ready_worker("b", "1")]
     session.client.transfers.list.return_value = []
 
-    def run(answers: Iterator[dict[str, str]], *, force=False, splits=False) -> None:
+    def run(answers: Iterator[dict[str, str]], *, force=False) -> None:
         monkeypatch.setattr(upgrade, "list_broken_stacks", lambda _: next(answers))
         steps = upgrade._Upgrade(session, [])
         steps._machine_by_node_id["b"] = Mock()
-        steps.splits_network = splits
         steps.switch_nodes("", force=force)
 
     resumed = Mock(side_effect=run)
@@ -55,11 +54,4 @@ def test_broken_stack_stops_the_upgrade_unless_forced(resume: Mock, monkeypatch)
         resume(repeat(BROKEN))
     assert resume.switch.call_count == 0
     resume(repeat(BROKEN), force=True)
-    assert resume.switch.call_count == 1
-
-
-def test_split_network_is_judged_after_the_last_node(resume: Mock, monkeypatch) -> None:
-    monkeypatch.setattr(upgrade, "HANG_TIMEOUT_S", -1)
-    with pytest.raises(CliError, match=r"(?s)may have broken stack shop.*All nodes are upgraded"):
-        resume(repeat(BROKEN), splits=True)
     assert resume.switch.call_count == 1

@@ -1,11 +1,8 @@
 """The labels of 0.4.0 become domains, and no page loses its password on the way."""
 
-from unittest.mock import Mock
-
 import pytest
 
 from swarm import api
-from swarm.client.machines.from_0_4 import convert_domains
 from swarm.manager.core.controlapi.networks import domains
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.errors import InvalidRequest
@@ -146,16 +143,6 @@ def test_port_stays_for_the_router_of_another_service() -> None:
 def test_router_that_no_domain_can_replace_stays(labels: dict[str, str]) -> None:
     spec = old_site(GENERATED | labels)
     assert from_0_4.convert_domains(spec, []) == spec
-
-
-@pytest.mark.parametrize("is_plain", [True, False])
-def test_upgrade_saves_only_a_service_that_can_be_converted(is_plain: bool) -> None:
-    options = {} if is_plain else {f"{ROUTERS}.shop_web-80.tls.options": "clients@file"}
-    view = api.ServiceView(spec=old_site(GENERATED | options))
-    view.spec.task.container.image = "web@sha256:" + "0" * 64
-    client = Mock(**{"services.get.return_value": view, "services.list.return_value": [view]})
-    list(convert_domains(client, ["shop_web"]))
-    assert client.services.edit.called == is_plain
 
 
 @pytest.mark.parametrize("rule", ["Host(`a.test`)", "Host(`a.test`) && Path(`/a`)", "Path(`/a`)"])
