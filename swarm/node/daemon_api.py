@@ -36,6 +36,7 @@ from swarm.node.agent_control import call_agent, stream_from_agent
 from swarm.node.errors import DISK_ERRORS, AddressError, NodeError
 from swarm.node.identity import LOCKED
 from swarm.node.manager_server import ManagerServer
+from swarm.node.membership import Membership
 from swarm.node.node import Node
 from swarm.version import VERSION
 
@@ -45,6 +46,7 @@ log = logging.getLogger(__name__)
 class DaemonApi(DaemonServicer):
     def __init__(self, node: Node) -> None:
         self._node = node
+        self._membership = Membership(node)
 
     @property
     def _manager(self) -> Manager:
@@ -53,7 +55,7 @@ class DaemonApi(DaemonServicer):
 
     async def Init(self, request: api.InitRequest, context: Context) -> api.InitResponse:  # type: ignore[override]
         with _as_request_errors():
-            await self._node.init(request)
+            await self._membership.init(request)
         cluster = await self._read_cluster()
         if not request.force_new_cluster:
             await self._register_former_images(context)
@@ -99,7 +101,7 @@ class DaemonApi(DaemonServicer):
             else:
                 node.identity.refuse_if_exists()
                 async with restoring.open_source(settings, chunks, folder) as source:
-                    await node.restore(settings, source)
+                    await self._membership.restore(settings, source)
                 version = source.backup.header.store_version
                 answer = api.RestoreResponse(store_version=version, backup=source.stored)
         await node.wait_for_agent()
@@ -122,7 +124,7 @@ class DaemonApi(DaemonServicer):
 
     async def Join(self, request: api.JoinRequest, context: Context) -> api.JoinResponse:  # type: ignore[override]
         with _as_request_errors():
-            await self._node.join(request)
+            await self._membership.join(request)
         await self._register_former_images(context)
         is_manager = self._node.identity.is_manager
         return api.JoinResponse(
@@ -142,18 +144,19 @@ class DaemonApi(DaemonServicer):
 
     async def Leave(self, request: api.LeaveRequest, context: Context) -> api.LeaveResponse:  # type: ignore[override]
         with _as_request_errors():
-            aside = await self._node.leave(force=request.force)
+            aside = await self._membership.leave(force=request.force)
         return api.LeaveResponse(cloned_data_dir=str(aside or ""))
 
     async def Info(self, request: api.InfoRequest, context: Context) -> api.InfoResponse:  # type: ignore[override]
         node, identity = self._node, self._node.identity
+        agent = node.agent
         info = api.InfoResponse(
             state=api.LOCAL_NODE_STATE_INACTIVE,
             hostname=identity.config.hostname,
             state_dir=str(identity.config.state_dir),
             version=VERSION,
-            runtime=node.runtime or ("" if node.runtime_reason else identity.config.runtime),
-            runtime_reason=node.runtime_reason,
+            runtime=agent.runtime or ("" if agent.runtime_reason else identity.config.runtime),
+            runtime_reason=agent.runtime_reason,
             error=identity.problem,
             pid=os.getpid(),
             insecure_registries=identity.config.insecure_registry,

@@ -128,7 +128,8 @@ class MetricsPage:
     def _describe_node(self) -> list[Metric]:
         identity, machine = self._node.identity, os.uname()
         node_id = identity.state.node_id
-        engine = (self._node.runtime, machine.machine, platform.system().lower(), machine.release)
+        runtime = self._node.agent.runtime
+        engine = (runtime, machine.machine, platform.system().lower(), machine.release)
         metrics = [
             _IS_MANAGER.with_value(identity.is_manager),
             _ENGINE_INFO.with_value(1, VERSION, *engine),

@@ -171,8 +171,8 @@ async def test_manager_renews_its_own_expired_certificate(
     old = expired(manager.bundle.certificate_pem, manager.root)
     manager.bundle = NodeBundle(manager.bundle.key_pem, old, manager.bundle.root_pem)
     node.identity.set_identity(manager.state, manager.bundle)
-    node._lifecycle.server = manager.role
-    await node._renew_certificate()
+    node.manager.server = manager.role
+    await node._roles._renew_certificate()
     manager.bundle = node.identity.bundle
     assert validity_of(manager.bundle.certificate_pem)[1] > datetime.now(UTC) + timedelta(days=80)
     async with manager.channel(manager.bundle) as channel:
@@ -199,7 +199,7 @@ async def test_expired_worker_returns_unless_it_was_removed(
     node = Node(NodeConfig(tmp_path / "w1", tmp_path / "w1.sock", listen_addr="127.0.0.1"))
     node.identity.set_identity(StoredState(joined.cluster_id, joined.node_id), old)
     node._on_agent_event({"event": "no_session", "managers": managers})
-    await node._renew_certificate()
+    await node._roles._renew_certificate()
     renewed = await renew_certificate(node.identity.bundle, managers)
     assert (renewed.identity, renewed.root_pem) == (bundle.identity, manager.root.certificate_pem)
 

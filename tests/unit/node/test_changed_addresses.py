@@ -13,6 +13,7 @@ from swarm.node.config import NodeConfig
 from swarm.node.errors import AddressError, ListenError
 from swarm.node.identity import NodeIdentity
 from swarm.node.listeners import check_ports_free
+from swarm.node.membership import Membership
 from swarm.node.node import Node
 from swarm.node.state import StoredState
 from swarm.security.certificates import (
@@ -47,7 +48,7 @@ def test_worker_advertises_config_unless_join_overrides(
     config: NodeConfig, asked: str, after: str
 ) -> None:
     request = api.JoinRequest(remote_addresses=["127.0.0.1"], advertise_address=asked)
-    at, kept = Node(config)._addresses_to_join_with(request)
+    at, kept = Membership(Node(config))._addresses_to_join_with(request)
     assert at.advertise_host == (asked or "127.0.0.2")
     NodeIdentity(config).folder.save(StoredState("c1", "n1", advertise_addr=kept))
     later = NodeIdentity(replace(config, advertise_addr="127.0.0.3"))
@@ -92,10 +93,10 @@ async def test_force_new_cluster_uses_current_listen_address(
 
     NodeIdentity(config).folder.save(StoredState("c1", "n1", listen_addr="203.0.113.1", raft_id=1))
     node = Node(replace(config, listen_addr="127.0.0.3:3000"))
-    monkeypatch.setattr(node._lifecycle, "check_force", lambda: None)
-    monkeypatch.setattr(node._lifecycle, "force_new_cluster", force)
-    monkeypatch.setattr(node, "_start_agent", lambda: None)
-    await node.init(api.InitRequest(force_new_cluster=True))
+    monkeypatch.setattr(node.manager, "check_force", lambda: None)
+    monkeypatch.setattr(node.manager, "force_new_cluster", force)
+    monkeypatch.setattr(node.agent, "start", lambda: None)
+    await Membership(node).init(api.InitRequest(force_new_cluster=True))
     assert forced == ["127.0.0.3:3000", "127.0.0.3"]
 
 
@@ -112,11 +113,11 @@ async def test_worker_remembers_the_address_it_joined(
     now = datetime.now(UTC)
     root, keys = create_root("c1", now=now), create_request()
     node_id = key_id_of_request(keys.csr_pem)
-    monkeypatch.setattr("swarm.node.node.join_cluster", join_cluster)
+    monkeypatch.setattr("swarm.node.membership.join_cluster", join_cluster)
     node = Node(config)
-    monkeypatch.setattr(node, "_start_agent", lambda: None)
+    monkeypatch.setattr(node.agent, "start", lambda: None)
     monkeypatch.setattr("swarm.node.node.HANG_TIMEOUT_S", 0.0)
-    await node.join(api.JoinRequest(remote_addresses=["127.0.0.7:3000"]))
+    await Membership(node).join(api.JoinRequest(remote_addresses=["127.0.0.7:3000"]))
     await node.stop()
     assert NodeIdentity(config).state.managers == ("203.0.113.1:2378", "127.0.0.7:3001")
 

@@ -15,6 +15,7 @@ from swarm.manager.core.store.snapshot import FORMAT
 from swarm.manager.storage.raft_disk import RaftDisk
 from swarm.manager.storage.wal import Wal
 from swarm.model.cluster.features import FEATURE_LEVEL, FEATURE_LEVEL_MIN
+from swarm.node import agent_lifecycle
 from swarm.node import manager_lifecycle as management
 from swarm.node import node as node_module
 from swarm.node.config import NodeConfig
@@ -50,7 +51,7 @@ async def test_manager_removed_with_full_disk_rejoins(
     """A full disk may be the very reason why the manager was removed."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     node.identity.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
-    role = node._lifecycle.server = cast("Any", Role())
+    role = node.manager.server = cast("Any", Role())
 
     tries: list[StoredState] = []
     save = node.identity.folder.save
@@ -69,15 +70,15 @@ async def test_manager_removed_with_full_disk_rejoins(
 
     monkeypatch.setattr(NodeIdentity, "is_manager", True)
     monkeypatch.setattr(node.identity.folder, "save", little_room)
-    monkeypatch.setattr(node, "_change_role", lambda _: asyncio.sleep(0))
+    monkeypatch.setattr(node._roles, "change_role", lambda _: asyncio.sleep(0))
     monkeypatch.setattr(management, "join_raft", join)
     monkeypatch.setattr(management, "check_ports_free", lambda _: None)
     monkeypatch.setattr(management, "_RETRY_S", 0.01)
-    await node._after_removal(role, "this manager was removed from the cluster")
+    await node._roles._after_removal(role, "this manager was removed from the cluster")
     assert role.stopped
     async with asyncio.timeout(5):
         assert await joined == 0
-    await node._background.cancel()
+    await node.background.cancel()
 
 
 async def test_force_new_cluster_on_full_disk_changes_nothing(
@@ -85,14 +86,14 @@ async def test_force_new_cluster_on_full_disk_changes_nothing(
 ) -> None:
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     node.identity.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
-    role = node._lifecycle.server = cast("Any", Role())
+    role = node.manager.server = cast("Any", Role())
 
     def no_room(_: StoredState) -> None:
         raise NoSpaceError("there is no space for node.json")
 
     monkeypatch.setattr(node.identity.folder, "save", no_room)
     with pytest.raises(NoSpaceError):
-        await node._lifecycle.force_new_cluster("127.0.0.1", "", node.identity.resolve_addresses())
+        await node.manager.force_new_cluster("127.0.0.1", "", node.identity.resolve_addresses())
     assert node.manager_server is role
     assert not role.stopped
     assert node.identity.state.raft_id == 1
@@ -104,11 +105,11 @@ async def test_interrupted_recreation_without_log_gives_hint(
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     state = StoredState("c1", "n1", raft_id=1, new_raft_id=3)
     node.identity.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
-    await node._lifecycle.resume_manager()
-    assert node._lifecycle.state is ManagerState.BLOCKED
+    await node.manager.resume_manager()
+    assert node.manager.state is ManagerState.BLOCKED
     assert "This manager's log is missing from" in node.identity.problem
     # After a demotion and promotion, the next start must not force a new cluster.
-    node._lifecycle.forget_group()
+    node.manager.forget_group()
     assert node.identity.state.new_raft_id == 0
 
 
@@ -130,12 +131,12 @@ async def test_temporarily_unreadable_state_is_retried(
 
     monkeypatch.setattr(NodeIdentity, "is_manager", True)
     monkeypatch.setattr(management, "_RETRY_S", 0.01)
-    monkeypatch.setattr(node._lifecycle, "_join_group", enter)
-    node._lifecycle.start_manager()
+    monkeypatch.setattr(node.manager, "_join_group", enter)
+    node.manager.start_manager()
     async with asyncio.timeout(5):
         await came_back.wait()
     assert "Too many open files" in tries[1]
-    await node._background.cancel()
+    await node.background.cancel()
 
 
 @pytest.mark.parametrize(
@@ -162,13 +163,13 @@ async def test_agent_finds_own_manager_after_address_change(
             return members
 
     members = ["203.0.113.1:2378"] if own == ["127.0.0.1:2378"] else Role().manager_addresses()
-    monkeypatch.setattr(node_module, "AgentProcess", agent)
+    monkeypatch.setattr(agent_lifecycle, "AgentProcess", agent)
     monkeypatch.setattr(node_module, "_MAINTENANCE_S", 0.01)
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr=listen))
     state = StoredState("c1", "n1", advertise_addr=advertise, raft_id=1, managers=tuple(members))
     node.identity.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
-    node._lifecycle.server = cast("Any", Members())
-    node._start_agent()
+    node.manager.server = cast("Any", Members())
+    node.agent.start()
     assert given == [[*own, *members]]
     # The machine moves to another network while swarmd is running.
     node._on_agent_event({"event": "no_session", "reason": "no manager can be reached"})
@@ -210,7 +211,7 @@ async def test_state_of_another_version_is_refused_unchanged(
     log.close()
     before = read_files(tmp_path)
     with pytest.raises(StateError, match=reason):
-        await node._lifecycle.resume_manager()
+        await node.manager.resume_manager()
     assert read_files(tmp_path) == before
 
 
@@ -237,14 +238,14 @@ async def test_manager_resumes_after_failed_recreation(
 
     monkeypatch.setattr(NodeIdentity, "is_manager", True)
     monkeypatch.setattr(management, "check_ports_free", taken)
-    monkeypatch.setattr(node._lifecycle, "_start_server", start)
+    monkeypatch.setattr(node.manager, "_start_server", start)
     with pytest.raises(ListenError):
-        await node._lifecycle.force_new_cluster("127.0.0.1", "", node.identity.resolve_addresses())
+        await node.manager.force_new_cluster("127.0.0.1", "", node.identity.resolve_addresses())
     async with asyncio.timeout(5):
         await came_back.wait()
     assert starts == [1, 1]
     assert node.identity.state == state
-    await node._background.cancel()
+    await node.background.cancel()
 
 
 async def test_interrupted_recreation_finishes_at_next_start(
@@ -265,7 +266,7 @@ async def test_interrupted_recreation_finishes_at_next_start(
     monkeypatch.setattr(management, "check_ports_free", lambda _: None)
     monkeypatch.setattr(management, "recreate_cluster", begin_anew)
     at = node.identity.resolve_addresses()
-    force = asyncio.create_task(node._lifecycle.force_new_cluster("127.0.0.1", "", at))
+    force = asyncio.create_task(node.manager.force_new_cluster("127.0.0.1", "", at))
     async with asyncio.timeout(5):
         await began.wait()
     force.cancel()
@@ -288,8 +289,8 @@ async def test_interrupted_recreation_of_empty_log_is_dropped(
     async def start() -> None:
         started.append(node.identity.state.raft_id)
 
-    monkeypatch.setattr(node._lifecycle, "_start_server", start)
-    monkeypatch.setattr(node._lifecycle, "start_manager", lambda: None)
-    await node._lifecycle.resume_manager()
+    monkeypatch.setattr(node.manager, "_start_server", start)
+    monkeypatch.setattr(node.manager, "start_manager", lambda: None)
+    await node.manager.resume_manager()
     assert started == [1]
     assert NodeIdentity(node.identity.config).state.new_raft_id == 0

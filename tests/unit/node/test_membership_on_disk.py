@@ -15,6 +15,7 @@ from swarm.node.config import NodeConfig
 from swarm.node.daemon_api import DaemonApi
 from swarm.node.errors import NodeError, StateError
 from swarm.node.identity import NodeIdentity
+from swarm.node.membership import Membership
 from swarm.node.node import Node
 from swarm.node.state import StateFolder, StoredState
 from swarm.security.certificates import (
@@ -89,7 +90,7 @@ async def test_demoted_worker_removes_its_old_log(
     key = node.identity.folder.raft / "key"
     key.parent.mkdir()
     key.write_text("of the swarm's secrets")
-    monkeypatch.setattr(node, "_start_agent", lambda: None)
+    monkeypatch.setattr(node.agent, "start", lambda: None)
     await node.start()
     await node.stop()
     assert not key.parent.exists()
@@ -100,11 +101,11 @@ async def test_stopping_daemon_rejects_leave(
 ) -> None:
     """While swarmd is stopping, no agent is left to stop the tasks."""
     node = Node(config)
-    monkeypatch.setattr(node, "_start_agent", lambda: None)
+    monkeypatch.setattr(node.agent, "start", lambda: None)
     await node.start()
     await node.stop()
     with pytest.raises(NodeError, match="Start it again, then repeat your command"):
-        await node.leave(force=True)
+        await Membership(node).leave(force=True)
     assert NodeIdentity(config).exists
 
 
@@ -147,10 +148,10 @@ async def test_slow_cleanup_on_leave_does_not_block_the_loop(
         waited.append(lives.wait(WAIT_S))
 
     node = Node(config)
-    monkeypatch.setattr(node, "_start_agent", lambda: None)
+    monkeypatch.setattr(node.agent, "start", lambda: None)
     await node.start()
     monkeypatch.setattr(StateFolder, "forget_all", wait_for_loop)
-    await node.leave(force=False)
+    await Membership(node).leave(force=False)
     assert all(waited)
     assert not node.identity.exists
     await node.stop()

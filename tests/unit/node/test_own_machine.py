@@ -11,6 +11,7 @@ from swarm.model.nodes.clones import Hardware, is_displaced, is_same_machine
 from swarm.node.check import check_hardware
 from swarm.node.config import NodeConfig
 from swarm.node.errors import AddressError, NodeError
+from swarm.node.membership import Membership
 from swarm.node.node import Node
 from swarm.node.own_machine import OwnMachine
 from swarm.node.state import StoredState
@@ -130,7 +131,11 @@ async def test_cloned_manager_refuses_each_way_to_start(clone: NodeConfig) -> No
     node = Node(clone)
     await node.start()
     recreate = api.InitRequest(force_new_cluster=True)
-    for command in (node.init(recreate), node.unlock("key"), node.leave(force=False)):
+    for command in (
+        Membership(node).init(recreate),
+        node.unlock("key"),
+        Membership(node).leave(force=False),
+    ):
         with pytest.raises(NodeError, match="If this machine is a clone"):
             await command
     node.identity.update_state(advertise_addr="203.0.113.1")

@@ -8,6 +8,7 @@ from typing import Any, cast
 import pytest
 
 from swarm import api
+from swarm.node import agent_lifecycle, roles
 from swarm.node import node as module
 from swarm.node.addresses import Addresses
 from swarm.node.agent_process import Stop
@@ -15,6 +16,7 @@ from swarm.node.config import NodeConfig
 from swarm.node.daemon_api import DaemonApi
 from swarm.node.errors import AddressError
 from swarm.node.manager_lifecycle import ManagerState
+from swarm.node.membership import Membership
 from swarm.node.node import Node
 from swarm.node.state import StoredState
 from swarm.security.certificates import (
@@ -39,8 +41,8 @@ def bundle_of(role: Role) -> NodeBundle:
 
 @pytest.fixture
 def worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
-    monkeypatch.setattr(module, "_RENEWAL_PAUSE_MIN_S", 0.01)
-    monkeypatch.setattr(module, "_CLOCK_CHECK_S", 0.01, raising=False)
+    monkeypatch.setattr(roles, "_RENEWAL_PAUSE_MIN_S", 0.01)
+    monkeypatch.setattr(roles, "_CLOCK_CHECK_S", 0.01, raising=False)
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     node.identity.set_identity(
         StoredState("c1", key_id_of_request(KEYS.csr_pem)), bundle_of(Role.WORKER)
@@ -56,8 +58,8 @@ async def renewed(node: Node, monkeypatch: pytest.MonkeyPatch, role: Role) -> No
         asked.set()
         return bundle_of(role)
 
-    monkeypatch.setattr(module, "renew_certificate", renew)
-    renewing = asyncio.create_task(node._renewal_loop())
+    monkeypatch.setattr(roles, "renew_certificate", renew)
+    renewing = asyncio.create_task(node._roles.renewal_loop())
     try:
         async with asyncio.timeout(2):
             await asked.wait()
@@ -78,7 +80,7 @@ async def test_renewal_is_on_time_after_clock_jump(
         def now(cls, tz=None):
             return datetime.now(tz) + cls.ahead
 
-    monkeypatch.setattr(module, "datetime", Clock)
+    monkeypatch.setattr(roles, "datetime", Clock)
     asyncio.get_running_loop().call_later(0.1, setattr, Clock, "ahead", timedelta(days=days))
     await renewed(worker, monkeypatch, Role.WORKER)
 
@@ -101,7 +103,7 @@ async def test_corrected_clock_clears_certificate_problem(
     assert "Check this machine's clock" in identity.problem
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.3):
-            await worker._renewal_loop()
+            await worker._roles.renewal_loop()
     assert not identity.problem
 
 
@@ -114,7 +116,7 @@ async def test_renewal_works_while_interface_has_no_address(
         raise AddressError("'eth1' is not an IP address, a network interface or a known host name")
 
     monkeypatch.setattr("swarm.node.identity.resolve_addresses", gone)
-    monkeypatch.setattr(module, "renewal_time", lambda *_: datetime.now(UTC))
+    monkeypatch.setattr(roles, "renewal_time", lambda *_: datetime.now(UTC))
     await renewed(worker, monkeypatch, Role.WORKER)
     info = await DaemonApi(worker).Info(api.InfoRequest(), cast("Any", None))
     assert info.node_address == "127.0.0.1"
@@ -124,9 +126,9 @@ async def test_renewal_with_manager_role_starts_manager(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The agent reports no role change if a routine renewal has already brought the new role."""
-    monkeypatch.setattr(module, "renewal_time", lambda *_: datetime.now(UTC))
+    monkeypatch.setattr(roles, "renewal_time", lambda *_: datetime.now(UTC))
     brought_up: list[bool] = []
-    monkeypatch.setattr(worker._lifecycle, "start_manager", lambda: brought_up.append(True))
+    monkeypatch.setattr(worker.manager, "start_manager", lambda: brought_up.append(True))
     await renewed(worker, monkeypatch, Role.MANAGER)
     assert worker.identity.is_manager
     assert brought_up == [True]
@@ -139,7 +141,7 @@ async def test_blocked_manager_rejoins_after_quick_promotion(
     worker.identity.set_identity(
         StoredState("c1", key_id_of_request(KEYS.csr_pem), raft_id=7), bundle_of(Role.MANAGER)
     )
-    management = worker._lifecycle
+    management = worker.manager
     await management.resume_manager()
     assert management.state is ManagerState.BLOCKED
     brought_up: list[bool] = []
@@ -152,8 +154,8 @@ async def test_blocked_manager_rejoins_after_quick_promotion(
     async def renew(*_: object) -> NodeBundle:
         return bundle_of(Role.MANAGER)
 
-    monkeypatch.setattr(module, "renew_certificate", renew)
-    await worker._change_role("worker")
+    monkeypatch.setattr(roles, "renew_certificate", renew)
+    await worker._roles.change_role("worker")
     assert brought_up == [False]
     assert worker.identity.state.raft_id == 0
     assert not worker.identity.problem
@@ -181,7 +183,7 @@ async def test_late_network_gives_node_its_address(
     def start() -> None:
         started.put_nowait(node.identity.resolve_addresses().advertise_host)
 
-    monkeypatch.setattr(node, "_start_agent", start)
+    monkeypatch.setattr(node.agent, "start", start)
     start()
     assert await started.get() == "127.0.0.1"
     noting = asyncio.create_task(node._maintenance_loop())
@@ -242,12 +244,12 @@ async def test_leave_waits_for_demoted_manager_to_stop(
         return bundle_of(Role.WORKER)
 
     manager = Manager()
-    monkeypatch.setattr(module, "renew_certificate", renew)
-    worker._lifecycle.server = cast("Any", manager)
-    worker._background.spawn(worker._change_role("worker"))
+    monkeypatch.setattr(roles, "renew_certificate", renew)
+    worker.manager.server = cast("Any", manager)
+    worker.background.spawn(worker._roles.change_role("worker"))
     async with asyncio.timeout(5):
         await ending.wait()
-        await worker.leave(force=False)
+        await Membership(worker).leave(force=False)
     assert manager.has_ended
     assert not worker.identity.exists
 
@@ -273,17 +275,17 @@ async def test_leave_during_address_change_stops_tasks(
 
     monkeypatch.setattr("swarm.node.addresses._outgoing_address", lambda _: outgoing[-1])
     monkeypatch.setattr(module, "_MAINTENANCE_S", 0.001)
-    monkeypatch.setattr(module, "AgentProcess", Agent)
+    monkeypatch.setattr(agent_lifecycle, "AgentProcess", Agent)
     node = Node(NodeConfig(tmp_path, tmp_path / "sock"))
     node.identity.set_identity(StoredState("c1", "n1"), bundle_of(Role.WORKER))
-    node._start_agent()
-    node._background.spawn(node._maintenance_loop())
+    node.agent.start()
+    node.background.spawn(node._maintenance_loop())
     outgoing.append("10.0.0.7")
     async with asyncio.timeout(5):
         assert not await stopping.get()
-        await node.leave(force=False)
+        await Membership(node).leave(force=False)
     assert has_stopped_tasks == [False, True]
-    assert node._agent is None
+    assert node.agent.process is None
 
 
 class NoAgent:
@@ -301,7 +303,7 @@ async def test_interrupted_demotion_needs_unlock_key_once(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Workers never receive the unlock key, so a demoted manager must remove its lock."""
-    monkeypatch.setattr(module, "AgentProcess", NoAgent)
+    monkeypatch.setattr(agent_lifecycle, "AgentProcess", NoAgent)
     key = generate_unlock_key()
     worker.identity.set_unlock_key(key)
     again = Node(worker.identity.config)
@@ -318,8 +320,8 @@ async def test_manager_removed_for_silence_stays_locked(worker: Node) -> None:
     identity = worker.identity
     identity.set_identity(identity.state, bundle_of(Role.MANAGER))
     identity.set_unlock_key(generate_unlock_key())
-    await worker._step_down()
+    await worker._roles._step_down()
     assert Node(identity.config).identity.is_locked
     identity.save_bundle(bundle_of(Role.WORKER))
-    await worker._step_down()
+    await worker._roles._step_down()
     assert not Node(identity.config).identity.is_locked
