@@ -26,7 +26,7 @@ from swarm.manager.core.requests import requests
 from swarm.manager.core.state_machine import TICK_S, ManagerCore
 from swarm.manager.core.store import RandomIds, Store
 from swarm.manager.garbage import NewRows, freeze_heap, gc_paused
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 GLOBAL_SERVICE = "monitor"
 _TASKS_PER_STACK = 100

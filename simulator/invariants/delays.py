@@ -19,7 +19,7 @@ from swarm.manager.core.store import StoreChange
 from swarm.model.services.restart import RECOVERED_AFTER_NS
 from swarm.model.services.settings import RESTART_MAX_DELAY
 from swarm.model.services.tasks import SlotKey, has_failed, is_desired_running, slot_key
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 _COMPLETED = (api.UPDATE_STATE_COMPLETED, api.UPDATE_STATE_ROLLBACK_COMPLETED)
 _DEFAULT_RESTART_DELAY_NS = 5_000_000_000

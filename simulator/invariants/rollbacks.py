@@ -18,7 +18,7 @@ from swarm.model.services.schedules import is_scheduled
 from swarm.model.services.settings import has_schedule
 from swarm.model.services.updates import is_paused
 from swarm.model.stacks.stacks import STACK_LABEL
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # A site is visited only once its proxy has had this time to read its routes.
 _NEW_ROUTES_NS = 2 * NS_PER_SECOND

@@ -15,7 +15,7 @@ from swarm.model.messages import copy_with
 from swarm.model.services.containers import is_container
 from swarm.model.services.tasks import has_failed, is_desired_running
 from swarm.model.services.updates import is_rolling_back
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # After this many failures in a row, a task can no longer blame its node.
 _EXCUSES_MAX = 3

@@ -19,7 +19,7 @@ from swarm import api
 from swarm.manager.core.controlapi.stacks import canaries
 from swarm.manager.core.store import Ids, View
 from swarm.model.services.settings import CANARY, CANARY_PROMOTE_AFTER
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 STACK = "canaries"
 SERVICE = f"{STACK}_web"

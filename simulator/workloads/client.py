@@ -28,7 +28,7 @@ from swarm.manager.core.store import Ids, View
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job, is_per_node, with_replicas
 from swarm.model.services.settings import MULTI_WRITER, REBALANCE, SCHEDULE, has_schedule
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # Some clients get a one-second timeout, so that they give up without knowing a request's outcome.
 _TIMEOUTS_S = (1.0, 20.0, 20.0)

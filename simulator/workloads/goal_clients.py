@@ -15,7 +15,7 @@ from swarm.manager.core.controlapi.networks import networks
 from swarm.manager.core.store import Ids, View
 from swarm.model.messages import copy_with
 from swarm.model.services import settings
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # The clients of these users are numbered from here.
 _FIRST_CLIENT = 100

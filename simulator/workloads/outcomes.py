@@ -11,7 +11,7 @@ from swarm import api
 from swarm.manager.core.store import StoreChange
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # A workload, one of its steps, and a value that is true if a change shows this step.
 _Signs = Iterator[tuple[str, str, object]]

@@ -21,7 +21,7 @@ from simulator.world.sites import BROKEN_SITE
 from swarm import api
 from swarm.manager.core.controlapi.stacks import releases, stack, stack_rollback
 from swarm.manager.core.store import Ids, View
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 _WEB, _WORKER = f"{STACK}_web", f"{STACK}_worker"
 

@@ -13,7 +13,7 @@ from swarm import api
 from swarm.manager.core.store import View
 from swarm.model.services.settings import MULTI_WRITER
 from swarm.model.stacks.project_files import COPY_FOLDER, PATH_LABEL, files_image_name
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 STACK = "sites"
 SERVICES = _WEB, _WORKER = f"{STACK}_web", f"{STACK}_worker"

@@ -16,7 +16,7 @@ from swarm.model.services import settings
 from swarm.model.services.autoscaling import policy_of
 from swarm.model.services.updates import is_paused
 from swarm.model.stacks.stacks import COMPOSE_LABEL, STACK_LABEL
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 _REPLICAS_PER_NODE_AT_REST = 2
 _COMPLETIONS_MAX = 6

@@ -16,7 +16,7 @@ from swarm.manager.core.store import Ids, View
 from swarm.model.services.containers import is_container, is_stopped, new_container_spec
 from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.model.services.updates import in_progress
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 _NAME = "docker"
 _TIMEOUT_S = 5.0

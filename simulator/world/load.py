@@ -12,7 +12,7 @@ from swarm.manager.core import events as ev
 from swarm.manager.core.store import View
 from swarm.model.services.autoscaling import policy_of
 from swarm.model.services.modes import replicas_of
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 if TYPE_CHECKING:
     from simulator.world.cluster import Cluster

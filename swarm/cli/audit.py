@@ -16,7 +16,7 @@ from swarm.cli.output.tables import Column, print_list, tabulate
 from swarm.client.operations.filters import parse_moment
 from swarm.model.cluster.users import record_to_json
 from swarm.model.limits import AUDIT_RECORDS_MAX
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 _COLUMNS = tuple(
     Column(field, field.upper())

@@ -17,7 +17,8 @@ from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
-from swarm.model.units import NS_PER_SECOND, format_duration, join_names
+from swarm.model.text import join_names
+from swarm.model.time.durations import NS_PER_SECOND, format_duration
 
 EXIT_NOT_SURVIVED = 2
 _WORD_BY_RESULT = {

@@ -15,12 +15,13 @@ from swarm.client import Client
 from swarm.client.operations.history import describe_result, describe_role
 from swarm.client.operations.logs import read_tail
 from swarm.client.operations.waiting.health import format_verdict, read_verdict
-from swarm.model import units
 from swarm.model.cluster.problems import describe_problem, drop_effects
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, TASK_STATE
 from swarm.model.nodes.conditions import conditions_of
+from swarm.model.quantities import bytes_size, format_cpus
 from swarm.model.services.sites import describe_answers
 from swarm.model.stacks.releases import name_release
+from swarm.model.text import truncate_id
 
 _LOG_LINES = 5
 # Show the logs of at most this many failing replicas.
@@ -164,7 +165,7 @@ def _failure_lines(slot: api.FailingSlot) -> Iterable[str]:
     else:
         yield f"    {slot.outlook}"
     if slot.first_task_id and slot.failures > 1:
-        first = units.truncate_id(slot.first_task_id)
+        first = truncate_id(slot.first_task_id)
         yield f"    See the first failure with `swarmctl service logs {first}`."
 
 
@@ -176,6 +177,6 @@ def _last_lines(client: Client, task_id: str) -> list[str]:
 
 
 def _format_usage(use: api.ResourceUse) -> str:
-    show = {"CPUs": units.format_cpus, "memory": units.bytes_size}.get(use.kind, str)
+    show = {"CPUs": format_cpus, "memory": bytes_size}.get(use.kind, str)
     free = max(0, use.total - use.reserved)
     return f"{use.kind}: {show(use.reserved)} of {show(use.total)} reserved, {show(free)} free"

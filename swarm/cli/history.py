@@ -14,7 +14,7 @@ from swarm.cli.output.tables import Column, print_list, time_ago
 from swarm.cli.service.change_flags import show_values_flag, shows_values
 from swarm.client.operations.history import author_of, describe_revision
 from swarm.model.docker.json_values import rfc3339_nano
-from swarm.model.units import ellipsis
+from swarm.model.text import ellipsis
 
 _TABLE = (
     "table {{.Revision}}{{if .Current}} *{{end}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t{{.Changes}}"

@@ -24,8 +24,8 @@ from swarm.model.cluster.users import describe_rights, format_ports, role_name
 from swarm.model.docker.json_values import Json
 from swarm.model.limits import FORMER_ROOTS_MAX
 from swarm.model.networks.domains import ANY_DOMAIN, normalize_name
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.time.times import fixed_nano
-from swarm.model.units import NS_PER_SECOND
 
 _Item = TypeVar("_Item")
 

@@ -25,7 +25,7 @@ from typing import TypedDict
 
 from swarm.client.endpoints import SshAddress
 from swarm.client.errors import SwarmError, UnusableEndpointError
-from swarm.model.units import blank_unprintable
+from swarm.model.text import blank_unprintable
 
 # HOME and TMPDIR may be too long for the path of a socket.
 SOCKETS_ROOT = Path("/tmp")  # noqa: S108 - we use only private folders in it

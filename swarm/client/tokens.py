@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from swarm.client.endpoints import Endpoint
 from swarm.client.errors import InvalidTokenError
 from swarm.model.limits import TOKEN_RENEWAL_NS
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.security.errors import SecurityError
 
 if TYPE_CHECKING:

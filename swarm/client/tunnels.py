@@ -22,7 +22,7 @@ from threading import Lock
 from swarm.client import ssh
 from swarm.client.endpoints import SshAddress
 from swarm.client.errors import UnusableEndpointError
-from swarm.model.units import blank_unprintable
+from swarm.model.text import blank_unprintable
 
 _LIFETIME_S = 600
 _CONNECT_S = 5  # the next manager is tried after this time

@@ -19,6 +19,7 @@ from swarm.model.docker import enum_names
 from swarm.model.networks.names import list_written_aliases
 from swarm.model.networks.networks import PREDEFINED, format_host_port
 from swarm.model.networks.ports import address_of
+from swarm.model.quantities import format_cpus
 from swarm.model.services.defaults import FILE_MODE, with_defaults
 from swarm.model.services.modes import mode_name, replicas_in
 from swarm.model.stacks.stacks import (
@@ -28,7 +29,7 @@ from swarm.model.stacks.stacks import (
     short_name,
     stack_of,
 )
-from swarm.model.units import format_cpus, format_duration
+from swarm.model.time.durations import format_duration
 from swarm.model.volumes import is_named_volume
 
 _Section: TypeAlias = dict[str, Any]

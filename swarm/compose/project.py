@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 from swarm.compose.errors import Gap, Place
 from swarm.compose.tree import Mapping
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 # The contents of secrets, configs and seccomp profiles, keyed by section and name.
 Contents: TypeAlias = dict[tuple[str, str], bytes]

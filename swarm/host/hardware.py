@@ -5,7 +5,7 @@ import platform
 from collections.abc import Iterable
 
 from swarm import api
-from swarm.model.units import NANO_CPUS
+from swarm.model.quantities import NANO_CPUS
 
 
 def describe_platform() -> api.Platform:

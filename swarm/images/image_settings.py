@@ -16,7 +16,7 @@ from swarm.images import dockerfile
 from swarm.model.containers.signals import signal_number
 from swarm.model.docker import json_values as values
 from swarm.model.docker.json_values import Json
-from swarm.model.units import parse_duration
+from swarm.model.time.durations import parse_duration
 
 _MAPS = ("Labels", "ExposedPorts", "Volumes")
 _PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from swarm.model.calls.rejections import ErrorKind, rejection_of
 from swarm.model.limits import reserved_inodes
-from swarm.model.units import human_size
+from swarm.model.quantities import human_size
 
 # Always keep 512 MiB free, or a tenth of the disk if that is less.
 RESERVE_BYTES_MAX = 512 << 20

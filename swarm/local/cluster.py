@@ -22,7 +22,7 @@ from swarm.local.record import MANAGER, WORKER, LocalCluster, LocalNode
 from swarm.model.docker.access import Access
 from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.model.nodes.runtimes import PROCESS_RUNTIME
-from swarm.model.units import format_count
+from swarm.model.text import format_count
 from swarm.node.addresses import METRICS_PORT
 from swarm.worker.drivers.monitored import power_failure
 from swarm.worker.drivers.select import Choice, choose_runtime, explain_choice

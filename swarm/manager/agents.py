@@ -44,7 +44,7 @@ from swarm.model.limits import (
 )
 from swarm.model.networks.networks import has_networks
 from swarm.model.services.sites import Visit
-from swarm.model.units import blank_unprintable
+from swarm.model.text import blank_unprintable
 
 if TYPE_CHECKING:
     from swarm.api.v1.volume_pb2_grpc import VolumeNodeAsyncStub

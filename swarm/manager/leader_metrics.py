@@ -22,10 +22,11 @@ from swarm.manager.core.transfers.failovers import judge_standby
 from swarm.manager.manager import Manager
 from swarm.model.docker.enum_names import CONDITION_EFFECT, CONDITION_KIND, UPDATE_STATE
 from swarm.model.nodes.conditions import conditions_of, is_blocked
+from swarm.model.quantities import NANO_CPUS
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import desired_tasks, is_job
 from swarm.model.stacks.stacks import stack_of
-from swarm.model.units import NANO_CPUS, NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 _Row = TypeVar("_Row")
 # A metric, the values of its labels, and its value.

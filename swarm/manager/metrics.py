@@ -22,7 +22,7 @@ from swarm.manager.leader_metrics import LeaderMetrics
 from swarm.manager.manager import Manager
 from swarm.model.docker.enum_names import NODE_STATE, TASK_STATE
 from swarm.model.services.tasks import has_failed
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # The alert about slow disks needs a bucket that ends at 0.1 s.
 _WRITE_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 5)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.units import NS_PER_SECOND, human_duration, parse_duration
+from swarm.model.time.durations import NS_PER_SECOND, human_duration, parse_duration
 
 AUTO, MANUAL, OFF = "auto", "manual", "off"
 # The values of the setting, with the most cautious one last.

@@ -6,7 +6,7 @@ enforces them on whole messages. Sizes are in bytes, and durations and times in 
 
 from dataclasses import dataclass, field
 
-from swarm.model.units import NS_PER_HOUR
+from swarm.model.time.durations import NS_PER_HOUR
 
 _YEAR_NS = 365 * 24 * NS_PER_HOUR
 # A stop without a time limit gets a grace period of ten years.

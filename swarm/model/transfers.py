@@ -7,7 +7,8 @@ from collections.abc import Iterable
 
 from swarm import api
 from swarm.model.services.settings import BACKUP_EXCLUDE, SHARED_VOLUMES
-from swarm.model.units import human_duration, join_names
+from swarm.model.text import join_names
+from swarm.model.time.durations import human_duration
 from swarm.model.volumes import describe_owner, short_volume_name
 
 NODE_SCHEME = "node:"

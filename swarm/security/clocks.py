@@ -8,7 +8,7 @@ import socket
 import ssl
 from datetime import UTC, datetime, timedelta
 
-from swarm.model.units import NS_PER_SECOND, human_duration
+from swarm.model.time.durations import NS_PER_SECOND, human_duration
 from swarm.security.certificates import BACKDATE, is_valid, validity_of
 from swarm.security.errors import SecurityError
 from swarm.security.tls import presented_certificate

@@ -12,8 +12,9 @@ from swarm import api
 from swarm.host.disk_usage import read_disks
 from swarm.model.images.reference import is_demo
 from swarm.model.limits import FROM_NODE
+from swarm.model.quantities import human_size
 from swarm.model.services.containers import container_name_of
-from swarm.model.units import human_size, truncate_id
+from swarm.model.text import truncate_id
 from swarm.worker.builds.node import NodeBuilder
 from swarm.worker.core import cleanup, disk_items, events
 from swarm.worker.core.task import TaskStateMachine

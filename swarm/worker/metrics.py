@@ -34,7 +34,7 @@ from swarm.host.sockets.unix_path import listen_at, short_path
 from swarm.model.services.containers import container_id_of_task, is_container
 from swarm.model.services.tasks import container_name_of
 from swarm.model.stacks.stacks import stack_of
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.worker.actions import (
     BUCKETS_S,
     CONTAINER_ACTIONS,

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from swarm import api
 from swarm.host.disk_usage import read_disks
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.volumes import is_folder
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.core.usage import Point, Reading, TaskReading, UsageHistory

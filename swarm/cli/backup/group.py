@@ -22,9 +22,11 @@ from swarm.client import SwarmError
 from swarm.client.copying import copy_from_backup
 from swarm.client.operations.data.transfer_previews import preview_transfers
 from swarm.model.messages import copy_with
+from swarm.model.quantities import human_size
 from swarm.model.stacks.stacks import EMPTY_STACK_NAME
+from swarm.model.text import format_count, truncate_id
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.transfers import STATE_REPOSITORY, name_volumes
-from swarm.model.units import NS_PER_SECOND, format_count, human_size, truncate_id
 
 _COLUMNS = (
     Column("ID", "ID", truncate_id),

@@ -14,9 +14,10 @@ from swarm.client import Client, SwarmError
 from swarm.client.operations.data.backups import await_lost, list_lost
 from swarm.client.operations.data.transfer_previews import preview_transfers
 from swarm.client.operations.data.transfers import check_succeeded
+from swarm.model.text import join_names
 from swarm.model.time.cron import format_time
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.transfers import has_ended
-from swarm.model.units import NS_PER_SECOND, join_names
 from swarm.model.volumes import describe_volume
 
 

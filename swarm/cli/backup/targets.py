@@ -18,9 +18,10 @@ from swarm.cli.output.tables import Column, print_list, tabulate, time_ago
 from swarm.cli.service.create import read_env_files
 from swarm.cli.service.values import to_map
 from swarm.client import Client
+from swarm.model.quantities import human_size
 from swarm.model.services.settings import BACKUP, BACKUP_KEEP, BACKUP_SCHEDULE, NO_BACKUP
+from swarm.model.text import format_count
 from swarm.model.transfers import NODE_SCHEME
-from swarm.model.units import format_count, human_size
 from swarm.model.volumes import is_folder
 
 _COLUMNS = (

@@ -28,8 +28,8 @@ from swarm.host import regular_file
 from swarm.host.disk import FatalDiskError, fsync_folder, sync_file
 from swarm.host.whole_files import open_atomic
 from swarm.model.services.schedules import is_scheduled
+from swarm.model.text import format_count, join_names, truncate_id
 from swarm.model.transfers import NODE_SCHEME
-from swarm.model.units import format_count, join_names, truncate_id
 
 _CHUNK_BYTES = 256 << 10
 no_images_flag = docker_bool_option("--no-images", help="Leave out the backup's images")

@@ -14,7 +14,7 @@ from swarm.cli.framework.session import Session
 from swarm.client import Client
 from swarm.client.operations.ca import follow_rotation
 from swarm.model.cluster.ca import issuer_of, root_id_of
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 # Healthy nodes renew within this time, and aren't worth a line.
 _HINT_DELAY_S = 3.0

@@ -15,7 +15,8 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
 from swarm.client.operations.system import reclaimable_bytes
 from swarm.model.images.reference import display_image
-from swarm.model.units import human_size, truncate_id
+from swarm.model.quantities import human_size
+from swarm.model.text import truncate_id
 
 Row = dict[str, object]
 

@@ -20,7 +20,8 @@ from swarm.cli.output.inspect import print_inspect
 from swarm.cli.volume.group import prune as prune_volumes
 from swarm.client import SwarmError
 from swarm.client.operations.system import system_info
-from swarm.model.units import NS_PER_SECOND, bytes_size, format_duration, human_duration
+from swarm.model.quantities import bytes_size
+from swarm.model.time.durations import NS_PER_SECOND, format_duration, human_duration
 from swarm.version import VERSION
 
 Json = Mapping[str, Any]

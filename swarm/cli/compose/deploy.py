@@ -46,7 +46,7 @@ from swarm.model.messages import copy_with
 from swarm.model.services.health import Phase
 from swarm.model.services.sites import list_failed
 from swarm.model.stacks.releases import name_release
-from swarm.model.units import name_all
+from swarm.model.text import name_all
 
 _VERB_BY_ACTION = {
     api.STACK_ACTION_CREATED: "Creating",

@@ -35,8 +35,9 @@ from swarm.compose.stack import Build
 from swarm.model.docker.image import size_of
 from swarm.model.gotemplate import to_json
 from swarm.model.images import reference
+from swarm.model.quantities import human_size
 from swarm.model.services.tasks import task_name
-from swarm.model.units import human_size, truncate_id
+from swarm.model.text import truncate_id
 
 _COLUMNS = (
     Column("ContainerName", "CONTAINER"),

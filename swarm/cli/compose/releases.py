@@ -24,7 +24,7 @@ from swarm.client import Client
 from swarm.client.operations.history import describe_release, describe_result, describe_role
 from swarm.model.docker.json_values import rfc3339_nano
 from swarm.model.stacks.releases import name_commit
-from swarm.model.units import ellipsis
+from swarm.model.text import ellipsis
 
 _TABLE = (
     "table {{.Release}}\t{{.Status}}\t{{.Commit}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t"

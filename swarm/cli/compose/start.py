@@ -20,7 +20,7 @@ from swarm.client.operations.waiting.service_states import ServiceState, in_star
 from swarm.compose.files.edited_files import has_files
 from swarm.model.stacks.project_files import list_edited_paths
 from swarm.model.stacks.stacks import short_name
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 
 @docker_command("restart", help="Restart service containers")

@@ -32,7 +32,8 @@ from swarm.model.images.reference import display_image
 from swarm.model.networks.ports import format_ports
 from swarm.model.services.containers import ALIVE_STATES, Container
 from swarm.model.services.tasks import is_terminal
-from swarm.model.units import NS_PER_SECOND, ellipsis, quote, truncate_id
+from swarm.model.text import ellipsis, quote, truncate_id
+from swarm.model.time.durations import NS_PER_SECOND
 
 _COMMAND_WIDTH = 20
 _WAIT_CHECK_S = 30.0  # This is rare enough for a command that runs for days.

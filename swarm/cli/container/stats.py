@@ -14,8 +14,9 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client, NotFoundError
 from swarm.client.operations.names import hostnames, natural_key
+from swarm.model.quantities import bytes_size, human_size
 from swarm.model.services.tasks import task_name
-from swarm.model.units import bytes_size, human_size, truncate_id
+from swarm.model.text import truncate_id
 
 # Look up at most this many tasks individually. Beyond that, list all tasks in a single call.
 _ONE_BY_ONE_MAX = 10

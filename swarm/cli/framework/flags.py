@@ -12,7 +12,9 @@ from typing import Any, TypeVar
 import click
 
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
-from swarm.model import units
+from swarm.model.quantities import parse_bytes, parse_cpus
+from swarm.model.text import quote
+from swarm.model.time.durations import parse_duration
 
 F = TypeVar("F", bound=Callable[..., Any])
 Decorator = Callable[[F], F]
@@ -66,17 +68,17 @@ def parse_bool(text: str) -> bool:
         return True
     if text in _FALSE:
         return False
-    raise ValueError(f"strconv.ParseBool: parsing {units.quote(text)}: invalid syntax")
+    raise ValueError(f"strconv.ParseBool: parsing {quote(text)}: invalid syntax")
 
 
 def _parse_integer(text: str, low: int, high: int, function: str) -> int:
     digits = text[1:] if low < 0 and text[:1] in ("+", "-") else text
     if not (digits.isascii() and digits.isdigit()):
-        raise ValueError(f"strconv.{function}: parsing {units.quote(text)}: invalid syntax")
+        raise ValueError(f"strconv.{function}: parsing {quote(text)}: invalid syntax")
     # A number longer than 21 characters can't fit in 64 bits, so skip parsing it.
     number = int(text) if len(text) <= 21 else high + 1
     if not low <= number <= high:
-        raise ValueError(f"strconv.{function}: parsing {units.quote(text)}: value out of range")
+        raise ValueError(f"strconv.{function}: parsing {quote(text)}: value out of range")
     return number
 
 
@@ -92,7 +94,7 @@ def _parse_float(text: str) -> float:
     try:
         return float(text)
     except ValueError as error:
-        reason = f"strconv.ParseFloat: parsing {units.quote(text)}: invalid syntax"
+        reason = f"strconv.ParseFloat: parsing {quote(text)}: invalid syntax"
         raise ValueError(reason) from error
 
 
@@ -105,9 +107,9 @@ BOOL = Value("", parse_bool)
 UINT = Value("uint", _parse_uint)
 INT = Value("int", _parse_int)
 FLOAT = Value("float", _parse_float)
-DURATION = Value("duration", units.parse_duration)
-BYTES = Value("bytes", units.parse_bytes)
-DECIMAL = Value("decimal", units.parse_cpus)
+DURATION = Value("duration", parse_duration)
+BYTES = Value("bytes", parse_bytes)
+DECIMAL = Value("decimal", parse_cpus)
 
 
 def metavar(name: str) -> Value:
@@ -192,7 +194,7 @@ def parse_filters(values: Sequence[str]) -> dict[str, list[str]]:
                 "the value is empty" if equals else "bad format of filter (expected name=value)"
             )
             raise CliError(
-                f'invalid argument {units.quote(text)} for "-f, --filter" flag: {reason}',
+                f'invalid argument {quote(text)} for "-f, --filter" flag: {reason}',
                 EXIT_USAGE,
             )
         filters.setdefault(key, []).append(value.strip())

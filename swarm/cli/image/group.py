@@ -26,7 +26,8 @@ from swarm.client.registry_logins import registry_auth
 from swarm.host import regular_file
 from swarm.host.whole_files import open_atomic
 from swarm.model.docker.image import size_of
-from swarm.model.units import human_size, truncate_id
+from swarm.model.quantities import human_size
+from swarm.model.text import truncate_id
 
 _NONE = "<none>"
 _COLUMNS = (

@@ -20,7 +20,7 @@ from swarm.client.endpoints import SshAddress
 from swarm.client.machines.machine import Machine, Target
 from swarm.client.ssh import close_connections
 from swarm.model.limits import HANG_TIMEOUT_S
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 UNCHANGED = "No machine was changed."
 _PARALLEL_MACHINES = 5

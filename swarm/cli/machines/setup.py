@@ -40,7 +40,7 @@ from swarm.model.networks.networks import (
     partition_host_port,
 )
 from swarm.model.nodes.host_access import missing_access, parse_allowed
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 _AGAIN = "Fix that, and run this command again. It continues where it has stopped."
 _OWN_PARAMETERS = ("machines", "allow", "plan", "role")

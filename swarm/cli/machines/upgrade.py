@@ -36,7 +36,7 @@ from swarm.client.operations.waiting.health import list_broken_stacks
 from swarm.client.tokens import cluster_id_of
 from swarm.model.calls.rejections import FOREIGN_MACHINE
 from swarm.model.limits import HANG_TIMEOUT_S
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 _STEADY_S = 3.0  # a new agent needs a moment to report the tasks that it has lost
 

@@ -18,7 +18,7 @@ from swarm.client.operations.networks import find_networks, inspect_network
 from swarm.model.docker.json_values import Json, rfc3339_nano
 from swarm.model.docker.network import driver_of, scope_of
 from swarm.model.docker.template_types import Time
-from swarm.model.units import truncate_id
+from swarm.model.text import truncate_id
 
 _COLUMNS = (
     Column("ID", "NETWORK ID", truncate_id),

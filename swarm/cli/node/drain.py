@@ -19,8 +19,8 @@ from swarm.client.operations.data.transfers import DrainMoves, check_succeeded
 from swarm.client.operations.names import natural_key
 from swarm.model.services.modes import is_job
 from swarm.model.services.tasks import is_desired_running, is_terminal
+from swarm.model.time.durations import NS_PER_SECOND, format_duration
 from swarm.model.transfers import name_volumes
-from swarm.model.units import NS_PER_SECOND, format_duration
 
 _PAUSE_S = 0.5
 _NAMES_MAX = 5

@@ -13,7 +13,7 @@ from swarm.cli.framework.errors import print_warnings
 from swarm.client import Client
 from swarm.client.operations.ca import remove_stolen_node
 from swarm.model.docker.certificate_configs import NAME_PREFIX
-from swarm.model.units import blank_unprintable
+from swarm.model.text import blank_unprintable
 
 # Maps each field of Exposure to its heading.
 _HEADINGS = {

@@ -16,15 +16,8 @@ from swarm.client import Client, SwarmError
 from swarm.client.operations.names import hostnames
 from swarm.client.operations.waiting.progress import ServiceProgress
 from swarm.model.images.reference import display_image
-from swarm.model.units import (
-    NS_PER_SECOND,
-    blank_unprintable,
-    ellipsis,
-    format_duration,
-    join_names,
-    name_all,
-    truncate_id,
-)
+from swarm.model.text import blank_unprintable, ellipsis, join_names, name_all, truncate_id
+from swarm.model.time.durations import NS_PER_SECOND, format_duration
 
 _FIRST_LINE_S = 10.0
 # The pause between two lines doubles. Some CI systems end a job that is silent for ten minutes.

@@ -7,7 +7,8 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, cast
 
-from swarm.model import units
+from swarm.model.quantities import NANO_CPUS, bytes_size, format_cpus
+from swarm.model.time.durations import NS_PER_SECOND, format_duration, human_duration
 
 Json = Mapping[str, Any]
 
@@ -71,8 +72,8 @@ def _update_status(status: Json | None, now_ns: int) -> list[str]:
 
 
 def _time_ago(moment: str, now_ns: int) -> str:
-    at_ns = int(datetime.fromisoformat(moment).timestamp() * units.NS_PER_SECOND)
-    return f"{units.human_duration(max(0, now_ns - at_ns)).lower()} ago"
+    at_ns = int(datetime.fromisoformat(moment).timestamp() * NS_PER_SECOND)
+    return f"{human_duration(max(0, now_ns - at_ns)).lower()} ago"
 
 
 def _placement_lines(placement: Json) -> list[str]:
@@ -95,10 +96,10 @@ def _update_lines(title: str, order: str, config: Json | None) -> list[str]:
         return []
     lines = [f"{title}:", f" Parallelism:\t{config['Parallelism']}"]
     if config.get("Delay"):
-        lines.append(f" Delay:\t\t{units.format_duration(config['Delay'])}")
+        lines.append(f" Delay:\t\t{format_duration(config['Delay'])}")
     lines.append(f" On failure:\t{config['FailureAction']}")
     if config.get("Monitor"):
-        lines.append(f" Monitoring Period: {units.format_duration(config['Monitor'])}")
+        lines.append(f" Monitoring Period: {format_duration(config['Monitor'])}")
     lines.append(f" Max failure ratio: {config['MaxFailureRatio']}")
     return [*lines, f" {order}{config.get('Order', 'automatic')}"]
 
@@ -192,9 +193,9 @@ def _resource_lines(resources: Json | None) -> list[str]:
 def _amount_lines(amounts: Json) -> list[str]:
     lines: list[str] = []
     if amounts.get("NanoCPUs"):
-        lines.append(f"  CPU:\t\t{units.format_cpus(amounts['NanoCPUs'])}")
+        lines.append(f"  CPU:\t\t{format_cpus(amounts['NanoCPUs'])}")
     if amounts.get("MemoryBytes"):
-        lines.append(f"  Memory:\t{units.bytes_size(amounts['MemoryBytes'])}")
+        lines.append(f"  Memory:\t{bytes_size(amounts['MemoryBytes'])}")
     if amounts.get("Pids"):
         lines.append(f"  PIDs:\t\t{amounts['Pids']}")
     return lines
@@ -218,10 +219,10 @@ def _health_lines(health: Json | None) -> list[str]:
         return []
     lines = [
         " Healthcheck:",
-        f"  Interval = {units.format_duration(health.get('Interval', 0))}",
+        f"  Interval = {format_duration(health.get('Interval', 0))}",
         f"  Retries = {health.get('Retries', 0)}",
-        f"  StartPeriod =\t{units.format_duration(health.get('StartPeriod', 0))}",
-        f"  Timeout =\t{units.format_duration(health.get('Timeout', 0))}",
+        f"  StartPeriod =\t{format_duration(health.get('StartPeriod', 0))}",
+        f"  Timeout =\t{format_duration(health.get('Timeout', 0))}",
     ]
     if health.get("Test"):
         lines += ["  Tests:", *(f"\t Test = {word}" for word in health["Test"])]
@@ -287,8 +288,8 @@ def node_text(node: Json) -> str:
         f" Operating System:\t{platform.get('OS', '')}",
         f" Architecture:\t\t{platform.get('Architecture', '')}",
         "Resources:",
-        f" CPUs:\t\t\t{resources.get('NanoCPUs', 0) // units.NANO_CPUS}",
-        f" Memory:\t\t{units.bytes_size(resources.get('MemoryBytes', 0))}",
+        f" CPUs:\t\t\t{resources.get('NanoCPUs', 0) // NANO_CPUS}",
+        f" Memory:\t\t{bytes_size(resources.get('MemoryBytes', 0))}",
     ]
     lines += _data_path_lines(description.get("DataPath", {}))
     lines += _engine_lines(description.get("Engine", {}))

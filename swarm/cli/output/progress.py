@@ -12,7 +12,8 @@ from collections.abc import Sequence
 from typing import TextIO
 
 from swarm.client.operations.waiting.progress import ServiceProgress, SlotProgress
-from swarm.model.units import blank_unprintable, ellipsis, human_size
+from swarm.model.quantities import human_size
+from swarm.model.text import blank_unprintable, ellipsis
 
 MAX_SLOTS_SHOWN = 20
 _LONGEST_ERROR = 75

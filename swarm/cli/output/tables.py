@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 from swarm.cli.output.row_templates import render_lines
 from swarm.model.gotemplate import to_json
-from swarm.model.units import NS_PER_SECOND, display_width, format_duration, human_duration
+from swarm.model.text import display_width
+from swarm.model.time.durations import NS_PER_SECOND, format_duration, human_duration
 
 _MINIMUM_WIDTH = 10
 _PADDING = 3

@@ -12,7 +12,7 @@ import click
 from swarm.cli.framework import flags
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.service.values import parse_positive_duration
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 _SCRIPT_TIMEOUT_S = 300.0
 

@@ -39,7 +39,7 @@ from swarm.model.docker.restart import parse_restart
 from swarm.model.networks.domains import parse_domain
 from swarm.model.nodes.generic_resources import parse_reservation
 from swarm.model.services import defaults
-from swarm.model.units import NS_PER_SECOND, format_duration
+from swarm.model.time.durations import NS_PER_SECOND, format_duration
 
 # Bit masks that say which commands accept a flag.
 CREATE, UPDATE, RUN = 1, 2, 4

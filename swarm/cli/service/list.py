@@ -25,7 +25,8 @@ from swarm.model.services.schedules import (
     last_ended_run,
     state_name,
 )
-from swarm.model.units import human_duration, truncate_id
+from swarm.model.text import truncate_id
+from swarm.model.time.durations import human_duration
 
 _COLUMNS = (
     Column("ID", "ID", truncate_id),

@@ -20,8 +20,8 @@ from swarm.client import Client, NotFoundError
 from swarm.client.operations.logs import follow_logs, log_options
 from swarm.client.operations.names import hostnames
 from swarm.model.services.autoscaling import most_replicas
+from swarm.model.text import truncate_id
 from swarm.model.time.times import fixed_nano
-from swarm.model.units import truncate_id
 
 container_log_flags = option_group(
     docker_bool_option("--follow", "-f", help="Follow log output"),

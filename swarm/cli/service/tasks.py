@@ -20,7 +20,7 @@ from swarm.model.images.reference import display_image
 from swarm.model.networks.ports import format_ports
 from swarm.model.services.restart import streak_of
 from swarm.model.services.tasks import health_remark, is_desired_running, task_name
-from swarm.model.units import ellipsis, truncate_id
+from swarm.model.text import ellipsis, truncate_id
 
 task_flags = flags.option_group(
     flags.filter_option(),

@@ -14,7 +14,8 @@ from swarm import api
 from swarm.cli.framework.flags import INT, Value
 from swarm.model.containers.devices import parse_gpus
 from swarm.model.networks.networks import HOST_GATEWAY, is_ip_address
-from swarm.model.units import parse_bytes, parse_duration
+from swarm.model.quantities import parse_bytes
+from swarm.model.time.durations import parse_duration
 
 _ULIMITS = frozenset(
     [

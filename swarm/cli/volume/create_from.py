@@ -18,8 +18,8 @@ from swarm.client.operations.data.transfer_previews import list_warnings
 from swarm.client.operations.data.transfers import upload_archive
 from swarm.host.regular_file import open_stdin
 from swarm.model.messages import copy_with
+from swarm.model.text import join_names
 from swarm.model.transfers import ARCHIVE_SOURCE
-from swarm.model.units import join_names
 
 _CHUNK_BYTES = 256 << 10
 

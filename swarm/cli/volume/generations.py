@@ -17,8 +17,9 @@ from swarm.cli.volume import transfers
 from swarm.client import Client
 from swarm.client.operations.data.transfer_previews import preview_transfers
 from swarm.client.operations.data.volumes import find_generation, remove_generation
+from swarm.model.quantities import human_size
+from swarm.model.text import join_names, truncate_id
 from swarm.model.transfers import name_volumes
-from swarm.model.units import human_size, join_names, truncate_id
 from swarm.model.volumes import describe_owner
 
 _COLUMNS = (

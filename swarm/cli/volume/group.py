@@ -29,7 +29,7 @@ from swarm.client.operations.data.volumes import (
 )
 from swarm.model.docker.volume import volume_to_json
 from swarm.model.failover import describe_standby
-from swarm.model.units import human_size
+from swarm.model.quantities import human_size
 
 _COLUMNS = (
     Column("Driver", "DRIVER"),

@@ -23,8 +23,10 @@ from swarm.client.operations.data.transfers import (
     wait_for_restart,
     wait_for_transfers,
 )
+from swarm.model.quantities import human_size
+from swarm.model.text import truncate_id
+from swarm.model.time.durations import NS_PER_MS, format_duration
 from swarm.model.transfers import describe_transfer, is_backup, is_in_place, is_move
-from swarm.model.units import NS_PER_MS, format_duration, human_size, truncate_id
 
 node_flag = click.option(
     "--node", type=flags.NODE, default="", help="Take only the data on this node"

@@ -11,7 +11,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from swarm.client.errors import SwarmError
 from swarm.client.machines.survey import Interface, Survey
 from swarm.model.networks.networks import agent_port, partition_host_port
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 # These lead only to a machine's own containers and virtual machines.
 _BRIDGE = re.compile(r"(docker|podman|cni|virbr|lx[cd]br|incusbr|swarm).*|br-[0-9a-f]{12}")

@@ -9,7 +9,8 @@ from swarm.client.machines.survey import Port, Survey
 from swarm.client.machines.upgrades import is_up, name_of
 from swarm.model.calls.rejections import FOREIGN_MACHINE
 from swarm.model.networks.networks import agent_port, node_port_of
-from swarm.model.units import NS_PER_SECOND, bytes_size, human_duration
+from swarm.model.quantities import bytes_size
+from swarm.model.time.durations import NS_PER_SECOND, human_duration
 from swarm.security.certificates import BACKDATE
 
 _MANAGERS = 3

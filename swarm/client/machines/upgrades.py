@@ -14,8 +14,8 @@ from swarm.model.services.tasks import (
     slot_key,
     task_name,
 )
+from swarm.model.text import blank_unprintable
 from swarm.model.transfers import describe_conflict, is_backup, is_running
-from swarm.model.units import blank_unprintable
 
 _FIRST_UPGRADABLE_RELEASE = (0, 4, 0)
 

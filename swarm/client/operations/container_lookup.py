@@ -16,7 +16,7 @@ from swarm.model.services.containers import (
     object_id_of,
 )
 from swarm.model.stacks.stacks import CONTAINER_NAME_LABEL
-from swarm.model.units import SHORT_ID_LENGTH
+from swarm.model.text import SHORT_ID_LENGTH
 
 
 def list_containers(client: Client, *, with_tasks: bool = False) -> list[Container]:

@@ -24,7 +24,7 @@ from swarm.model.limits import GRACE_NS_MAX
 from swarm.model.services.containers import Container
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.tasks import has_process, is_terminal
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 
 def stop_options(signal: str | None = None, timeout_s: int | None = None) -> api.StopOptions:

@@ -18,8 +18,10 @@ from swarm.model.docker.service import readable_spec_to_json
 from swarm.model.docker.template_types import DURATION_KEYS
 from swarm.model.images.reference import UNBUILT_ID, image_key
 from swarm.model.messages import copy_with
+from swarm.model.quantities import bytes_size, format_cpus
 from swarm.model.stacks.project_files import list_sent_files, map_sent_images, sent_file_version
-from swarm.model.units import bytes_size, format_cpus, format_duration, truncate_id
+from swarm.model.text import truncate_id
+from swarm.model.time.durations import format_duration
 
 NOUN_BY_TABLE = {
     api.TABLE_SERVICE: "service",

@@ -11,7 +11,7 @@ from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.model.docker.cluster import info_to_json, tls_info_to_json
 from swarm.model.failover import MANUAL
-from swarm.model.units import NANO_CPUS
+from swarm.model.quantities import NANO_CPUS
 
 _TIMEOUT_S = 10.0
 

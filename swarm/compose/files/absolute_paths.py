@@ -17,7 +17,7 @@ from swarm.compose.project import IN_PROJECT, ON_NODE
 from swarm.compose.stack import Stack
 from swarm.model.stacks.project_files import PATH_LABEL, list_sent_paths
 from swarm.model.stacks.stacks import STACK_LABEL
-from swarm.model.units import join_names, name_all
+from swarm.model.text import join_names, name_all
 from swarm.model.volumes import is_inside, is_scratch_path, is_system_path
 
 

@@ -21,7 +21,7 @@ from swarm.compose.specs.sent_patterns import NEVER_SEND_KEY, SEND_KEY, suggest_
 from swarm.compose.stack import Stack
 from swarm.model.images.file_trees import Entry
 from swarm.model.stacks.path_patterns import is_covered
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 from swarm.model.volumes import is_inside
 
 _NAMED_MAX = 20

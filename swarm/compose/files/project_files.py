@@ -31,10 +31,11 @@ from swarm.compose.specs.sent_patterns import NEVER_SEND_KEY, suggest_line
 from swarm.compose.stack import Stack
 from swarm.model.images.file_trees import TOP
 from swarm.model.limits import SENT_SECRET_BYTES_MAX, SENT_SECRETS_MAX
+from swarm.model.quantities import bytes_size
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.modes import is_per_node
 from swarm.model.stacks.project_files import FOLLOWS_LABEL, IMPORTED_LABEL
-from swarm.model.units import bytes_size, join_names
+from swarm.model.text import join_names
 from swarm.model.volumes import is_inside
 
 _TOO_MANY_KEYS = (

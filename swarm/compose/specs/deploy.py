@@ -12,9 +12,9 @@ from swarm.compose.tree import Mapping, Scalar, at_path
 from swarm.model.docker import enum_names
 from swarm.model.docker.restart import parse_restart
 from swarm.model.networks.ports import is_server
+from swarm.model.quantities import parse_bytes, parse_cpus, quota_to_nano_cpus
 from swarm.model.services import defaults
 from swarm.model.services.modes import drop_inapplicable_settings, is_job
-from swarm.model.units import parse_bytes, parse_cpus, quota_to_nano_cpus
 
 _DEPLOY_PATH_BY_LEGACY_KEY: dict[str, tuple[str, ...]] = {
     "scale": ("deploy", "replicas"),

@@ -25,7 +25,8 @@ from swarm.compose.tree import (
     to_plain,
 )
 from swarm.model.docker.enum_names import EnumNames, Member
-from swarm.model.units import NS_PER_HOUR, parse_bytes, parse_cpus, parse_duration
+from swarm.model.quantities import parse_bytes, parse_cpus
+from swarm.model.time.durations import NS_PER_HOUR, parse_duration
 
 _T = TypeVar("_T")
 _INT64_MIN, _INT64_MAX = -(2**63), 2**63 - 1

@@ -14,11 +14,11 @@ from swarm.compose.specs.names import Names
 from swarm.compose.tree import Scalar
 from swarm.model.containers.templated_values import check_subpath
 from swarm.model.docker import enum_names
+from swarm.model.quantities import parse_bytes
 from swarm.model.services import defaults
 from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.stacks.project_files import is_files_image
 from swarm.model.stacks.stacks import STACK_LABEL
-from swarm.model.units import parse_bytes
 from swarm.model.volumes import apply_tmpfs_option, is_inside, is_named_volume
 
 _SHM = "/dev/shm"  # noqa: S108 - a path in the container

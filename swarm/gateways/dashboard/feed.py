@@ -24,7 +24,7 @@ from swarm.gateways.dashboard.rows import (
 )
 from swarm.gateways.dashboard.threads import SharedAnswers, call_in_thread, iterate_in_thread
 from swarm.model.calls.acting import Visitor
-from swarm.model.units import NS_PER_MS
+from swarm.model.time.durations import NS_PER_MS
 
 # Changes are sent this often. A row that changes several times in between is sent only once.
 _BATCH_S = 0.1

@@ -37,8 +37,8 @@ from swarm.gateways.dashboard.threads import Question, SharedAnswers
 from swarm.model.cluster.users import record_to_json
 from swarm.model.docker.json_values import Json
 from swarm.model.nodes.usage import USAGE_STEP_S
+from swarm.model.time.durations import NS_PER_MS
 from swarm.model.transfers import has_ended, kind_name
-from swarm.model.units import NS_PER_MS
 
 # The page keeps as many events.
 _RECORDS_MAX = 5_000

@@ -49,7 +49,8 @@ from swarm.model.services.updates import (
 )
 from swarm.model.stacks.releases import name_commit
 from swarm.model.stacks.stacks import SERVICE_LABEL, stack_of, stack_of_annotations, stack_of_name
-from swarm.model.units import NS_PER_MS, ellipsis
+from swarm.model.text import ellipsis
+from swarm.model.time.durations import NS_PER_MS
 from swarm.model.volumes import is_named_volume, short_volume_name
 
 # The page has no room for more, and a label can name thousands.

@@ -13,7 +13,7 @@ from swarm.gateways.engine_api.protocol import Request, Response, Route, Stream,
 from swarm.model.docker.image import history_to_json, size_of
 from swarm.model.docker.json_values import ApiError, Json, map_to_json
 from swarm.model.limits import IMAGE_BYTES_MAX
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 
 @contextmanager

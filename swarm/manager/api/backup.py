@@ -16,7 +16,7 @@ from swarm.manager.core.store.snapshot import StoreImage
 from swarm.manager.image_nodes import ImageNodes
 from swarm.manager.manager import Manager
 from swarm.manager.storage.backup import BackupError, BackupWriter, check_passphrase
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 
 @dataclass

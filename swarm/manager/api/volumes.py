@@ -15,7 +15,7 @@ from swarm.manager.core.requests.rights.callers import is_admin
 from swarm.manager.core.store import is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.model.stacks.stacks import owns_stack
-from swarm.model.units import truncate_id
+from swarm.model.text import truncate_id
 
 
 @dataclass

@@ -19,7 +19,7 @@ from swarm.model.limits import (
     FieldLimits,
 )
 from swarm.model.messages import copy_with
-from swarm.model.units import format_duration
+from swarm.model.time.durations import format_duration
 
 _TIMES = ("_at_ns", "timestamp_ns", "since_ns", "until_ns")
 # These fields may hold any number. Raft IDs are random, and ulimits are passed straight to the

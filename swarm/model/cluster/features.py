@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm import api
-from swarm.model.units import blank_unprintable, name_all
+from swarm.model.text import blank_unprintable, name_all
 
 # This swarmd reads the levels from FEATURE_LEVEL_MIN to FEATURE_LEVEL, and creates clusters at
 # FEATURE_LEVEL. CONTRIBUTING.md says when to raise it.

@@ -15,7 +15,7 @@ from swarm.model.networks.networks import BRIDGE, predefined_network_of
 from swarm.model.networks.ports import EVERY_IPV4_ADDRESS, address_of
 from swarm.model.services.containers import Container
 from swarm.model.services.defaults import LOG_DRIVER
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 _NEVER = "0001-01-01T00:00:00Z"
 

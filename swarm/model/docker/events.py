@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarm import api
 from swarm.model.docker.json_values import Json
 from swarm.model.gotemplate.values import TextMap
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 DOCKER_KINDS = (
     "builder", "config", "container", "daemon", "image", "network", "node", "plugin", "secret",

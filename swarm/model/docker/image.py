@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any
 
 from swarm import api
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 
 def size_of(image: api.Image) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.model.docker.json_values import ApiError
-from swarm.model.units import parse_bytes
+from swarm.model.quantities import parse_bytes
 from swarm.model.volumes import apply_tmpfs_option
 
 # "cached", "consistent" and "delegated" only have an effect on Docker Desktop.

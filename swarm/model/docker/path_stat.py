@@ -9,7 +9,7 @@ from datetime import datetime
 
 from swarm import api
 from swarm.model.docker.json_values import rfc3339_nano, to_base64
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 PATH_STAT_HEADER = "X-Docker-Container-Path-Stat"
 # Maps the file types of stat(2) to the bits of Go's fs.FileMode.

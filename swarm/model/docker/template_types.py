@@ -17,7 +17,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from swarm.model.docker.codec import is_map, walk_fields
 from swarm.model.docker.time_layout import format_time, unix_seconds
 from swarm.model.gotemplate.values import Stringer, TextMap
-from swarm.model.units import NS_PER_SECOND, format_duration
+from swarm.model.time.durations import NS_PER_SECOND, format_duration
 
 _SPEC_FIELDS = [
     (field.key.rpartition(".")[2], field)

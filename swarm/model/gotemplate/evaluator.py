@@ -12,7 +12,7 @@ from swarm.model.gotemplate.errors import RenderAbortedError, TemplateError
 from swarm.model.gotemplate.formatting import Formatter
 from swarm.model.gotemplate.functions import GoFunction, Signature, standard_functions
 from swarm.model.gotemplate.limits import Limits
-from swarm.model.units import quote
+from swarm.model.text import quote
 
 MAX_DEPTH = 150
 """The maximum nesting of blocks, parentheses and template calls during rendering."""

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from swarm.model.gotemplate import values
 from swarm.model.gotemplate.errors import TemplateError
-from swarm.model.units import quote
+from swarm.model.text import quote
 
 MAX_WIDTH = 1_000_000
 _MAX_DEPTH = 100

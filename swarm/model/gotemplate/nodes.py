@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from swarm.model.units import quote
+from swarm.model.text import quote
 
 Literal = str | int | float | bool
 

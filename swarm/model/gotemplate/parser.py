@@ -8,7 +8,7 @@ from swarm.model.gotemplate import nodes
 from swarm.model.gotemplate.errors import TemplateError
 from swarm.model.gotemplate.lexer import Kind, Token, tokenize
 from swarm.model.gotemplate.literals import parse_number, unquote
-from swarm.model.units import quote
+from swarm.model.text import quote
 
 MAX_NESTING = 60
 """The maximum nesting of blocks and parentheses, well below Python's recursion limit."""

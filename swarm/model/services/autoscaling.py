@@ -12,7 +12,7 @@ from swarm.model.services.settings import (
     AUTOSCALE_MAX,
     AUTOSCALE_MIN,
 )
-from swarm.model.units import format_count
+from swarm.model.text import format_count
 
 _SETTINGS = (AUTOSCALE_CPU, AUTOSCALE_MIN, AUTOSCALE_MAX, AUTOSCALE_DOWN_AFTER)
 

@@ -32,7 +32,8 @@ from swarm.model.stacks.stacks import (
     short_name,
     stack_of,
 )
-from swarm.model.units import NS_PER_SECOND, SHORT_ID_LENGTH, human_duration
+from swarm.model.text import SHORT_ID_LENGTH
+from swarm.model.time.durations import NS_PER_SECOND, human_duration
 
 STATES = ("created", "dead", "exited", "paused", "removing", "restarting", "running")
 ALIVE_STATES = ("running", "restarting")

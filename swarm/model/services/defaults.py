@@ -6,7 +6,7 @@ Source: swarmkit api/defaults/service.go.
 from swarm import api
 from swarm.model.messages import copy_with
 from swarm.model.services.modes import is_job
-from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_HOUR, NS_PER_SECOND
 
 REPLICAS = 1
 STOP_GRACE_PERIOD_NS = 10 * NS_PER_SECOND

@@ -17,7 +17,7 @@ from swarm.model.gotemplate.values import StrictTextMap
 from swarm.model.messages import copy_with
 from swarm.model.services.containers import default_hostname_of
 from swarm.model.services.tasks import container_name_of
-from swarm.model.units import ellipsis
+from swarm.model.text import ellipsis
 
 _SHOWN_WIDTH = 100
 # A manager checks this many characters of one spec's templates, which takes up to 30 ms.

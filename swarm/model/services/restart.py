@@ -17,7 +17,7 @@ from swarm.model.services.tasks import (
     is_terminal,
     slot_key,
 )
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 _START_NS = NS_PER_SECOND  # Scheduling and starting a task takes about this long.
 # A replica has recovered from its failures once a task has run for this long.

@@ -14,9 +14,11 @@ from typing import Any, Generic, TypeVar
 from swarm import api
 from swarm.model.failover import MANUAL, parse_failover
 from swarm.model.limits import CANARIES_MAX, DURATION_NS_MAX, TASKS_MAX
+from swarm.model.quantities import parse_cpus
 from swarm.model.services.modes import mode_name
+from swarm.model.text import ellipsis
 from swarm.model.time.cron import load_zone, parse_expression
-from swarm.model.units import NS_PER_SECOND, ellipsis, parse_cpus, parse_duration
+from swarm.model.time.durations import NS_PER_SECOND, parse_duration
 
 _Value = TypeVar("_Value")
 _SHOWN_LENGTH_MAX = 80

@@ -4,7 +4,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.model.units import NS_PER_SECOND, join_names
+from swarm.model.text import join_names
+from swarm.model.time.durations import NS_PER_SECOND
 
 # An application may answer with errors until its database accepts clients.
 ERRORS_TOLERATED_NS = 15 * NS_PER_SECOND

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from swarm import api
-from swarm.model.units import ellipsis
+from swarm.model.text import ellipsis
 
 # Git abbreviates to the same length.
 _COMMIT_DIGITS = 7

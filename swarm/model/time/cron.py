@@ -8,7 +8,7 @@ from difflib import get_close_matches
 from functools import cache, lru_cache
 
 from swarm.model.limits import SCHEDULE_LENGTH_MAX
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 MANUAL = "manual"
 _EXPRESSION_BY_WORD = {

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from datetime import UTC, datetime
 
-from swarm.model.units import NS_PER_SECOND, parse_duration
+from swarm.model.time.durations import NS_PER_SECOND, parse_duration
 
 _SECONDS = r"([0-9]{1,10})(?:\.([0-9]+))?"
 _FRACTION = r"\.([0-9]+)"

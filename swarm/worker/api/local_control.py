@@ -24,7 +24,7 @@ from swarm.model.calls.rejections import ErrorKind, Rejection
 from swarm.model.networks.networks import predefined_networks
 from swarm.model.services.containers import is_container, latest_run
 from swarm.model.services.tasks import container_name_of, is_desired_running
-from swarm.model.units import ellipsis
+from swarm.model.text import ellipsis
 from swarm.worker.agent import error_text
 from swarm.worker.api.containers import list_processes
 from swarm.worker.api.guard import Context, abort

@@ -12,7 +12,8 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.model.limits import CONDITION_MESSAGE_MAX
-from swarm.model.units import NS_PER_SECOND, bytes_size
+from swarm.model.quantities import bytes_size
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.worker.core.events import DiskUse, Supply
 
 _Kind = api.ConditionKind.ValueType

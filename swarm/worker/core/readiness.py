@@ -15,7 +15,7 @@ from swarm.model.services.modes import is_per_node
 from swarm.model.services.settings import NO_SITE_CHECK, SITE_CHECK
 from swarm.model.services.sites import Page, is_working
 from swarm.model.services.updates import list_data_mounts
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 from swarm.model.volumes import clean_path, has_scratch_volumes, is_inside, is_system_path
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.facts import strip_prefix

@@ -18,9 +18,9 @@ from swarm import api
 from swarm.model.containers.file_target import target_path
 from swarm.model.gotemplate import Limits, Template, TemplateError
 from swarm.model.limits import RENDERED_BYTES_PER_TASK_MAX
+from swarm.model.quantities import bytes_size
 from swarm.model.services import defaults
 from swarm.model.services.placeholders import Values
-from swarm.model.units import bytes_size
 from swarm.worker.runtime.driver import RuntimeRefused, TaskFile
 
 GOLANG = "golang"

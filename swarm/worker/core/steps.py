@@ -12,7 +12,7 @@ from swarm import api
 from swarm.model.failover import TAKEOVER_WAIT_S
 from swarm.model.limits import STEP_STALL_S
 from swarm.model.messages import copy_with
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.worker.core import effects
 from swarm.worker.core.copies import Copies
 from swarm.worker.core.generations import Generations

@@ -14,7 +14,7 @@ from swarm.images.image_settings import apply_changes, merge_settings
 from swarm.images.layout import Descriptor, ImageDamaged, Layout
 from swarm.model.images.manifests import LAYER_TYPE
 from swarm.model.limits import IMAGE_BYTES_MAX
-from swarm.model.units import bytes_size
+from swarm.model.quantities import bytes_size
 from swarm.worker.images.archive import Loaded, load_archive, write_manifest
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.driver import Contents, RuntimeRefused, Snapshot

@@ -10,7 +10,7 @@ from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import Layout
 from swarm.images.registry_client import RegistryError, RemoteRegistry
 from swarm.model.images.reference import Reference, parse
-from swarm.model.units import truncate_id
+from swarm.model.text import truncate_id
 from swarm.worker.images.registry import decode_login
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.driver import RuntimeFailed

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, 
 
 from swarm import api
 from swarm.model.calls.rejections import ErrorKind, Rejection
-from swarm.model.units import SHORT_ID_LENGTH
+from swarm.model.text import SHORT_ID_LENGTH
 from swarm.model.volumes import is_folder
 from swarm.worker.runtime.pauses import Pauses
 from swarm.worker.runtime.volumes import Volumes

@@ -13,8 +13,8 @@ from typing import Protocol
 from swarm import api
 from swarm.host.trees import file_stats, tree_bytes
 from swarm.model.calls.rejections import ErrorKind, volume_in_use_message
+from swarm.model.text import truncate_id
 from swarm.model.transfers import name_volumes
-from swarm.model.units import truncate_id
 from swarm.model.volumes import binds_folder, describe_volume, is_folder
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.core.volumes import check_missing

@@ -32,7 +32,7 @@ from swarm.host.background import cancel_and_wait
 from swarm.host.uninterrupted import uninterrupted
 from swarm.model.containers.oom_scores import HELPER_OOM_SCORE
 from swarm.model.limits import PIPE_CHUNK_BYTES_MAX
-from swarm.model.units import blank_unprintable
+from swarm.model.text import blank_unprintable
 from swarm.worker.runtime import apparmor
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.processes import ProcessId, wait_gone

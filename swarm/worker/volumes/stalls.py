@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarm.model.limits import STEP_STALL_S
-from swarm.model.units import NS_PER_SECOND, human_duration
+from swarm.model.time.durations import NS_PER_SECOND, human_duration
 from swarm.worker.volumes.outcome import StepFailed
 
 STALL_S = STEP_STALL_S

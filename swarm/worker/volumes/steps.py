@@ -22,8 +22,9 @@ from swarm.images.room import is_disk_full_error
 from swarm.model.limits import ERROR_LENGTH_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import join_host_port, partition_host_port
+from swarm.model.quantities import human_size
+from swarm.model.text import truncate_id
 from swarm.model.transfers import writes_generation
-from swarm.model.units import human_size, truncate_id
 from swarm.model.volumes import describe_volume
 from swarm.security.node_keys import NodeBundle
 from swarm.worker.core import effects, events

@@ -1,7 +1,7 @@
 """The restart delay of a failing task doubles up to its limit, also under a new leader."""
 
 from swarm import api
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 from tests.support.loopback.cluster import Clusters
 from tests.support.waiting import until
 

@@ -11,7 +11,7 @@ import pytest
 
 from swarm import api
 from swarm.client import Client, SwarmError
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 from tests.support.loopback.cluster import Cluster, Clusters, on_oci
 from tests.support.waiting import until
 

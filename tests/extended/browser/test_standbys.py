@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 from swarm import api
 from swarm.manager.core.controlapi.data.volumes import with_datasets
 from swarm.model.stacks.stacks import STACK_LABEL
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 from tests.support.cores.data_cluster import add_target, shop_specs
 from tests.support.cores.standby_cluster import with_standby
 from tests.support.dashboard.browser import press

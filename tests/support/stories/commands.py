@@ -20,8 +20,8 @@ from swarm.client import SwarmError
 from swarm.client.operations.data import volumes
 from swarm.model.services.containers import REMOVE_AFTER_NS, is_container, new_container_spec
 from swarm.model.services.settings import CANARY, SCHEDULE
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.transfers import has_ended
-from swarm.model.units import NS_PER_SECOND
 from swarm.worker.core.events import VolumesRemoved
 from tests.support.stories.backups import Backups
 from tests.support.stories.cluster import DAY_S, MANAGER, StoryCluster

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from prometheus_client.parser import text_string_to_metric_families
 
 from swarm import api
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.worker.metrics import AgentMetrics
 from tests.support.fakes.runtime import FakeRuntime
 

@@ -18,7 +18,8 @@ from swarm.client.operations.runs import watch_briefly
 from swarm.compose.stack import Stack
 from swarm.model.services.containers import Container
 from swarm.model.services.tasks import is_terminal
-from swarm.model.units import NS_PER_HOUR, name_all
+from swarm.model.text import name_all
+from swarm.model.time.durations import NS_PER_HOUR
 
 # Maps each node's name to the words that `deploy/floating-ip/floating-ip probe` has printed there.
 Findings = Mapping[str, Collection[str]]

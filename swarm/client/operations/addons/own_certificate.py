@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from swarm.model.networks.domains import is_domain_or_wildcard
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 _KEY = re.compile(r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----")
 _SERVER_AUTH = ExtendedKeyUsageOID.SERVER_AUTH

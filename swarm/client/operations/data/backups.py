@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.data.transfers import check_succeeded, wait_for_transfers
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # A new leader needs some seconds to mark the nodes that don't answer as down.
 _REPORTS_TIMEOUT_S = 120.0

@@ -11,8 +11,9 @@ from swarm import api
 from swarm.client import Client, NotFoundError
 from swarm.model.failover import describe_seconds
 from swarm.model.messages import copy_with
+from swarm.model.text import join_names, truncate_id
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.transfers import describe_backup, is_backup, name_volumes
-from swarm.model.units import NS_PER_SECOND, join_names, truncate_id
 from swarm.model.volumes import describe_owner
 
 

@@ -29,8 +29,9 @@ from swarm.model.images.manifests import (
     blob_name,
 )
 from swarm.model.images.reference import UNBUILT_ID
+from swarm.model.quantities import human_size
 from swarm.model.stacks.project_files import files_image_name, list_files_images
-from swarm.model.units import format_count, human_size
+from swarm.model.text import format_count
 
 # The entries of further layers are sent again, so that a node opens few layers for a task.
 _REUSED_LAYERS_MAX = 50

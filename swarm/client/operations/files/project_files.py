@@ -31,6 +31,7 @@ from swarm.compose.files.tracked_files import split_deployed
 from swarm.compose.specs.sent_patterns import NEVER_SEND_KEY, suggest_line
 from swarm.compose.stack import Stack
 from swarm.model.images.reference import is_loopback
+from swarm.model.quantities import human_size
 from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.stacks.path_patterns import is_covered, select_matching
 from swarm.model.stacks.project_files import (
@@ -43,7 +44,7 @@ from swarm.model.stacks.project_files import (
     map_sent_images,
 )
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL
-from swarm.model.units import format_count, human_size, join_names
+from swarm.model.text import format_count, join_names
 from swarm.model.volumes import clean_path, is_folder, is_inside, is_system_path
 
 _NO_CHOICES = FileChoices()

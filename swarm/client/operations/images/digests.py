@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.model.images.reference import InvalidReference, is_demo, parse, short_name
-from swarm.model.units import name_all
+from swarm.model.text import name_all
 
 Lookup = tuple[api.ServiceSpec, api.ResolvedImage]
 

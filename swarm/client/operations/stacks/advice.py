@@ -11,7 +11,7 @@ from contextlib import suppress
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.model.limits import ADVICE_LENGTH_MAX, ADVICE_MAX
-from swarm.model.units import blank_unprintable
+from swarm.model.text import blank_unprintable
 
 _Key = tuple[str, int]
 

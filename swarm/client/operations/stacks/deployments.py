@@ -58,7 +58,7 @@ from swarm.model.networks.ports import is_server
 from swarm.model.services.modes import is_per_node, replicas_in, with_replicas
 from swarm.model.services.updates import has_canary
 from swarm.model.stacks.project_files import map_copied_images
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,8 @@ from swarm.model.docker.certificate_configs import (
     is_of_certificates,
 )
 from swarm.model.networks.proxy import CERTIFICATE_SERVICE, NEEDS_ADDON, PROXY_NETWORK
-from swarm.model.units import NS_PER_SECOND, blank_unprintable, join_names
+from swarm.model.text import blank_unprintable, join_names
+from swarm.model.time.durations import NS_PER_SECOND
 
 # The certificate service makes three attempts in this time.
 _CERTIFICATE_TIMEOUT_S = 120.0

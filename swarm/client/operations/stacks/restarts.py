@@ -25,7 +25,7 @@ from swarm.compose.stack import Stack
 from swarm.model.messages import copy_with
 from swarm.model.services.modes import replicas_in, with_replicas
 from swarm.model.stacks.stacks import short_name
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 
 def build_restart(

@@ -26,7 +26,7 @@ from swarm.compose.project import Project
 from swarm.compose.stack import Stack, stack_of
 from swarm.model.images.reference import image_key, is_demo, short_name
 from swarm.model.stacks.stacks import IMAGE_LABEL, STACK_NAME
-from swarm.model.units import name_all
+from swarm.model.text import name_all
 
 # The loader is imported on first use, because its libraries for YAML and schemas load slowly.
 if TYPE_CHECKING:

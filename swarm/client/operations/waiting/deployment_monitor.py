@@ -35,7 +35,7 @@ from swarm.model.services.updates import (
     is_paused,
     last_of_update,
 )
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # The wait ends after this many failures in a row of a replica that would be restarted forever.
 JOB_FAILURES_MAX = 3

@@ -14,7 +14,8 @@ from swarm.client.operations.waiting.deployment_monitor import DeploymentError
 from swarm.model.services.settings import SITE_CHECK
 from swarm.model.services.sites import ERRORS_TOLERATED_NS, is_silent, is_worse, list_failed
 from swarm.model.stacks.stacks import stack_of
-from swarm.model.units import NS_PER_SECOND, blank_unprintable
+from swarm.model.text import blank_unprintable
+from swarm.model.time.durations import NS_PER_SECOND
 
 # The answer is usually a moment away. If not, each question costs the sites a request.
 _FIRST_PAUSE_S, _PAUSE_MAX_S = 0.02, 1.0

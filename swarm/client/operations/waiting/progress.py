@@ -21,7 +21,8 @@ from swarm.model.services.modes import is_per_node
 from swarm.model.services.schedules import describe_schedule, is_scheduled
 from swarm.model.services.tasks import is_terminal, runs_unhealthy, slot_key, why_ended
 from swarm.model.services.updates import is_rolling_back
-from swarm.model.units import NS_PER_SECOND, blank_unprintable, format_duration, truncate_id
+from swarm.model.text import blank_unprintable, truncate_id
+from swarm.model.time.durations import NS_PER_SECOND, format_duration
 
 _STILL_STOPPING = "waiting for the previous task to stop"
 

@@ -30,11 +30,12 @@ from swarm.model.networks.networks import (
     predefined_network_of,
 )
 from swarm.model.networks.ports import merge_duplicates, parse_port_range, set_address
+from swarm.model.quantities import quota_to_nano_cpus
 from swarm.model.services.containers import REMOVE_AFTER_NS, new_container_spec
 from swarm.model.services.defaults import LOG_DRIVER
 from swarm.model.services.placeholders import escape_container
 from swarm.model.stacks.stacks import ANONYMOUS_LABEL
-from swarm.model.units import NS_PER_SECOND, quota_to_nano_cpus
+from swarm.model.time.durations import NS_PER_SECOND
 
 # These unsupported HostConfig settings protect nothing, so they are ignored with a warning.
 _IGNORED = (

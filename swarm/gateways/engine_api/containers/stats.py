@@ -11,7 +11,7 @@ from swarm.gateways.engine_api.containers.lookup import container_of
 from swarm.gateways.engine_api.protocol import Request, Route, Stream
 from swarm.model.docker.json_values import Json, rfc3339_nano
 from swarm.model.services.containers import Container
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 
 def _stream_stats(request: Request) -> Stream:

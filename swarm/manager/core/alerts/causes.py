@@ -24,7 +24,8 @@ from swarm.manager.core.store import View
 from swarm.model.services.modes import is_scaled_to_zero, replicas_in
 from swarm.model.services.settings import has_schedule
 from swarm.model.stacks.releases import describe_serving, name_release
-from swarm.model.units import NS_PER_MINUTE, join_names
+from swarm.model.text import join_names
+from swarm.model.time.durations import NS_PER_MINUTE
 
 # A service that breaks within this time after a deployment belongs to that release's incident.
 _RELEASE_BLAMED_NS = 5 * NS_PER_MINUTE

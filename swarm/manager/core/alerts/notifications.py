@@ -18,7 +18,8 @@ from swarm.manager.core.alerts.problems import DNS, FAILED_OVER, SITE, TASKS, ki
 from swarm.model.cluster.problems import describe_problem
 from swarm.model.limits import PROBLEMS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.units import NS_PER_HOUR, NS_PER_MINUTE, NS_PER_SECOND, ellipsis
+from swarm.model.text import ellipsis
+from swarm.model.time.durations import NS_PER_HOUR, NS_PER_MINUTE, NS_PER_SECOND
 
 # Problems that begin or end within this time share one message.
 _BATCH_NS = 10 * NS_PER_SECOND

@@ -62,16 +62,9 @@ from swarm.model.services.updates import (
     was_rolled_back,
 )
 from swarm.model.stacks.stacks import stack_of
+from swarm.model.text import blank_unprintable, ellipsis, join_names
+from swarm.model.time.durations import NS_PER_HOUR, NS_PER_MINUTE, NS_PER_SECOND, human_duration
 from swarm.model.transfers import describe_transfer, has_ended, is_backup, kind_name
-from swarm.model.units import (
-    NS_PER_HOUR,
-    NS_PER_MINUTE,
-    NS_PER_SECOND,
-    blank_unprintable,
-    ellipsis,
-    human_duration,
-    join_names,
-)
 from swarm.model.volumes import describe_volume
 
 # A reboot takes less than this, and nobody should be woken for one.

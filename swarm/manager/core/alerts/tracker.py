@@ -17,8 +17,8 @@ from swarm.manager.core.store import Store, StoreChange, View, is_down
 from swarm.model.docker.certificate_configs import is_certificate_config
 from swarm.model.messages import copy_with
 from swarm.model.stacks.stacks import project_of
+from swarm.model.time.durations import NS_PER_HOUR, NS_PER_SECOND
 from swarm.model.transfers import has_ended
-from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
 
 # Some problems begin or end only because time passes, so they are examined again this often.
 _RECHECK_NS = 5 * NS_PER_SECOND

@@ -24,9 +24,10 @@ from swarm.model.messages import copy_with
 from swarm.model.networks.networks import NONE, predefined_network_of
 from swarm.model.services.modes import is_job
 from swarm.model.services.schedules import is_scheduled
+from swarm.model.text import truncate_id
 from swarm.model.time.cron import format_time
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.transfers import NODE_SCHEME
-from swarm.model.units import NS_PER_SECOND, truncate_id
 from swarm.model.volumes import is_remote_volume
 
 _LISTED_MAX = 20  # gRPC drops a long error.

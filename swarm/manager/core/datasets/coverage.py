@@ -25,8 +25,8 @@ from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP, BACKUP_EXCLUDE, BACKUP_FOLDERS, NO_BACKUP
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.time.cron import second_time_ns
+from swarm.model.time.durations import NS_PER_HOUR
 from swarm.model.transfers import describe_backup
-from swarm.model.units import NS_PER_HOUR
 from swarm.model.volumes import is_system_path
 
 # A backup of this age is recent under any schedule. An older one may have missed one time.

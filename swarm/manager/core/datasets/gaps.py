@@ -18,8 +18,8 @@ from swarm.model.services.containers import is_one_off
 from swarm.model.services.settings import BACKUP_EXCLUDE, BACKUP_FOLDERS, SHARED_VOLUMES
 from swarm.model.services.tasks import is_terminal
 from swarm.model.stacks.stacks import project_of
+from swarm.model.text import join_names
 from swarm.model.transfers import advise_on_exclusion
-from swarm.model.units import join_names
 from swarm.model.volumes import (
     clean_path,
     is_anonymous_mount,

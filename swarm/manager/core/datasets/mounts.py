@@ -20,7 +20,7 @@ from swarm.model.services.placeholders import placeholder_values
 from swarm.model.services.settings import MULTI_WRITER, SHARED_VOLUMES
 from swarm.model.services.tasks import slot_key_of
 from swarm.model.stacks.stacks import project_of
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 from swarm.model.volumes import (
     anonymous_name,
     clean_path,

@@ -22,8 +22,8 @@ from swarm.manager.core.store import Draft, View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.model.limits import ANCESTORS_MAX, FORKS_MAX
 from swarm.model.messages import copy_with
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.transfers import has_ended
-from swarm.model.units import NS_PER_SECOND
 from swarm.model.volumes import (
     VOLUME_NAME,
     is_folder,

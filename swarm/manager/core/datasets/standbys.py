@@ -27,9 +27,10 @@ from swarm.model.networks.networks import HOST, has_networks, predefined_network
 from swarm.model.nodes.conditions import is_shutting_down
 from swarm.model.services.containers import is_one_off
 from swarm.model.services.settings import FAILOVER
+from swarm.model.text import ellipsis, truncate_id
 from swarm.model.time.cron import format_time
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.transfers import has_ended, is_backup
-from swarm.model.units import NS_PER_SECOND, ellipsis, truncate_id
 from swarm.model.volumes import is_anonymous_name, is_folder, list_created
 
 _PATH_WIDTH_MAX = 200

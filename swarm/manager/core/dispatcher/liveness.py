@@ -21,7 +21,7 @@ from swarm.model.calls.rate_limit import TokenBucket
 from swarm.model.cluster.scale import Scale
 from swarm.model.limits import HANG_TIMEOUT_S, RESTARTS_PER_NODE
 from swarm.model.services import defaults
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # A node times out after this many heartbeat periods of silence. The goal is to mark a dead node
 # down within five periods, including half a period to commit its new state.

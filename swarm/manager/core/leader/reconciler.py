@@ -62,9 +62,9 @@ from swarm.model.services.modes import is_per_node
 from swarm.model.services.sites import Visit
 from swarm.model.services.tasks import SlotKey, is_terminal, slot_key
 from swarm.model.services.updates import in_progress
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.time.timers import Wakeups
 from swarm.model.transfers import is_locking
-from swarm.model.units import NS_PER_SECOND
 
 # Checking a healthy replica takes about a tenth of the time needed to repair a broken one.
 CHECKS_PER_REPAIR = 10

@@ -16,8 +16,8 @@ from swarm.model.messages import copy_with
 from swarm.model.services.sites import SILENCE_TOLERATED_NS, Visit, list_failed
 from swarm.model.services.tasks import runs_as_desired
 from swarm.model.stacks.stacks import project_of
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.time.timers import Wakeups
-from swarm.model.units import NS_PER_SECOND
 
 _PERIOD_S = 60.0
 # A site that is down is visited more often, above all at first, when a deployment may wait for it.

@@ -22,12 +22,13 @@ from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import StoreChange, StoreObject, View
 from swarm.model.messages import copy_with
+from swarm.model.quantities import NANO_CPUS, format_cpus
 from swarm.model.services.autoscaling import Policy, policy_of
 from swarm.model.services.modes import replicas_of
 from swarm.model.services.restart import lifetime_ns
 from swarm.model.services.tasks import has_failed, is_desired_running, is_terminal
 from swarm.model.services.updates import in_progress, is_waiting
-from swarm.model.units import NANO_CPUS, NS_PER_SECOND, format_cpus
+from swarm.model.time.durations import NS_PER_SECOND
 
 _PERIOD_S = 15.0
 _PERIOD_MIN_S = 1.0

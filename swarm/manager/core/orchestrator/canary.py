@@ -23,7 +23,7 @@ from swarm.model.services.tasks import (
     task_name,
 )
 from swarm.model.services.updates import is_canary_waiting
-from swarm.model.units import format_duration
+from swarm.model.time.durations import format_duration
 
 _NAMES_SHOWN_MAX = 3
 

@@ -21,7 +21,7 @@ from swarm.model.messages import copy_with
 from swarm.model.services.containers import has_started, is_stopped
 from swarm.model.services.modes import with_replicas
 from swarm.model.services.tasks import SlotKey, is_terminal
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # A start fails if no node has taken the container after this time.
 PLACEMENT_TIMEOUT_NS = 10 * NS_PER_SECOND

@@ -24,7 +24,7 @@ from swarm.model.services.restart import FailureStreak, backoff_ns
 from swarm.model.services.settings import RESTART_MAX_DELAY
 from swarm.model.services.tasks import SlotKey, is_interrupted
 from swarm.model.services.updates import is_withheld, writes_data
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 PENDING_MESSAGE = "pending task scheduling"
 ORPHANED_MESSAGE = "its node was removed"

@@ -25,7 +25,7 @@ from swarm.manager.core.store import is_down
 from swarm.model.services import restart
 from swarm.model.services.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.model.services.updates import in_progress, is_withheld
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # A task that hangs while it starts must not keep all other services from being rebalanced.
 _REBALANCING_TIMEOUT_NS = 600 * NS_PER_SECOND

@@ -27,7 +27,7 @@ from swarm.manager.core.store.kinds import (
 )
 from swarm.model.messages import copy_with
 from swarm.model.nodes.conditions import is_blocked
-from swarm.model.units import NS_PER_HOUR
+from swarm.model.time.durations import NS_PER_HOUR
 
 COPIES = 2
 # Ranking this many nodes for an image takes less than a millisecond.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarm import api
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.store import is_down
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # Tasks are marked ORPHANED once their node has been down this long (SwarmKit's dispatcher.go).
 ORPHAN_AFTER_NS = 24 * 3600 * NS_PER_SECOND

@@ -17,7 +17,7 @@ from swarm.manager.core.orchestrator.eviction import (
 )
 from swarm.manager.core.orchestrator.work_queue import Intent
 from swarm.model.services.tasks import SlotKey, is_desired_running
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # A node that returns has this long to report which of its tasks have ended. Services' tasks are
 # then replaced whatever their restart policy.

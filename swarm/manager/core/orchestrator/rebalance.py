@@ -27,7 +27,7 @@ from swarm.model.services.modes import replicas_of
 from swarm.model.services.settings import REBALANCE
 from swarm.model.services.tasks import data_of, is_desired_running, slot_key
 from swarm.model.services.updates import in_progress, is_waiting, writes_data
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # This is longer than most reboots, so a node that keeps failing gets no tasks.
 REBALANCE_AFTER_NS = 120 * NS_PER_SECOND

@@ -20,7 +20,7 @@ from swarm.model.services.modes import is_per_node, replicas_in
 from swarm.model.services.restart import should_restart
 from swarm.model.services.schedules import is_of_current_run, is_run_active
 from swarm.model.services.tasks import has_failed, is_desired_running, slot_key, task_name
-from swarm.model.units import ellipsis
+from swarm.model.text import ellipsis
 
 
 def begin_run(view: View, service: api.Service, now_ns: int, due_ns: int = 0) -> None:

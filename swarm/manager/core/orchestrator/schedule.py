@@ -19,8 +19,8 @@ from swarm.model.services.schedules import has_times, is_run_active, is_schedule
 from swarm.model.services.settings import SCHEDULE_CATCH_UP, SCHEDULE_OVERLAP
 from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.model.time.cron import latest_time_ns, next_time_ns
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.time.timers import Wakeups
-from swarm.model.units import NS_PER_SECOND
 
 # A run that is only this late is on time, whatever its catch-up. An election takes about as long.
 _ON_TIME_NS = 2 * NS_PER_SECOND

@@ -66,7 +66,7 @@ from swarm.model.services.tasks import (
     slot_key,
 )
 from swarm.model.services.updates import is_withheld
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # Extra time allowed for stopping a task that never started (see SwarmKit's restart.go).
 STOP_WAIT_NS = 60 * NS_PER_SECOND

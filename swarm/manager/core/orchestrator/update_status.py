@@ -35,7 +35,7 @@ from swarm.model.services.updates import (
     was_rolled_back,
     without_canary,
 )
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 _DEFAULT_CONFIG = api.UpdateConfig(parallelism=defaults.UPDATE_PARALLELISM)
 

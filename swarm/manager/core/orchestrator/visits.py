@@ -8,7 +8,7 @@ from swarm.manager.core.store import View
 from swarm.model.networks.domains import list_sites
 from swarm.model.services.modes import is_job, is_scaled_to_zero
 from swarm.model.services.sites import Visit
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # The proxy asks for the domains every second, and needs a moment to apply them.
 _ROUTES_DELAY_NS = 2 * NS_PER_SECOND

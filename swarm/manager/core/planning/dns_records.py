@@ -10,7 +10,7 @@ from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.domains import list_services_with_domains
 from swarm.model.nodes.addresses import PUBLIC_ADDRESS_LABEL, list_addresses
 from swarm.model.services.settings import DRILL
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 _REMEDY = (
     "Let the cluster withdraw the address with `swarmctl addon enable https DNS_FAILOVER=true "

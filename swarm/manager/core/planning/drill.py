@@ -24,8 +24,8 @@ from swarm.manager.core.store.objects import hostname_of, replacement_of
 from swarm.manager.core.transfers.failovers import why_no_takeover
 from swarm.model.messages import copy_with
 from swarm.model.services.containers import is_one_off
+from swarm.model.text import ellipsis, join_names
 from swarm.model.transfers import describe_backup
-from swarm.model.units import ellipsis, join_names
 from swarm.model.volumes import is_folder, short_volume_name
 
 _VOLUMES_SHOWN_MAX = 100

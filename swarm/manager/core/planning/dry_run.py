@@ -17,7 +17,7 @@ from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.modes import is_job
 from swarm.model.services.tasks import is_terminal
 from swarm.model.services.updates import awaited_to_complete, in_progress
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 _TERM = 1
 # A dry run is cut off after this many reconciler passes.

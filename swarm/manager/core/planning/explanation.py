@@ -59,7 +59,7 @@ from swarm.model.services.tasks import (
     task_name,
 )
 from swarm.model.services.updates import awaits_promotion, describe_canary
-from swarm.model.units import format_duration
+from swarm.model.time.durations import format_duration
 
 _PLACED_MAX = 100
 _FAILING_MAX = 20

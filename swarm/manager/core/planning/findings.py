@@ -38,8 +38,8 @@ from swarm.model.services.containers import is_container, is_one_off
 from swarm.model.services.modes import is_job, is_per_node
 from swarm.model.services.settings import DRILL, SHARED_VOLUMES
 from swarm.model.services.tasks import data_of, is_desired_running
+from swarm.model.text import join_names
 from swarm.model.transfers import describe_backup
-from swarm.model.units import join_names
 from swarm.model.volumes import describe_volume, is_folder
 
 # Every node has these paths, so a task that mounts one can start anywhere.

@@ -40,7 +40,8 @@ from swarm.model.networks.proxy import list_hosts
 from swarm.model.services.sites import describe_answers, list_failed, name_site
 from swarm.model.services.updates import awaits_promotion
 from swarm.model.stacks.releases import name_release
-from swarm.model.units import human_duration, join_names
+from swarm.model.text import join_names
+from swarm.model.time.durations import human_duration
 from swarm.model.volumes import short_volume_name
 
 _GOOD, _WEAK, _BAD = api.VERDICT_LEVEL_GOOD, api.VERDICT_LEVEL_WEAK, api.VERDICT_LEVEL_BAD

@@ -24,8 +24,8 @@ from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX, AUDIT_STACKS_MAX, NAME_L
 from swarm.model.services.modes import replicas_in
 from swarm.model.services.tasks import task_name
 from swarm.model.stacks.stacks import owns_stack
+from swarm.model.text import blank_unprintable
 from swarm.model.transfers import describe_transfer
-from swarm.model.units import blank_unprintable
 from swarm.security.redaction import redact_tokens
 
 # The parts of these fields are named one by one.

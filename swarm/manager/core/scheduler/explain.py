@@ -23,8 +23,9 @@ from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
 from swarm.manager.core.store import View, is_down
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.nodes.conditions import conditions_of, describe_condition, was_shut_down
+from swarm.model.quantities import bytes_size, format_cpus
 from swarm.model.services.tasks import is_desired_running, slot_key
-from swarm.model.units import bytes_size, format_cpus, join_names
+from swarm.model.text import join_names
 
 _SUMMARIES = {
     Reason.NOT_AVAILABLE: "{} not available for new tasks",

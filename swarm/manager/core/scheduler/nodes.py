@@ -27,7 +27,7 @@ from swarm.model.networks.networks import addresses_overlap
 from swarm.model.nodes.conditions import find_condition, is_blocked
 from swarm.model.services import defaults
 from swarm.model.services.tasks import has_failed
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # Only failures in this recent period count towards avoiding a node.
 FAILURE_WINDOW_NS = 5 * 60 * NS_PER_SECOND

@@ -16,8 +16,8 @@ from swarm.manager.core.transfers.outcomes import find_status
 from swarm.model.limits import LACKS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.time.cron import next_time_ns
+from swarm.model.time.durations import NS_PER_HOUR, NS_PER_SECOND
 from swarm.model.transfers import STATE_REPOSITORY, has_ended, is_backup
-from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
 
 # A failed backup may have paused its tasks, so it isn't repeated more often than this.
 RETRY_NS = NS_PER_HOUR

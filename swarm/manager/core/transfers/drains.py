@@ -14,8 +14,8 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_involved_node
 from swarm.manager.core.transfers.new_rows import goes_to_pool, new_transfer
 from swarm.model.nodes.conditions import is_shutting_down
+from swarm.model.time.durations import NS_PER_MINUTE, NS_PER_SECOND
 from swarm.model.transfers import is_backup
-from swarm.model.units import NS_PER_MINUTE, NS_PER_SECOND
 from swarm.model.volumes import is_folder
 
 _RETRY_NS = NS_PER_MINUTE

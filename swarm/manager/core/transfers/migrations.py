@@ -14,7 +14,7 @@ from swarm.manager.core.transfers.imports import remove_waiting_tasks
 from swarm.model.messages import copy_with
 from swarm.model.services.modes import is_job, is_scaled_to_zero
 from swarm.model.services.schedules import is_scheduled
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 # The times come from the clocks of two nodes.
 _CLOCK_MARGIN_NS = 10 * NS_PER_SECOND

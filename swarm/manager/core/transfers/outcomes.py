@@ -15,8 +15,8 @@ from swarm.manager.core.transfers import imports
 from swarm.manager.core.transfers.migrations import repeat_migrations
 from swarm.model.limits import ANCESTORS_MAX, FAILOVERS_MAX, LACKS_MAX, TRANSFER_ERROR_MAX
 from swarm.model.messages import copy_with
+from swarm.model.text import blank_unprintable, ellipsis, truncate_id
 from swarm.model.transfers import is_backup, is_in_place, is_move, name_volumes
-from swarm.model.units import blank_unprintable, ellipsis, truncate_id
 
 _BACKUP_ID_LENGTH = 64
 

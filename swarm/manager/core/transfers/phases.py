@@ -21,8 +21,8 @@ from swarm.manager.core.transfers.concurrency_limits import (
 )
 from swarm.manager.core.transfers.preconditions import find_unmet_precondition
 from swarm.model.messages import copy_with
+from swarm.model.time.durations import NS_PER_HOUR
 from swarm.model.transfers import find_result, has_ended, is_backup, moves_by_copy
-from swarm.model.units import NS_PER_HOUR
 
 _PREPARING, _COPYING = api.TRANSFER_PHASE_PREPARING, api.TRANSFER_PHASE_COPYING
 _STOPPING, _LAST_PASS = api.TRANSFER_PHASE_STOPPING, api.TRANSFER_PHASE_LAST_PASS

@@ -23,8 +23,8 @@ from swarm.model.failover import WAIT_DEFAULT_S
 from swarm.model.messages import copy_with
 from swarm.model.nodes.conditions import is_shutting_down, was_shut_down
 from swarm.model.stacks.stacks import project_of
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.time.timers import Wakeups
-from swarm.model.units import NS_PER_SECOND
 
 # Whether a node fits depends on all of its tasks. Looking again is cheaper than tracking those.
 _SOON_S, _LATER_S = 5.0, 60.0

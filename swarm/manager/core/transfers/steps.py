@@ -23,8 +23,8 @@ from swarm.model.messages import copy_with
 from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE, SNAPSHOT_MAX_PAUSE
 from swarm.model.services.tasks import runs_as_desired
 from swarm.model.stacks.project_files import list_files_images
+from swarm.model.time.durations import NS_PER_HOUR
 from swarm.model.transfers import ARCHIVE_SOURCE, find_result, is_move, moves_by_copy
-from swarm.model.units import NS_PER_HOUR
 from swarm.model.volumes import is_folder, list_created
 
 _CHECK_PERIOD_NS = 7 * 24 * NS_PER_HOUR

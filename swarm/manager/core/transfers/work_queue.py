@@ -16,9 +16,9 @@ from swarm.manager.core.store import RowKey, StoreChange, StoreObject, View, is_
 from swarm.manager.core.store.kinds import by_involved_node, by_phase, by_repository
 from swarm.manager.core.transfers import backups, drains, phases
 from swarm.model.stacks.stacks import project_of
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.time.timers import Wakeups
 from swarm.model.transfers import is_backup, is_running
-from swarm.model.units import NS_PER_SECOND
 
 # Cron expressions are slow to work out, and many backups are due at the same time.
 _DECISIONS_PER_PASS = 20

@@ -13,7 +13,7 @@ from swarm.model.docker.codec import to_json
 from swarm.model.docker.container import CONFIG_KEYS, HOST_CONFIG_KEYS, rename_keys
 from swarm.model.networks.networks import HOST
 from swarm.model.services import defaults
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.volumes import format_tmpfs_options, is_named_volume
 from swarm.worker.drivers.oom_score import oom_score_of
 from swarm.worker.drivers.task_files import MountedFile

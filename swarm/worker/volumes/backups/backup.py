@@ -13,8 +13,8 @@ from pathlib import Path
 from swarm import api
 from swarm.model.limits import HANG_TIMEOUT_S, SNAPSHOT_COMMAND_S_MAX
 from swarm.model.messages import copy_with
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.transfers import advise_on_exclusion, name_volumes
-from swarm.model.units import NS_PER_SECOND
 from swarm.worker.runtime.driver import ExecOptions, Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.backups.live import LiveUploads, upload_snapshot
 from swarm.worker.volumes.backups.restic import Restic

@@ -11,8 +11,8 @@ from pathlib import Path
 from swarm import api
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread
+from swarm.model.quantities import human_size
 from swarm.model.transfers import name_volumes
-from swarm.model.units import human_size
 from swarm.model.volumes import FILE_IN_VOLUME, describe_volume, is_folder
 from swarm.worker.runtime.rootfs import sync_file_system
 from swarm.worker.volumes.backups.restic import Restic

@@ -21,8 +21,8 @@ from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.images.layout import Descriptor, ImageDamaged, Layout
 from swarm.images.room import check_more
 from swarm.model.messages import copy_with
+from swarm.model.text import join_names
 from swarm.model.transfers import STATE_REPOSITORY
-from swarm.model.units import join_names
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
 from swarm.worker.images.node import NodeImages

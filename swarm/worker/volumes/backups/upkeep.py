@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 from swarm.worker.volumes.backups.restic import RepositoryDamaged, Restic, TargetFull
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 

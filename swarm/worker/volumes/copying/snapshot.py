@@ -27,7 +27,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from swarm.host.background import cancel_and_wait
 from swarm.images.room import is_disk_full_error, room_bytes
-from swarm.model.units import human_size
+from swarm.model.quantities import human_size
 from swarm.model.volumes import FILE_IN_VOLUME, describe_volume
 from swarm.worker.runtime.mounts import file_system_type
 from swarm.worker.runtime.pauses import PauseFailed, Pauses

@@ -15,7 +15,7 @@ from pathlib import Path
 from swarm.host.disk import fsync_folder
 from swarm.host.trees import BLOCK_BYTES
 from swarm.images import room
-from swarm.model.units import human_size
+from swarm.model.quantities import human_size
 from swarm.worker.runtime.rootfs import sync_file_system
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.pool import btrfs

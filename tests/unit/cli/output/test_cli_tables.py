@@ -11,7 +11,7 @@ import pytest
 
 from swarm.cli.framework.errors import CliError
 from swarm.cli.output.tables import Column, print_list, tabulate
-from swarm.model.units import truncate_id
+from swarm.model.text import truncate_id
 
 COLUMNS = (
     Column("ID", "ID", truncate_id),

@@ -12,7 +12,7 @@ from swarm.manager.core.store.objects import hostname_of
 from swarm.model.cluster import ca
 from swarm.model.limits import FORMER_ROOTS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 CreateRoot = Callable[[api.Cluster], ca.NewRoot]
 

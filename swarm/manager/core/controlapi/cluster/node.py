@@ -15,7 +15,7 @@ from swarm.manager.core.store.objects import deletion_of, hostname_of, replaceme
 from swarm.model.calls.rejections import NODE_TOO_OLD
 from swarm.model.cluster.features import is_too_old
 from swarm.model.messages import copy_with
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 _DATASETS_SHOWN = 5
 

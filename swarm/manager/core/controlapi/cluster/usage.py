@@ -12,7 +12,7 @@ from swarm.manager.core.store import View
 from swarm.model.limits import USAGE_NODES_PER_CALL_MAX
 from swarm.model.nodes.usage import USAGE_HISTORY_S, USAGE_POINTS
 from swarm.model.services.tasks import has_process
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 
 class UsageQuery:

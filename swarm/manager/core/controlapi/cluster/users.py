@@ -13,7 +13,7 @@ from swarm.model.calls.rejections import ErrorKind
 from swarm.model.limits import PORT_MAX, TOKENS_PER_USER_MAX, USERS_MAX, time_after
 from swarm.model.messages import copy_with
 from swarm.model.networks.domains import ANY_DOMAIN, is_domain
-from swarm.model.units import NS_PER_HOUR
+from swarm.model.time.durations import NS_PER_HOUR
 
 TOKEN_LIFETIME_NS = 365 * 24 * NS_PER_HOUR
 

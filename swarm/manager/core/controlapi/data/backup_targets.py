@@ -27,8 +27,8 @@ from swarm.model.services.settings import (
     NO_BACKUP,
 )
 from swarm.model.stacks.stacks import stack_of
+from swarm.model.text import join_names
 from swarm.model.transfers import NODE_SCHEME
-from swarm.model.units import join_names
 
 _PASSWORD_LENGTH_MIN = 12
 _S3_LOCATION = re.compile(r"s3:(https?://)?(\[[0-9a-f:]+\]|[\w.-]+)(:\d+)?(/\w[\w.-]*)+", re.ASCII)

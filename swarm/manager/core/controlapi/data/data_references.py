@@ -10,8 +10,8 @@ from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_volume_name
 from swarm.manager.core.store.objects import hostname_of
 from swarm.model.cluster.features import VOLUME_CP_LEVEL, advise_upgrade, level_of_cluster
+from swarm.model.text import ellipsis, join_names
 from swarm.model.transfers import STATE_REPOSITORY, describe_conflict
-from swarm.model.units import ellipsis, join_names
 from swarm.model.volumes import (
     describe_unknown_generation,
     describe_volume,

@@ -16,7 +16,7 @@ from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.store import View
 from swarm.model.services.modes import is_per_node
 from swarm.model.stacks.stacks import project_of
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 from swarm.model.volumes import has_scratch_volumes, is_memory_volume, is_named_volume
 
 

@@ -19,7 +19,7 @@ from swarm.manager.core.store import View
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.settings import SHARED_VOLUMES
-from swarm.model.units import name_all
+from swarm.model.text import name_all
 from swarm.model.volumes import is_scratch_path
 
 # A service's row stays small, and so many nodes are enough to spread its tasks over.

@@ -26,7 +26,7 @@ from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequ
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_mounted_volume
 from swarm.model.messages import copy_with
-from swarm.model.units import join_names, truncate_id
+from swarm.model.text import join_names, truncate_id
 from swarm.model.volumes import (
     VOLUME_NAME,
     describe_owner,

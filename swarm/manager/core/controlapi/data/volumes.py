@@ -23,8 +23,8 @@ from swarm.model.messages import copy_with
 from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.model.stacks.external_volumes import describe_missing_external, list_external_volumes
 from swarm.model.stacks.stacks import ANONYMOUS_LABEL, SERVICE_LABEL
+from swarm.model.text import truncate_id
 from swarm.model.transfers import describe_conflict, has_ended, kind_name
-from swarm.model.units import truncate_id
 from swarm.model.volume_names import VolumeNames
 from swarm.model.volumes import VOLUME_NAME, is_anonymous_name, is_folder
 

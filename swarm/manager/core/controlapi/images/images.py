@@ -24,7 +24,7 @@ from swarm.model.limits import BUILD_DIGESTS_MAX, IMAGE_NAMES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.nodes.runtimes import DEMO_RUNTIME, PROCESS_RUNTIME
 from swarm.model.stacks.stacks import STACK_LABEL, stack_of_name
-from swarm.model.units import truncate_id
+from swarm.model.text import truncate_id
 
 _SHORTEST_ID = 4
 _SHA256 = "sha256:"

@@ -15,7 +15,8 @@ from swarm.manager.core.store.objects import deletion_of
 from swarm.model.images.reference import image_key
 from swarm.model.stacks.project_files import stack_of_files_image
 from swarm.model.stacks.stacks import stack_of
-from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND, name_all, truncate_id
+from swarm.model.text import name_all, truncate_id
+from swarm.model.time.durations import NS_PER_HOUR, NS_PER_SECOND
 
 # A user who has just pulled an image gets this long to name it or to run it.
 NEW_IMAGE_NS = 60 * NS_PER_SECOND

@@ -9,7 +9,7 @@ from swarm.manager.core.store.objects import replacement_of
 from swarm.model.docker import certificate_configs
 from swarm.model.messages import copy_with
 from swarm.model.networks.proxy import CERTIFICATE_SERVICE, list_hosts
-from swarm.model.units import NS_PER_MS
+from swarm.model.time.durations import NS_PER_MS
 
 _WILDCARD_SECRETS = ("DNS_CREDENTIALS", "CERTIFICATE")
 _DNS_FAILOVER = "DNS_FAILOVER=true"

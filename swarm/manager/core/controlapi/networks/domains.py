@@ -24,7 +24,7 @@ from swarm.model.networks.domains import (
 from swarm.model.networks.networks import ip_of
 from swarm.model.services.tasks import runs_as_desired
 from swarm.model.services.updates import is_paused, writes_data
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 
 def convert_old(view: View, spec: api.ServiceSpec) -> api.ServiceSpec:

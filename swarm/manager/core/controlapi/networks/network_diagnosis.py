@@ -12,7 +12,7 @@ from functools import cache
 from swarm import api
 from swarm.manager.core.store.objects import is_down
 from swarm.model.networks.networks import describe_overlaps, has_networks
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 _OVERLAPS_SHOWN = 5
 

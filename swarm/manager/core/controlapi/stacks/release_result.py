@@ -26,7 +26,8 @@ from swarm.model.services.settings import has_schedule
 from swarm.model.services.sites import Visit, describe_answers, tolerated_ns
 from swarm.model.services.tasks import SlotKey, slot_key, why_ended
 from swarm.model.services.updates import awaited_to_complete, has_canary
-from swarm.model.units import NS_PER_SECOND, blank_unprintable, ellipsis
+from swarm.model.text import blank_unprintable, ellipsis
+from swarm.model.time.durations import NS_PER_SECOND
 
 # The reason is shown in a column of `stack history`.
 _ERROR_WIDTH_MAX = 60

@@ -24,7 +24,7 @@ from swarm.model.services.schedules import is_scheduled
 from swarm.model.services.tasks import has_failed
 from swarm.model.services.updates import has_canary
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, stack_of
-from swarm.model.units import blank_unprintable
+from swarm.model.text import blank_unprintable
 
 # Each release keeps its images on the nodes' disks. Helm keeps the same number.
 KEPT_RELEASES = 10

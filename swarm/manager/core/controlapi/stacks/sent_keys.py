@@ -14,7 +14,7 @@ from swarm.manager.core.store import View
 from swarm.model.containers.key_files import is_key
 from swarm.model.stacks.path_patterns import is_covered
 from swarm.model.stacks.project_files import COPY_FOLDER, list_sent_files, map_sent_targets
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 from swarm.model.volumes import is_inside
 
 

@@ -50,7 +50,7 @@ from swarm.model.stacks.project_files import (
     sent_file_version,
 )
 from swarm.model.stacks.stacks import EMPTY_STACK_NAME, STACK_LABEL, STACK_NAME, short_name
-from swarm.model.units import blank_unprintable
+from swarm.model.text import blank_unprintable
 
 _Spec = TypeVar("_Spec", api.ServiceSpec, api.NetworkSpec, api.SecretSpec, api.ConfigSpec)
 _FileSpec = TypeVar("_FileSpec", api.SecretSpec, api.ConfigSpec)

@@ -31,7 +31,7 @@ from swarm.model.stacks.stacks import (
     VERSION_OF_LABEL,
     stack_of,
 )
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 from swarm.model.volumes import (
     FILE_IN_VOLUME,
     is_folder,

@@ -20,7 +20,7 @@ from swarm.model.services.settings import BACKUP
 from swarm.model.stacks.external_volumes import list_external_volumes
 from swarm.model.stacks.project_files import sent_file_version
 from swarm.model.stacks.stacks import stack_of
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 from swarm.model.volumes import clean_path
 
 

@@ -17,7 +17,7 @@ from swarm.model.networks.ports import is_server
 from swarm.model.services.modes import is_job, is_scaled_to_zero
 from swarm.model.services.tasks import data_of
 from swarm.model.stacks.stacks import COMPOSE_LABEL, stack_of
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 
 _WRITER_HINT = (
     " That is refused for a service that writes to a volume, because it destroys a database. "

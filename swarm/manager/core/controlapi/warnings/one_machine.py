@@ -10,7 +10,7 @@ from swarm.model.images.reference import is_loopback
 from swarm.model.networks.networks import HOST_GATEWAY
 from swarm.model.services.modes import is_per_node
 from swarm.model.stacks.project_files import PATH_LABEL
-from swarm.model.units import join_names
+from swarm.model.text import join_names
 from swarm.model.volumes import is_inside
 
 _DOCKERS_FOLDER = "/var/lib/docker"

@@ -14,7 +14,7 @@ from swarm.manager.core.controlapi.warnings.shared_names import warn_of_shared_n
 from swarm.manager.core.store import View
 from swarm.model.networks.ports import list_open_ports
 from swarm.model.networks.proxy import PROXY_SERVICE
-from swarm.model.units import name_all
+from swarm.model.text import name_all
 
 
 def find_warnings(view: View, spec: api.ServiceSpec) -> list[str]:

@@ -6,7 +6,7 @@ from swarm.manager.core.scheduler.constraint import label_key
 from swarm.model.networks.networks import ingress_ports
 from swarm.model.services import restart, settings
 from swarm.model.services.autoscaling import policy_of
-from swarm.model.units import format_duration
+from swarm.model.time.durations import format_duration
 
 
 def warnings_about(spec: api.ServiceSpec) -> list[str]:

@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_token
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 
 _ROLE_BY_KIND = {
     api.CALLER_KIND_SOCKET: api.USER_ROLE_ADMIN,

@@ -46,8 +46,8 @@ from swarm.model.stacks.stacks import (
     stack_of_annotations,
     stack_of_name,
 )
+from swarm.model.text import truncate_id
 from swarm.model.transfers import ARCHIVE_SOURCE, is_move
-from swarm.model.units import truncate_id
 from swarm.model.volumes import describe_owner, describe_volume, is_anonymous_name, is_folder
 
 _NamedSpec = api.ServiceSpec | api.SecretSpec | api.ConfigSpec | api.NetworkSpec

@@ -13,7 +13,7 @@ from swarm.model.services.settings import (
     BACKUP_KEEP,
     BACKUP_SCHEDULE,
 )
-from swarm.model.units import NS_PER_HOUR
+from swarm.model.time.durations import NS_PER_HOUR
 from tests.support.cores.dataset_rows import (
     DOWN,
     INCARNATION,

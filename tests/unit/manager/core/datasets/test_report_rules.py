@@ -5,7 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.datasets import reports
 from swarm.model.limits import FORKS_MAX
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 from tests.support.cores.dataset_rows import (
     DOWN,
     INCARNATION,

@@ -16,7 +16,7 @@ from swarm.manager.core.store import audit as audit_log
 from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX, AUDIT_STACKS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks.stacks import STACK_LABEL
-from swarm.model.units import NS_PER_HOUR
+from swarm.model.time.durations import NS_PER_HOUR
 from tests.support.cores.small_cluster import SmallCluster
 from tests.support.cores.stacks_with_users import StacksWithUsers, named, spec_of
 from tests.support.users import ROOT

@@ -14,7 +14,7 @@ from swarm.manager.core.store import Store
 from swarm.manager.core.transfers.steps import assignments_of_node
 from swarm.manager.core.transfers.work_queue import RECONNECT_S
 from swarm.model.time.cron import format_time
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.time.durations import NS_PER_SECOND
 from tests.support.cores.data_cluster import HOUR_S, add_target, as_job, db, shop_specs
 from tests.support.cores.routed_cluster import Agent
 from tests.support.cores.small_cluster import CPU

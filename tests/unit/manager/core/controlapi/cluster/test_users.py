@@ -7,7 +7,7 @@ from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.cluster import users
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.stacks.stacks import STACK_LABEL
-from swarm.model.units import NS_PER_HOUR
+from swarm.model.time.durations import NS_PER_HOUR
 from tests.support.cores.small_cluster import SmallCluster
 
 ADMIN, DEPLOYER, VIEWER = api.USER_ROLE_ADMIN, api.USER_ROLE_DEPLOYER, api.USER_ROLE_VIEWER
