@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from swarm.host.metrics import Definition, MetricGroup
-from swarm.manager.api.request_metrics import API_REQUESTS
+from swarm.manager.api.calls.request_metrics import API_REQUESTS
 from swarm.manager.leader_metrics import LEADER_ONLY
 from swarm.manager.metrics import EVERY_MANAGER
 from swarm.node.metrics import EVERY_NODE

@@ -14,7 +14,7 @@ from prometheus_client import Metric
 from swarm import api
 from swarm.host.background import cooperative_iter
 from swarm.host.metrics import MetricGroup
-from swarm.manager.api.request_metrics import RequestMetrics
+from swarm.manager.api.calls.request_metrics import RequestMetrics
 from swarm.manager.core import effects as fx
 from swarm.manager.core.store import StoreChange
 from swarm.manager.errors import Unavailable

@@ -16,8 +16,8 @@ from datetime import UTC, datetime
 from swarm import api
 from swarm.host.hardware import describe_platform, describe_resources
 from swarm.host.routes import read_routes
-from swarm.manager.api.ca import create_next_root
-from swarm.manager.api.join import renew_certificate
+from swarm.manager.api.cluster.ca import create_next_root
+from swarm.manager.api.peers.join import renew_certificate
 from swarm.manager.core.cluster import recovery
 from swarm.manager.core.cluster.recovery import NewCluster, NothingToRecover
 from swarm.manager.core.controlapi.cluster import cluster

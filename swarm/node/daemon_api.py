@@ -15,9 +15,9 @@ from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
 from swarm.host.background import stream_until
 from swarm.images.former import list_former
 from swarm.images.layout import Layout
-from swarm.manager.api.authorization import CONTROL_METHODS, STREAMED_METHODS
-from swarm.manager.api.callers import identify_call
-from swarm.manager.api.interceptor import Context
+from swarm.manager.api.calls.authorization import CONTROL_METHODS, STREAMED_METHODS
+from swarm.manager.api.calls.callers import identify_call
+from swarm.manager.api.calls.interceptor import Context
 from swarm.manager.core.cluster.recovery import NothingToRecover
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.errors import Unavailable

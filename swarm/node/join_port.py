@@ -18,8 +18,8 @@ from swarm.host.sockets.connection_limit import ConnectionLimit
 from swarm.host.sockets.listener import Listener
 from swarm.host.sockets.relay import Relay
 from swarm.host.sockets.unix_path import short_path
-from swarm.manager.api.interceptor import Context, Interceptor
-from swarm.manager.api.join import name_relay_socket
+from swarm.manager.api.calls.interceptor import Context, Interceptor
+from swarm.manager.api.peers.join import name_relay_socket
 from swarm.model import limits
 from swarm.node.addresses import Addresses
 from swarm.node.listeners import create_server, listen_on, start_server

@@ -21,13 +21,13 @@ from swarm.api.v1.managers_pb2_grpc import add_ManagersServicer_to_server
 from swarm.api.v1.raft_pb2_grpc import add_RaftServicer_to_server
 from swarm.host.keepalive import FIXED_WINDOW, SERVER_KEEPALIVE
 from swarm.host.sockets.listener import bind
-from swarm.manager.api.calls import ControlWithCalls
-from swarm.manager.api.dispatcher import DispatcherApi
+from swarm.manager.api.calls.calls import ControlWithCalls
+from swarm.manager.api.calls.interceptor import Interceptor
 from swarm.manager.api.guard import GuardedControl
-from swarm.manager.api.interceptor import Interceptor
-from swarm.manager.api.join import CertificatesApi
-from swarm.manager.api.managers import ManagersApi
-from swarm.manager.api.raft import RaftApi
+from swarm.manager.api.peers.dispatcher import DispatcherApi
+from swarm.manager.api.peers.join import CertificatesApi
+from swarm.manager.api.peers.managers import ManagersApi
+from swarm.manager.api.peers.raft import RaftApi
 from swarm.model.limits import MESSAGE_BYTES_MAX
 from swarm.model.networks.networks import join_host_port
 from swarm.node.addresses import Addresses, resolve_host

@@ -207,8 +207,8 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
     # it also lets us report invalid flags quickly.
     os.environ.update(GRPC_SETTINGS | os.environ)
     gc.disable()  # Imports leave no garbage, so collections would only slow the start down.
-    from swarm.manager.api.authorization import check_certificates
-    from swarm.manager.api.interceptor import Interceptor
+    from swarm.manager.api.calls.authorization import check_certificates
+    from swarm.manager.api.calls.interceptor import Interceptor
     from swarm.node.daemon_api import ControlOnSocket, DaemonApi
     from swarm.node.docker_socket import DockerSockets
     from swarm.node.listeners import serve_socket

@@ -18,17 +18,17 @@ from swarm.host.background import Background
 from swarm.manager.agents import Agents, NodeVolumes, UsageReports, Usages, visit_sites
 from swarm.manager.alerts.monitor import ProblemMonitor
 from swarm.manager.alerts.notifier import Notifier
-from swarm.manager.api.authorization import check_certificates
-from swarm.manager.api.ca import offer_token_update
+from swarm.manager.api.calls.authorization import check_certificates
+from swarm.manager.api.calls.forwarding import Forwarding
+from swarm.manager.api.calls.interceptor import Context, Interceptor
+from swarm.manager.api.cluster.ca import offer_token_update
 from swarm.manager.api.control import ControlApi
-from swarm.manager.api.dispatcher import DispatcherApi
-from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.guard import GuardedControl
-from swarm.manager.api.interceptor import Context, Interceptor
-from swarm.manager.api.join import CertificatesApi, JoinApi, renew_certificate
-from swarm.manager.api.managers import ManagersApi
-from swarm.manager.api.node_admission import NodeAdmission
-from swarm.manager.api.raft import RaftApi
+from swarm.manager.api.peers.dispatcher import DispatcherApi
+from swarm.manager.api.peers.join import CertificatesApi, JoinApi, renew_certificate
+from swarm.manager.api.peers.managers import ManagersApi
+from swarm.manager.api.peers.node_admission import NodeAdmission
+from swarm.manager.api.peers.raft import RaftApi
 from swarm.manager.attach import AttachBroker
 from swarm.manager.core.consensus.consensus import Timing
 from swarm.manager.core.state_machine import ManagerCore

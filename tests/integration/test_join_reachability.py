@@ -38,7 +38,7 @@ async def test_stranger_at_the_address_fails_the_join(
 
     with socket.create_server((other, 3005)) as stranger, monkeypatch.context() as patch:
         stranger.setblocking(False)
-        patch.setattr("swarm.manager.api.join.send_probes", send_until_stranger_answers)
+        patch.setattr("swarm.manager.api.peers.join.send_probes", send_until_stranger_answers)
         with pytest.raises(JoinError, match=f"this node at {other}.*--advertise-addr 127.0.0.1`"):
             await join(manager, other)
     assert len(list(manager.store.nodes())) == 1

@@ -11,7 +11,7 @@ import pytest
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer, add_DaemonServicer_to_server
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub as Stub
-from swarm.manager.api.authorization import peer_of
+from swarm.manager.api.calls.authorization import peer_of
 from swarm.node.local_socket import LocalSocket
 from swarm.security.certificates import Role
 from swarm.security.tls import local_server_credentials

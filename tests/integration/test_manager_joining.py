@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from swarm import api
 from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
-from swarm.manager.api.callers import CallContext
+from swarm.manager.api.calls.callers import CallContext
 from swarm.model import limits
 from swarm.node.addresses import Addresses
 from swarm.node.config import NodeConfig

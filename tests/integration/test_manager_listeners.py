@@ -22,8 +22,8 @@ from swarm.api.v1.join_pb2_grpc import CertificatesStub
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.api.v1.raft_pb2_grpc import RaftStub
 from swarm.client import Client, SwarmError, contexts
-from swarm.manager.api.callers import FORWARDED_FOR
-from swarm.manager.api.calls import CallStream
+from swarm.manager.api.calls.callers import FORWARDED_FOR
+from swarm.manager.api.calls.calls import CallStream
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.store.snapshot import FORMAT
 from swarm.manager.errors import Unavailable

@@ -16,11 +16,11 @@ from google.protobuf.message import Message
 
 from swarm import api
 from swarm.host.background import Background, stream_until
-from swarm.manager.api.audit import RefusalRecorder
-from swarm.manager.api.authorization import CONTROL_METHODS, STREAMED_METHODS, peer_of
-from swarm.manager.api.callers import CallContext, identify_call
+from swarm.manager.api.calls.authorization import CONTROL_METHODS, STREAMED_METHODS, peer_of
+from swarm.manager.api.calls.callers import CallContext, identify_call
+from swarm.manager.api.calls.interceptor import Check, Context
+from swarm.manager.api.cluster.audit import RefusalRecorder
 from swarm.manager.api.control import ControlApi
-from swarm.manager.api.interceptor import Check, Context
 from swarm.manager.core.errors import ErrorCode, InvalidRequest, Refused
 from swarm.manager.core.requests import audit, rights
 from swarm.manager.errors import Unavailable

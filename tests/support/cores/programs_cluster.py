@@ -2,7 +2,7 @@
 
 from swarm import api
 from swarm.client.operations.waiting.service_states import ServiceState
-from swarm.manager.api.views import service_view, task_view
+from swarm.manager.api.calls.views import service_view, task_view
 from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.scheduler.demand import demand_of

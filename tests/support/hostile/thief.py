@@ -18,7 +18,7 @@ from swarm.api.v1.image_pb2_grpc import ImagePeerStub
 from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
 from swarm.api.v1.raft_pb2_grpc import RaftStub
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
-from swarm.manager.api.callers import FORWARDED_FOR
+from swarm.manager.api.calls.callers import FORWARDED_FOR
 from swarm.manager.core.cluster import recovery
 from swarm.manager.core.store import Store
 from swarm.manager.storage.raft_disk import RaftDisk

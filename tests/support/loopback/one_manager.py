@@ -11,7 +11,7 @@ import grpc.aio
 import pytest
 
 from swarm import api
-from swarm.manager.api.callers import CallContext
+from swarm.manager.api.calls.callers import CallContext
 from swarm.manager.core.store.objects import replacement_of
 from swarm.model.cluster.ca import is_rotating, trusted_root_ids
 from swarm.model.messages import copy_with

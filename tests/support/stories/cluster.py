@@ -17,9 +17,9 @@ from swarm import api
 from swarm.client import Client
 from swarm.client.channel import CallError
 from swarm.client.endpoints import Endpoint
-from swarm.manager.api.callers import CallContext
+from swarm.manager.api.calls.callers import CallContext
+from swarm.manager.api.calls.interceptor import _STATUS
 from swarm.manager.api.control import ControlApi
-from swarm.manager.api.interceptor import _STATUS
 from swarm.manager.core import events
 from swarm.manager.core.cluster import recovery
 from swarm.manager.core.controlapi import objects

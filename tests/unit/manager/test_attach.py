@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from swarm import api
-from swarm.manager.api import attach
-from swarm.manager.api.attach import AttachMethods
-from swarm.manager.api.callers import CallContext
+from swarm.manager.api.calls.callers import CallContext
+from swarm.manager.api.services import attach
+from swarm.manager.api.services.attach import AttachMethods
 from swarm.manager.attach import AttachBroker
 from swarm.manager.watches import Watches
 from tests.support.users import ROOT

@@ -18,7 +18,7 @@ from swarm.api.v1.image_pb2_grpc import (
 )
 from swarm.manager import image_nodes
 from swarm.manager.agents import Agents
-from swarm.manager.api import images as servicer
+from swarm.manager.api.services import images as servicer
 from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes
 from tests.support.waiting import WAIT_S

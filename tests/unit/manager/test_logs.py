@@ -13,8 +13,8 @@ import grpc.aio
 
 from swarm import api
 from swarm.manager import logs
-from swarm.manager.api.managers import ManagersApi
-from swarm.manager.api.tasks import TaskMethods
+from swarm.manager.api.peers.managers import ManagersApi
+from swarm.manager.api.services.tasks import TaskMethods
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import AgentSession, Manager
 from swarm.model.services.tasks import is_terminal

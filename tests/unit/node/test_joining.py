@@ -13,7 +13,7 @@ import pytest
 
 from swarm import api
 from swarm.api.v1.join_pb2_grpc import JoinServicer, add_JoinServicer_to_server
-from swarm.manager.api.join import TOO_MANY
+from swarm.manager.api.peers.join import TOO_MANY
 from swarm.node import joining
 from swarm.node.addresses import Addresses
 from swarm.node.errors import JoinError

@@ -6,7 +6,7 @@ from swarm.client import SwarmError
 from swarm.client.channel import CallError
 from swarm.client.connection import from_rpc_error
 from swarm.client.errors import OutdatedPlanError, UnavailableError
-from swarm.manager.api.interceptor import status_of
+from swarm.manager.api.calls.interceptor import status_of
 from swarm.manager.core.errors import ChangedSincePlan, InvalidRequest
 from swarm.manager.errors import Unavailable
 

@@ -1,6 +1,6 @@
 """Tests that ControlApi implements the Control service."""
 
-from swarm.manager.api.authorization import CONTROL_METHODS
+from swarm.manager.api.calls.authorization import CONTROL_METHODS
 from swarm.manager.api.control import ControlApi
 
 

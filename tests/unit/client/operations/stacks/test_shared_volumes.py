@@ -8,7 +8,7 @@ import pytest
 from swarm import api
 from swarm.client import NotFoundError, SwarmError
 from swarm.client.operations.stacks.shared_volumes import share_unnamed_volumes
-from swarm.manager.api.views import service_view
+from swarm.manager.api.calls.views import service_view
 from swarm.manager.core.controlapi.data.volumes import with_datasets
 from tests.support.cores.data_cluster import DataCluster
 from tests.support.fakes.compose_files import Files

@@ -5,7 +5,7 @@ import pytest
 from swarm import api
 from swarm.client.operations.waiting.deployment_monitor import DeploymentError, DeploymentMonitor
 from swarm.client.operations.waiting.service_states import ServiceState
-from swarm.manager.api.views import service_view, task_view
+from swarm.manager.api.calls.views import service_view, task_view
 from swarm.manager.core.controlapi.services import service as validate
 from swarm.manager.core.controlapi.stacks import stack
 from tests.support.cores.small_cluster import SmallCluster

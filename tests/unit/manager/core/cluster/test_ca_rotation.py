@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from swarm import api
-from swarm.manager.api.tasks import TaskMethods
+from swarm.manager.api.services.tasks import TaskMethods
 from swarm.manager.core.alerts.problems import problems_of_cluster
 from swarm.manager.core.cluster import ca_rotation
 from swarm.manager.core.controlapi import objects

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from swarm import api
-from swarm.manager.api.service_changes import ServiceChanges
+from swarm.manager.api.services.service_changes import ServiceChanges
 from swarm.manager.core.controlapi.data import path_holders
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.errors import InvalidRequest

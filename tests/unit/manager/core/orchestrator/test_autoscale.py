@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from swarm import api
-from swarm.manager.api.views import service_view
+from swarm.manager.api.calls.views import service_view
 from swarm.manager.core.alerts.problems import problems_of_service
 from swarm.manager.core.controlapi.data import writers
 from swarm.manager.core.controlapi.events.cluster_events import events_of

@@ -4,7 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.cli.service.list import _format_replicas
-from swarm.manager.api.views import service_view
+from swarm.manager.api.calls.views import service_view
 from swarm.manager.core.controlapi.stacks import stack
 from swarm.model.services.updates import is_paused
 from tests.support.cores.small_cluster import CPU

@@ -6,7 +6,7 @@ import pytest
 
 from swarm import api
 from swarm.client.operations.waiting.progress import progress_of
-from swarm.manager.api.views import service_view
+from swarm.manager.api.calls.views import service_view
 from swarm.manager.core.alerts.problems import problems_of_service
 from swarm.manager.core.controlapi.events.cluster_events import events_of
 from swarm.manager.core.controlapi.services import service

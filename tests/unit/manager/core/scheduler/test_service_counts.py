@@ -5,7 +5,7 @@ import pytest
 from swarm import api
 from swarm.client.operations.waiting.progress import progress_of
 from swarm.client.operations.waiting.service_states import ServiceState
-from swarm.manager.api.views import service_view, task_view
+from swarm.manager.api.calls.views import service_view, task_view
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import why_no_node

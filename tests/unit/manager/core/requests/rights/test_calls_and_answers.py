@@ -10,9 +10,9 @@ from google.protobuf.message_factory import GetMessageClass
 from swarm import api
 from swarm.api.v1.control_pb2 import DESCRIPTOR
 from swarm.client.operations.names import random_name
-from swarm.manager.api.authorization import CONTROL_METHODS
-from swarm.manager.api.stacks import StackMethods
-from swarm.manager.api.views import task_view
+from swarm.manager.api.calls.authorization import CONTROL_METHODS
+from swarm.manager.api.calls.views import task_view
+from swarm.manager.api.services.stacks import StackMethods
 from swarm.manager.core.controlapi import objects, ownership
 from swarm.manager.core.controlapi.cluster import users
 from swarm.manager.core.controlapi.data import visible_data

@@ -1,0 +1,1 @@
+"""What each call passes through, and how its method reads, writes and answers."""

@@ -1,0 +1,1 @@
+"""Control API methods for volumes, their backups and their moves."""

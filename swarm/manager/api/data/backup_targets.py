@@ -1,0 +1,205 @@
+"""Control API methods for backup targets, and for the backups in them."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+
+import grpc.aio
+
+from swarm import api
+from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
+from swarm.host.background import cooperative_iter
+from swarm.manager.api.calls.callers import CallContext
+from swarm.manager.api.calls.requests import (
+    READ_TIMEOUT_S,
+    ControlRequests,
+    on_leader,
+    slow_on_leader,
+)
+from swarm.manager.core.controlapi import objects, resolve
+from swarm.manager.core.controlapi.data import backup_targets, restores, series
+from swarm.manager.core.controlapi.ownership import stack_of_owner
+from swarm.manager.core.datasets.coverage import (
+    find_awaited,
+    judge_gaps,
+    judge_state_coverage,
+    judge_volumes,
+)
+from swarm.manager.core.datasets.rows import list_users
+from swarm.manager.core.errors import FailedPrecondition
+from swarm.manager.core.requests import rights
+from swarm.manager.core.requests.requests import RequestIds
+from swarm.manager.core.requests.rights.callers import is_admin
+from swarm.manager.core.store import is_down, redacted
+from swarm.manager.core.transfers.steps import open_as_owner
+from swarm.manager.image_nodes import ImageNodes
+from swarm.model.limits import REPOSITORY_WORK_S_MAX
+from swarm.model.stacks.stacks import owns_stack
+from swarm.model.transfers import PROBE_REPOSITORY
+
+_DATASETS_PER_TURN = 50
+
+
+@dataclass
+class BackupTargetMethods(ControlRequests):
+    image_nodes: ImageNodes
+
+    @slow_on_leader
+    async def CreateBackupTarget(
+        self, request: api.CreateBackupTargetRequest, caller: api.Caller
+    ) -> api.CreateBackupTargetResponse:
+        key = RequestIds(request.request_id).new()
+        if not self.is_done(request.request_id):
+            await self.manager.read(READ_TIMEOUT_S)
+            probed = backup_targets.new_target(self.store, request, key)
+            await self._probe_target(probed)
+            seed = await asyncio.to_thread(backup_targets.derive_key_seed, probed)
+
+            def build() -> api.Transaction:
+                target = backup_targets.new_target(self.store, request, key)
+                target.secrets.key_seed = seed
+                return backup_targets.store_target(self.store, target, caller.who)
+
+            await self.commit(caller, request.request_id, build)
+        created = self.written_object(api.BackupTarget, key)
+        return api.CreateBackupTargetResponse(backup_target=created)
+
+    @slow_on_leader
+    async def UpdateBackupTarget(
+        self, request: api.UpdateBackupTargetRequest, caller: api.Caller
+    ) -> api.UpdateBackupTargetResponse:
+        await self.manager.read(READ_TIMEOUT_S)
+        old = resolve.find_object(self.store, api.BackupTarget, request.reference)
+        new = backup_targets.with_settings(old, request)
+        if request.environment:
+            await self._probe_target(new)
+
+        def build() -> api.Transaction:
+            present = objects.require(self.store, api.BackupTarget, old.id)
+            target = backup_targets.with_settings(present, request)
+            return backup_targets.store_target(self.store, target, caller.who)
+
+        await self.commit(caller, request.request_id, build)
+        answer = api.UpdateBackupTargetResponse(
+            backup_target=self.written_object(api.BackupTarget, old.id)
+        )
+        if not new.is_default:
+            answer.warnings.extend(
+                backup_targets.warn_of_ended_backups(self.store, old, is_removed=False)
+            )
+        return answer
+
+    async def ListBackupTargets(
+        self, request: api.ListBackupTargetsRequest, context: CallContext
+    ) -> api.ListBackupTargetsResponse:
+        await self.read(context)
+        rows = map(redacted, self.store.rows(api.BackupTarget))
+        return api.ListBackupTargetsResponse(backup_targets=rows)
+
+    @on_leader
+    async def RemoveBackupTarget(
+        self, request: api.RemoveBackupTargetRequest, caller: api.Caller
+    ) -> api.RemoveBackupTargetResponse:
+        old_by_id = {row.id: row for row in self.store.rows(api.BackupTarget)}
+        key = await self.remove_object(api.BackupTarget, request, caller)
+        answer = api.RemoveBackupTargetResponse(backup_target_id=key)
+        if (old := old_by_id.get(key)) is not None:
+            answer.warnings.extend(
+                backup_targets.warn_of_ended_backups(self.store, old, is_removed=True)
+            )
+        return answer
+
+    async def ListCoverage(
+        self, request: api.ListCoverageRequest, context: CallContext
+    ) -> api.ListCoverageResponse:
+        await self.read(context)
+        store, now_ns = self.store, time.time_ns()
+        found = [judge_state_coverage(store, now_ns)]
+        async for dataset in cooperative_iter(store.rows(api.Dataset), _DATASETS_PER_TURN):
+            judged = judge_volumes(store, dataset, now_ns) if dataset.node_id else {}
+            used = (one.name for one in dataset.volumes if judged and any(list_users(store, one)))
+            awaited = find_awaited(store, dataset)
+            for name in used:
+                found.append(judged[name])
+                if awaited is not None:
+                    found[-1].awaited.CopyFrom(awaited)
+        async for service in cooperative_iter(store.services(), _DATASETS_PER_TURN):
+            found += judge_gaps(store, service)
+        shown = (one for one in found if self._may_see(context, one.owner))
+        return api.ListCoverageResponse(coverage=sorted(shown, key=lambda one: one.name))
+
+    async def ListBackups(
+        self, request: api.ListBackupsRequest, context: CallContext
+    ) -> api.ListBackupsResponse:
+        _, repository, found = await self._read_own(request, context)
+        living = series.list_living_series(self.store, repository)
+        for backup in found:
+            backup.has_series_ended = backup.series not in living
+        return api.ListBackupsResponse(backups=found)
+
+    async def ReadBackup(
+        self, request: api.ReadBackupRequest, context: CallContext
+    ) -> AsyncIterator[api.ReadBackupResponse]:
+        target, repository, found = await self._read_own(request, context)
+        dump = restores.find_file(self.store, request, found)
+        dump.repository.CopyFrom(open_as_owner(self.store, target, repository))
+        try:
+            async with self.image_nodes.local_channel() as channel:
+                async for piece in VolumeNodeStub(channel).DumpBackup(dump):
+                    yield piece
+        except grpc.aio.AioRpcError as error:
+            raise FailedPrecondition(f"On {self.manager.hostname}: {error.details()}") from None
+
+    async def PruneBackups(
+        self, request: api.PruneBackupsRequest, context: CallContext
+    ) -> api.PruneBackupsResponse:
+        target, repository, found = await self._read_own(request, context)
+        await self.read(context)  # A backup may have begun a series meanwhile.
+        pruned = series.choose_pruned(self.store, request, (target, repository), found)
+        if pruned and not request.dry_run:
+            await self._read_repository(target, repository, forget_ids=[one.id for one in pruned])
+        return api.PruneBackupsResponse(backups=pruned)
+
+    def _may_see(self, context: CallContext, owner: api.DatasetOwner) -> bool:
+        user = rights.user_of(self.store, context.caller)
+        return is_admin(user) or owns_stack(user, stack_of_owner(owner))
+
+    async def _read_own(
+        self,
+        request: api.ListBackupsRequest | api.ReadBackupRequest | api.PruneBackupsRequest,
+        context: CallContext,
+    ) -> tuple[api.BackupTarget, str, list[api.VolumeBackup]]:
+        """Return the target and repository that a request means, and the caller's backups there."""
+        await self.read(context)
+        target, repository = restores.find_origin(self.store, request.name, request.target)
+        found = await self._read_repository(target, repository)
+        return target, repository, [one for one in found if self._may_see(context, one.owner)]
+
+    async def _probe_target(self, target: api.BackupTarget) -> None:
+        """Raise InvalidRequest unless the target's address, keys and password work."""
+        await self._read_repository(target, PROBE_REPOSITORY, create=not self.store.is_test_restore)
+
+    async def _read_repository(
+        self,
+        target: api.BackupTarget,
+        name: str,
+        *,
+        create: bool = False,
+        forget_ids: Sequence[str] = (),
+    ) -> list[api.VolumeBackup]:
+        node = self.store.node(target.node_id)
+        if target.node_id and (node is None or is_down(node)):
+            raise FailedPrecondition(
+                f"The target {target.name} is on {target.location}, which is down or was removed."
+            )
+        request = api.ReadRepositoryRequest(
+            repository=open_as_owner(self.store, target, name), create=create, forget_ids=forget_ids
+        )
+        try:
+            async with self.image_nodes.local_channel() as channel:
+                read = VolumeNodeStub(channel).ReadRepository
+                answer = await read(request, timeout=REPOSITORY_WORK_S_MAX)
+        except grpc.aio.AioRpcError as error:
+            raise FailedPrecondition(f"On {self.manager.hostname}: {error.details()}") from None
+        return list(answer.backups)

@@ -1,0 +1,1 @@
+"""The gRPC services for agents, other managers and joining machines."""

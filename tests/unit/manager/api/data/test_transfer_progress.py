@@ -1,0 +1,63 @@
+"""A finished transfer is listed as busy or failed until its node has put the data in place."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from swarm import api
+from swarm.manager.api.data.transfers import TransferMethods, _view_of
+from swarm.model.services.containers import new_container_spec
+from tests.support.cores.data_cluster import shop
+
+
+async def show_transfer(cluster, answer_by_node, ids=()) -> tuple[str, str]:
+    """Return the activity and the error of the cluster's only transfer."""
+    methods = TransferMethods.__new__(TransferMethods)
+    methods.manager = SimpleNamespace(store=cluster.store)
+    methods.node_volumes = SimpleNamespace(ask_progress=lambda _: asyncio.sleep(0, answer_by_node))
+    methods.read = lambda _: asyncio.sleep(0)
+    request = api.ListTransfersRequest(ids=ids, with_progress=True)
+    (view,) = (await methods.ListTransfers(request, None)).transfers
+    return view.progress.activity, view.transfer.error
+
+
+@pytest.mark.parametrize(
+    ("obstacle", "activity", "error"),
+    [
+        (None, "", ""),
+        ("", "putting the data in place", ""),
+        ("no\x1broom.", "", "On b, no room. The node keeps trying."),
+    ],
+)
+async def test_move_shows_what_its_node_still_does(obstacle, activity: str, error: str) -> None:
+    cluster = shop()
+    move = cluster.transfer("move")
+    pending = {} if obstacle is None else {move.next_id: obstacle}
+    answers = {"b": api.NodeProgressResponse(pending_generations=pending)}
+    assert await show_transfer(cluster, answers) == (activity, error)
+
+
+async def test_awaited_move_isnt_done_while_its_node_is_silent() -> None:
+    cluster = shop()
+    ids = [cluster.transfer("move").id]
+    assert await show_transfer(cluster, {"b": api.NodeProgressResponse()}, ids) == ("", "")
+    assert await show_transfer(cluster, {}, ids) == ("waiting for b", "")
+    cluster.lose("b")
+    error = "b is down. It finishes the work when it returns."
+    assert await show_transfer(cluster, {}, ids) == ("", error)
+    assert await show_transfer(cluster, {}) == ("", "")
+
+
+def test_one_off_container_isnt_said_to_start_elsewhere() -> None:
+    cluster, spec = shop(), new_container_spec()
+    (dataset,) = cluster.store.rows(api.Dataset)
+    transfer = api.Transfer(dataset_id=dataset.id, node_id="a")
+    user = cluster.store.service_by_name(_view_of(cluster.store, transfer).services[0])
+    spec.task.container.mounts.extend(cluster.store.current_spec(user.id).task.container.mounts)
+    cluster.create_service("once", spec)
+    cluster.obey()
+    assert "once" in _view_of(cluster.store, transfer).services
+    cluster.lose("a")
+    assert user.name in _view_of(cluster.store, transfer).services
+    assert "once" not in _view_of(cluster.store, transfer).services
