@@ -11,7 +11,7 @@ from simulator.world.cluster import Cluster
 from simulator.world.machine import Machine
 from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
 from swarm.manager.core.events import Resign
-from swarm.manager.core.orchestrator.node_rules import ORPHAN_AFTER_NS
+from swarm.manager.core.orchestrator.nodes.node_rules import ORPHAN_AFTER_NS
 from swarm.model.nodes.host_access import KINDS
 from swarm.worker.core import events
 

@@ -15,7 +15,7 @@ from simulator.patching import Patch, Real
 from simulator.scenario import POISON, Scenario
 from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
-from swarm.manager.core.orchestrator import update_status
+from swarm.manager.core.orchestrator.updates import update_status
 from swarm.manager.core.scheduler.scheduler import Scheduler
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from simulator.patching import Real, mutant
 from swarm import api
-from swarm.manager.core.orchestrator import update_status
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.orchestrator.update import Rollouts, updating_until_ns
+from swarm.manager.core.orchestrator.updates import update_status
+from swarm.manager.core.orchestrator.updates.update import Rollouts, updating_until_ns
 from swarm.model.services.updates import in_progress
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from simulator.patching import Real, mutant
 from swarm import api
-from swarm.manager.core.orchestrator import pulled_images
+from swarm.manager.core.orchestrator.images import pulled_images
 
 
 @mutant(pulled_images._choose_on_platform)

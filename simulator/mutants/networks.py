@@ -7,7 +7,7 @@ from collections.abc import Set
 
 from simulator.patching import Real, mutant, stub
 from swarm.manager.core.allocator import subnets
-from swarm.manager.core.orchestrator import connections
+from swarm.manager.core.orchestrator.containers import connections
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Element, Fact, Step
 from swarm.worker.core.network.plan import Plan

@@ -6,8 +6,8 @@ from __future__ import annotations
 from simulator.patching import Real, mutant, stub
 from swarm.manager.core.datasets import sole_writers
 from swarm.manager.core.dispatcher.liveness import Liveness
-from swarm.manager.core.orchestrator import one_offs
 from swarm.manager.core.orchestrator import slot as slots
+from swarm.manager.core.orchestrator.containers import one_offs
 
 
 @mutant(Liveness.record_session_end)

@@ -9,8 +9,8 @@ from simulator.patching import Real, mutant, stub
 from swarm import api
 from swarm.manager.core.allocator import revision
 from swarm.manager.core.leader.site_checker import SiteChecker
-from swarm.manager.core.orchestrator import depends_on
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.updates import depends_on
 from swarm.model.services import health
 from swarm.model.services.tasks import SlotKey
 

@@ -6,8 +6,8 @@ from __future__ import annotations
 from typing import Any
 
 from simulator.patching import Real, mutant
-from swarm.manager.core.orchestrator import schedule
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.jobs import schedule
 from swarm.model.messages import copy_with
 
 

@@ -7,9 +7,10 @@ from typing import Any
 
 from simulator.patching import Patch, Real, mutant, patched, stub
 from swarm import api
-from swarm.manager.core.orchestrator import jobs, order
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.jobs import jobs
+from swarm.manager.core.orchestrator.updates import order
 from swarm.worker.core import readiness
 
 

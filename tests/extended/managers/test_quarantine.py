@@ -28,7 +28,8 @@ class Patch(importlib.abc.MetaPathFinder):
         if name != "swarm.node.node":
             return None
         sys.meta_path.remove(self)
-        from swarm.manager.core.orchestrator import slot as slots, update_status
+        from swarm.manager.core.orchestrator import slot as slots
+        from swarm.manager.core.orchestrator.updates import update_status
         from swarm.manager.core.scheduler.scheduler import Scheduler
         plant(Scheduler, "_assign", lambda _, draft, task, *rest: task.service_name)
         plant(update_status, "start_update", lambda work, service, slots: service.name)

@@ -10,7 +10,7 @@ from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.consensus.raft import Role, Status
 from swarm.manager.core.controlapi.services import service as validate
 from swarm.manager.core.leader.reconciler import Budget, Reconciler, ReconcilerOutput
-from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
+from swarm.manager.core.orchestrator.updates.depends_on import begin_wait, must_wait
 from swarm.manager.core.quarantine import Failure
 from swarm.manager.core.store import Draft, RandomIds, Store, StoreChange
 from swarm.model.cluster.scale import Scale

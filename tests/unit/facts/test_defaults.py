@@ -4,8 +4,9 @@ from swarm import api
 from swarm.manager.core.allocator import ports
 from swarm.manager.core.controlapi.cluster.cluster import spec_with_defaults
 from swarm.manager.core.controlapi.secrets import secrets_configs
-from swarm.manager.core.orchestrator import node_rules, update_status
 from swarm.manager.core.orchestrator import slot as slots
+from swarm.manager.core.orchestrator.nodes import node_rules
+from swarm.manager.core.orchestrator.updates import update_status
 from swarm.manager.core.scheduler import nodes
 from swarm.model.services import defaults
 from swarm.model.services.defaults import RESTART_DELAY_NS, STOP_GRACE_PERIOD_NS

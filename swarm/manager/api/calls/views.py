@@ -3,8 +3,12 @@
 from swarm import api
 from swarm.manager.api.calls.short_specs import is_small, shorten_spec
 from swarm.manager.core.datasets.rows import list_ties, on_node
-from swarm.manager.core.orchestrator.depends_on import describe_wait, is_migration, waited_for
-from swarm.manager.core.orchestrator.health_criteria import is_left_as_is, is_on_down_node
+from swarm.manager.core.orchestrator.health.health_criteria import is_left_as_is, is_on_down_node
+from swarm.manager.core.orchestrator.updates.depends_on import (
+    describe_wait,
+    is_migration,
+    waited_for,
+)
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, View, redacted
 from swarm.manager.core.transfers.drains import find_unmoved, is_leaving, is_movable

@@ -10,7 +10,7 @@ from swarm import api
 from swarm.manager.api.calls.callers import CallContext
 from swarm.manager.api.calls.requests import READ_TIMEOUT_S, ControlRequests
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
-from swarm.manager.core.orchestrator.image_placement import find_holders
+from swarm.manager.core.orchestrator.images.image_placement import find_holders
 from swarm.manager.core.store import View
 from swarm.manager.core.store.snapshot import StoreImage
 from swarm.manager.image_nodes import ImageNodes

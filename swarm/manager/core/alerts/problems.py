@@ -18,8 +18,11 @@ from swarm.manager.core.datasets.policy import (
     policy_of,
     specs_of_owner,
 )
-from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
-from swarm.manager.core.orchestrator.health_criteria import criteria_of, is_global_without_tasks
+from swarm.manager.core.orchestrator.health.health_criteria import (
+    criteria_of,
+    is_global_without_tasks,
+)
+from swarm.manager.core.orchestrator.updates.depends_on import describe_wait, waited_for
 from swarm.manager.core.scheduler.filters import Reason
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import View, is_down

@@ -11,7 +11,7 @@ from swarm.manager.core.alerts.causes import describe_releases, link_causes
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.policy import is_reconfigured
 from swarm.manager.core.datasets.standbys import on_standby
-from swarm.manager.core.orchestrator.health_criteria import is_global_without_tasks
+from swarm.manager.core.orchestrator.health.health_criteria import is_global_without_tasks
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.store import Store, StoreChange, View, is_down
 from swarm.model.docker.certificate_configs import is_certificate_config

@@ -13,8 +13,8 @@ from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.consensus.consensus import AppliedEntry
 from swarm.manager.core.consensus.raft.confchange import conf_state_after
 from swarm.manager.core.errors import FailedPrecondition
-from swarm.manager.core.orchestrator import runs
-from swarm.manager.core.orchestrator.depends_on import is_migration
+from swarm.manager.core.orchestrator.jobs import runs
+from swarm.manager.core.orchestrator.updates.depends_on import is_migration
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.store import Applied, Store, StoreChange, View
 from swarm.manager.core.store.objects import deletion_of, replacement_of

@@ -13,8 +13,8 @@ from typing import TypeVar
 
 from swarm import api
 from swarm.manager.core.datasets.standbys import on_standby
-from swarm.manager.core.orchestrator.image_placement import serves_images
-from swarm.manager.core.orchestrator.pulled_images import find_kept, list_live_specs
+from swarm.manager.core.orchestrator.images.image_placement import serves_images
+from swarm.manager.core.orchestrator.images.pulled_images import find_kept, list_live_specs
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import (
     by_held_image,

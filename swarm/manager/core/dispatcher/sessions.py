@@ -23,7 +23,7 @@ from swarm.manager.core.dispatcher.reports import Reports
 from swarm.manager.core.dispatcher.route_feeds import RouteFeeds, RouteUpdate
 from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
 from swarm.manager.core.effects import SessionSend
-from swarm.manager.core.orchestrator.pulled_images import affects_keepers
+from swarm.manager.core.orchestrator.images.pulled_images import affects_keepers
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.store import RowKey, StoreChange, View, is_down
 from swarm.manager.core.store.kinds import (

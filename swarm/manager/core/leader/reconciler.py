@@ -21,29 +21,33 @@ from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.leader.release_recorder import ReleaseRecorder
 from swarm.manager.core.leader.site_checker import SiteChecker
 from swarm.manager.core.leader.suspension import Suspension
-from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator.autoscale import Autoscaler, TasksByService
-from swarm.manager.core.orchestrator.connections import Connector
+from swarm.manager.core.orchestrator.containers.connections import Connector
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller, Stage
 from swarm.manager.core.orchestrator.dataset_recorder import Recorder
-from swarm.manager.core.orchestrator.drain import Drains
-from swarm.manager.core.orchestrator.eviction import Eviction, find_reasons
 from swarm.manager.core.orchestrator.global_ import slot_on
-from swarm.manager.core.orchestrator.image_placement import ImagePlacement
-from swarm.manager.core.orchestrator.pulled_images import PulledImagePlacement
+from swarm.manager.core.orchestrator.images.image_placement import ImagePlacement
+from swarm.manager.core.orchestrator.images.pulled_images import PulledImagePlacement
+from swarm.manager.core.orchestrator.images.replaced_images import ReplacedImages
+from swarm.manager.core.orchestrator.jobs.schedule import Schedules
+from swarm.manager.core.orchestrator.nodes import node_rules
+from swarm.manager.core.orchestrator.nodes.drain import Drains
+from swarm.manager.core.orchestrator.nodes.eviction import Eviction, find_reasons
+from swarm.manager.core.orchestrator.nodes.rebalance import Rebalancer
 from swarm.manager.core.orchestrator.reaper import prune_logins, prune_releases, prune_revisions
-from swarm.manager.core.orchestrator.rebalance import Rebalancer
-from swarm.manager.core.orchestrator.replaced_images import ReplacedImages
-from swarm.manager.core.orchestrator.schedule import Schedules
 from swarm.manager.core.orchestrator.services import (
     clear_slot,
     plan_service,
     reconcile_slot,
     unblock_if_ready,
 )
-from swarm.manager.core.orchestrator.update import Rollouts
-from swarm.manager.core.orchestrator.update_status import canary_changed, was_paused, was_resumed
+from swarm.manager.core.orchestrator.updates.update import Rollouts
+from swarm.manager.core.orchestrator.updates.update_status import (
+    canary_changed,
+    was_paused,
+    was_resumed,
+)
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.quarantine import Failure, Quarantine, subject_of
 from swarm.manager.core.scheduler.scheduler import Scheduler

@@ -9,7 +9,7 @@ from itertools import islice
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
-from swarm.manager.core.orchestrator.visits import plan_visit, routes_delay_ns
+from swarm.manager.core.orchestrator.health.visits import plan_visit, routes_delay_ns
 from swarm.manager.core.store import StoreChange, StoreObject, View
 from swarm.manager.core.store.reverse_index import ReverseIndex
 from swarm.model.messages import copy_with

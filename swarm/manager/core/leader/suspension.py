@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from swarm import api
-from swarm.manager.core.orchestrator import node_rules
-from swarm.manager.core.orchestrator.drain import Drains
-from swarm.manager.core.orchestrator.update import Rollouts
+from swarm.manager.core.orchestrator.nodes import node_rules
+from swarm.manager.core.orchestrator.nodes.drain import Drains
+from swarm.manager.core.orchestrator.updates.update import Rollouts
 from swarm.manager.core.orchestrator.work_queue import WorkQueue
 from swarm.manager.core.quarantine import Failure, Quarantine, subject_of
 from swarm.manager.core.scheduler.constraint import value_of

@@ -9,7 +9,7 @@ from typing import TypeVar
 from swarm import api
 from swarm.manager.core.allocator.port_changes import with_serving_ports
 from swarm.manager.core.allocator.revision import run_the_same
-from swarm.manager.core.orchestrator.order import must_be_ready, why_stop_first
+from swarm.manager.core.orchestrator.updates.order import must_be_ready, why_stop_first
 from swarm.manager.core.orchestrator.work_queue import WorkQueue
 from swarm.manager.core.quarantine import Guard, Quarantine
 from swarm.manager.core.scheduler.demand import Demand

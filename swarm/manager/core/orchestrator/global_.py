@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext, in_slices
-from swarm.manager.core.orchestrator.eviction import (
+from swarm.manager.core.orchestrator.nodes import node_rules
+from swarm.manager.core.orchestrator.nodes.eviction import (
     Eviction,
     may_stay,
 )
 from swarm.manager.core.orchestrator.slot import keep_in_place
-from swarm.manager.core.orchestrator.update_status import config_of
+from swarm.manager.core.orchestrator.updates.update_status import config_of
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
 from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import is_down

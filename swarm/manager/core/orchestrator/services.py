@@ -5,23 +5,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator import (
-    containers,
-    depends_on,
-    drain,
-    expiry,
-    global_,
-    jobs,
-    one_offs,
-    outage,
-    replicated,
-    update_status,
-)
+from swarm.manager.core.orchestrator import global_, replicated
 from swarm.manager.core.orchestrator import slot as slots
+from swarm.manager.core.orchestrator.containers import containers, expiry, one_offs
 from swarm.manager.core.orchestrator.context import PassContext, in_slices
-from swarm.manager.core.orchestrator.drain import Drains
+from swarm.manager.core.orchestrator.jobs import jobs
+from swarm.manager.core.orchestrator.nodes import drain, outage
+from swarm.manager.core.orchestrator.nodes.drain import Drains
 from swarm.manager.core.orchestrator.reaper import reap_slot
-from swarm.manager.core.orchestrator.update import Progress, Rollouts, last_update_task, progress_of
+from swarm.manager.core.orchestrator.updates import depends_on, update_status
+from swarm.manager.core.orchestrator.updates.update import (
+    Progress,
+    Rollouts,
+    last_update_task,
+    progress_of,
+)
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
 from swarm.manager.core.scheduler.kept_files import list_holders
 from swarm.manager.core.store import precondition

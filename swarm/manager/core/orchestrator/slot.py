@@ -35,18 +35,18 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.datasets import sole_writers
-from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.orchestrator.depends_on import is_migration
-from swarm.manager.core.orchestrator.eviction import (
+from swarm.manager.core.orchestrator.nodes import node_rules
+from swarm.manager.core.orchestrator.nodes.eviction import (
     Eviction,
     can_keep_running,
     may_stay,
     why_evicted,
 )
-from swarm.manager.core.orchestrator.host_ports import is_in_port_cycle
-from swarm.manager.core.orchestrator.order import why_stop_first
-from swarm.manager.core.orchestrator.update_status import count_failure
+from swarm.manager.core.orchestrator.updates.depends_on import is_migration
+from swarm.manager.core.orchestrator.updates.host_ports import is_in_port_cycle
+from swarm.manager.core.orchestrator.updates.order import why_stop_first
+from swarm.manager.core.orchestrator.updates.update_status import count_failure
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.explain import address_shortage
 from swarm.manager.core.scheduler.filters import has_room

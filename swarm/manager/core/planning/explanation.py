@@ -24,9 +24,9 @@ from swarm.manager.core.datasets.rows import describe_dataset, of_service, of_ta
 from swarm.manager.core.datasets.writers import find_stopping_writer
 from swarm.manager.core.dispatcher.liveness import restart_grace_s
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.orchestrator import rebalance
-from swarm.manager.core.orchestrator.depends_on import describe_wait, waited_for
-from swarm.manager.core.orchestrator.health_criteria import criteria_of, is_on_down_node
+from swarm.manager.core.orchestrator.health.health_criteria import criteria_of, is_on_down_node
+from swarm.manager.core.orchestrator.nodes import rebalance
+from swarm.manager.core.orchestrator.updates.depends_on import describe_wait, waited_for
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of, demand_of
 from swarm.manager.core.scheduler.explain import (
     address_shortage,

@@ -18,8 +18,8 @@ from swarm.manager.core.datasets.coverage import (
 from swarm.manager.core.datasets.sole_writers import describe_wait
 from swarm.manager.core.datasets.standbys import has_living_copy, policy_of
 from swarm.manager.core.dispatcher.image_peers import can_get_pulled
-from swarm.manager.core.orchestrator.image_placement import find_holders, serves_images
-from swarm.manager.core.orchestrator.pulled_images import find_kept
+from swarm.manager.core.orchestrator.images.image_placement import find_holders, serves_images
+from swarm.manager.core.orchestrator.images.pulled_images import find_kept
 from swarm.manager.core.scheduler import explain
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection, why_unfit

@@ -16,7 +16,7 @@ from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.controlapi.stacks import releases, stack
 from swarm.manager.core.controlapi.stacks.release_result import Judgement
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
-from swarm.manager.core.orchestrator.visits import routes_delay_ns
+from swarm.manager.core.orchestrator.health.visits import routes_delay_ns
 from swarm.manager.core.store import View
 from swarm.model.cluster.problems import drop_effects
 from swarm.model.services.sites import describe_answers, list_failed

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from swarm import api
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.generations import derive_id, is_confirmed
-from swarm.manager.core.orchestrator.containers import scale_to_zero
+from swarm.manager.core.orchestrator.containers.containers import scale_to_zero
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.scheduler.destinations import dataset_of
 from swarm.manager.core.store import View

@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.orchestrator.depends_on import begin_wait, is_migration, must_wait
+from swarm.manager.core.orchestrator.updates.depends_on import begin_wait, is_migration, must_wait
 from swarm.manager.core.store import View
 from swarm.manager.core.transfers.imports import remove_waiting_tasks
 from swarm.model.messages import copy_with

@@ -6,8 +6,8 @@ from swarm import api
 from swarm.manager.core.alerts.problems import problems_of_service
 from swarm.manager.core.allocator.revision import same_revision
 from swarm.manager.core.orchestrator import slot as slots
-from swarm.manager.core.orchestrator import update_status
-from swarm.manager.core.orchestrator.rebalance import Rebalancer
+from swarm.manager.core.orchestrator.nodes.rebalance import Rebalancer
+from swarm.manager.core.orchestrator.updates import update_status
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.quarantine import REASON_CHARS_MAX, Failure
 from swarm.manager.core.scheduler.constraint import AttributeIndex

@@ -8,8 +8,8 @@ from itertools import islice
 
 from swarm import api
 from swarm.manager.core.controlapi.images import images
-from swarm.manager.core.orchestrator.image_placement import serves_images
-from swarm.manager.core.orchestrator.replaced_images import can_return, is_expendable
+from swarm.manager.core.orchestrator.images.image_placement import serves_images
+from swarm.manager.core.orchestrator.images.replaced_images import can_return, is_expendable
 from swarm.manager.core.store import View
 from swarm.manager.core.store.objects import deletion_of
 from swarm.model.images.reference import image_key

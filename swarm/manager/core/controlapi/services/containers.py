@@ -1,6 +1,6 @@
 """Transactions that start, stop and kill containers (docs/design/containers.md).
 
-Each request is one transaction. Agents and `orchestrator/containers.py` do the rest.
+Each request is one transaction. Agents and `orchestrator/containers/containers.py` do the rest.
 """
 
 from collections.abc import Iterable
@@ -9,8 +9,8 @@ from swarm import api
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
-from swarm.manager.core.orchestrator.containers import scale_to_zero
-from swarm.manager.core.orchestrator.health_criteria import is_on_down_node
+from swarm.manager.core.orchestrator.containers.containers import scale_to_zero
+from swarm.manager.core.orchestrator.health.health_criteria import is_on_down_node
 from swarm.manager.core.orchestrator.slot import newest_assigned
 from swarm.manager.core.store import Draft, View, is_down, precondition
 from swarm.manager.core.store.ports import port_key

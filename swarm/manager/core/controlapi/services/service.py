@@ -23,8 +23,8 @@ from swarm.manager.core.errors import (
     InvalidRequest,
     out_of_sequence,
 )
-from swarm.manager.core.orchestrator import runs
-from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
+from swarm.manager.core.orchestrator.jobs import runs
+from swarm.manager.core.orchestrator.updates.depends_on import begin_wait, must_wait
 from swarm.manager.core.store import Ids, View, precondition, revision_id
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
 from swarm.manager.core.store.objects import deletion_of, replacement_of

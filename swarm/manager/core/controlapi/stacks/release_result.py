@@ -7,8 +7,8 @@ from dataclasses import replace
 
 from swarm import api
 from swarm.manager.core.allocator.revision import runs_alike
-from swarm.manager.core.orchestrator.health_criteria import criteria_of
-from swarm.manager.core.orchestrator.visits import plan_visit
+from swarm.manager.core.orchestrator.health.health_criteria import criteria_of
+from swarm.manager.core.orchestrator.health.visits import plan_visit
 from swarm.manager.core.store import View
 from swarm.model.services.health import (
     Criteria,

@@ -13,8 +13,8 @@ from swarm.manager.core.controlapi.stacks.release_result import (
 )
 from swarm.manager.core.controlapi.stacks.serving import serving_releases
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
-from swarm.manager.core.orchestrator.health_criteria import criteria_of
-from swarm.manager.core.orchestrator.job_code import choose_code
+from swarm.manager.core.orchestrator.health.health_criteria import criteria_of
+from swarm.manager.core.orchestrator.jobs.job_code import choose_code
 from swarm.manager.core.store import View
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
 from swarm.model.messages import copy_with

@@ -11,8 +11,8 @@ from dataclasses import replace
 from swarm import api
 from swarm.manager.core.allocator.revision import run_the_same, without_restarts
 from swarm.manager.core.controlapi.stacks.release_result import specs_of
-from swarm.manager.core.orchestrator.depends_on import is_migration
-from swarm.manager.core.orchestrator.health_criteria import criteria_of
+from swarm.manager.core.orchestrator.health.health_criteria import criteria_of
+from swarm.manager.core.orchestrator.updates.depends_on import is_migration
 from swarm.manager.core.store import View
 from swarm.model.networks.ports import is_server
 from swarm.model.services.health import Phase, ReplicaState, judge_replica, judge_service

@@ -24,7 +24,7 @@ from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import releases, renames, stack_images
 from swarm.manager.core.controlapi.stacks.sent_keys import check_keeps_keys
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
-from swarm.manager.core.orchestrator.depends_on import (
+from swarm.manager.core.orchestrator.updates.depends_on import (
     find_cycle,
     is_held_by_failure,
     is_of_latest_run,

@@ -15,7 +15,7 @@ from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import releases, stack
 from swarm.manager.core.controlapi.stacks.release_result import one_shot_names, result_of
 from swarm.manager.core.errors import ChangedSincePlan, FailedPrecondition
-from swarm.manager.core.orchestrator.health_criteria import criteria_of
+from swarm.manager.core.orchestrator.health.health_criteria import criteria_of
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.model.images.reference import image_key

@@ -6,9 +6,9 @@ from swarm import api
 from swarm.manager.core.allocator.revision import run_the_same
 from swarm.manager.core.controlapi.data.visible_data import new_revisions
 from swarm.manager.core.controlapi.data.writers import SHARING_HINT, exclusive_mounts
-from swarm.manager.core.orchestrator.depends_on import is_migration
-from swarm.manager.core.orchestrator.order import why_stop_first
-from swarm.manager.core.orchestrator.update_status import config_of
+from swarm.manager.core.orchestrator.updates.depends_on import is_migration
+from swarm.manager.core.orchestrator.updates.order import why_stop_first
+from swarm.manager.core.orchestrator.updates.update_status import config_of
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.filters import first_rejection, why_unfit
 from swarm.manager.core.scheduler.nodes import count_nodes

@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.allocator.data_paths import describe_peer
 from swarm.manager.core.cluster import recovery
 from swarm.manager.core.controlapi.services import service
-from swarm.manager.core.orchestrator.image_placement import serves_images
+from swarm.manager.core.orchestrator.images.image_placement import serves_images
 from swarm.manager.core.store import Store, is_down
 from swarm.manager.core.store.objects import replacement_of
 from swarm.model.cluster.ca import NewRoot

@@ -10,7 +10,7 @@ from swarm.manager.core.dispatcher.image_peers import (
     find_pull_peers,
     may_copy_pulled,
 )
-from swarm.manager.core.orchestrator.image_placement import find_holders
+from swarm.manager.core.orchestrator.images.image_placement import find_holders
 from swarm.manager.core.store import Draft, Store
 from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.model.messages import copy_with

@@ -6,7 +6,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi.images import images
-from swarm.manager.core.orchestrator.health_criteria import criteria_of
+from swarm.manager.core.orchestrator.health.health_criteria import criteria_of
 
 
 def linux(*architectures: str) -> list[api.Platform]:

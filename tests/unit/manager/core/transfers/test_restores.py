@@ -8,7 +8,7 @@ from swarm.manager.core.controlapi.data import restores, volumes
 from swarm.manager.core.controlapi.data.restores import find_backup
 from swarm.manager.core.datasets.coverage import find_awaited
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.orchestrator.depends_on import unmet_dependencies
+from swarm.manager.core.orchestrator.updates.depends_on import unmet_dependencies
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
 from swarm.model.volumes import volume_for_path

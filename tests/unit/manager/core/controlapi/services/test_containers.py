@@ -5,7 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.controlapi.services import containers
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.orchestrator.depends_on import unmet_dependencies
+from swarm.manager.core.orchestrator.updates.depends_on import unmet_dependencies
 from swarm.model.services.containers import is_stopped, new_container_spec
 from tests.support.cores.routed_cluster import create_network, report_path
 from tests.support.cores.small_cluster import CPU, SECOND, SmallCluster

@@ -11,7 +11,7 @@ from swarm.manager.core.controlapi.secrets import stack_versions
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import releases, stack
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.orchestrator.depends_on import find_cycle
+from swarm.manager.core.orchestrator.updates.depends_on import find_cycle
 from swarm.manager.core.store import RandomIds, Store, redacted
 from swarm.model.messages import copy_with
 from swarm.model.stacks.project_files import PATH_LABEL, files_image_name, sent_file_name

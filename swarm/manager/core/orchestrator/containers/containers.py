@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.orchestrator import slot as slots
+from swarm.manager.core.orchestrator.containers.expiry import slot_of
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.orchestrator.eviction import (
+from swarm.manager.core.orchestrator.nodes.eviction import (
     can_keep_running,
 )
-from swarm.manager.core.orchestrator.expiry import slot_of
 from swarm.manager.core.store import Draft
 from swarm.model.messages import copy_with
 from swarm.model.services.containers import has_started, is_stopped

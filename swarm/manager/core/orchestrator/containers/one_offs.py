@@ -10,9 +10,9 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
-from swarm.manager.core.orchestrator.containers import scale_to_zero
+from swarm.manager.core.orchestrator.containers.containers import scale_to_zero
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.orchestrator.eviction import may_stay
+from swarm.manager.core.orchestrator.nodes.eviction import may_stay
 from swarm.manager.core.store import is_down
 from swarm.model.services.containers import has_started, is_one_off, is_stopped
 from swarm.model.services.tasks import has_process, is_desired_running, is_terminal

@@ -14,7 +14,7 @@ from swarm.manager.core.allocator.ports import PortUnavailable
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.datasets.departures import find_switched_path
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.orchestrator.depends_on import is_migration
+from swarm.manager.core.orchestrator.updates.depends_on import is_migration
 from swarm.manager.core.store.domains import find_domain_conflict
 from swarm.model.messages import copy_with
 from swarm.model.networks.domains import list_lost_protections

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm import api
-from swarm.manager.core.orchestrator.health_criteria import is_on_down_node
+from swarm.manager.core.orchestrator.health.health_criteria import is_on_down_node
 from swarm.manager.core.store import View
 from swarm.model.networks.domains import list_sites
 from swarm.model.services.modes import is_job, is_scaled_to_zero

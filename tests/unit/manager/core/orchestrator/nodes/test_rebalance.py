@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.orchestrator import rebalance
+from swarm.manager.core.orchestrator.nodes import rebalance
 from swarm.manager.core.planning.explanation import explain
 from swarm.model.cluster.scale import Scale
 from swarm.model.messages import copy_with

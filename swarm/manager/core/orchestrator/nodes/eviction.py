@@ -8,8 +8,8 @@ from enum import Enum, auto
 
 from swarm import api
 from swarm.manager.core.datasets import generations, rows, sole_writers
-from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.nodes import node_rules
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.store import View, is_down
 from swarm.model.networks.networks import fixed_addresses_of

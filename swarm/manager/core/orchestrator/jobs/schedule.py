@@ -9,10 +9,10 @@ from __future__ import annotations
 from itertools import islice
 
 from swarm import api
-from swarm.manager.core.orchestrator import runs
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
-from swarm.manager.core.orchestrator.job_code import choose_code
+from swarm.manager.core.orchestrator.jobs import runs
+from swarm.manager.core.orchestrator.jobs.job_code import choose_code
 from swarm.manager.core.store import StoreChange, StoreObject, View
 from swarm.model.messages import copy_with
 from swarm.model.services.schedules import has_times, is_run_active, is_scheduled

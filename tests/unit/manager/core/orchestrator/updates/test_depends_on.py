@@ -5,7 +5,7 @@ import random
 import pytest
 
 from swarm import api
-from swarm.manager.core.orchestrator.depends_on import (
+from swarm.manager.core.orchestrator.updates.depends_on import (
     unmet_dependencies,
 )
 from swarm.manager.core.planning.explanation import explain

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.orchestrator.eviction import (
+from swarm.manager.core.orchestrator.nodes.eviction import (
     can_keep_running,
 )
 from swarm.manager.core.orchestrator.work_queue import Intent

@@ -13,7 +13,11 @@ from swarm import api
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
-from swarm.manager.core.orchestrator.image_placement import COPIES, rotate_nodes, serves_images
+from swarm.manager.core.orchestrator.images.image_placement import (
+    COPIES,
+    rotate_nodes,
+    serves_images,
+)
 from swarm.manager.core.scheduler.demand import Demand, demand_of
 from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import StoreChange, StoreObject, View

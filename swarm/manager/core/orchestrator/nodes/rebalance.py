@@ -12,9 +12,9 @@ from itertools import islice
 from typing import NamedTuple
 
 from swarm import api
-from swarm.manager.core.orchestrator import drain
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
+from swarm.manager.core.orchestrator.nodes import drain
 from swarm.manager.core.scheduler.demand import Demand, spread_value
 from swarm.manager.core.scheduler.filters import has_room, is_eligible
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available

@@ -11,7 +11,7 @@ from graphlib import CycleError, TopologicalSorter
 from itertools import takewhile
 
 from swarm import api
-from swarm.manager.core.orchestrator.host_ports import takes_host_port
+from swarm.manager.core.orchestrator.updates.host_ports import takes_host_port
 from swarm.manager.core.store import View, is_down
 from swarm.model.services.modes import is_job, is_per_node, is_scaled_to_zero, replicas_of
 from swarm.model.services.schedules import is_scheduled

@@ -15,9 +15,9 @@ from itertools import chain, islice
 
 from swarm import api
 from swarm.manager.core.allocator.port_changes import with_serving_ports
-from swarm.manager.core.orchestrator import canary, update_status
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.updates import canary, update_status
 from swarm.manager.core.orchestrator.work_queue import Intent
 from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import precondition

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.orchestrator.jobs import is_complete
+from swarm.manager.core.orchestrator.jobs.jobs import is_complete
 from swarm.model.services.tasks import is_desired_running, is_terminal
 
 SECOND = 1_000_000_000

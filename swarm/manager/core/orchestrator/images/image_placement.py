@@ -16,7 +16,7 @@ from itertools import chain, islice
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
-from swarm.manager.core.orchestrator.replaced_images import is_expendable
+from swarm.manager.core.orchestrator.images.replaced_images import is_expendable
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft, StoreChange, StoreObject, View
 from swarm.manager.core.store.kinds import (

@@ -10,16 +10,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.orchestrator.eviction import (
+from swarm.manager.core.orchestrator.nodes import node_rules
+from swarm.manager.core.orchestrator.nodes.eviction import (
     can_keep_running,
     may_await_drain,
     may_stay,
     stays_with_volumes,
 )
-from swarm.manager.core.orchestrator.update import Progress, Rollout
+from swarm.manager.core.orchestrator.updates.update import Progress, Rollout
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.store import is_down
 from swarm.model.services import restart

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.orchestrator.update_status import abort_canary
+from swarm.manager.core.orchestrator.updates.update_status import abort_canary
 from swarm.model.images.reference import display_image
 from swarm.model.messages import copy_with
 from swarm.model.services.modes import replicas_of

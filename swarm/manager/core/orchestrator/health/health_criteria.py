@@ -1,7 +1,7 @@
 """Gather from the store what `swarm.model.services.health` needs to judge a service."""
 
 from swarm import api
-from swarm.manager.core.orchestrator.depends_on import is_migration
+from swarm.manager.core.orchestrator.updates.depends_on import is_migration
 from swarm.manager.core.scheduler.demand import demand_with_image
 from swarm.manager.core.scheduler.explain import why_no_node
 from swarm.manager.core.scheduler.filters import why_unfit

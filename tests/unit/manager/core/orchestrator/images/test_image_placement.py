@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 from swarm import api
-from swarm.manager.core.orchestrator.image_placement import (
+from swarm.manager.core.orchestrator.images.image_placement import (
     COPIES,
     DANGLING_KEPT_NS,
     ImagePlacement,

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm import api
-from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
-from swarm.manager.core.orchestrator.job_code import choose_code
+from swarm.manager.core.orchestrator.jobs.job_code import choose_code
+from swarm.manager.core.orchestrator.updates.depends_on import begin_wait, must_wait
 from swarm.manager.core.scheduler.demand import demand_with_image
 from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import View, is_down

@@ -1,0 +1,1 @@
+"""What `run`, `start`, `kill` and `network connect` need beyond a service."""

@@ -1,0 +1,1 @@
+"""What a service and its sites are judged by."""

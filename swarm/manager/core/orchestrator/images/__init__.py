@@ -1,0 +1,1 @@
+"""Which nodes keep which images."""
