@@ -27,8 +27,8 @@ from swarm.security.certificates import create_request
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel, presented_certificate, unverified_channel
 from swarm.worker.core import effects, events
-from swarm.worker.core.outbox import Outbox
-from swarm.worker.core.session import Session, SessionEvent, SessionTimes
+from swarm.worker.core.session.outbox import Outbox
+from swarm.worker.core.session.session import Session, SessionEvent, SessionTimes
 from swarm.worker.session import ManagerStreams
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from swarm.manager.core.dispatcher.reports import Reports
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.store import View
 from swarm.worker.core.state_machine import AgentCore
-from swarm.worker.core.task import Phase, TaskStateMachine
+from swarm.worker.core.tasks.task import Phase, TaskStateMachine
 
 
 @mutant(TaskStateMachine.row)

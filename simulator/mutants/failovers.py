@@ -17,9 +17,9 @@ from swarm.manager.core.transfers import failovers
 from swarm.model.failover import AUTO, WAIT_MIN_S, Policy
 from swarm.model.messages import copy_with
 from swarm.worker.core import effects, events
-from swarm.worker.core.leases import Leases
+from swarm.worker.core.data.leases import Leases
+from swarm.worker.core.data.steps import Steps
 from swarm.worker.core.state_machine import POSITION, AgentCore
-from swarm.worker.core.steps import Steps
 
 _Effects = list[effects.Effect]
 

@@ -10,7 +10,7 @@ from simulator.patching import Real, mutant, stub
 from swarm import api
 from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
 from swarm.manager.core.store import View
-from swarm.worker.core.following import restore_files
+from swarm.worker.core.data.following import restore_files
 
 # A volume keeps the files of a release that has failed.
 stub("failed-files-stay", restore_files, returns=())

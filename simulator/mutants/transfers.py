@@ -11,8 +11,8 @@ from swarm.manager.core.datasets import gaps
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View
 from swarm.manager.core.transfers import concurrency_limits, migrations, outcomes, phases
-from swarm.worker.core import steps
-from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.core.data import steps
+from swarm.worker.core.tasks.task import TaskStateMachine
 
 
 @mutant(phases._finish_phase)

@@ -11,7 +11,7 @@ from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.jobs import jobs
 from swarm.manager.core.orchestrator.updates import order
-from swarm.worker.core import readiness
+from swarm.worker.core.tasks import readiness
 
 
 @mutant(slots._stopped_at_ns)

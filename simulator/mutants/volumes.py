@@ -10,8 +10,8 @@ from swarm import api
 from swarm.manager.core.controlapi.data import writers as data_writers
 from swarm.manager.core.datasets import mounts, reports, writers
 from swarm.manager.core.store import View
-from swarm.worker.core import outside_writers
-from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.core.data import outside_writers
+from swarm.worker.core.tasks.task import TaskStateMachine
 
 
 @mutant(mounts._find_holders)

@@ -10,7 +10,7 @@ from swarm import api
 from swarm.manager.core.store import RowKey
 from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.worker.core.state_machine import AgentCore
-from swarm.worker.core.task import Phase, TaskStateMachine
+from swarm.worker.core.tasks.task import Phase, TaskStateMachine
 from swarm.worker.runtime.driver import TaskFile, TaskRun
 
 # Each secret or config holds a mark and its own name, so leaked or swapped data is easy to detect.

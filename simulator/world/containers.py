@@ -18,7 +18,7 @@ from swarm import api
 from swarm.model.stacks.project_files import map_copied_images
 from swarm.model.volumes import is_named_volume, writable_sources
 from swarm.worker.core import effects, events
-from swarm.worker.core.volumes import check_missing
+from swarm.worker.core.data.volumes import check_missing
 from swarm.worker.runtime.driver import (
     ContainerState,
     Endpoint,

@@ -16,8 +16,9 @@ from swarm.model.quantities import human_size
 from swarm.model.services.containers import container_name_of
 from swarm.model.text import truncate_id
 from swarm.worker.builds.node import NodeBuilder
-from swarm.worker.core import cleanup, disk_items, events
-from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.core import events
+from swarm.worker.core.machine import cleanup, disk_items
+from swarm.worker.core.tasks.task import TaskStateMachine
 from swarm.worker.images.engine import image_engine
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.builtin_images.probe import PROBE_REFERENCE

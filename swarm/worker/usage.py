@@ -14,8 +14,8 @@ from swarm import api
 from swarm.host.disk_usage import read_disks
 from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.volumes import is_folder
-from swarm.worker.core.task import TaskStateMachine
-from swarm.worker.core.usage import Point, Reading, TaskReading, UsageHistory
+from swarm.worker.core.machine.usage import Point, Reading, TaskReading, UsageHistory
+from swarm.worker.core.tasks.task import TaskStateMachine
 from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused, Started, Stats
 from swarm.worker.vitals import measure_memory
 from swarm.worker.volumes.pool.pool_file import PoolFile

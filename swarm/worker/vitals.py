@@ -11,7 +11,7 @@ from pathlib import Path
 from swarm.host.python_origin import is_python_replaced
 from swarm.images.room import is_disk_full_error
 from swarm.worker.core import events
-from swarm.worker.core.conditions import has_full_disk
+from swarm.worker.core.machine.conditions import has_full_disk
 from swarm.worker.runtime import apparmor
 from swarm.worker.runtime.driver import Runtime
 from swarm.worker.volumes.pool.pool_file import PoolFile

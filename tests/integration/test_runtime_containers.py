@@ -25,7 +25,7 @@ from swarm.model.containers.devices import parse_device, parse_gpus
 from swarm.model.containers.security_options import parse_security_options
 from swarm.model.services.sites import Page
 from swarm.worker.core.effects import CheckPorts
-from swarm.worker.core.run import NodeFacts, task_labels, task_run
+from swarm.worker.core.tasks.run import NodeFacts, task_labels, task_run
 from swarm.worker.drivers.docker.runtime import DockerRuntime
 from swarm.worker.drivers.oci import devices
 from swarm.worker.drivers.oci.cgroup import default_pids_limit

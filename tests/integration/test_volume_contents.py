@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.worker.core.run import NodeFacts
-from swarm.worker.core.secrets_configs import Dependencies
-from swarm.worker.core.task import TaskStateMachine, TaskTimes
+from swarm.worker.core.tasks.run import NodeFacts
+from swarm.worker.core.tasks.secrets_configs import Dependencies
+from swarm.worker.core.tasks.task import TaskStateMachine, TaskTimes
 from swarm.worker.runtime.driver import PathNotFound, RuntimeRefused
 from swarm.worker.volumes.contents import open_volume
 from swarm.worker.volumes.outcome import StepFailed

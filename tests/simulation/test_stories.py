@@ -8,7 +8,7 @@ from swarm.api.v1.control_pb2 import DESCRIPTOR
 from swarm.manager.core.controlapi.data import visible_data
 from swarm.manager.core.datasets import reports
 from swarm.manager.core.transfers import backups, outcomes, preconditions
-from swarm.worker.core.generations import Generations
+from swarm.worker.core.data.generations import Generations
 from tests.support.stories.backups import BackupLostError
 from tests.support.stories.cluster import StoryCluster
 from tests.support.stories.commands import RULED_METHODS, Story, new_spec

@@ -30,7 +30,7 @@ from swarm.worker.api.containers import list_processes
 from swarm.worker.api.guard import Context, abort
 from swarm.worker.api.usage import TaskNode
 from swarm.worker.attach import Call, execute
-from swarm.worker.core.task import Phase, TaskStateMachine
+from swarm.worker.core.tasks.task import Phase, TaskStateMachine
 from swarm.worker.logs import send_logs
 from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused
 

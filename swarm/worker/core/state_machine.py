@@ -19,22 +19,22 @@ from swarm.model.cluster.scale import Scale
 from swarm.model.failover import LEASE_RELEASE_S
 from swarm.model.nodes.conditions import SHUT_DOWN
 from swarm.model.time.timers import Wakeups
-from swarm.worker.core import effects, events, task_messages
-from swarm.worker.core.concurrency_limit import ConcurrencyLimit
-from swarm.worker.core.conditions import Conditions
-from swarm.worker.core.copies import Copies
-from swarm.worker.core.following import keep_served_files, restore_files
-from swarm.worker.core.generations import Generations
+from swarm.worker.core import effects, events
+from swarm.worker.core.data.copies import Copies
+from swarm.worker.core.data.following import keep_served_files, restore_files
+from swarm.worker.core.data.generations import Generations
+from swarm.worker.core.data.leases import LEASE, PAIR, Leases
+from swarm.worker.core.data.steps import Steps
+from swarm.worker.core.data.volumes import OutsideVolumes, UsableData
+from swarm.worker.core.data.writers import WriterQueue
 from swarm.worker.core.journal import Journal
-from swarm.worker.core.leases import LEASE, PAIR, Leases
+from swarm.worker.core.machine.conditions import Conditions
+from swarm.worker.core.machine.shutdown import RESTARTED, Shutdown
 from swarm.worker.core.network import stored
 from swarm.worker.core.network.state_machine import NetworkCore
-from swarm.worker.core.outbox import Outbox
-from swarm.worker.core.readiness import gets_extra_checks
 from swarm.worker.core.retries import Retries
-from swarm.worker.core.run import NodeFacts
-from swarm.worker.core.secrets_configs import Dependencies
-from swarm.worker.core.session import (
+from swarm.worker.core.session.outbox import Outbox
+from swarm.worker.core.session.session import (
     AttachTo,
     NodeRemoved,
     Rng,
@@ -45,12 +45,13 @@ from swarm.worker.core.session import (
     Subscribe,
     Unsubscribe,
 )
-from swarm.worker.core.shutdown import RESTARTED, Shutdown
-from swarm.worker.core.steps import Steps
-from swarm.worker.core.subscriptions import Attachments, Subscriptions
-from swarm.worker.core.task import Phase, TaskStateMachine, TaskTimes
-from swarm.worker.core.volumes import OutsideVolumes, UsableData
-from swarm.worker.core.writers import WriterQueue
+from swarm.worker.core.session.subscriptions import Attachments, Subscriptions
+from swarm.worker.core.tasks import task_messages
+from swarm.worker.core.tasks.concurrency_limit import ConcurrencyLimit
+from swarm.worker.core.tasks.readiness import gets_extra_checks
+from swarm.worker.core.tasks.run import NodeFacts
+from swarm.worker.core.tasks.secrets_configs import Dependencies
+from swarm.worker.core.tasks.task import Phase, TaskStateMachine, TaskTimes
 from swarm.worker.runtime.driver import Found
 
 TASK = "task"

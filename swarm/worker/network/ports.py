@@ -27,7 +27,7 @@ from swarm.worker.core.effects import ClosePorts, TaskPort
 from swarm.worker.core.network.reservations import Published, Reservations
 from swarm.worker.core.network.routes import RouteChanges, RouteRows
 from swarm.worker.core.network.topology import is_routable
-from swarm.worker.core.run import protocol_number
+from swarm.worker.core.tasks.run import protocol_number
 from swarm.worker.network.ingress import Paths, RouterLocation, is_loopback
 from swarm.worker.network.localhost import LocalhostLock, add_localhost_ports
 from swarm.worker.network.port_holder import holder_of

@@ -14,7 +14,7 @@ from swarm import api
 from swarm.host.disk import fsync_folder, write_durably
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.model.messages import copy_with
-from swarm.worker.core.generations import list_ancestor_ids
+from swarm.worker.core.data.generations import list_ancestor_ids
 from swarm.worker.runtime.rootfs import sync_file_system
 from swarm.worker.volumes import places
 from swarm.worker.volumes.copying.passes import RSYNC_FLAGS

@@ -16,8 +16,8 @@ from swarm.model.calls.rejections import ErrorKind, volume_in_use_message
 from swarm.model.text import truncate_id
 from swarm.model.transfers import name_volumes
 from swarm.model.volumes import binds_folder, describe_volume, is_folder
-from swarm.worker.core.task import TaskStateMachine
-from swarm.worker.core.volumes import check_missing
+from swarm.worker.core.data.volumes import check_missing
+from swarm.worker.core.tasks.task import TaskStateMachine
 from swarm.worker.runtime.driver import (
     NODE_LABEL,
     RuntimeFailed,

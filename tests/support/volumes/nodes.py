@@ -17,7 +17,7 @@ from swarm.worker.api.guard import Guard
 from swarm.worker.api.server import AgentServer
 from swarm.worker.api.volumes import VolumeNode
 from swarm.worker.core import effects, events
-from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.core.tasks.task import TaskStateMachine
 from swarm.worker.drivers.docker.runtime import DockerRuntime
 from swarm.worker.drivers.oci.runtime import OciRuntime
 from swarm.worker.images.node import NodeImages

@@ -1,6 +1,6 @@
 """Keep a task from starting on a volume while the volume's previous writer is still stopping.
 
-The agent checks this again before it starts a task (swarm/worker/core/writers.py). Only the
+The agent checks this again before it starts a task (swarm/worker/core/data/writers.py). Only the
 managers know that a service was removed before its tasks are told to stop.
 """
 

@@ -15,7 +15,7 @@ from swarm.model.networks.networks import ip_of
 from swarm.worker.core import effects
 from swarm.worker.core.network.facts import Element, link_device
 from swarm.worker.core.network.router_sync import RouterSync
-from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.core.tasks.task import TaskStateMachine
 
 
 class _Task(NamedTuple):

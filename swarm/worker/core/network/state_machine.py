@@ -32,8 +32,8 @@ from swarm.worker.core.network.plan import Plan
 from swarm.worker.core.network.router_sync import RouterSync
 from swarm.worker.core.network.routes import RouteChanges
 from swarm.worker.core.network.stored import StoredNetwork
-from swarm.worker.core.task import TaskStateMachine
-from swarm.worker.core.task_messages import Connected
+from swarm.worker.core.tasks.task import TaskStateMachine
+from swarm.worker.core.tasks.task_messages import Connected
 from swarm.worker.runtime.driver import TaskNetwork
 
 # After a task ends, the router drops new connections to it for this long. Otherwise clients would

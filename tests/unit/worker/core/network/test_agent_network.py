@@ -11,7 +11,7 @@ from swarm import api
 from swarm.model.cluster.scale import Scale
 from swarm.model.networks.networks import LOCAL_SUBNET
 from swarm.worker.core import effects, events
-from swarm.worker.core.conditions import STEADY_S
+from swarm.worker.core.machine.conditions import STEADY_S
 from swarm.worker.core.network.facts import DNS_ADDRESS, Element, Forward
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.router_sync import REPAIR_PERIOD_S, RETRY_MAX_S

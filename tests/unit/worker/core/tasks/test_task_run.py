@@ -10,7 +10,7 @@ from swarm.model.services.defaults import stop_grace_s
 from swarm.model.services.placeholders import hostname_of_task
 from swarm.model.services.tasks import container_name_of
 from swarm.model.stacks.stacks import COMPOSE_LABEL, RUN_LABEL
-from swarm.worker.core.run import (
+from swarm.worker.core.tasks.run import (
     NodeFacts,
     published_ports,
     task_run,

@@ -14,7 +14,7 @@ from typing import Protocol
 from swarm import api
 from swarm.model.calls.rejections import ErrorKind
 from swarm.worker.core import effects, events
-from swarm.worker.core.outbox import Outbox
+from swarm.worker.core.session.outbox import Outbox
 
 # Each interval between heartbeats differs from the period by up to this fraction.
 _JITTER = 0.1

@@ -5,7 +5,8 @@ from unittest.mock import Mock
 from swarm import api
 from swarm.model.services.containers import new_container_spec
 from swarm.model.stacks.stacks import STACK_LABEL
-from swarm.worker.core import cleanup, disk_items, effects, events
+from swarm.worker.core import effects, events
+from swarm.worker.core.machine import cleanup, disk_items
 from swarm.worker.runtime.driver import LocalImage, TaskSpace
 from swarm.worker.volumes.inventory import Inventory
 

@@ -4,7 +4,7 @@ import math
 
 from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.nodes.usage import USAGE_HISTORY_S, USAGE_POINTS, USAGE_STEP_S
-from swarm.worker.core.usage import Point, Reading, TaskReading, UsageHistory
+from swarm.worker.core.machine.usage import Point, Reading, TaskReading, UsageHistory
 
 OLD_S = 100_000.0
 

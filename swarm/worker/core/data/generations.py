@@ -9,7 +9,7 @@ from swarm.model.limits import DATA_REPORT_BYTES_MAX
 from swarm.model.messages import copy_with
 from swarm.worker.core import effects, events
 from swarm.worker.core.retries import Retries
-from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.core.tasks.task import TaskStateMachine
 
 _RETIRED = (
     "its volumes were replaced or moved to another node. Wait for that node, or choose data with "

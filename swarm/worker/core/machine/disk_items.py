@@ -9,8 +9,8 @@ from swarm import api
 from swarm.model.services.containers import container_id_of_task, container_name_of, is_container
 from swarm.model.services.tasks import data_of, is_terminal
 from swarm.model.stacks.stacks import stack_of
-from swarm.worker.core.cleanup import keys_of, originals_of, task_image_key
-from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.core.machine.cleanup import keys_of, originals_of, task_image_key
+from swarm.worker.core.tasks.task import TaskStateMachine
 from swarm.worker.runtime.driver import LocalImage, TaskSpace
 
 # Maps each image's ID to the sizes of its parts, such as layers. Images can share a part.

@@ -7,9 +7,9 @@ from swarm.model.calls.rejections import ErrorKind
 from swarm.model.limits import DATA_REPORT_BYTES_MAX
 from swarm.model.messages import copy_with
 from swarm.worker.core import effects, events
+from swarm.worker.core.data.generations import list_ancestor_ids
+from swarm.worker.core.data.volumes import check_missing
 from swarm.worker.core.events import StoredGeneration
-from swarm.worker.core.generations import list_ancestor_ids
-from swarm.worker.core.volumes import check_missing
 from swarm.worker.runtime.driver import RuntimeRefused, RunVolume
 
 CHANGES = (effects.StoreManifest, effects.DeleteGeneration)

@@ -12,7 +12,7 @@ from enum import Enum
 
 from swarm import api
 from swarm.worker.core.effects import ClosePorts, OpenPorts, TaskPort
-from swarm.worker.core.task_messages import DrainTask
+from swarm.worker.core.tasks.task_messages import DrainTask
 
 
 class _State(Enum):

@@ -14,10 +14,10 @@ from swarm.model.limits import STEP_STALL_S
 from swarm.model.messages import copy_with
 from swarm.model.time.durations import NS_PER_SECOND
 from swarm.worker.core import effects
-from swarm.worker.core.copies import Copies
-from swarm.worker.core.generations import Generations
-from swarm.worker.core.leases import Leases
-from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.core.data.copies import Copies
+from swarm.worker.core.data.generations import Generations
+from swarm.worker.core.data.leases import Leases
+from swarm.worker.core.tasks.task import TaskStateMachine
 
 
 class _Wait(NamedTuple):

@@ -31,22 +31,23 @@ from swarm.model.networks.networks import HOST, addresses_of, predefined_network
 from swarm.model.services import defaults
 from swarm.model.services.containers import is_container, is_one_off
 from swarm.model.services.tasks import is_desired_running
-from swarm.worker.core import effects, events, task_messages
-from swarm.worker.core.draining import BackendState
+from swarm.worker.core import effects, events
+from swarm.worker.core.data.outside_writers import exclusive_data, why_waiting
+from swarm.worker.core.data.volumes import UsableData
 from swarm.worker.core.network.facts import strip_prefix
-from swarm.worker.core.outside_writers import exclusive_data, why_waiting
-from swarm.worker.core.readiness import PortWait
 from swarm.worker.core.retries import Retries
-from swarm.worker.core.run import (
+from swarm.worker.core.tasks import task_messages
+from swarm.worker.core.tasks.draining import BackendState
+from swarm.worker.core.tasks.readiness import PortWait
+from swarm.worker.core.tasks.run import (
     NodeFacts,
     protocol_number,
     published_ports,
     task_run,
     why_forbidden,
 )
-from swarm.worker.core.secrets_configs import Dependencies
-from swarm.worker.core.status import Failure, failure_of, image_command, next_status
-from swarm.worker.core.volumes import UsableData
+from swarm.worker.core.tasks.secrets_configs import Dependencies
+from swarm.worker.core.tasks.status import Failure, failure_of, image_command, next_status
 from swarm.worker.runtime.driver import (
     ContainerState,
     Exit,

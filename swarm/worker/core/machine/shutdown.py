@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm.worker.core.copies import Copies
-from swarm.worker.core.leases import Leases
-from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.core.data.copies import Copies
+from swarm.worker.core.data.leases import Leases
+from swarm.worker.core.tasks.task import TaskStateMachine
 
 RESTARTED = "its machine restarted"
 # After its tasks have stopped, the machine waits at most this long for copies, moves and leases.

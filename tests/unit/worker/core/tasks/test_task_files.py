@@ -7,7 +7,7 @@ import pytest
 from swarm import api
 from swarm.model.images.login import login_for
 from swarm.worker.core import effects
-from swarm.worker.core.secrets_configs import GOLANG, Dependencies, task_files
+from swarm.worker.core.tasks.secrets_configs import GOLANG, Dependencies, task_files
 from swarm.worker.runtime.driver import RuntimeRefused
 
 DATA = b"the secret's bytes"

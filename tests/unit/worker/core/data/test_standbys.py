@@ -13,8 +13,8 @@ from swarm.model.failover import (
 )
 from swarm.model.messages import copy_with
 from swarm.worker.core import effects, events
+from swarm.worker.core.machine.shutdown import HANDOVER_S
 from swarm.worker.core.network.facts import Element, link_device
-from swarm.worker.core.shutdown import HANDOVER_S
 
 DATASET = api.Dataset(id="d", node_id="node1", generation={"id": "g1", "incarnation": 1})
 NAMES = {"dataset_id": "d", "generation_id": "g1", "lease_id": "L1"}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm.worker.core import effects, events
-from swarm.worker.core.volumes import SCAN_MAX_S, SCAN_S
+from swarm.worker.core.data.volumes import SCAN_MAX_S, SCAN_S
 
 
 def reported(world) -> list[str]:

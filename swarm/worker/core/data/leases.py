@@ -15,7 +15,7 @@ from swarm.model.failover import LEASE_PERIOD_S, LEASE_S
 from swarm.worker.core import effects
 from swarm.worker.core.events import Row
 from swarm.worker.core.journal import Journal
-from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.core.tasks.task import TaskStateMachine
 
 # These rows of the agent's database hold a StandbyPair, and whether a lease is enforced.
 PAIR, LEASE = "pair", "lease"

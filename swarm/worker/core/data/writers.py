@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from swarm.model.services.settings import MULTI_WRITER
 from swarm.model.services.tasks import data_of
-from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.core.tasks.task import TaskStateMachine
 
 
 class WriterQueue:

@@ -30,7 +30,7 @@ from swarm.model.services.placeholders import Values, expand_container, placehol
 from swarm.model.services.tasks import container_name_of
 from swarm.model.volumes import has_scratch_volumes
 from swarm.worker.core.network.facts import DNS_ADDRESS
-from swarm.worker.core.secrets_configs import Dependencies, task_files
+from swarm.worker.core.tasks.secrets_configs import Dependencies, task_files
 from swarm.worker.runtime.driver import (
     NODE_LABEL,
     Port,

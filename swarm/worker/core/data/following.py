@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from swarm.model.stacks.project_files import map_copied_images
 from swarm.worker.core.effects import CopyFiles
-from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.core.tasks.task import TaskStateMachine
 from swarm.worker.runtime.driver import RuntimeRefused, TaskRun
 
 

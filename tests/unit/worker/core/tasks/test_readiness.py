@@ -6,7 +6,7 @@ from swarm import api
 from swarm.model.messages import copy_with
 from swarm.model.services.sites import Page
 from swarm.worker.core import effects
-from swarm.worker.core.readiness import gets_extra_checks
+from swarm.worker.core.tasks.readiness import gets_extra_checks
 from swarm.worker.runtime.driver import HealthStatus
 
 DATA = "/var/lib/postgresql/data"

@@ -6,8 +6,8 @@ import pytest
 
 from swarm import api
 from swarm.worker.core import events
-from swarm.worker.core.conditions import STEADY_S, Conditions
 from swarm.worker.core.events import DiskUse, Supply
+from swarm.worker.core.machine.conditions import STEADY_S, Conditions
 
 MIB, GIB = 1 << 20, 1 << 30
 NONE, AVOID, BLOCK = api.ConditionEffect.values()

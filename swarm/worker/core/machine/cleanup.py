@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from swarm.model.images.reference import image_key
 from swarm.model.services.containers import has_started
 from swarm.model.services.tasks import slot_key
-from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.core.tasks.task import TaskStateMachine
 from swarm.worker.runtime.driver import LocalImage, TaskSpace
 
 # A smaller task frees almost nothing, and its log may be the only record of why it failed.

@@ -11,7 +11,7 @@ from swarm.model.limits import DATA_REPORT_BYTES_MAX, TRANSFER_ERROR_MAX
 from swarm.model.messages import copy_with
 from swarm.model.volumes import describe_volume, list_created
 from swarm.worker.core import effects, events
-from swarm.worker.core.leases import Leases
+from swarm.worker.core.data.leases import Leases
 from swarm.worker.core.retries import Retries
 
 _TOO_SLOW = "The changes are too large for the link or the disks."

@@ -1,0 +1,1 @@
+"""The machine's conditions, disk, usage and shutdown."""

@@ -1,0 +1,1 @@
+"""The agent's session with a manager, and what travels over it."""

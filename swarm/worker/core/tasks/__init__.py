@@ -1,0 +1,1 @@
+"""One task, from its assignment to its removal. Start at task.py."""
