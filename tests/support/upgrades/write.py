@@ -3,7 +3,7 @@
 The data must behave the same in many years. So its certificates and its token last as long as its
 root, its job is always due, and its backups never are.
 Its machines are namespaces with fixed names, addresses and paths.
-tests/integration/test_upgrade.py runs on the data of all releases, so only add to this cluster.
+tests/integration/nodes/test_upgrade.py runs on every release's data, so only add to this cluster.
 """
 
 from __future__ import annotations

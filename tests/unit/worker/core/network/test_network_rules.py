@@ -1,4 +1,4 @@
-"""The commands that `nft` gets. tests/integration/test_router.py runs them in a kernel."""
+"""The commands that `nft` gets. tests/integration/networks/test_router.py runs them in a kernel."""
 
 import pytest
 
