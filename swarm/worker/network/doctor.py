@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import closing
 
 from swarm import api
+from swarm.host.programs import run_program
 from swarm.model.networks.networks import join_host_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Fact, Peer, Port
 from swarm.worker.core.network.plan import Plan
 from swarm.worker.core.network.ruleset import find_forward_faults, suggest_opening
-from swarm.worker.network.kernel.programs import run_program
 from swarm.worker.network.probes import Prober
 from swarm.worker.network.router import Router
 

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
+from swarm.host.programs import run_program
 from swarm.worker.core.network.facts import DOCKER_DNS_ADDRESS, link_device, router_mark
 from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import (
@@ -15,7 +16,6 @@ from swarm.worker.network.kernel.namespace import (
     create_namespace,
     remove_namespace,
 )
-from swarm.worker.network.kernel.programs import run_program
 from swarm.worker.runtime.driver import Identity, RuntimeFailed, TaskLinks, TaskNetwork
 
 # A task's interfaces are put into this device group, so that one command can delete them all.

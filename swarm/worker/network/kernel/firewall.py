@@ -8,7 +8,7 @@ import shlex
 import shutil
 from pathlib import Path
 
-from swarm.worker.network.kernel.programs import run_program
+from swarm.host.programs import run_program
 
 _IPTABLES = ("iptables", "--wait")
 _FIREWALLD_STATE = Path("/run/firewalld")

@@ -9,7 +9,7 @@ from collections.abc import Generator, Mapping
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
-from swarm.worker.network.kernel.programs import run_program
+from swarm.host.programs import run_program
 
 NAMESPACES = Path("/run/netns")
 CURRENT = Path("/proc/thread-self/ns/net")

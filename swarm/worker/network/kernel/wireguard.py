@@ -16,13 +16,13 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
+from swarm.host.programs import run_program
 from swarm.model.networks.networks import join_host_port
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import WIREGUARD, Peer
 from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import CURRENT, Namespace, remove_namespace
 from swarm.worker.network.kernel.netlink import Netlink
-from swarm.worker.network.kernel.programs import run_program
 
 log = logging.getLogger(__name__)
 

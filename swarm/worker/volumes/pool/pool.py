@@ -31,7 +31,7 @@ from swarm.worker.runtime.rootfs import sync_file_system
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
 from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.pool import btrfs, checksums
-from swarm.worker.volumes.pool.pool_file import POOL_FOLDER, SIZE_BYTES_MIN, PoolFile, run_program
+from swarm.worker.volumes.pool.pool_file import POOL_FOLDER, SIZE_BYTES_MIN, PoolFile, run_in_step
 from swarm.worker.volumes.programs import PACKAGE_BY_POOL_PROGRAM, locate_program
 from swarm.worker.volumes.seccomp import load_libseccomp
 
@@ -292,7 +292,7 @@ def _has_btrfs() -> bool:
     if "btrfs" in Path("/proc/filesystems").read_text().split():
         return True
     try:
-        return "insmod" in run_program("modprobe", "--dry-run", "--verbose", "btrfs")
+        return "insmod" in run_in_step("modprobe", "--dry-run", "--verbose", "btrfs")
     except StepFailed:
         return False
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 import os
 import shutil
 import stat
-import subprocess
 from contextlib import suppress
 from pathlib import Path
 
 from swarm.host.disk import fsync_folder
+from swarm.host.programs import ProgramFailed, run_program
 from swarm.host.trees import BLOCK_BYTES
 from swarm.images import room
 from swarm.model.quantities import human_size
@@ -58,9 +58,9 @@ class PoolFile:
             new.touch(mode=0o600)
             # If the disk has btrfs too, it must overwrite the file in place.
             with suppress(StepFailed):
-                run_program("chattr", "+C", new)
+                run_in_step("chattr", "+C", new)
             _allocate(new, SIZE_BYTES_MIN)
-            run_program("mkfs.btrfs", "--quiet", "--nodiscard", new)
+            run_in_step("mkfs.btrfs", "--quiet", "--nodiscard", new)
             _allocate(new, SIZE_BYTES_MIN)
             new.rename(self.path)
         finally:
@@ -71,16 +71,16 @@ class PoolFile:
         self.mount_point.mkdir(mode=0o700, exist_ok=True)
         _make_device_file()
         # A container may still hold an earlier mount. A second device would corrupt the pool.
-        device = run_program(
+        device = run_in_step(
             "losetup", "--find", "--show", "--nooverlap", "--sector-size=4096", self.path
         )
         try:
             with suppress(StepFailed):  # Some file systems have no direct I/O.
-                run_program("losetup", "--direct-io=on", device)
-            run_program("mount", "-t", "btrfs", "-o", _MOUNT_OPTIONS, device, self.mount_point)
+                run_in_step("losetup", "--direct-io=on", device)
+            run_in_step("mount", "-t", "btrfs", "-o", _MOUNT_OPTIONS, device, self.mount_point)
         finally:
             # The kernel frees a device that is in use when its last mount ends.
-            run_program("losetup", "--detach", device)
+            run_in_step("losetup", "--detach", device)
         for link in Path("/sys/fs/btrfs").glob(f"*/devices/{Path(device).name}"):
             with suppress(OSError):  # Linux has these files since 6.2.
                 (link.parents[1] / "bdi/max_bytes").write_text(str(_DIRTY_BYTES_MAX))
@@ -88,17 +88,17 @@ class PoolFile:
 
     def switch_off_checksums(self) -> None:
         """Create all further files without checksums of their data. Older files keep theirs."""
-        run_program("mount", "-o", "remount,nodatasum", self.mount_point)
+        run_in_step("mount", "-o", "remount,nodatasum", self.mount_point)
 
     def release(self) -> None:
         """Unmount the pool and free its loop device. The data stays. An admin's own mount stays."""
         if not os.path.exists(self.path) or os.geteuid():  # noqa: PTH110 - Path raises for EACCES
             return
         while self.is_mounted:
-            run_program("umount", "--lazy", self.mount_point)
+            run_in_step("umount", "--lazy", self.mount_point)
         for device in self._list_devices():
             with suppress(StepFailed):  # The kernel may just have freed it.
-                run_program("losetup", "--detach", device)
+                run_in_step("losetup", "--detach", device)
 
     def resize(self, size_bytes: int) -> None:
         """Grow or shrink the pool. The file is never smaller than its file system."""
@@ -108,14 +108,14 @@ class PoolFile:
             btrfs.resize(self.mount_point, size_bytes)
             sync_file_system(self.mount_point)
             os.truncate(self.path, size_bytes)
-            run_program("losetup", "--set-capacity", devices[0])
+            run_in_step("losetup", "--set-capacity", devices[0])
             return
         # The first round finishes an interrupted growth. If btrfs is busy, it fails before the
         # file has grown in vain.
         for next_bytes in (old_bytes, size_bytes):
             if next_bytes > old_bytes:  # Going through the whole file would delay the growth.
                 _allocate(self.path, next_bytes)
-            run_program("losetup", "--set-capacity", devices[0])
+            run_in_step("losetup", "--set-capacity", devices[0])
             btrfs.resize(self.mount_point, next_bytes)
 
     def fill_holes(self) -> None:
@@ -137,7 +137,7 @@ class PoolFile:
         return {self.path.stat().st_dev: self.measure_free_bytes()}
 
     def _list_devices(self) -> list[str]:
-        return run_program(
+        return run_in_step(
             "losetup", "--noheadings", "--output=NAME", "--associated", self.path
         ).split()
 
@@ -168,7 +168,7 @@ def _find_file(folder: Path) -> PoolFile | None:
 
 def _make_device_file() -> None:
     """Create the file of the next free loop device. A container's /dev doesn't get new ones."""
-    device = Path(run_program("losetup", "--find").split()[0])
+    device = Path(run_in_step("losetup", "--find").split()[0])
     if not device.exists():
         numbers = Path("/sys/block", device.name, "dev").read_text().split(":")
         with suppress(FileExistsError):
@@ -190,18 +190,12 @@ def _allocate(path: Path, size_bytes: int) -> None:
         os.fsync(file.fileno())
 
 
-def run_program(program: str, *arguments: str | Path) -> str:
+def run_in_step(program: str, *arguments: str | Path) -> str:
     """Return a program's output, or raise StepFailed with its error."""
     # Programs such as kmod and busybox act on the name by which they are called.
-    ended = subprocess.run(
-        [program, *arguments],
-        executable=find_program(program),
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    if ended.returncode:
-        reason = ended.stderr.strip().partition("\n")[0] or f"{program} has failed"
-        raise StepFailed(f"{reason.rstrip('.')}.")
-    return ended.stdout.strip()
+    command, path = (program, *map(str, arguments)), find_program(program)
+    try:
+        return run_program(*command, executable=path, timeout_s=None).strip()
+    except ProgramFailed as error:
+        reason = error.stderr.strip().partition("\n")[0] or f"{program} has failed"
+        raise StepFailed(f"{reason.rstrip('.')}.") from None

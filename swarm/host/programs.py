@@ -1,20 +1,34 @@
-"""Run the external programs that configure networking, such as `ip` and `iptables`."""
+"""Run a short external program, such as `ip` or `losetup`."""
 
 import subprocess
 
 from swarm.model.limits import HANG_TIMEOUT_S
 
 
-def run_program(*command: str, stdin: str = "") -> str:
+class ProgramFailed(OSError):  # noqa: N818 - like RuntimeFailed
+    """A program has ended with an error, and has printed `stderr`."""
+
+    def __init__(self, message: str, stderr: str) -> None:
+        super().__init__(message)
+        self.stderr = stderr
+
+
+def run_program(
+    *command: str,
+    stdin: str = "",
+    executable: str | None = None,
+    timeout_s: float | None = HANG_TIMEOUT_S,
+) -> str:
     """Run a command and return its output. Raise OSError if it is missing, fails or hangs."""
     try:
         done = subprocess.run(
             command,
+            executable=executable,
             input=stdin,
             capture_output=True,
             text=True,
             errors="replace",
-            timeout=HANG_TIMEOUT_S,
+            timeout=timeout_s,
             check=False,
             # Use a new session so that Ctrl-C doesn't reach daemons started by the command.
             start_new_session=True,
@@ -22,8 +36,8 @@ def run_program(*command: str, stdin: str = "") -> str:
     except FileNotFoundError:
         raise OSError(f"the program `{command[0]}` is not installed") from None
     except subprocess.TimeoutExpired:
-        raise OSError(f"`{' '.join(command)}` didn't end within {HANG_TIMEOUT_S:.0f} s") from None
+        raise OSError(f"`{' '.join(command)}` didn't end within {timeout_s:.0f} s") from None
     if done.returncode != 0:
         reason = " ".join(done.stderr.split()) or f"exit code {done.returncode}"
-        raise OSError(f"`{' '.join(command)}` failed: {reason}")
+        raise ProgramFailed(f"`{' '.join(command)}` failed: {reason}", done.stderr)
     return done.stdout
