@@ -22,8 +22,8 @@ from swarm.node.errors import DISK_ERRORS, NodeError, StateError
 from swarm.node.own_machine import OwnMachine
 from swarm.node.state import StateFolder, StoredState
 from swarm.security.certificates import Role, check_pair, check_validity, load_certificates
-from swarm.security.encryption import rewrite_key
 from swarm.security.errors import SecurityError
+from swarm.security.log_key import rewrite_key
 from swarm.security.node_keys import NodeBundle, NodeKeys
 
 log = logging.getLogger(__name__)

@@ -25,8 +25,8 @@ from swarm.manager.garbage import gc_paused
 from swarm.manager.storage.raft_files import DISK_SPACE_RETRY_S, RaftFiles, WriteBatcher
 from swarm.manager.storage.snapshots import SnapshotWriter
 from swarm.manager.storage.wal import Wal
-from swarm.security.encryption import open_encrypter
 from swarm.security.key_lock import KeyLock
+from swarm.security.log_key import open_encrypter
 
 _T = TypeVar("_T")
 

@@ -11,13 +11,23 @@ Timestamps are Unix nanoseconds (`*_ns`), and timeouts are seconds (`*_s`).
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Collection, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import AbstractAsyncContextManager
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from enum import Enum
+from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, Self, TypeVar, cast
 
 from swarm import api
 from swarm.model.calls.rejections import ErrorKind, Rejection
@@ -28,6 +38,8 @@ from swarm.worker.runtime.volumes import Volumes
 
 if TYPE_CHECKING:
     from swarm.images.layout import Layout, StoredImage
+
+_Method = TypeVar("_Method", bound=Callable[..., Awaitable[Any]])
 
 
 class RuntimeRefused(Rejection):
@@ -748,3 +760,14 @@ def merge_env(own: Iterable[str], given: Iterable[str]) -> dict[str, str]:
         else:
             found.pop(name, None)
     return found
+
+
+def between_pauses(method: _Method) -> _Method:
+    """Decorate a driver's method, so that it never overlaps with a pause of its task's volumes."""
+
+    @wraps(method)
+    async def call(runtime: Runtime, task_id: str, *args: Any, **kwargs: Any) -> Any:
+        async with runtime.pauses.keep_running(task_id):
+            return await method(runtime, task_id, *args, **kwargs)
+
+    return cast("_Method", call)

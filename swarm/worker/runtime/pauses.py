@@ -22,18 +22,12 @@ from collections.abc import (
 )
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
-from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any
 
 from swarm.host.uninterrupted import uninterrupted
 
-if TYPE_CHECKING:
-    from swarm.worker.runtime.driver import Runtime
-
 _PAUSER = Path(__file__).with_name("pauser.py")
-
-_Method = TypeVar("_Method", bound=Callable[..., Awaitable[Any]])
 
 
 class PauseFailed(Exception):  # noqa: N818 - like RuntimeFailed
@@ -157,17 +151,6 @@ class Pauses:
         finally:
             self._claims.remove(claim)
             claim.ended.set()
-
-
-def between_pauses(method: _Method) -> _Method:
-    """Decorate a driver's method, so that it never overlaps with a pause of its task's volumes."""
-
-    @wraps(method)
-    async def call(runtime: Runtime, task_id: str, *args: Any, **kwargs: Any) -> Any:
-        async with runtime.pauses.keep_running(task_id):
-            return await method(runtime, task_id, *args, **kwargs)
-
-    return cast("_Method", call)
 
 
 def _mark(freezer: Freezer, containers: Collection[str]) -> None:

@@ -5,6 +5,7 @@ import re
 import sys
 import tomllib
 from collections.abc import Iterator
+from graphlib import TopologicalSorter
 from importlib.metadata import packages_distributions
 
 from tests.support.paths import ROOT
@@ -64,6 +65,23 @@ def test_declared_packages_are_the_imported_packages() -> None:
         assert imported <= on_nodes | declared(PROJECT["optional-dependencies"][extra])
     in_image = (ROOT / "deploy/certificates/requirements.in").read_text().splitlines()
     assert imported_by_extra["certificates"] == declared(in_image) - {""}
+
+
+def test_no_files_of_swarm_import_each_other() -> None:
+    """Imports inside functions and under TYPE_CHECKING count too, and so do longer cycles."""
+    path_by_module = {
+        ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): path
+        for path in (ROOT / "swarm").rglob("*.py")
+    }
+    imports = TopologicalSorter[str]()
+    for module, path in path_by_module.items():
+        for node in walk_statements(ast.parse(path.read_text())):
+            if isinstance(node, ast.Import):
+                imports.add(module, *(alias.name for alias in node.names))
+            elif isinstance(node, ast.ImportFrom):
+                for name in (f"{node.module}.{alias.name}" for alias in node.names):
+                    imports.add(module, name if name in path_by_module else str(node.module))
+    imports.prepare()  # This raises CycleError, which names the files.
 
 
 def test_child_processes_import_nothing_from_current_folder() -> None:

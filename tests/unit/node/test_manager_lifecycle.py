@@ -24,7 +24,7 @@ from swarm.node.identity import NodeIdentity
 from swarm.node.manager_lifecycle import ManagerState
 from swarm.node.node import Node
 from swarm.node.state import StoredState
-from swarm.security.encryption import open_encrypter
+from swarm.security.log_key import open_encrypter
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

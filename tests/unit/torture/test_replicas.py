@@ -11,7 +11,7 @@ from swarm.manager.core.store import Store
 from swarm.manager.storage.raft_disk import RaftDisk
 from swarm.manager.storage.wal import Wal
 from swarm.node.state import StateFolder
-from swarm.security.encryption import open_encrypter
+from swarm.security.log_key import open_encrypter
 from tests.support.torture.replicas import compare
 
 

@@ -138,7 +138,7 @@ class Reconciler:
         self._quarantine = Quarantine()
         self._scheduler = Scheduler(self._quarantine, self._scale)
         self.liveness = Liveness(self._quarantine, self._scale)
-        self._work_queue = WorkQueue()
+        self._work_queue = WorkQueue[PassContext]()
         self._rollouts = Rollouts(autopilot=autopilot)
         self._drains = Drains()
         self.autoscaler = Autoscaler()

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from swarm import api
+from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.nodes import node_rules
 from swarm.manager.core.orchestrator.nodes.drain import Drains
 from swarm.manager.core.orchestrator.updates.update import Rollouts
@@ -32,7 +33,7 @@ _SUSPECTS_MAX = 3
 @dataclass(slots=True)
 class Suspension:
     quarantine: Quarantine
-    work_queue: WorkQueue
+    work_queue: WorkQueue[PassContext]
     scheduler: Scheduler
     rollouts: Rollouts
     drains: Drains

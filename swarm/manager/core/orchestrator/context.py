@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TypeVar
 
@@ -10,7 +10,7 @@ from swarm import api
 from swarm.manager.core.allocator.port_changes import with_serving_ports
 from swarm.manager.core.allocator.revision import run_the_same
 from swarm.manager.core.orchestrator.updates.order import must_be_ready, why_stop_first
-from swarm.manager.core.orchestrator.work_queue import WorkQueue
+from swarm.manager.core.orchestrator.work_queue import Slice, WorkQueue
 from swarm.manager.core.quarantine import Guard, Quarantine
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.kept_files import continues
@@ -49,7 +49,7 @@ class PassContext:
 
     draft: Draft
     scheduler: Scheduler
-    work_queue: WorkQueue
+    work_queue: WorkQueue[PassContext]
     ids: Ids
     # The monotonic time in seconds, and the Unix time.
     now: float
@@ -240,3 +240,8 @@ class PassContext:
         self.changes += 1
         self.draft.replace(task)
         self.scheduler.task_changed(task, self.draft)
+
+
+# A plan is a generator that incrementally compares a service's tasks with its spec. The caller
+# resumes it by sending the current PassContext.
+Plan = Generator[Slice, PassContext, None]

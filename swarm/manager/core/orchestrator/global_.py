@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
-from swarm.manager.core.orchestrator.context import PassContext, in_slices
+from swarm.manager.core.orchestrator.context import PassContext, Plan, in_slices
 from swarm.manager.core.orchestrator.nodes import node_rules
 from swarm.manager.core.orchestrator.nodes.eviction import (
     Eviction,
@@ -14,7 +14,7 @@ from swarm.manager.core.orchestrator.nodes.eviction import (
 )
 from swarm.manager.core.orchestrator.slot import keep_in_place
 from swarm.manager.core.orchestrator.updates.update_status import config_of
-from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
+from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Slice
 from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import is_down
 from swarm.model.services.tasks import SlotKey, is_desired_running, is_terminal

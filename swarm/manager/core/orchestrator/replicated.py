@@ -9,7 +9,7 @@ from typing import NamedTuple
 from swarm import api
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.orchestrator import slot as slots
-from swarm.manager.core.orchestrator.context import SLICE, PassContext, in_slices
+from swarm.manager.core.orchestrator.context import SLICE, PassContext, Plan, in_slices
 from swarm.manager.core.orchestrator.nodes import drain, node_rules
 from swarm.manager.core.orchestrator.nodes.eviction import (
     can_keep_running,
@@ -18,7 +18,7 @@ from swarm.manager.core.orchestrator.nodes.eviction import (
 from swarm.manager.core.orchestrator.slot import keep_in_place
 from swarm.manager.core.orchestrator.updates.update import last_update_task, updating_until_ns
 from swarm.manager.core.orchestrator.updates.update_status import config_of
-from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Intents, Plan, Slice
+from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Intents, Slice
 from swarm.manager.core.store import is_down
 from swarm.model.services.containers import is_container, is_stopped
 from swarm.model.services.modes import replicas_of

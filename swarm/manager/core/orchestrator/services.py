@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.core.orchestrator import global_, replicated
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.containers import containers, expiry, one_offs
-from swarm.manager.core.orchestrator.context import PassContext, in_slices
+from swarm.manager.core.orchestrator.context import PassContext, Plan, in_slices
 from swarm.manager.core.orchestrator.jobs import jobs
 from swarm.manager.core.orchestrator.nodes import drain, outage
 from swarm.manager.core.orchestrator.nodes.drain import Drains
@@ -20,7 +20,7 @@ from swarm.manager.core.orchestrator.updates.update import (
     last_update_task,
     progress_of,
 )
-from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
+from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Slice
 from swarm.manager.core.scheduler.kept_files import list_holders
 from swarm.manager.core.store import precondition
 from swarm.model.messages import copy_with

@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Generator, Mapping
 from enum import Enum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Generic, NamedTuple, Protocol, TypeVar
 
+from swarm.manager.core.quarantine import Guard
 from swarm.manager.core.store import Store
 from swarm.model.limits import time_after
 from swarm.model.services.tasks import SlotKey, slot_key
 from swarm.model.time.timers import Wakeups
-
-if TYPE_CHECKING:
-    from swarm.manager.core.orchestrator.context import PassContext
 
 
 class Intent(Enum):
@@ -41,13 +39,15 @@ class Slice(NamedTuple):
     looked_at: int
 
 
-# A plan is a generator that incrementally compares a service's tasks with its spec. The caller
-# resumes it by sending the current PassContext.
-Plan = Generator[Slice, "PassContext", None]
+class GuardsServices(Protocol):
+    def guard_service(self, service_id: str) -> Guard: ...
+
+
+_Context = TypeVar("_Context", bound=GuardsServices)
 EMPTY_SLICE = Slice({}, 0)
 
 
-class WorkQueue:
+class WorkQueue(Generic[_Context]):
     """The reconciler's pending work, kept in insertion order for determinism.
 
     The queues use OrderedDict, because repeatedly popping from the front of a dict is slow.
@@ -55,7 +55,7 @@ class WorkQueue:
 
     def __init__(self) -> None:
         self._services: OrderedDict[str, None] = OrderedDict()
-        self._plans: OrderedDict[str, Plan] = OrderedDict()
+        self._plans: OrderedDict[str, Generator[Slice, _Context, None]] = OrderedDict()
         self._slots: OrderedDict[SlotKey, None] = OrderedDict()
         self._planned: OrderedDict[str, OrderedDict[SlotKey, Intent]] = OrderedDict()
         self._timers = Wakeups[SlotKey, int]()
@@ -90,12 +90,12 @@ class WorkQueue:
         if intents:
             self._planned.setdefault(service_id, OrderedDict()).update(intents)
 
-    def start_plan(self, service_id: str, plan: Plan) -> None:
+    def start_plan(self, service_id: str, plan: Generator[Slice, _Context, None]) -> None:
         """Start comparing a service with its spec, discarding previously planned actions."""
         self._planned.pop(service_id, None)
         self._plans[service_id] = plan
 
-    def step_plan(self, ctx: PassContext) -> int | None:
+    def step_plan(self, ctx: _Context) -> int | None:
         """Scan the next batch of a service's tasks. Return the batch size, or None if idle."""
         if not self._plans:
             return None

@@ -59,9 +59,10 @@ from swarm.worker.drivers.task_files import MountedFile, TaskFiles
 from swarm.worker.runtime import driver
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
 from swarm.worker.runtime.builtin_images.probe import ensure_probe_image, run_probe
+from swarm.worker.runtime.driver import between_pauses
 from swarm.worker.runtime.measured import find_group, measure_container
 from swarm.worker.runtime.mounts import container_mounts, make_volume_folders, volume_names
-from swarm.worker.runtime.pauses import Freezer, PauseFailed, Pauses, between_pauses
+from swarm.worker.runtime.pauses import Freezer, PauseFailed, Pauses
 
 SOCKETS = ("/var/run/docker.sock", "/run/podman/podman.sock")
 RECONNECT_S = 1.0

@@ -35,8 +35,8 @@ from swarm.worker.runtime.driver import (
     RuntimeRefused,
     Stats,
     TaskSpace,
+    between_pauses,
 )
-from swarm.worker.runtime.pauses import between_pauses
 from swarm.worker.runtime.processes import is_alive, send_signal, wait_gone
 
 ADOPT_POLL_S = 0.02

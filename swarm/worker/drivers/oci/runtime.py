@@ -56,6 +56,7 @@ from swarm.worker.runtime.driver import (
     TaskLinks,
     TaskRun,
     TaskSpace,
+    between_pauses,
 )
 from swarm.worker.runtime.measured import measure_container
 from swarm.worker.runtime.mounts import (
@@ -64,7 +65,7 @@ from swarm.worker.runtime.mounts import (
     own_volume_names,
     volume_names,
 )
-from swarm.worker.runtime.pauses import Freezer, Pauses, between_pauses
+from swarm.worker.runtime.pauses import Freezer, Pauses
 from swarm.worker.runtime.processes import is_alive
 from swarm.worker.runtime.rootfs import unmount
 

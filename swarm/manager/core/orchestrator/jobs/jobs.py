@@ -12,13 +12,13 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.manager.core.orchestrator import global_, replicated
 from swarm.manager.core.orchestrator import slot as slots
-from swarm.manager.core.orchestrator.context import PassContext, in_slices
+from swarm.manager.core.orchestrator.context import PassContext, Plan, in_slices
 from swarm.manager.core.orchestrator.nodes import node_rules
 from swarm.manager.core.orchestrator.nodes.eviction import (
     may_await_drain,
 )
 from swarm.manager.core.orchestrator.updates.update import Progress, Rollouts
-from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
+from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Slice
 from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import is_down
 from swarm.model.nodes.conditions import is_shutting_down

@@ -41,7 +41,7 @@ class Drains:
     def forget_service(self, service_id: str) -> None:
         self._by_service.pop(service_id, None)
 
-    def requeue_slots(self, work_queue: WorkQueue, service_id: str) -> None:
+    def requeue_slots(self, work_queue: WorkQueue[PassContext], service_id: str) -> None:
         """Recheck a service's replicas on draining nodes after the service has changed."""
         drains = self._by_service.get(service_id)
         for key in drains.in_flux if drains is not None else ():
