@@ -488,7 +488,6 @@ FROM_NODE = FieldLimits(
         "NodeCondition.message": CONDITION_MESSAGE_MAX,
         "NodeDescription.routes": len("255.255.255.255/32"),
         "TaskStatus.data": 255,
-        "TaskStatus.databases": 255,
         "DatasetVolume.name": 255,
     },
     list_items={
@@ -502,7 +501,6 @@ FROM_NODE = FieldLimits(
         "NodeDescription.conditions": CONDITIONS_MAX,
         "NodeDescription.root_ids": 1 + FORMER_ROOTS_MAX,
         "TaskStatus.data": 2 * IMAGE_VOLUMES_MAX,
-        "TaskStatus.databases": 2 * IMAGE_VOLUMES_MAX,
     },
     message_bytes={
         "NodeDescription": NODE_DESCRIPTION_BYTES_MAX,

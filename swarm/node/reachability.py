@@ -19,7 +19,7 @@ from swarm.host.sockets.connection_limit import ConnectionLimit
 from swarm.host.sockets.listener import Listener, bind, choose_family
 from swarm.manager.probes import payload_of
 from swarm.model import limits
-from swarm.model.cluster.features import FEATURE_LEVEL_MIN, OLDER_RELEASE_ADVICE
+from swarm.model.cluster.features import FEATURE_LEVEL_MIN, OLDER_RELEASE_ADVICE, PEER_LEVEL_MIN
 from swarm.model.networks.networks import agent_port, join_host_port, partition_host_port
 from swarm.node.addresses import Addresses, is_local_address
 from swarm.node.errors import JoinError
@@ -50,10 +50,12 @@ async def check_reachability(candidate: Candidate, target: str, root: bytes, tok
         manager = await JoinStub(channel).PrepareJoin(
             api.PrepareJoinRequest(token=token), timeout=limits.JOIN_CALL_S
         )
-    if manager.feature_level < FEATURE_LEVEL_MIN:
-        raise JoinError(
-            f"The cluster runs an older release, which this node can't join. {OLDER_RELEASE_ADVICE}"
+    if manager.feature_level < PEER_LEVEL_MIN:
+        can_upgrade = manager.feature_level >= FEATURE_LEVEL_MIN
+        advice = (
+            "Upgrade it with `swarmctl cluster upgrade`." if can_upgrade else OLDER_RELEASE_ADVICE
         )
+        raise JoinError(f"The cluster runs an older release, which this node can't join. {advice}")
     await asyncio.to_thread(_check_manager, manager, partition_host_port(target)[0], root)
     async with AsyncExitStack() as stack:
         inbox = _Inbox(stack)

@@ -179,8 +179,6 @@ class ServiceView(_message.Message):
     PORT_FAULTS_FIELD_NUMBER: _builtins.int
     NO_NETWORK_FIELD_NUMBER: _builtins.int
     CONSTRAINTS_UNMET_FIELD_NUMBER: _builtins.int
-    RUNS_ONLY_OLD_FIELD_NUMBER: _builtins.int
-    STABLE_DOMAIN_PORTS_FIELD_NUMBER: _builtins.int
     running_tasks: _builtins.int
     """Tasks on nodes that are down don't count."""
     desired_tasks: _builtins.int
@@ -197,8 +195,6 @@ class ServiceView(_message.Message):
     """Explains why no node can give the tasks a network."""
     constraints_unmet: _builtins.bool
     """True if `no_node` is set and no node meets the service's constraints."""
-    runs_only_old: _builtins.bool
-    """Only 0.4.0 sets these two fields."""
     @_builtins.property
     def service(self) -> _service_pb2.Service: ...
     @_builtins.property
@@ -219,8 +215,6 @@ class ServiceView(_message.Message):
     def port_faults(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names the nodes that can't listen on the service's ports, and why."""
 
-    @_builtins.property
-    def stable_domain_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
@@ -237,12 +231,10 @@ class ServiceView(_message.Message):
         port_faults: _abc.Iterable[_builtins.str] | None = ...,
         no_network: _builtins.str = ...,
         constraints_unmet: _builtins.bool = ...,
-        runs_only_old: _builtins.bool = ...,
-        stable_domain_ports: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["previous_spec", b"previous_spec", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed_tasks", b"completed_tasks", "constraints_unmet", b"constraints_unmet", "desired_tasks", b"desired_tasks", "no_network", b"no_network", "no_node", b"no_node", "port_faults", b"port_faults", "previous_spec", b"previous_spec", "running_tasks", b"running_tasks", "runs_only_old", b"runs_only_old", "service", b"service", "spec", b"spec", "spec_created_at_ns", b"spec_created_at_ns", "stable_domain_ports", b"stable_domain_ports", "unmet_dependencies", b"unmet_dependencies", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed_tasks", b"completed_tasks", "constraints_unmet", b"constraints_unmet", "desired_tasks", b"desired_tasks", "no_network", b"no_network", "no_node", b"no_node", "port_faults", b"port_faults", "previous_spec", b"previous_spec", "running_tasks", b"running_tasks", "service", b"service", "spec", b"spec", "spec_created_at_ns", b"spec_created_at_ns", "unmet_dependencies", b"unmet_dependencies", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1805,7 +1797,7 @@ class CheckHealthResponse(_message.Message):
 
     @_builtins.property
     def verdict(self) -> _containers.RepeatedCompositeFieldContainer[Global___VerdictLine]:
-        """The first line says whether visitors get answers. Managers of 0.4.0 send no lines."""
+        """The first line says whether visitors get answers."""
 
     def __init__(
         self,

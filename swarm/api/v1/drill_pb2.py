@@ -24,15 +24,15 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18swarm/api/v1/drill.proto\x12\x0cswarm.api.v1\"(\n\x0c\x44rillRequest\x12\n\n\x02\x62y\x18\x01 \x01(\t\x12\x0c\n\x04lose\x18\x02 \x03(\t\"\xe6\x01\n\x0c\x44rillFinding\x12)\n\x06result\x18\x01 \x01(\x0e\x32\x19.swarm.api.v1.DrillResult\x12\x12\n\nservice_id\x18\x02 \x01(\t\x12\x14\n\x0cservice_name\x18\x03 \x01(\t\x12\x0f\n\x07problem\x18\x04 \x01(\t\x12\x0e\n\x06remedy\x18\x05 \x01(\t\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x06 \x01(\x08\x12\x14\n\x0cis_temporary\x18\x07 \x01(\x08\x12\x1c\n\x14spares_some_visitors\x18\x08 \x01(\x08\x12\x1a\n\x12needs_confirmation\x18\t \x01(\x08\"\x7f\n\x04Loss\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08node_ids\x18\x02 \x03(\t\x12)\n\x06result\x18\x03 \x01(\x0e\x32\x19.swarm.api.v1.DrillResult\x12,\n\x08\x66indings\x18\x04 \x03(\x0b\x32\x1a.swarm.api.v1.DrillFinding\"\x89\x01\n\rDrillResponse\x12\x16\n\x0elosses_planned\x18\x01 \x01(\r\x12\r\n\x05notes\x18\x02 \x03(\t\x12\"\n\x06losses\x18\x03 \x03(\x0b\x32\x12.swarm.api.v1.Loss\x12\x16\n\x0ehas_down_nodes\x18\x04 \x01(\x08\x12\x15\n\rstarted_at_ns\x18\x05 \x01(\x03*\x96\x01\n\x0b\x44rillResult\x12\x19\n\x15\x44RILL_RESULT_SURVIVES\x10\x00\x12\x19\n\x15\x44RILL_RESULT_ACCEPTED\x10\x01\x12\x14\n\x10\x44RILL_RESULT_GAP\x10\x02\x12\x1b\n\x17\x44RILL_RESULT_STAYS_DOWN\x10\x03\x12\x1e\n\x1a\x44RILL_RESULT_NEEDS_RESTORE\x10\x04\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18swarm/api/v1/drill.proto\x12\x0cswarm.api.v1\"(\n\x0c\x44rillRequest\x12\n\n\x02\x62y\x18\x01 \x01(\t\x12\x0c\n\x04lose\x18\x02 \x03(\t\"\xe6\x01\n\x0c\x44rillFinding\x12)\n\x06result\x18\x01 \x01(\x0e\x32\x19.swarm.api.v1.DrillResult\x12\x12\n\nservice_id\x18\x02 \x01(\t\x12\x14\n\x0cservice_name\x18\x03 \x01(\t\x12\x0f\n\x07problem\x18\x04 \x01(\t\x12\x0e\n\x06remedy\x18\x05 \x01(\t\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x06 \x01(\x08\x12\x14\n\x0cis_temporary\x18\x07 \x01(\x08\x12\x1c\n\x14spares_some_visitors\x18\x08 \x01(\x08\x12\x1a\n\x12needs_confirmation\x18\t \x01(\x08\"\x7f\n\x04Loss\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08node_ids\x18\x02 \x03(\t\x12)\n\x06result\x18\x03 \x01(\x0e\x32\x19.swarm.api.v1.DrillResult\x12,\n\x08\x66indings\x18\x04 \x03(\x0b\x32\x1a.swarm.api.v1.DrillFinding\"\x87\x01\n\rDrillResponse\x12\x16\n\x0elosses_planned\x18\x01 \x01(\r\x12\r\n\x05notes\x18\x02 \x03(\t\x12\"\n\x06losses\x18\x03 \x03(\x0b\x32\x12.swarm.api.v1.Loss\x12\x15\n\rstarted_at_ns\x18\x05 \x01(\x03J\x04\x08\x04\x10\x05R\x0ehas_down_nodes*\x96\x01\n\x0b\x44rillResult\x12\x19\n\x15\x44RILL_RESULT_SURVIVES\x10\x00\x12\x19\n\x15\x44RILL_RESULT_ACCEPTED\x10\x01\x12\x14\n\x10\x44RILL_RESULT_GAP\x10\x02\x12\x1b\n\x17\x44RILL_RESULT_STAYS_DOWN\x10\x03\x12\x1e\n\x1a\x44RILL_RESULT_NEEDS_RESTORE\x10\x04\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.drill_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_DRILLRESULT']._serialized_start=587
-  _globals['_DRILLRESULT']._serialized_end=737
+  _globals['_DRILLRESULT']._serialized_start=585
+  _globals['_DRILLRESULT']._serialized_end=735
   _globals['_DRILLREQUEST']._serialized_start=42
   _globals['_DRILLREQUEST']._serialized_end=82
   _globals['_DRILLFINDING']._serialized_start=85
@@ -40,5 +40,5 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LOSS']._serialized_start=317
   _globals['_LOSS']._serialized_end=444
   _globals['_DRILLRESPONSE']._serialized_start=447
-  _globals['_DRILLRESPONSE']._serialized_end=584
+  _globals['_DRILLRESPONSE']._serialized_end=582
 # @@protoc_insertion_point(module_scope)

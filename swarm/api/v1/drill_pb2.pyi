@@ -167,11 +167,8 @@ class DrillResponse(_message.Message):
     LOSSES_PLANNED_FIELD_NUMBER: _builtins.int
     NOTES_FIELD_NUMBER: _builtins.int
     LOSSES_FIELD_NUMBER: _builtins.int
-    HAS_DOWN_NODES_FIELD_NUMBER: _builtins.int
     STARTED_AT_NS_FIELD_NUMBER: _builtins.int
     losses_planned: _builtins.int
-    has_down_nodes: _builtins.bool
-    """Only managers of 0.4.0 set this."""
     started_at_ns: _builtins.int
     """When the store was copied."""
     @_builtins.property
@@ -186,12 +183,11 @@ class DrillResponse(_message.Message):
         losses_planned: _builtins.int = ...,
         notes: _abc.Iterable[_builtins.str] | None = ...,
         losses: _abc.Iterable[Global___Loss] | None = ...,
-        has_down_nodes: _builtins.bool = ...,
         started_at_ns: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_down_nodes", b"has_down_nodes", "losses", b"losses", "losses_planned", b"losses_planned", "notes", b"notes", "started_at_ns", b"started_at_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["losses", b"losses", "losses_planned", b"losses_planned", "notes", b"notes", "started_at_ns", b"started_at_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

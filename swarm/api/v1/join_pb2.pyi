@@ -178,7 +178,7 @@ class PrepareJoinResponse(_message.Message):
     data_path_port: _builtins.int
     """The UDP port for overlay traffic."""
     feature_level: _builtins.int
-    """The cluster's feature level. A node doesn't join a cluster that is too old for it."""
+    """The manager's feature level. A node doesn't join a manager that is too old for it."""
     def __init__(
         self,
         *,

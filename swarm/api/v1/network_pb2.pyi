@@ -61,20 +61,12 @@ class _PathSymptom:
 class _PathSymptomEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_PathSymptom.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     PATH_SYMPTOM_NO_ANSWER: _PathSymptom.ValueType  # 0
-    PATH_SYMPTOM_NO_ENCRYPTED_ANSWER: _PathSymptom.ValueType  # 1
-    """Only 0.4.0 reports this."""
     PATH_SYMPTOM_LARGE_PACKETS_LOST: _PathSymptom.ValueType  # 2
-    PATH_SYMPTOM_TCP_LOST: _PathSymptom.ValueType  # 3
-    """Only 0.4.0 reports this."""
 
 class PathSymptom(_PathSymptom, metaclass=_PathSymptomEnumTypeWrapper): ...
 
 PATH_SYMPTOM_NO_ANSWER: PathSymptom.ValueType  # 0
-PATH_SYMPTOM_NO_ENCRYPTED_ANSWER: PathSymptom.ValueType  # 1
-"""Only 0.4.0 reports this."""
 PATH_SYMPTOM_LARGE_PACKETS_LOST: PathSymptom.ValueType  # 2
-PATH_SYMPTOM_TCP_LOST: PathSymptom.ValueType  # 3
-"""Only 0.4.0 reports this."""
 Global___PathSymptom: _TypeAlias = PathSymptom  # noqa: Y015
 
 @_typing.final
@@ -490,7 +482,7 @@ class NetworkSettings(_message.Message):
     subnet_length: _builtins.int
     """The prefix length of these subnets. The default is 24."""
     data_path_port: _builtins.int
-    """The UDP port for WireGuard. The default is 2377, and was 2378 in 0.4.0."""
+    """The UDP port for WireGuard. The default is 2377."""
     @_builtins.property
     def address_pools(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """New networks get their subnets from these ranges. The default is 10.0.0.0/8."""

@@ -177,20 +177,16 @@ class CheckRegistryAccessRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PUSH_NAME_FIELD_NUMBER: _builtins.int
-    READ_DIGEST_FIELD_NUMBER: _builtins.int
     push_name: _builtins.str
     """A name such as "shop/web:1". It has no tag while only the layers are uploaded."""
-    read_digest: _builtins.str
-    """Only version 0.4.0 uses this."""
     def __init__(
         self,
         *,
         push_name: _builtins.str = ...,
-        read_digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["push_name", b"push_name", "read_digest", b"read_digest"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["push_name", b"push_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -250,7 +250,6 @@ class TaskStatus(_message.Message):
     ENDPOINTS_FIELD_NUMBER: _builtins.int
     CAUSE_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
-    DATABASES_FIELD_NUMBER: _builtins.int
     DECLARED_PATHS_FIELD_NUMBER: _builtins.int
     FOUND_PATHS_FIELD_NUMBER: _builtins.int
     PATH_KINDS_FIELD_NUMBER: _builtins.int
@@ -283,12 +282,6 @@ class TaskStatus(_message.Message):
         """The volumes and bind-mounted folders on the node's own disk that the task can write to."""
 
     @_builtins.property
-    def databases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """A prepared task repeats `data` here. A leader of 0.4.0 would otherwise start it next to an old
-        task that has a database open.
-        """
-
-    @_builtins.property
     def declared_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The image's VOLUME paths that the task had no volume for. It stays PREPARING until it gets
         them, or is replaced by a task on another node. Later states repeat them for a recovery.
@@ -313,7 +306,6 @@ class TaskStatus(_message.Message):
         endpoints: _abc.Iterable[Global___PortEndpoint] | None = ...,
         cause: Global___TaskCause.ValueType = ...,
         data: _abc.Iterable[_builtins.str] | None = ...,
-        databases: _abc.Iterable[_builtins.str] | None = ...,
         declared_paths: _abc.Iterable[_builtins.str] | None = ...,
         found_paths: _abc.Iterable[_builtins.str] | None = ...,
         path_kinds: _abc.Mapping[_builtins.str, Global___PathKind.ValueType] | None = ...,
@@ -324,7 +316,7 @@ class TaskStatus(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["container", b"container"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "databases", b"databases", "declared_paths", b"declared_paths", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "has_exited", b"has_exited", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "path_kinds", b"path_kinds", "started_without_port", b"started_without_port", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "declared_paths", b"declared_paths", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "has_exited", b"has_exited", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "path_kinds", b"path_kinds", "started_without_port", b"started_without_port", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -868,7 +868,6 @@ class DataAssignments(_message.Message):
     WORKING_IDS_FIELD_NUMBER: _builtins.int
     PAIRS_FIELD_NUMBER: _builtins.int
     OBSOLETE_COPY_IDS_FIELD_NUMBER: _builtins.int
-    STANDBY_IMAGES_FIELD_NUMBER: _builtins.int
     STANDBY_DATASETS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def datasets(self) -> _containers.RepeatedCompositeFieldContainer[_dataset_pb2.Dataset]:
@@ -895,10 +894,6 @@ class DataAssignments(_message.Message):
         """The node deletes its copies of these datasets."""
 
     @_builtins.property
-    def standby_images(self) -> Global___FetchImagesStep:
-        """Only 0.4.0 uses this field. `ImageDuties.for_services` has replaced it."""
-
-    @_builtins.property
     def standby_datasets(self) -> _containers.RepeatedCompositeFieldContainer[_dataset_pb2.Dataset]:
         """The datasets that the node is the standby of. It stores each with its copy."""
 
@@ -911,12 +906,11 @@ class DataAssignments(_message.Message):
         working_ids: _abc.Iterable[_builtins.str] | None = ...,
         pairs: _abc.Iterable[_standby_pb2.StandbyPair] | None = ...,
         obsolete_copy_ids: _abc.Iterable[_builtins.str] | None = ...,
-        standby_images: Global___FetchImagesStep | None = ...,
         standby_datasets: _abc.Iterable[_dataset_pb2.Dataset] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["standby_images", b"standby_images"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["datasets", b"datasets", "obsolete_copy_ids", b"obsolete_copy_ids", "obsolete_ids", b"obsolete_ids", "pairs", b"pairs", "standby_datasets", b"standby_datasets", "standby_images", b"standby_images", "steps", b"steps", "working_ids", b"working_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["datasets", b"datasets", "obsolete_copy_ids", b"obsolete_copy_ids", "obsolete_ids", b"obsolete_ids", "pairs", b"pairs", "standby_datasets", b"standby_datasets", "steps", b"steps", "working_ids", b"working_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,8 +11,6 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from itertools import count
 
-import click
-
 from swarm import api
 from swarm.cli.cluster.context import save_context, use_context
 from swarm.cli.framework.errors import print_warnings
@@ -72,23 +70,6 @@ def follow_managers(session: Session, machines: Iterable[Machine] = ()) -> None:
     kept = [host for host in context.hosts if host in tunnels or missing]
     hosts = dict.fromkeys([*kept, *tunnels])
     save_context(session.environment, context._replace(hosts=tuple(hosts)))
-
-
-def switch_to_tunnels(session: Session) -> None:
-    """Make a context without hosts use SSH, if every manager has a login and tunnels work.
-
-    `init` creates such a context if sshd forbids tunnels. In 0.4.0, it did so whenever it could
-    reach the managers' port.
-    """
-    context = _load_context(session)
-    if context is None or context.hosts:
-        return
-    tunnels, missing = _find_tunnels(session, machines=(), known=())
-    if not missing:
-        with suppress(SwarmError), session.client.clone(parse_endpoints(tunnels)) as client:
-            client.daemon.info()
-            save_context(session.environment, context._replace(hosts=tuple(tunnels)))
-            click.echo(f"The context {context.name} now connects through SSH.", err=True)
 
 
 def _load_context(session: Session) -> contexts.Context | None:

@@ -21,7 +21,6 @@ from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import STRING
 from swarm.cli.framework.passwords import read_password
 from swarm.cli.framework.session import Session
-from swarm.cli.machines import access
 from swarm.cli.machines.fleet import POLL_S, UNCHANGED, Fleet, stop_at, wait_for
 from swarm.cli.machines.setup import label_node, require_admin
 from swarm.cli.service.change_flags import plan_flag
@@ -84,8 +83,6 @@ def upgrade(
         save_backup(session.client, path, password, without_images=no_images)
         steps.prepare_nodes()
         steps.switch_nodes(unlock_key, force=force)
-    if not plan:
-        access.switch_to_tunnels(session)
     if plan and nodes:
         # The old managers may be unable to plan the new files.
         for name in list_upgradable(session.client):

@@ -4,7 +4,6 @@ A message is for people. Programs read the status code, and two trailers that fo
 google.rpc.ErrorInfo.
 """
 
-import re
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Any
@@ -58,7 +57,7 @@ def rejection_of(error: BaseException) -> Rejection:
     call: Any = error
     message, trailers = call.details() or "", dict[str, Any](tuple(call.trailing_metadata() or ()))
     if _KIND_TRAILER not in trailers:
-        return read_old_rejection(message)
+        return Rejection(message)
     subject = trailers.get(_SUBJECT_TRAILER, b"")[:_SUBJECT_BYTES_MAX].decode(errors="replace")
     return Rejection(message, kind=trailers[_KIND_TRAILER][:_KIND_LENGTH_MAX], subject=subject)
 
@@ -68,30 +67,6 @@ def trailers_of(error: BaseException) -> tuple[tuple[str, str | bytes], ...]:
     fields = rejection_of(error)
     subject = fields.subject.encode(errors="replace")[:_SUBJECT_BYTES_MAX]
     return (_KIND_TRAILER, str(fields.kind)), (_SUBJECT_TRAILER, subject)
-
-
-# Nodes of 0.4.0 send no kind, and their words can't change any more. The next release won't meet
-# such nodes, and can delete this table.
-_KIND_BY_OLD_WORDS = {
-    r"^(?P<subject>\S+ \S+) not found$": ErrorKind.NO_SUCH_OBJECT,
-    r"^(?P<subject>\S+ \S+) already exists\.": ErrorKind.NAME_TAKEN,
-    r" is ambiguous \(": ErrorKind.AMBIGUOUS,
-    "is in use by |volume is in use|conflict: unable to": ErrorKind.IN_USE,
-    "^Too many nodes are joining": ErrorKind.TOO_MANY_JOINS,
-    r"^This node is not a swarm manager\. Worker": ErrorKind.ON_A_WORKER,
-    r"^This node is not a swarm manager\. Use": ErrorKind.NOT_IN_A_SWARM,
-    "^This node is no longer a manager": ErrorKind.NO_LONGER_A_MANAGER,
-    "^This node was removed from the swarm": ErrorKind.NODE_REMOVED,
-    "^Another machine has resumed this node": ErrorKind.NODE_DISPLACED,
-}
-
-
-def read_old_rejection(message: str) -> Rejection:
-    """Return the fields for a message that has come without them."""
-    for pattern, kind in _KIND_BY_OLD_WORDS.items():
-        if found := re.search(pattern, message):
-            return Rejection(message, kind=kind, subject=found.groupdict().get("subject", ""))
-    return Rejection(message)
 
 
 # Docker's tools look for the first words of these messages.

@@ -15,10 +15,8 @@ from swarm.model.text import blank_unprintable, name_all
 # FEATURE_LEVEL. CONTRIBUTING.md says when to raise it.
 FEATURE_LEVEL = 6
 FEATURE_LEVEL_MIN = 4  # The promise of upgrades begins with this level, so it never rises.
-# From this level on, standbys wait for a node as long as they are told, and senders report lag.
-PATIENT_FAILOVER_LEVEL = 5
-VOLUME_CP_LEVEL = 5
-DOMAINS_LEVEL = 5
+# This is the last release's level. Nodes and clients below it must not run next to this swarmd.
+PEER_LEVEL_MIN = 5
 ISOLATED_COPY_LEVEL = 6
 
 # This ends each refusal of a state folder, a backup or a cluster from before that promise.
@@ -31,9 +29,10 @@ def level_of_cluster(cluster: api.Cluster | None) -> int:
 
 
 def is_too_old(description: api.NodeDescription, cluster: api.Cluster | None) -> bool:
-    """Return True if a node reports a version that lacks features which the cluster may use."""
-    level = description.engine.feature_level
-    return bool(cluster and description.engine.engine_version and level < cluster.feature_level)
+    """Return True if a node is more than one release behind, or lacks the cluster's features."""
+    engine = description.engine
+    level_min = max(PEER_LEVEL_MIN, cluster.feature_level if cluster else 0)
+    return bool(engine.engine_version) and engine.feature_level < level_min
 
 
 def needs_upgrade(node: api.Node) -> bool:

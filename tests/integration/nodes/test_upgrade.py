@@ -21,6 +21,7 @@ from tests.support.upgrades.kept import (
     LOG,
     VERSIONS,
     describe_protos,
+    is_reserved,
     read_rows,
     run_script,
     start_swarmd,
@@ -40,9 +41,10 @@ def kept(request: pytest.FixtureRequest) -> Path:
     return KEPT / request.param
 
 
-def test_protos_keep_every_field_and_call(kept: Path) -> None:
+def test_protos_keep_or_reserve_every_field_and_call(kept: Path) -> None:
     released = (kept / "messages.txt").read_text().splitlines()
-    assert set(released) - set(describe_protos()) == set()
+    removed = set(released) - set(describe_protos())
+    assert [line for line in removed if not is_reserved(line)] == []
 
 
 def test_every_stored_object_is_read_unchanged(kept: Path, tmp_path: Path) -> None:

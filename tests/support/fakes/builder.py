@@ -8,6 +8,7 @@ from swarm import api
 from swarm.compose.files.sent_files import Listing
 from swarm.manager.core.controlapi.images import images
 from swarm.manager.core.controlapi.stacks import stack
+from swarm.manager.core.controlapi.stacks.stack_images import StackImages
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
@@ -92,14 +93,17 @@ class Builder:
     def ResolveImages(self, request, _context):
         missing = api.ResolvedImage(failure=api.RESOLVE_FAILURE_MISSING, error="It is missing.")
         published = api.ResolvedImage(digest=f"sha256:{'f' * 64}")
-        found = (
-            images.resolve_locally(
-                self.cluster.store, query.reference, "", only_registry=query.only_registry
+        store, response = self.cluster.store, api.ResolveImagesResponse()
+        for query in request.queries:
+            known = images.resolve_locally(
+                store, query.reference, "", only_registry=query.only_registry
             )
-            or (published if query.reference in self.published else missing)
-            for query in request.queries
-        )
-        yield api.ResolveImagesResponse(images=found)
+            response.images.append(
+                known or (published if query.reference in self.published else missing)
+            )
+            if known is None and query.stack:
+                StackImages(store, query.stack).add_kept(query, response.images[-1])
+        yield response
 
     def PullImage(self, request, context):
         if request.reference not in self.published:

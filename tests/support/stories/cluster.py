@@ -26,6 +26,7 @@ from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.data import backup_targets
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Store
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.messages import copy_with
 from swarm.worker.core.events import Deregister, VolumesRemoved, Wake
 from tests.support.users import ROOT
@@ -271,7 +272,7 @@ class _Channel:
         going = [volume for name, volume in volumes.items() if place.name in ("", name)]
         is_in_force = not place.name and key in machine.agent.core.datasets
         if is_in_force or any(map(disk.is_mounted, going)):
-            return copy_with(removal, refusal="volume is in use")
+            return copy_with(removal, refusal="volume is in use", error_kind=ErrorKind.IN_USE)
         self.removed += [volumes.pop(volume.name) for volume in going]
         if not place.name:
             disk.store.folders.pop(key, None)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -20,7 +21,11 @@ from pathlib import Path
 from typing import Any
 
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
-from google.protobuf.descriptor_pb2 import FieldDescriptorProto
+from google.protobuf.descriptor_pb2 import (
+    DescriptorProto,
+    EnumDescriptorProto,
+    FieldDescriptorProto,
+)
 from google.protobuf.json_format import MessageToDict
 
 from swarm import api
@@ -84,6 +89,21 @@ def describe_protos() -> list[str]:
                 response = "stream " * call.server_streaming + call.output_type.name
                 lines.append(f"{call.full_name}({request}) {response}")
     return sorted(line.removeprefix("swarm.api.v1.") for line in lines)
+
+
+def is_reserved(line: str) -> bool:
+    """Return True if protos/ reserves both the name and the number in a line of `messages.txt`."""
+    found = re.match(r"([\w.]+)\.(\w+) = ([0-9]+)", line)
+    if found is None:
+        return False
+    owner, name, number = f"swarm.api.v1.{found[1]}", found[2], int(found[3])
+    pool = api.Cluster.DESCRIPTOR.file.pool
+    # The range of an enum includes its end, unlike that of a message.
+    is_enum = name.isupper()
+    kind = EnumDescriptorProto() if is_enum else DescriptorProto()
+    (pool.FindEnumTypeByName if is_enum else pool.FindMessageTypeByName)(owner).CopyToProto(kind)
+    ranges = (range(one.start, one.end + is_enum) for one in kind.reserved_range)
+    return name in kind.reserved_name and any(number in one for one in ranges)
 
 
 def _describe_type(kind: Descriptor | EnumDescriptor) -> Iterator[str]:

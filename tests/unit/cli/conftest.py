@@ -21,8 +21,9 @@ import pytest
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer, add_DaemonServicer_to_server
-from swarm.model.calls.rejections import ON_A_WORKER
+from swarm.model.calls.rejections import ON_A_WORKER, ErrorKind
 from swarm.model.messages import copy_with
+from tests.support.fakes.rejections import reject, reject_as_missing
 
 NS = 1_000_000_000
 CODES = grpc.StatusCode
@@ -194,7 +195,7 @@ class Manager(ControlServicer, DaemonServicer):
         self.executor.shutdown(wait=True)
 
     def GetImage(self, request, context):
-        context.abort(CODES.NOT_FOUND, f"image {request.reference} not found")
+        reject_as_missing(context, f"image {request.reference}")
 
     def ResolveImages(self, request, context):
         yield api.ResolveImagesResponse(images=[api.ResolvedImage() for _ in request.queries])
@@ -205,7 +206,7 @@ class Manager(ControlServicer, DaemonServicer):
         if self.refuse:
             context.abort(CODES.UNAVAILABLE, self.refuse)
         if self.foreign:
-            context.abort(CODES.FAILED_PRECONDITION, ON_A_WORKER)
+            reject(context, CODES.FAILED_PRECONDITION, ON_A_WORKER, ErrorKind.ON_A_WORKER)
 
     def _once(self, request: Any, context: grpc.ServicerContext, act: Callable[[], Any]) -> Any:
         """Apply a change once per request ID, dropping the response if the test asks for it."""
@@ -221,7 +222,7 @@ class Manager(ControlServicer, DaemonServicer):
         for key in table:
             if reference in (key, names(table[key])) or key.startswith(reference):
                 return key
-        return context.abort(CODES.NOT_FOUND, f"{noun} {reference} not found")
+        return reject_as_missing(context, f"{noun} {reference}")
 
     def _service(self, reference: str, context: Any) -> str:
         return self._find(

@@ -20,6 +20,7 @@ from swarm.manager.core.controlapi.images import images
 from swarm.manager.core.controlapi.networks.certificates import withdraws_addresses
 from swarm.manager.core.controlapi.secrets import secrets_configs
 from swarm.manager.core.controlapi.stacks import stack_rollback
+from swarm.manager.core.controlapi.stacks.stack_images import StackImages
 from swarm.manager.core.errors import InvalidRequest
 from tests.support.fakes.builder import Builder
 from tests.support.https.own_certificates import INTERMEDIATE, ROOT, issue
@@ -74,12 +75,14 @@ class Managers(Builder):
         return api.ListServicesResponse(services=views)
 
     def ResolveImages(self, request, _context):
-        def resolve(tag: str) -> api.ResolvedImage:
-            digest = self.digest_by_tag.get(tag, FIRST)
+        def resolve(query: api.ImageQuery) -> api.ResolvedImage:
+            digest = self.digest_by_tag.get(query.reference, FIRST)
             remote = api.ResolvedImage(digest=digest, error="" if digest else "It is down.")
-            return images.resolve_locally(self.cluster.store, tag, "") or remote
+            if query.stack:
+                StackImages(self.cluster.store, query.stack).add_kept(query, remote)
+            return images.resolve_locally(self.cluster.store, query.reference, "") or remote
 
-        yield api.ResolveImagesResponse(images=[resolve(one.reference) for one in request.queries])
+        yield api.ResolveImagesResponse(images=map(resolve, request.queries))
 
     def CheckHealth(self, _request, _context):
         status = self.bad_status if BAD in str(self.ListServices(None, None)) else self.site_status

@@ -6,7 +6,9 @@ import grpc
 import pytest
 
 from swarm import api
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.stacks.stacks import RUN_LABEL
+from tests.support.fakes.rejections import reject, reject_as_missing
 
 
 @pytest.fixture
@@ -15,7 +17,7 @@ def nothing_else(manager_class, monkeypatch):
     for noun in ("image", "secret", "config"):
 
         def get(_self, request, context, noun=noun):
-            context.abort(grpc.StatusCode.NOT_FOUND, f"{noun} {request.reference} not found")
+            reject_as_missing(context, f"{noun} {request.reference}")
 
         monkeypatch.setattr(manager_class, f"Get{noun.capitalize()}", get)
 
@@ -97,9 +99,9 @@ def test_docker_engine_templates_work(nothing_else, manager, cluster, swarmctl) 
 def tasks_begin_with_al(manager_class, monkeypatch):
     def several(_self, request, context):
         if not request.reference.startswith("al"):
-            context.abort(grpc.StatusCode.NOT_FOUND, f"task {request.reference} not found")
+            reject_as_missing(context, f"task {request.reference}")
         text = f"task {request.reference} is ambiguous (2 matches found based on ID prefix)"
-        context.abort(grpc.StatusCode.INVALID_ARGUMENT, text)
+        reject(context, grpc.StatusCode.INVALID_ARGUMENT, text, ErrorKind.AMBIGUOUS)
 
     monkeypatch.setattr(manager_class, "GetTask", several)
 
@@ -120,7 +122,7 @@ IMAGE = "0123456789abcdef" * 4
 def one_image(nothing_else, manager_class, monkeypatch):
     def get(_self, request, context):
         if request.reference != f"sha256:{IMAGE}":
-            context.abort(grpc.StatusCode.NOT_FOUND, f"image {request.reference} not found")
+            reject_as_missing(context, f"image {request.reference}")
         return api.GetImageResponse(image=api.Image(id=request.reference))
 
     monkeypatch.setattr(manager_class, "GetImage", get)

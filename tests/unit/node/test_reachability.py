@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from swarm import api
-from swarm.model.cluster.features import FEATURE_LEVEL_MIN
+from swarm.model.cluster.features import FEATURE_LEVEL_MIN, PEER_LEVEL_MIN
 from swarm.node import reachability
 from swarm.node.addresses import Addresses
 from swarm.node.errors import JoinError
@@ -30,11 +30,15 @@ def test_lost_probe_names_its_remedy(lost, arrived, remedy: str) -> None:
     assert remedy in explain_loss(api.PrepareJoinResponse(caller_host=PUBLIC.host), lost, arrived)
 
 
-async def test_node_joins_no_cluster_of_an_older_release(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("level", "advice"),
+    [(FEATURE_LEVEL_MIN - 1, "from-an-older-release"), (PEER_LEVEL_MIN - 1, "cluster upgrade")],
+)
+async def test_node_joins_no_cluster_of_an_older_release(level, advice, monkeypatch) -> None:
     manager = AsyncMock()
-    manager.PrepareJoin.return_value = api.PrepareJoinResponse(feature_level=FEATURE_LEVEL_MIN - 1)
+    manager.PrepareJoin.return_value = api.PrepareJoinResponse(feature_level=level)
     monkeypatch.setattr(reachability, "join_channel", MagicMock())
     monkeypatch.setattr(reachability, "JoinStub", lambda _: manager)
     candidate = Candidate(Addresses("127.0.0.1", "192.0.2.1", 2377))
-    with pytest.raises(JoinError, match="from-an-older-release"):
+    with pytest.raises(JoinError, match=advice):
         await check_reachability(candidate, "192.0.2.2:2377", b"", "")

@@ -14,7 +14,7 @@ from swarm.client import Client, InUseError, NotFoundError, SwarmError
 from swarm.client.operations.filters import NO_FILTERS, Filters, Prunable, matcher
 from swarm.client.operations.names import natural_key
 from swarm.client.operations.waiting.convergence import wait_for_removal
-from swarm.model.calls.rejections import ErrorKind, read_old_rejection
+from swarm.model.calls.rejections import ErrorKind
 from swarm.model.services.containers import is_container
 from swarm.model.stacks.stacks import ANONYMOUS_LABEL, SERVICE_LABEL
 from swarm.model.volumes import describe_unknown_generation, is_named_by
@@ -116,7 +116,7 @@ def remove_volumes(
     """
     removals, errors = _try_remove(client, volumes, dangling=False)
     if errors:
-        kinds = {one.error_kind or read_old_rejection(one.refusal).kind for one in removals}
+        kinds = {one.error_kind for one in removals}
         raise (InUseError if ErrorKind.IN_USE in kinds else SwarmError)("\n".join(errors))
     if not keep_definition:
         _remove_definitions(client, volumes)

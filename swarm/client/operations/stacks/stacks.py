@@ -24,7 +24,7 @@ from swarm.client.operations.stacks.stack_builds import stored_name
 from swarm.compose.errors import ComposeError, NoSuchServiceError
 from swarm.compose.project import Project
 from swarm.compose.stack import Stack, stack_of
-from swarm.model.images.reference import image_key, is_demo, short_name
+from swarm.model.images.reference import is_demo, short_name
 from swarm.model.stacks.stacks import IMAGE_LABEL, STACK_NAME
 from swarm.model.text import name_all
 
@@ -110,7 +110,6 @@ def resolve_images(
     outdated: dict[str, None] = {}
     for spec, found in () if when == "never" else look_up_tags(client, specs, login, stack.name):
         name, tag = spec.annotations.name, short_name(spec.task.container.image)
-        _assume_kept(found, tag, deployed.get(name))
         follows = when == "always" or (when == "policy" and stack.workflow_of(name).follows_tag)
         is_current = found.digest in found.kept_digests
         if found.kept.reference and (is_current or not follows or name in pulled):
@@ -124,16 +123,6 @@ def resolve_images(
         f"isn't deployed. To upgrade, {upgrade_hint}."
     )
     return pin_newest(newest, deployed), [advice] if outdated else []
-
-
-def _assume_kept(found: api.ResolvedImage, tag: str, deployed: api.ServiceSpec | None) -> None:
-    """Fill in the service's own image if the managers have named none, as those of 0.4.0 do."""
-    if deployed is None or found.kept.reference or found.in_cluster:
-        return
-    image, platforms = deployed.task.container.image, deployed.task.placement.platforms
-    if short_name(image) == tag:
-        found.kept.MergeFrom(api.StackImage(reference=image, platforms=platforms))
-        found.kept_digests.append(image_key(image))
 
 
 def require_stored_images(client: Client, specs: Iterable[api.ServiceSpec], rule: str) -> None:

@@ -56,12 +56,7 @@ def wait_until_working(
 
 def read_verdict(client: Client, stack: str) -> api.CheckHealthResponse:
     """Return the stack's present state, with a verdict of at least one line."""
-    answer = client.cluster.check_health(api.CheckHealthRequest(stack=stack, with_verdict=True))
-    if not answer.verdict:
-        # Managers of 0.4.0 know only whether the stack works.
-        level = api.VERDICT_LEVEL_WEAK if answer.result.reason else api.VERDICT_LEVEL_GOOD
-        answer.verdict.add(topic=stack, text=f"{answer.result.reason or 'works'}.", level=level)
-    return answer
+    return client.cluster.check_health(api.CheckHealthRequest(stack=stack, with_verdict=True))
 
 
 def describe_verdict(lines: Sequence[api.VerdictLine]) -> list[str]:

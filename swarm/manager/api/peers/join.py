@@ -30,6 +30,7 @@ from swarm.manager.probes import send_probes
 from swarm.model.calls.rate_limit import TokenBucket
 from swarm.model.calls.rejections import NODE_REMOVED, ErrorKind, rejection_of
 from swarm.model.cluster.ca import cross_certificates, trusted_roots
+from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.docker.enum_names import NODE_ROLE
 from swarm.model.limits import JOIN_PORT_CALLS, JOIN_REQUESTS
 from swarm.model.networks.networks import partition_host_port
@@ -79,7 +80,7 @@ class JoinApi(ControlRequests, JoinServicer):
             advertise_host=host,
             node_port=int(port),
             data_path_port=data_path_port(self.store),
-            feature_level=self.require_cluster().feature_level,
+            feature_level=FEATURE_LEVEL,
         )
 
     async def SendProbes(  # type: ignore[override]

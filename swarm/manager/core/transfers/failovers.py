@@ -14,7 +14,6 @@ from swarm.manager.core.scheduler.destinations import Destinations
 from swarm.manager.core.scheduler.nodes import NodeSet, count_nodes
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.transfers.outcomes import as_text
-from swarm.model.cluster.features import PATIENT_FAILOVER_LEVEL, level_of_cluster
 from swarm.model.failover import AUTO, MANUAL, OFF
 from swarm.model.services.containers import is_one_off
 from swarm.model.services.settings import FAILOVER
@@ -171,8 +170,6 @@ def _find_copy_error(view: View, dataset: api.Dataset) -> str:
 def _list_lease_obstacles(view: View, dataset: api.Dataset) -> Iterator[str]:
     if standbys.policy_of(view, dataset).mode != AUTO:
         yield "Failover is manual."
-    if level_of_cluster(view.cluster()) < PATIENT_FAILOVER_LEVEL:
-        yield "Some nodes have an older version. Run `swarmctl cluster upgrade`."
     if standbys.has_unknown_settings(view, dataset):
         yield "No service uses the data."
     for service, spec, _ in rows.list_replicas(view, dataset):

@@ -31,8 +31,6 @@ def next_status(
     """Return a status for the new state that keeps the previous container details."""
     status = api.TaskStatus(state=state, timestamp_ns=at_ns, message=previous.message)
     status.data.extend(previous.data)
-    if state == api.TASK_STATE_READY:
-        status.databases.extend(previous.data)
     status.found_paths.extend(previous.found_paths)
     status.path_kinds.update(previous.path_kinds)
     status.declared_paths.extend(previous.declared_paths)

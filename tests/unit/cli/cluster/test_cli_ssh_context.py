@@ -85,11 +85,3 @@ def test_manager_without_a_login_removes_no_host(session, capsys) -> None:
     session.client.nodes.list().append(node("off"))
     assert change_hosts(session, access.follow_managers, "ssh://alias") == ["ssh://alias", A, B]
     assert "no tunnel to the manager off" in capsys.readouterr().err
-    assert change_hosts(session, access.switch_to_tunnels) == []
-
-
-def test_old_context_switches_only_to_working_tunnels(session) -> None:
-    assert change_hosts(session, access.switch_to_tunnels) == [A, B]
-    assert change_hosts(session, access.switch_to_tunnels, "a:2378") == ["a:2378"]
-    session.client.clone().__enter__().daemon.info.side_effect = SwarmError("prohibited")
-    assert change_hosts(session, access.switch_to_tunnels) == []

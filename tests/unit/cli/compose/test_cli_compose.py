@@ -5,7 +5,6 @@ import json
 from pathlib import Path
 from types import SimpleNamespace
 
-import grpc
 import pytest
 
 from swarm import api
@@ -19,6 +18,7 @@ from swarm.client.operations.stacks.stacks import (
     read_stack,
 )
 from swarm.model.stacks.stacks import IMAGE_LABEL, STACK_LABEL
+from tests.support.fakes.rejections import reject_as_in_use
 
 SHOP = """\
 name: shop
@@ -329,7 +329,7 @@ def test_down_removes_volumes_after_tasks_are_gone(
         # The first attempt fails because the volume's container is still being removed.
         if name == "shop_shared" or done.count(name) == 1:
             in_use = f"remove {name}: volume is in use - [t9]"
-            context.abort(grpc.StatusCode.FAILED_PRECONDITION, in_use)
+            reject_as_in_use(context, in_use)
         return api.RemoveVolumesResponse(removals=[api.VolumeRemoval(name=name, node_id="m1")])
 
     def remove_stack(*_):

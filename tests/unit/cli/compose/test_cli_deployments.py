@@ -62,7 +62,16 @@ class Managers(Builder):
         return api.RollbackStackResponse(advice=self.advice)
 
     def ResolveImages(self, request, _context):
-        yield api.ResolveImagesResponse(images=[{"digest": self.digest} for _ in request.queries])
+        image_by_name = {
+            s.annotations.name: s.task.container.image for s in self.fake.specs.values()
+        }
+        response = api.ResolveImagesResponse()
+        for query in request.queries:
+            found = response.images.add(digest=self.digest)
+            tag, _, digest = image_by_name.get(query.service_name, "").partition("@")
+            if query.stack and tag == query.reference and digest:
+                found.kept.reference, found.kept_digests[:] = f"{tag}@{digest}", [digest]
+        yield response
 
     def ListVolumes(self, _request, _context):
         return api.ListVolumesResponse()

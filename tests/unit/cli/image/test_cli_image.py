@@ -2,10 +2,10 @@
 
 import time
 
-import grpc
 import pytest
 
 from swarm import api
+from tests.support.fakes.rejections import reject_as_missing
 
 HOUR_NS = 3_600_000_000_000
 
@@ -129,7 +129,7 @@ def test_prune_with_invalid_filter_removes_nothing(pruned, manager, swarmctl, fi
 @pytest.fixture
 def no_images(manager_class, monkeypatch):
     def refuse(_self, _request, context):
-        context.abort(grpc.StatusCode.NOT_FOUND, "image nosuch not found")
+        reject_as_missing(context, "image nosuch")
 
     monkeypatch.setattr(manager_class, "RemoveImage", refuse)
 

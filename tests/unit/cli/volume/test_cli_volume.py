@@ -4,10 +4,10 @@ import io
 import json
 import time
 
-import grpc
 import pytest
 
 from swarm import api
+from tests.support.fakes.rejections import reject_as_in_use
 
 ANONYMOUS = {"com.docker.volume.anonymous": ""}
 
@@ -33,7 +33,7 @@ def removed(manager_class, monkeypatch):
         asked.append((request.dangling, places))
         if ("data", "beta") in places:
             said = "remove data: volume is in use - [t1]"
-            context.abort(grpc.StatusCode.FAILED_PRECONDITION, said)
+            reject_as_in_use(context, said)
         # A node that is still deleting data omits the last volume from its response.
         gone = [
             api.VolumeRemoval(name=place.name, node_id=place.node_id, reclaimed_bytes=1000)

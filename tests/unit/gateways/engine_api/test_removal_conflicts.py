@@ -29,10 +29,9 @@ def rejected(message: str) -> SwarmError:
     [
         (rejected(IN_USE), (409, IN_USE)),
         ([api.VolumeRemoval(name="data", refusal="busy", error_kind="in-use")], (409, "busy")),
-        ([api.VolumeRemoval(name="data", refusal=IN_USE)], (409, IN_USE)),
         ([api.VolumeRemoval(name="data", refusal="disk error")], (400, "disk error")),
     ],
-    ids=["manager", "node", "node-of-0.4.0", "other-failure"],
+    ids=["manager", "node", "other-failure"],
 )
 def test_only_a_volume_in_use_is_a_conflict(answer, expected, monkeypatch) -> None:
     monkeypatch.setattr(volumes, "_containers_with", lambda *_: [])

@@ -1,4 +1,4 @@
-"""Programs read an error's fields, and the words only of a node that runs 0.4.0."""
+"""Programs read an error's fields, and never its words."""
 
 import errno
 
@@ -15,24 +15,10 @@ def receive(message: str, trailers=()) -> Rejection:
     return rejection_of(grpc.aio.AioRpcError(code, nothing, grpc.aio.Metadata(*trailers), message))
 
 
-@pytest.mark.parametrize(
-    ("message", "kind"),
-    [
-        ("service web not found", ErrorKind.NO_SUCH_OBJECT),
-        ("secret key already exists. Choose another name.", ErrorKind.NAME_TAKEN),
-        ("node a is ambiguous (2 matches found based on name). Use the id.", ErrorKind.AMBIGUOUS),
-        ("secret 'key' is in use by the following service: web.", ErrorKind.IN_USE),
-        ("network n1 is in use by a stack's earlier release", ErrorKind.IN_USE),
-        ("This node is not a swarm manager. Worker nodes can't be used", ErrorKind.ON_A_WORKER),
-        ("This node is not a swarm manager. Use `swarmctl init`", ErrorKind.NOT_IN_A_SWARM),
-        ("This node is no longer a manager. Use another manager.", ErrorKind.NO_LONGER_A_MANAGER),
-        ("This node was removed from the swarm. Run", ErrorKind.NODE_REMOVED),
-        ("Another machine has resumed this node.", ErrorKind.NODE_DISPLACED),
-    ],
-)
-def test_words_count_only_if_no_kind_was_sent(message: str, kind: ErrorKind) -> None:
-    assert receive(message).kind == kind
-    assert receive(message, trailers_of(ValueError(message))).kind == ErrorKind.OTHER
+def test_only_the_trailers_give_an_error_its_kind() -> None:
+    error = not_found("service", "web")
+    assert receive(str(error), trailers_of(error)).kind == ErrorKind.NO_SUCH_OBJECT
+    assert receive(str(error)).kind == ErrorKind.OTHER
 
 
 def test_long_subject_fits_into_the_trailers() -> None:

@@ -9,7 +9,6 @@ from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequ
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_volume_name
 from swarm.manager.core.store.objects import hostname_of
-from swarm.model.cluster.features import VOLUME_CP_LEVEL, advise_upgrade, level_of_cluster
 from swarm.model.text import ellipsis, join_names
 from swarm.model.transfers import STATE_REPOSITORY, describe_conflict
 from swarm.model.volumes import (
@@ -88,8 +87,6 @@ def locate_files(view: View, place: api.VolumePlace) -> api.VolumePlace:
         raise FailedPrecondition(doubt[0].upper() + doubt[1:])
     if lock := generations.find_lock(view, dataset):
         raise FailedPrecondition(describe_conflict(lock))
-    if level_of_cluster(view.cluster()) < VOLUME_CP_LEVEL:
-        raise FailedPrecondition(f"New features are off. {advise_upgrade(view.nodes())}")
     return api.VolumePlace(name=volume.name, node_id=node.id, generation_id=dataset.generation.id)
 
 

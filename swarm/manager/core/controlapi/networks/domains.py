@@ -13,7 +13,7 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.domains import find_domain_address, list_services_with_domains
 from swarm.manager.core.store.kinds import by_host, by_labelled_host
 from swarm.model import from_0_4
-from swarm.model.cluster.features import DOMAINS_LEVEL, advise_upgrade, level_of_cluster
+from swarm.model.cluster.features import FEATURE_LEVEL_MIN, level_of_cluster
 from swarm.model.networks import proxy
 from swarm.model.networks.domains import (
     check_domains,
@@ -34,7 +34,7 @@ def convert_old(view: View, spec: api.ServiceSpec) -> api.ServiceSpec:
     """
     if (
         not from_0_4.has_old_domains(spec)
-        or level_of_cluster(view.cluster()) < DOMAINS_LEVEL
+        or level_of_cluster(view.cluster()) == FEATURE_LEVEL_MIN
         or view.get_by_name(api.Network, proxy.PROXY_NETWORK) is None
     ):
         return spec
@@ -63,9 +63,6 @@ def check_spec(view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | No
         raise FailedPrecondition(
             "A domain needs a network, and the cluster has no ingress network. Add --network."
         )
-    if spec.domains and level_of_cluster(view.cluster()) < DOMAINS_LEVEL:
-        advice = advise_upgrade(view.nodes())
-        raise FailedPrecondition(f"Domains need the new version on all nodes. {advice}")
 
 
 def check_transaction(view: View, transaction: api.Transaction) -> None:

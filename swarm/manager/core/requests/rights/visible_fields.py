@@ -136,6 +136,7 @@ def hide_fields(view: View, user: api.User, answer: Message) -> Iterator[None]:
     if type(answer) in PUBLIC_TYPES or reader.is_own(answer):
         return
     for number, part in enumerate(_clear_fields(answer, is_answer=True), 1):
+        part.DiscardUnknownFields()  # A node with another version may have sent them.
         reader.hide_part(part)
         if number % _ITEMS_PER_TURN == 0:
             yield

@@ -7,8 +7,7 @@ from swarm.manager.core.alerts.problems import problems_of_cluster
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.cluster import node
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.store import snapshot
-from swarm.model.cluster.features import FEATURE_LEVEL
+from swarm.model.cluster.features import FEATURE_LEVEL, PEER_LEVEL_MIN, is_too_old
 from swarm.model.messages import copy_with
 from tests.support.cores.data_cluster import DataCluster
 
@@ -16,13 +15,8 @@ OLD_LEVEL = FEATURE_LEVEL - 1
 OLD_ENGINE = api.EngineDescription(engine_version="1.0.0", feature_level=OLD_LEVEL)
 
 
-@pytest.fixture(autouse=True)
-def _read_old_level(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot, "FEATURE_LEVEL_MIN", OLD_LEVEL)
-
-
-def make_old(cluster):
-    old = copy_with(cluster.store.cluster(), feature_level=OLD_LEVEL)
+def make_old(cluster, level: int = OLD_LEVEL):
+    old = copy_with(cluster.store.cluster(), feature_level=level)
     cluster.propose(lambda draft: draft.replace(old))
     return cluster
 
@@ -66,3 +60,15 @@ def test_old_node_joins_only_until_all_others_are_upgraded() -> None:
     upgrade(cluster, *"abm")
     with pytest.raises(InvalidRequest, match="older than the cluster"):
         node.join(cluster.store, *request)
+
+
+def test_node_two_releases_behind_never_joins_or_connects() -> None:
+    cluster = make_old(DataCluster(), PEER_LEVEL_MIN - 1)
+    old = api.NodeDescription(engine=copy_with(OLD_ENGINE, feature_level=PEER_LEVEL_MIN - 1))
+    assert is_too_old(old, cluster.store.cluster())
+    with pytest.raises(InvalidRequest, match="Install the version that the managers run"):
+        node.join(
+            cluster.store, "c", api.NODE_ROLE_WORKER, old, api.NODE_AVAILABILITY_ACTIVE, "", 0
+        )
+    upgrade(cluster, *"abm")
+    assert cluster.store.cluster().feature_level == FEATURE_LEVEL

@@ -7,9 +7,7 @@ from swarm.manager.core.controlapi.data.volumes import with_datasets
 from swarm.manager.core.dispatcher.image_peers import images_for_services
 from swarm.manager.core.transfers.failovers import judge_standby
 from swarm.manager.core.transfers.steps import assignments_of_node
-from swarm.model.cluster.features import PATIENT_FAILOVER_LEVEL
 from swarm.model.failover import LEASE_PERIOD_S, LEASE_S, WAIT_DEFAULT_S
-from swarm.model.messages import copy_with
 from swarm.model.services.containers import RUN_LABEL
 from tests.support.cores.data_cluster import db
 from tests.support.cores.standby_cluster import StandbyCluster, labelled, with_standby
@@ -203,15 +201,6 @@ def test_stack_that_is_down_has_no_lease_and_no_problem() -> None:
     cluster = with_standby()
     cluster.down()
     assert (cluster.pair(), cluster.dataset().lease_id, cluster.problem()) == (("a", "b"), "", "")
-
-
-def test_no_lease_while_older_standbys_wouldnt_wait() -> None:
-    cluster = with_standby()
-    old = copy_with(cluster.store.cluster(), feature_level=PATIENT_FAILOVER_LEVEL - 1)
-    cluster.propose(lambda draft: draft.replace(old))
-    cluster.pass_time(2)
-    assert not cluster.dataset().lease_id
-    assert cluster.problem().endswith("Run `swarmctl cluster upgrade`.")
 
 
 def test_one_off_on_the_host_network_ends_the_lease_while_it_runs() -> None:

@@ -197,12 +197,6 @@ def test_spec_chooses_the_page_that_a_successor_must_serve(node, labels, protoco
     assert [one.page_by_port for one in node.of(effects.CheckPorts)] == [pages]
 
 
-def test_prepared_task_warns_an_older_leader_of_its_data(node):
-    node.declares_volume = True
-    assign(node, "t1", site(), desired_state=api.TASK_STATE_READY)
-    assert list(node.status("t1").databases) == ["t1"]
-
-
 def test_slow_starter_runs_once_its_port_accepts(node):
     start_site(node, 8080)
     node.pass_time(600)

@@ -12,8 +12,6 @@ from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.controlapi.warnings.services import find_warnings
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.store.domains import list_services_with_domains
-from swarm.model.cluster.features import DOMAINS_LEVEL
-from swarm.model.messages import copy_with
 from tests.support.cores.routed_cluster import create_network
 from tests.support.cores.stacks_with_users import (
     PASSWORD_HASH,
@@ -243,13 +241,6 @@ def test_manager_checks_the_domains_itself(cluster, text: str, words: str) -> No
 def test_domain_needs_the_addon() -> None:
     with pytest.raises(InvalidRequest, match="addon enable https"):
         build(StacksWithUsers(), "shop", site_of("shop_web", "a.test:80"))
-
-
-def test_domain_needs_the_new_version_on_all_nodes(cluster) -> None:
-    row = copy_with(cluster.store.cluster(), feature_level=DOMAINS_LEVEL - 1)
-    cluster.propose(lambda draft: draft.replace(row))
-    with pytest.raises(InvalidRequest, match="new version on all nodes"):
-        build(cluster, "shop", site_of("shop_web", "a.test:80"))
 
 
 def test_proxy_network_stays_while_a_domain_needs_it(cluster) -> None:

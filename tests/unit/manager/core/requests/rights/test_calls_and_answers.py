@@ -412,6 +412,14 @@ def test_service_takes_its_tasks_to_another_stack(cluster: StacksWithUsers) -> N
     assert_refused(cluster, *entries_of(task.id), api.LeaveVolumesRequest(service="shop_web"))
 
 
+def test_other_stacks_show_no_field_of_another_version(cluster: StacksWithUsers) -> None:
+    view = api.TaskView(task=cluster.task_of("bank_db"))
+    unknown_field = b"\xba\x03" + bytes([len(MARKER)]) + MARKER.encode()
+    view.task.status.MergeFromString(unknown_field)
+    shown = cluster.show(cluster.deployer, api.ListTasksResponse(tasks=[view]))
+    assert MARKER.encode() not in shown.SerializeToString()
+
+
 def test_other_stacks_show_names_but_no_settings_or_errors(cluster: StacksWithUsers) -> None:
     for name in ("bank_db", "shop_web"):
         task = cluster.task_of(name)
