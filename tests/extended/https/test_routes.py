@@ -352,7 +352,7 @@ def encode_frame(kind: int, flags: int, stream: int, data: bytes = b"") -> bytes
 
 @pytest.mark.parametrize("length", [{"content-length": "9999"}, {}])
 def test_announced_bodies_take_little_memory(site: HttpsSite, length: dict[str, str]) -> None:
-    """In version 0.4.0, each of these requests took 2 MB."""
+    """Traefik allocates its buffer for retries for each request that announces a body."""
     [traefik] = site.lab.wait_for_tasks("traefik_traefik", 1)
     fields = {":method": "GET", ":scheme": "https", ":path": "/", ":authority": DOMAIN} | length
     head = "".join(f"\0{chr(len(key))}{key}{chr(len(text))}{text}" for key, text in fields.items())

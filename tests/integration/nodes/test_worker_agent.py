@@ -236,7 +236,7 @@ async def agent(dispatcher, tmp_path):
 
 
 async def test_agent_accepts_ingress_table_of_100_000_tasks(dispatcher, agent):
-    """The table is twice gRPC's default message limit, which used to break every session."""
+    """The table is twice gRPC's default message limit, which must not break a session."""
     endpoint = api.PortEndpoint(target_port=80, host="10.0.10.10", port=40_000)
     backend = api.IngressBackend(task_id="t" * 25, node_id="n" * 25, endpoints=[endpoint])
     dispatcher.routes.backends.extend([backend] * 100_000)

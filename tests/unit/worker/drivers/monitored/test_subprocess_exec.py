@@ -24,7 +24,7 @@ async def started(*argv: str, tty: bool = False, control: bool = True) -> Subpro
 
 
 async def test_relayed_terminal_is_raw_from_the_start() -> None:
-    """Runc switches to raw mode too late, which used to double line endings and echoed input."""
+    """Runc switches to raw mode too late, which would double line endings and echo the input."""
     process = await started("echo", "a", tty=True, control=False)
     assert b"".join([line.data async for line in process.output()]) == b"a\n"
     await process.close()

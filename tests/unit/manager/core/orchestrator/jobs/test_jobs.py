@@ -160,7 +160,7 @@ def test_the_history_of_a_slot_is_bounded(cluster):
 
 
 def test_a_completion_is_never_reaped(cluster):
-    """In simulator seed 94053, tasks on a down node pushed a completed task out of history."""
+    """Tasks on a down node must not push a completed task out of the history."""
     change = api.Cluster()
     change.CopyFrom(cluster.store.cluster())
     change.spec.task_history_limit = 1

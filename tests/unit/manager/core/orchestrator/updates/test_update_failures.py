@@ -491,7 +491,7 @@ def test_start_first_keeps_old_task_if_new_one_fails(cluster):
 
 
 def test_two_simultaneous_failures_keep_both_old_tasks(cluster):
-    """In simulator seed 99120, the second failed slot got a duplicate of its old task."""
+    """The second failed slot must not get a duplicate of its old task."""
     start(cluster)
     before = {task.id for task in cluster.live("web")}
     update(cluster, order=1, parallelism=2, failure_action=BACK)
