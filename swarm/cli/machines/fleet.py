@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import sys
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -19,12 +18,9 @@ from swarm.client import SwarmError
 from swarm.client.endpoints import SshAddress
 from swarm.client.machines.machine import Machine, Target
 from swarm.client.ssh import close_connections
-from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.model.text import join_names
 
-UNCHANGED = "No machine was changed."
 _PARALLEL_MACHINES = 5
-POLL_S = 0.5
 
 
 class Fleet:
@@ -120,24 +116,3 @@ class Fleet:
         with self._lock:
             self._line_by_machine[machine] = activity and f"{machine.name}: {activity}"
             self._display.update_lines(sorted(filter(None, self._line_by_machine.values())))
-
-
-def stop_at(problems: Sequence[str], advice: str) -> None:
-    """Raise CliError with all problems, if there are any."""
-    if problems:
-        raise CliError("\n".join([*problems, advice]))
-
-
-def wait_for(machine: Machine, find_missing: Callable[[], str], steady_s: float = 0.0) -> None:
-    """Wait until `find_missing` has named nothing for `steady_s` seconds. Raise CliError."""
-    started_at = missed_at = time.monotonic()
-    while (missing := find_missing()) or time.monotonic() < missed_at + steady_s:
-        if missing:
-            missed_at = time.monotonic()
-            machine.report(f"Waiting for {missing}")
-        if missed_at > started_at + HANG_TIMEOUT_S:
-            raise CliError(
-                f"Gave up waiting for {missing}. Run `swarmctl explain node {machine.name}`, and "
-                "read `journalctl -u swarmd` on the machine."
-            )
-        time.sleep(POLL_S)

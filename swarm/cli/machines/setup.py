@@ -20,9 +20,8 @@ from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.flags import DURATION, STRING
 from swarm.cli.framework.session import Session
 from swarm.cli.machines import access
-from swarm.cli.machines.fleet import UNCHANGED, Fleet, stop_at, wait_for
+from swarm.cli.machines.fleet import Fleet
 from swarm.cli.network.doctor import describe_fault
-from swarm.cli.node.update import change_node
 from swarm.cli.output.tables import tabulate
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO
 from swarm.client import Client, SwarmError
@@ -30,6 +29,14 @@ from swarm.client.endpoints import parse_ssh_address
 from swarm.client.machines import admission, software
 from swarm.client.machines.addresses import check_address_flag, choose_addresses
 from swarm.client.machines.machine import SSH_LABEL, Machine, Target
+from swarm.client.machines.steps import (
+    UNCHANGED,
+    StepError,
+    label_node,
+    require_admin,
+    stop_at,
+    wait_for,
+)
 from swarm.client.machines.survey import Port
 from swarm.client.machines.upgrades import is_up, name_of, release_of, version_of
 from swarm.model.docker.enum_names import NODE_ROLE
@@ -92,7 +99,7 @@ def add(
     session: Session = ctx.obj
     if role not in ("worker", "manager"):
         raise CliError(f"unknown role {role}. Choose worker or manager.", EXIT_USAGE)
-    require_admin(session)
+    require_admin(session.client)
     cluster, nodes = session.client.cluster.get().cluster, session.client.nodes.list()
     setup = _Setup(ctx, machines, [role] * len(machines), cluster.network.data_path_port)
     setup.repair(cluster.id)
@@ -113,28 +120,13 @@ def _after_joining() -> Generator[None]:
     """Keep a failed call to the cluster from looking like a failed join."""
     try:
         yield
-    except CliError:
+    except (CliError, StepError):
         raise
     except SwarmError as error:
         raise CliError(
             f"{error.reason}\nAll machines have joined, but the last checks didn't finish. Run "
             "this command again to repeat them."
         ) from None
-
-
-def require_admin(session: Session) -> None:
-    """Raise CliError before any machine changes, unless the user may also change the cluster."""
-    if session.client.users.get_caller().user.spec.role != api.USER_ROLE_ADMIN:
-        raise CliError("Only an admin can add or upgrade nodes. See `swarmctl whoami`.")
-
-
-def label_node(session: Session, machine: Machine) -> None:
-    """Store the machine's SSH address in its node, unless the node has one."""
-    node, label = session.client.nodes.get(machine.survey.node_id).node, str(machine.address)
-    if SSH_LABEL not in node.spec.annotations.labels:
-        change_node(
-            session.client, node.id, lambda spec: spec.annotations.labels.update({SSH_LABEL: label})
-        )
 
 
 def _check_settings(ctx: click.Context, cluster: api.Cluster) -> None:
@@ -230,7 +222,7 @@ class _Setup:
         return first.survey.cluster_id if is_own else ""
 
     def admit(self, cluster_id: str, nodes: Sequence[api.NodeView]) -> None:
-        """Choose the addresses. Raise CliError with all reasons why machines can't join."""
+        """Choose the addresses. Raise StepError with all reasons why machines can't join."""
         twins = list(admission.find_twins({str(one.address): one.survey for one in self.machines}))
         problems = self._problems + twins
         node_ids = [view.node.id for view in nodes] or self._own_node_ids
@@ -344,7 +336,7 @@ class _Setup:
             flags = self._repeat_flags(machine, (*_ADDRESS_PARAMETERS, "availability"))
             machine.join_cluster(token, tokens.join_addresses, flags)
         node_id = machine.survey.node_id
-        label_node(self._session, machine)
+        label_node(client, machine)
         wait_for(
             machine, lambda: "" if is_up(client.nodes.get(node_id)) else "the node to be ready"
         )

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm import api
-from swarm.model.cluster.features import OLDER_RELEASE_ADVICE
+from swarm.model.cluster.features import FEATURE_LEVEL, OLDER_RELEASE_ADVICE, PEER_LEVEL_MIN
 from swarm.model.services.tasks import (
     has_failed,
     is_desired_running,
@@ -51,21 +51,27 @@ def is_outdated(view: api.NodeView, version: str) -> bool:
     return version_of(view) != version or version.endswith((".dirty", "+unknown"))
 
 
-def check_versions(old: str, new: str) -> Iterator[str]:
-    """Yield the reason why a node can't go from one version to the other."""
+def check_versions(old: str, new: str, level: int = FEATURE_LEVEL) -> Iterator[str]:
+    """Yield why a node with this feature level can't go from one version to the other."""
     before, after = release_of(old), release_of(new)
     if not before:
         return
-    major, minor, _ = before
     if before < _FIRST_UPGRADABLE_RELEASE:
         yield f"It has {old}, whose state {new} can't read. {OLDER_RELEASE_ADVICE}"
     elif after < before:
         yield f"It has {old}, and a downgrade to {new} isn't possible. Use a newer swarmctl."
-    elif after[:2] not in ((major, minor), (major, minor + 1), (major + 1, 0)):
-        yield (
-            f"It has {old}, so {new} would skip a release. Upgrade with swarmctl "
-            f"{major}.{minor + 1} first."
-        )
+    elif skips_release(old, new, level):
+        yield f"It has {old}, so {new} would skip a release."
+
+
+def skips_release(old: str, new: str, level: int) -> bool:
+    """Return True if the new version reads the old one's state, but can't run next to it."""
+    before, after = release_of(old), release_of(new)
+    if not _FIRST_UPGRADABLE_RELEASE <= before <= after:
+        return False
+    major, minor, _ = before
+    is_near = after[:2] in ((major, minor), (major, minor + 1), (major + 1, 0))
+    return level < PEER_LEVEL_MIN or not is_near
 
 
 def is_half_upgraded(

@@ -132,7 +132,7 @@ def serving(managers, monkeypatch) -> Managers:
     site = managers.cluster.spec()
     site.domains.add(name="shop.example", port=80)
     monkeypatch.setattr(health, "ERRORS_TOLERATED_NS", 0)
-    monkeypatch.setattr(upgrade, "_Upgrade", lambda *_: Mock(find_machines=list, skipped=[]))
+    monkeypatch.setattr(upgrade, "RollingUpgrade", lambda *_: Mock(find_machines=list, skipped=[]))
     managers.cluster.create_service("shop", site)
     return managers
 
