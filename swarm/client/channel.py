@@ -17,6 +17,7 @@ from swarm.model.calls.acting import ACTS_AS, ACTS_FOR, Visitor
 from swarm.model.calls.local_calls import ACCEPTS_LOCAL
 from swarm.model.calls.rejections import ErrorKind, rejection_of
 from swarm.model.cluster.ca import MANAGERS_TRAILER, NEW_ROOT_TRAILER, ROOT_HEADER, root_id_of
+from swarm.model.cluster.features import FEATURE_LEVEL, LEVEL_HEADER
 
 _OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -72,7 +73,9 @@ class Channel:
         self._credentials = credentials
         self._on_token_update = on_token_update
         self._probe: Any = None
-        self._metadata = ((ACTS_FOR, acts_for),) if acts_for else ()
+        self._metadata: tuple[tuple[str, str], ...] = ((LEVEL_HEADER, str(FEATURE_LEVEL)),)
+        if acts_for:
+            self._metadata += ((ACTS_FOR, acts_for),)
         if acts_as is not None:
             self._metadata += ((ACTS_AS, acts_as.to_header()),)
         if accepts_local:

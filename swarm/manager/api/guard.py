@@ -18,6 +18,7 @@ from swarm import api
 from swarm.host.background import Background, stream_until
 from swarm.manager.api.calls.authorization import CONTROL_METHODS, STREAMED_METHODS, peer_of
 from swarm.manager.api.calls.callers import CallContext, identify_call
+from swarm.manager.api.calls.client_versions import check_client
 from swarm.manager.api.calls.interceptor import Check, Context
 from swarm.manager.api.cluster.audit import RefusalRecorder
 from swarm.manager.api.control import ControlApi
@@ -148,6 +149,7 @@ class _Call:
         store, context = self._control.store, self.context
         self.request = self.request or request
         rights.check_call(store, self.confirm_user(), self._name, request)
+        check_client(store, context.feature_level, request)
         # The manager that has forwarded a call has recorded it already.
         if not context.is_forwarded and (
             record := audit.describe_call(store, context.caller, request)

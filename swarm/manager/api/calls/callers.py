@@ -10,12 +10,14 @@ from swarm.manager.api.calls.interceptor import Context
 from swarm.manager.core.requests import rights
 from swarm.manager.core.store import View
 from swarm.model.calls.acting import ACTS_AS, ACTS_FOR, Visitor, describe_author, is_valid_name
+from swarm.model.cluster.features import FEATURE_LEVEL, LEVEL_HEADER
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied
 from swarm.security.roles import Peer
 
 # This header holds the serialized `api.Caller` of a forwarded request. Only managers may set it.
 FORWARDED_FOR = "swarm-forwarded-for-bin"
+_LEVEL_DIGITS_MAX = 9
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,13 +25,14 @@ class CallContext:
     """What a method of the control API knows about its call.
 
     `gateway` is the admin who has named the caller in the header ACTS_AS. `deadline` is a time of
-    `time.monotonic`.
+    `time.monotonic`. `feature_level` is the client's, or 0 if it names none.
     """
 
     caller: api.Caller
     gateway: api.Caller | None = None
     is_forwarded: bool = False
     deadline: float | None = None
+    feature_level: int = FEATURE_LEVEL
 
     def time_remaining(self) -> float | None:
         return None if self.deadline is None else max(0.0, self.deadline - time.monotonic())
@@ -47,11 +50,13 @@ def identify_call(view: View, context: Context, method: str) -> CallContext:
         return CallContext(api.Caller.FromString(forwarded_for), None, True, deadline)
     sender = _identify_peer(view, peer, context.peer(), str(headers.get(ACTS_FOR, "")))
     sender.method = method
+    named = str(headers.get(LEVEL_HEADER, ""))[:_LEVEL_DIGITS_MAX]
+    level = int(named) if named.isdecimal() else 0
     if ACTS_AS not in headers:
-        return CallContext(sender, deadline=deadline)
+        return CallContext(sender, deadline=deadline, feature_level=level)
     visitor = _identify_visitor(view, str(headers[ACTS_AS]))
     visitor.method = method
-    return CallContext(visitor, gateway=sender, deadline=deadline)
+    return CallContext(visitor, gateway=sender, deadline=deadline, feature_level=level)
 
 
 def _identify_peer(view: View, peer: Peer, address: str, acts_for: str) -> api.Caller:

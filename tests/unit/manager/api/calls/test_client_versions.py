@@ -1,0 +1,52 @@
+"""A client that is too old is told to upgrade, and the last release's keeps working."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.api.calls import client_versions
+from swarm.manager.api.calls.client_versions import check_client
+from swarm.manager.core.errors import InvalidRequest
+from swarm.model.cluster.features import FEATURE_LEVEL, PEER_LEVEL_MIN
+from tests.support.cores.stacks_with_users import StacksWithUsers, spec_of
+
+TOO_OLD = "too old for this cluster.*Upgrade it"
+
+
+def with_router(router: str) -> api.ServiceSpec:
+    spec = spec_of("shop_web")
+    spec.annotations.labels[f"traefik.http.routers.{router}.rule"] = "Host(`a.test`)"
+    return spec
+
+
+def test_client_two_releases_behind_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    store, request = StacksWithUsers().store, api.ListServicesRequest()
+    for level in (0, PEER_LEVEL_MIN, FEATURE_LEVEL + 1):
+        check_client(store, level, request)
+    monkeypatch.setattr(client_versions, "PEER_LEVEL_MIN", 6)
+    for level in (0, 5):
+        with pytest.raises(InvalidRequest, match=TOO_OLD):
+            check_client(store, level, request)
+
+
+@pytest.mark.parametrize("router", ["shop_web-80", "shop_web-redirect-1"])
+def test_domain_as_labels_reveals_a_client_without_a_level(router: str) -> None:
+    store, spec = StacksWithUsers().store, with_router(router)
+    for request in (
+        api.CreateServiceRequest(spec=spec),
+        api.UpdateServiceRequest(spec=spec),
+        api.DeployStackRequest(services=[spec_of("shop_db"), spec]),
+    ):
+        check_client(store, FEATURE_LEVEL, request)
+        with pytest.raises(InvalidRequest, match=TOO_OLD):
+            check_client(store, 0, request)
+
+
+def test_own_and_deployed_routers_pass() -> None:
+    cluster = StacksWithUsers()
+    check_client(cluster.store, 0, api.CreateServiceRequest(spec=with_router("shop_web-admin")))
+    deployed = with_router("site-80")
+    deployed.annotations.name = "site"
+    with pytest.raises(InvalidRequest, match=TOO_OLD):
+        check_client(cluster.store, 0, api.CreateServiceRequest(spec=deployed))
+    cluster.create_service("site", deployed)
+    check_client(cluster.store, 0, api.UpdateServiceRequest(spec=deployed))
