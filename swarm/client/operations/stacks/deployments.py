@@ -70,8 +70,6 @@ class DeployOptions:
     check_index: int | None = None
     # Relative paths to copy into volumes, as with `--import`.
     imports: Sequence[str] = ()
-    # Which version of a file counts, if both a container and the project have changed it.
-    files: FileChoices = field(default_factory=FileChoices)
     # This returns the registry credentials for an image. They are stored only with `sends_login`.
     login: Callable[[str], str] = lambda _: ""
     sends_login: bool = False
@@ -93,6 +91,8 @@ class DeployOptions:
     keeps_deployed: bool = False
     # If False, the services that don't run yet are scaled to zero.
     starts: bool = True
+    # Which version of a file counts, if both a container and the project have changed it.
+    files: FileChoices = field(default_factory=FileChoices)
 
 
 class Observer:
