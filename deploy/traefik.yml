@@ -79,7 +79,6 @@ services:
         - traefik.enable=true
         - traefik.swarm.lbswarm=true
         - traefik.http.middlewares.traefik-retry.retry.attempts=5
-        - traefik.http.middlewares.traefik-uploads.retry.attempts=1 # A Traefik of 0.4.0 needs this name until it is replaced.
         - traefik.http.middlewares.https-redirect.redirectScheme.scheme=https # for files from dockerswarm.rocks
         - traefik.http.routers.traefik-ping.rule=Path(`/ping`)
         - traefik.http.routers.traefik-ping.entryPoints=traefik

@@ -13,7 +13,7 @@ import time
 from dataclasses import replace
 from datetime import UTC, datetime
 
-from swarm import api
+from swarm import api, migrations
 from swarm.host.hardware import describe_platform, describe_resources
 from swarm.host.routes import read_routes
 from swarm.manager.api.cluster.ca import create_next_root
@@ -125,6 +125,13 @@ def restore_cluster(
     return _first_state(config, addresses, request, bundle, raft_id), bundle
 
 
+def open_raft(folder: StateFolder) -> Opened:
+    """Load a manager's log and its store, which converts the rows of older releases."""
+    opened = RaftDisk.open(folder.raft, folder.lock)
+    opened.store.start_converting(migrations.convert_row)
+    return opened
+
+
 async def recreate_cluster(
     folder: StateFolder, node_id: str, raft_id: int, addresses: Addresses, config: NodeConfig
 ) -> None:
@@ -132,7 +139,7 @@ async def recreate_cluster(
 
     The operation is idempotent. Raise NothingToRecover if the log contains no cluster.
     """
-    opened = await asyncio.to_thread(RaftDisk.open, folder.raft, folder.lock)
+    opened = await asyncio.to_thread(open_raft, folder)
     try:
         await asyncio.to_thread(_recreate_log, opened, node_id, raft_id, addresses, config)
     finally:

@@ -38,9 +38,9 @@ from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import Manager, RemovedFromCluster
-from swarm.manager.storage.raft_disk import RaftDisk
 from swarm.model.networks.networks import join_address_of, join_host_port, partition_host_port
 from swarm.node.addresses import LOOPBACK, Addresses, is_local_address
+from swarm.node.bootstrap import open_raft
 from swarm.node.config import NodeConfig
 from swarm.node.join_port import serve_join_port
 from swarm.node.joining import bundle_of
@@ -88,7 +88,7 @@ class ManagerServer:
         self._hostname = config.hostname
         self._daemon = daemon
         self._bundle = bundle
-        opened = RaftDisk.open(folder.raft, folder.lock)
+        opened = open_raft(folder)
         # True if this manager hasn't stored any Raft log entry or snapshot yet.
         self.is_blank = opened.storage.last_index() == 0
         core = ManagerCore(

@@ -28,7 +28,7 @@ if __name__ == "__main__":
     gc.disable()
 
 
-from swarm import api
+from swarm import api, migrations
 from swarm.host.background import Background
 from swarm.host.hardware import describe_platform, describe_resources
 from swarm.host.priority import keep_code_in_memory, prefer_this_process
@@ -80,7 +80,9 @@ from swarm.worker.project_files import ProjectFiles
 from swarm.worker.runtime.driver import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.monitor.identity import boot_id, start_time
 from swarm.worker.usage import UsageRecorder
+from swarm.worker.volumes.file_changes import FollowedVolume
 from swarm.worker.volumes.inventory import Inventory
+from swarm.worker.volumes.live_folder import LiveFolder
 from swarm.worker.volumes.pool.pool import Pool
 from swarm.worker.volumes.sizes import VolumeSizes
 from swarm.worker.volumes.steps import StepDependencies, Steps
@@ -194,6 +196,13 @@ class EventWriter:
 
     def close(self) -> None:
         self._thread.shutdown()
+
+
+def _convert_volume(store: Store, name: str, volume: FollowedVolume) -> None:
+    def list_generations() -> list[LiveFolder]:
+        return [LiveFolder(store.data_of(key, name)) for key in store.list_generations()]
+
+    migrations.convert_volume(volume.folder, volume.record.entries or (), list_generations)
 
 
 def _write_line(line: str) -> None:
@@ -346,7 +355,7 @@ class Process:
             # so that one slow registry doesn't hold up the rest.
             parallel_prepares=IMAGES_AWAITED if runtime.capabilities.has_engine else PREPARES_MAX,
             images=images,
-            project_files=ProjectFiles(images),
+            project_files=ProjectFiles(images, partial(_convert_volume, store)),
             router=self._router,
             build_networks=builds,
             docker_socket=TaskDockerSocket(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import posixpath
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from weakref import WeakValueDictionary
@@ -22,12 +23,15 @@ from swarm.worker.images import file_trees
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused, TaskRun
 from swarm.worker.runtime.mounts import make_volume_folders
+from swarm.worker.volumes.file_changes import FollowedVolume
 from swarm.worker.volumes.following import copy_changes
 
 
 class ProjectFiles:
-    def __init__(self, images: NodeImages) -> None:
-        self._images = images
+    """`convert` gets a volume's name and files after each copy. It may raise ValueError."""
+
+    def __init__(self, images: NodeImages, convert: Callable[[str, FollowedVolume], None]) -> None:
+        self._images, self._convert = images, convert
         self._tasks = file_trees.folder_of(images.store.layout) / "tasks"
         self._unpacking = asyncio.Lock()
         # A container can make the copy into its volume slow, so each volume has its own lock.
@@ -65,7 +69,13 @@ class ProjectFiles:
         async with self._lock_by_volume.setdefault(name, asyncio.Lock()):
             try:
                 await finish_in_thread(make_volume_folders, run)
-                await finish_in_thread(copy_changes, run.folder_by_volume[name], tree, data)
+                folder = run.folder_by_volume[name]
+                volume = await finish_in_thread(copy_changes, folder, tree, data)
+                await finish_in_thread(self._convert, name, volume)
+            except ValueError as error:
+                raise RuntimeRefused(
+                    f"The volume {name} can't be used. {error}", "mounts"
+                ) from None
             except OSError as error:
                 why = error.strerror or error
                 raise RuntimeFailed(f"cannot copy files into volume {name}: {why}") from None

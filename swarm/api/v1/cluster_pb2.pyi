@@ -220,6 +220,7 @@ class Cluster(_message.Message):
     SECRETS_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    LEVEL_OBSTACLE_FIELD_NUMBER: _builtins.int
     NETWORK_FIELD_NUMBER: _builtins.int
     REGISTRY_FIELD_NUMBER: _builtins.int
     FORMER_ROOTS_FIELD_NUMBER: _builtins.int
@@ -233,6 +234,8 @@ class Cluster(_message.Message):
     """Increased by force-new-cluster and restore. Agents reject assignments from older incarnations."""
     feature_level: _builtins.int
     """Features up to this level may be used. The leader raises it once all nodes report a higher one."""
+    level_obstacle: _builtins.str
+    """Sentences that say why the level stays, although all nodes are upgraded."""
     is_test_restore: _builtins.bool
     """Set by `cluster restore --rehearse`. Such a cluster leaves the living one alone
     (docs/design/backups.md).
@@ -265,6 +268,7 @@ class Cluster(_message.Message):
         secrets: Global___ClusterSecrets | None = ...,
         incarnation: _builtins.int = ...,
         feature_level: _builtins.int = ...,
+        level_obstacle: _builtins.str = ...,
         network: _network_pb2.NetworkSettings | None = ...,
         registry: _registry_pb2.RegistrySettings | None = ...,
         former_roots: _abc.Iterable[Global___FormerRoot] | None = ...,
@@ -274,7 +278,7 @@ class Cluster(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "network", b"network", "registry", b"registry", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["feature_level", b"feature_level", "former_roots", b"former_roots", "id", b"id", "incarnation", b"incarnation", "is_test_restore", b"is_test_restore", "meta", b"meta", "network", b"network", "registry", b"registry", "restored_from", b"restored_from", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec", "stolen_nodes", b"stolen_nodes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["feature_level", b"feature_level", "former_roots", b"former_roots", "id", b"id", "incarnation", b"incarnation", "is_test_restore", b"is_test_restore", "level_obstacle", b"level_obstacle", "meta", b"meta", "network", b"network", "registry", b"registry", "restored_from", b"restored_from", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec", "stolen_nodes", b"stolen_nodes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

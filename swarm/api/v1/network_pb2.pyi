@@ -155,7 +155,7 @@ class NetworkSpec(_message.Message):
     internal: _builtins.bool
     """Tasks can't reach anything outside the cluster through this network."""
     encrypted: _builtins.bool
-    """Only 0.4.0 set this. All traffic between machines now travels through WireGuard."""
+    """This has no effect, because all traffic between machines travels through WireGuard."""
     ingress: _builtins.bool
     """The network carries the published ports of tasks that have no other suitable network."""
     bridge: _builtins.bool
@@ -293,7 +293,7 @@ class NetworkReference(_message.Message):
     have networks may run the task without it. See NetworkFallback.
     """
     encrypted: _builtins.bool
-    """Only 0.4.0 set this."""
+    """Only swarm/migrations/ reads this."""
     fixed_address: _builtins.str
     """The IPv4 address, such as "10.0.1.31", that the service's only task gets on this network. If
     empty, the scheduler chooses one.

@@ -1380,9 +1380,7 @@ class ServiceRevision(_message.Message):
     def spec(self) -> Global___ServiceSpec: ...
     @_builtins.property
     def added_proxy_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Only 0.4.0 wrote these two fields. The store rejects the revision if another one has added any
-        of the names after the store had the version `checked_at_version`.
-        """
+        """Only swarm/migrations/ reads these two fields."""
 
     def __init__(
         self,

@@ -1110,7 +1110,6 @@ class TransferView(_message.Message):
     WRITERS_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
     PROGRESS_FIELD_NUMBER: _builtins.int
-    LEFT_OUT_FIELD_NUMBER: _builtins.int
     IS_LOST_FIELD_NUMBER: _builtins.int
     COPY_AGE_NS_FIELD_NUMBER: _builtins.int
     UNCOPIED_NS_FIELD_NUMBER: _builtins.int
@@ -1139,10 +1138,6 @@ class TransferView(_message.Message):
     def progress(self) -> Global___TransferProgress:
         """After the end, it has an activity until the node has put the new generation in place."""
 
-    @_builtins.property
-    def left_out(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Only 0.4.0 and 0.5.0 set this. See VolumeBackup.lacks."""
-
     def __init__(
         self,
         *,
@@ -1154,14 +1149,13 @@ class TransferView(_message.Message):
         writers: _abc.Iterable[_builtins.str] | None = ...,
         waits_for: _builtins.str = ...,
         progress: Global___TransferProgress | None = ...,
-        left_out: _abc.Iterable[_builtins.str] | None = ...,
         is_lost: _builtins.bool = ...,
         copy_age_ns: _builtins.int | None = ...,
         uncopied_ns: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns", "copy_age_ns", b"copy_age_ns", "progress", b"progress", "transfer", b"transfer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns", "copy_age_ns", b"copy_age_ns", "hostname", b"hostname", "is_lost", b"is_lost", "left_out", b"left_out", "progress", b"progress", "services", b"services", "target_name", b"target_name", "to_hostname", b"to_hostname", "transfer", b"transfer", "uncopied_ns", b"uncopied_ns", "waits_for", b"waits_for", "writers", b"writers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns", "copy_age_ns", b"copy_age_ns", "hostname", b"hostname", "is_lost", b"is_lost", "progress", b"progress", "services", b"services", "target_name", b"target_name", "to_hostname", b"to_hostname", "transfer", b"transfer", "uncopied_ns", b"uncopied_ns", "waits_for", b"waits_for", "writers", b"writers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__copy_age_ns: _TypeAlias = _typing.Literal["copy_age_ns"]  # noqa: Y015
     _WhichOneofArgType__copy_age_ns: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns"]  # noqa: Y015

@@ -24,7 +24,7 @@ from swarm.cli.service.plan import EXIT_CHANGES
 from swarm.client.contexts import find_managers
 from swarm.client.endpoints import user_config_dir
 from swarm.client.machines.rolling_upgrade import RollingUpgrade
-from swarm.client.machines.steps import stop_at
+from swarm.client.machines.steps import StepError, stop_at
 from swarm.client.machines.upgrades import name_of
 from swarm.model.text import join_names
 
@@ -79,12 +79,13 @@ def upgrade(
             click.echo(f"The add-on {name} is upgraded afterwards.")
         exit_code = EXIT_CHANGES
     else:
-        steps.await_feature_level()
         if not steps.skipped:
             click.echo(f"All nodes run {steps.version}.")
         try:
             exit_code = upgrade_addons(session.client, plan=plan)
-        except CliError:
+            if not plan:
+                steps.await_feature_level()  # A conversion may need the new add-ons.
+        except (CliError, StepError):
             print_warnings(steps.skipped)
             raise
     stop_at(steps.skipped, "Run this command again when they are back, or remove those nodes.")

@@ -234,15 +234,16 @@ class RollingUpgrade:
         if any(needs_upgrade(view.node) and not is_up(view) for view in self._client.nodes.list()):
             return
 
-        def find_missing() -> str:
-            level = level_of_cluster(self._client.cluster.get().cluster)
-            return "the conversion" if level < FEATURE_LEVEL else ""
+        def find_obstacle() -> str:
+            cluster = self._client.cluster.get().cluster
+            unknown = "Read `journalctl -u swarmd` on the leader."
+            is_done = level_of_cluster(cluster) >= FEATURE_LEVEL
+            return "" if is_done else cluster.level_obstacle or unknown
 
-        if poll(find_missing, _LEVEL_TIMEOUT_S):
+        if obstacle := poll(find_obstacle, _LEVEL_TIMEOUT_S):
             raise StepError(
-                f"The nodes run {self.version}, but the managers haven't converted the cluster's "
-                "data. New features stay off, and no add-on was upgraded. Run `swarmctl explain "
-                "cluster`, and read `journalctl -u swarmd` on the leader."
+                "The managers haven't converted the cluster's data, so new features stay off. "
+                + obstacle
             )
 
     def _await_stacks(self, advice: str) -> None:

@@ -12,12 +12,12 @@ from swarm.client.operations.names import random_name
 from swarm.client.operations.stacks.missing_inputs import find_missing_volumes
 from swarm.gateways.engine_api.protocol import Request, Response, Route
 from swarm.gateways.engine_api.registries import LOGIN_HEADER
-from swarm.model import from_0_4
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.preserve_fields import preserve_service_fields
 from swarm.model.docker.service import service_spec_from_json, service_to_json
 from swarm.model.docker.service_defaults import find_explicit_defaults, hide_defaults
 from swarm.model.images.reference import short_name
+from swarm.model.networks.routers import gather_labels
 from swarm.model.services.autoscaling import warn_of_ignored_count
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import drop_inapplicable_settings
@@ -28,8 +28,8 @@ from swarm.model.stacks.stacks import DEFAULT_NETWORK, stack_of
 def list_services(request: Request, *, is_for_proxy: bool = False) -> list[Json]:
     passes = matcher(request.client, "service", request.filters)
     views = request.client.services.list()
-    if is_for_proxy:
-        from_0_4.spell_out_all([view.spec for view in views])
+    for view in views if is_for_proxy else ():
+        view.spec.annotations.labels.update(gather_labels(view.spec))
     return [
         _service_for_clients(request, view)
         for view in views

@@ -41,11 +41,12 @@ def needs_upgrade(node: api.Node) -> bool:
     return node.description.engine.feature_level < FEATURE_LEVEL
 
 
-def advise_upgrade(nodes: Iterable[api.Node]) -> str:
-    """Return sentences that name the nodes with an older version, and say what to do."""
+def advise_upgrade(nodes: Iterable[api.Node], cluster: api.Cluster | None) -> str:
+    """Return sentences that say what keeps the level from rising, and what to do."""
     old = list(filter(needs_upgrade, nodes))
     if not old:
-        return "The last node has just been upgraded, so they turn on in a moment."
+        obstacle = cluster.level_obstacle if cluster else ""
+        return obstacle or "The last node has just been upgraded, so they turn on in a moment."
     advice = f"Upgrade {_name_nodes(old)} with `swarmctl cluster upgrade`."
     if down := [node for node in old if node.status.state == api.NODE_STATE_DOWN]:
         remove = f"`swarmctl node rm {down[0].description.hostname or down[0].id}`"

@@ -28,7 +28,7 @@ def preserve_service_fields(spec: api.ServiceSpec, current: api.ServiceSpec) -> 
     for joined, known in product(spec.task.networks, current.task.networks):
         if joined.network_id in (known.network_id, known.network_name):
             joined.network_name, joined.implicit = known.network_name, known.implicit
-            joined.encrypted, joined.fixed_address = known.encrypted, known.fixed_address
+            joined.fixed_address = known.fixed_address
             joined.links[:], joined.internal = known.links, known.internal
     if not current.HasField("endpoint") and spec.endpoint == api.EndpointSpec():
         # The client only echoed the empty EndpointSpec that we add to responses, so ignore it.

@@ -22,10 +22,10 @@ from swarm.model.limits import TREE_ENTRIES_MAX
 TOP = "."
 # On the image, this label identifies the set of its entries, however they are split into layers.
 TREE_LABEL = "swarm.tree"
-# The image's first name gives each stack its own image. Nodes of version 0.4.0 also require it.
+# The image's first name gives each stack its own image.
 _NAME_LABEL = "swarm.tree.name"
-# Both contents mean that the task has a secret for the file. Only version 0.4.0 writes KEY.
-IN_SECRET, KEY = "secret", "key"
+# This content means that the task has a secret for the file.
+IN_SECRET = "secret"  # noqa: S105
 _IDS_KEY = "swarm.entry_ids"
 # Two entries of the largest tree get the same id once in four billion trees.
 _ID_BYTES = 8
@@ -44,12 +44,12 @@ class Entry(NamedTuple):
     uid: int = 0
     gid: int = 0
     size_bytes: int = 0
-    # This is a file's SHA-256 in hex, IN_SECRET, KEY, or a link's target. An empty file has "".
+    # This is a file's SHA-256 in hex, IN_SECRET, or a link's target. An empty file has "".
     content: str = ""
     # A volume keeps such a file if the project lacks it, because only some checkouts have it.
     is_untracked: bool = False
-    # Only version 0.4.0 sets this. It stays, because the ids in that version's images need it.
-    has_own_owner: bool = False
+    # The format has this position, and an entry's id depends on it.
+    unused: bool = False
     # True if Git tracks the file. A deployment names each other file that is new in a volume.
     is_tracked: bool = False
 

@@ -34,7 +34,7 @@ _PROTECTION = re.compile(
     r"traefik\.http\.routers\.[^.]+\.(middlewares|tls\.options)"
     r"|traefik\.([^.]+\.)?frontend\.(auth|whitelist)|caddy.*[._](basic_?auth|forward_auth)"
 )
-# Version 0.4.0 turned each domain into a router and a service with a name such as shop_web-8000.
+# A file for 0.4.0 may use a domain's service, such as shop_web-8000, in a router with a password.
 _GENERATED_NAME = re.compile(r"[^@]+_[^@]+-[0-9]+(@swarm)?")
 
 
@@ -109,7 +109,7 @@ def check_labels(spec: api.ServiceSpec) -> None:
     is_served = is_enabled(own) and not any(list_missing_steps(spec))
     for key, value in (*own.items(), *of_container.items()):
         if key.endswith(f"-{value}.{_PORT}"):
-            continue  # A converted service keeps this label for its hand-written routers.
+            continue  # This label only defines a service for hand-written routers.
         is_about_domain = spec.domains and (_PROTECTION.match(key) or of_domain.match(key))
         uses_domain = key.endswith(".service") and _GENERATED_NAME.fullmatch(value)
         if (is_about_domain or uses_domain) and not (

@@ -153,7 +153,6 @@ def default_hostname_of(task: api.Task, spec: api.ServiceSpec) -> str:
     replica = f"{task.service_name}.{task.slot or task.node_id}"
     # Resolvers take a name with only digits for an address, so it starts with a letter.
     lasting = f"c{_hash_text(replica)}"[:SHORT_ID_LENGTH]
-    # A task that release 0.4.0 has placed still runs under its container's ID.
     return task.hostname or lasting
 
 

@@ -598,11 +598,11 @@ class AgentCore:
         machine = self._tasks.get(task_id)
         if machine is None:
             return
-        was_active = machine.may_run and machine.served
+        was_active = machine.is_active
         for output in machine.handle(event, now, now_ns):
             self._handle_request(machine, output)
-        # A task may also have ended before this agent started, or before it got the secrets.
-        if was_active != (machine.may_run and machine.served):
+        # A task may also have ended before this agent started.
+        if was_active != machine.is_active:
             self._out += restore_files(machine, self._tasks.values())
         self._network.track_task(machine, now)
         self._wakeups.set(task_id, machine.next_wakeup() if task_id in self._tasks else None)

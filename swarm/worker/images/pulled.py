@@ -112,7 +112,7 @@ class PulledImages:
         return list(layers)[:IMAGE_BLOBS_MAX]
 
     def record_proven_sources(self) -> None:
-        """Record the layers of images that came from a peer or from version 0.4.0. This blocks."""
+        """Record the layers of images that have no record, such as a peer's. This blocks."""
         for name, image in self._list_stored():
             for content in self.read_manifests(image_key(name)).manifests:
                 with suppress(ImageDamaged, OSError, *MALFORMED):

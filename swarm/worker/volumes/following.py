@@ -19,7 +19,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from swarm.images.room import check_room
-from swarm.model.images.file_trees import IN_SECRET, KEY, TOP, Entry, hash_content
+from swarm.model.images.file_trees import TOP, Entry, hash_content
 from swarm.worker.images.file_trees import Tree, set_metadata
 from swarm.worker.runtime.rootfs import is_empty, sync_file_system
 from swarm.worker.volumes.file_changes import (
@@ -36,22 +36,23 @@ _FOLDER_MODE = stat.S_IFDIR | 0o755
 _DONE = (Outcome.APPLIED, Outcome.OVERWRITTEN)
 
 
-def copy_changes(root: Path, tree: Tree, data_by_path: Mapping[str, bytes]) -> None:
-    """Make a volume follow the tree.
+def copy_changes(root: Path, tree: Tree, data_by_path: Mapping[str, bytes]) -> FollowedVolume:
+    """Make a volume follow the tree, and return it.
 
-    `data_by_path` has the contents of the entries that are IN_SECRET. This call blocks, and can be
+    `data_by_path` has the contents of the files that the tree lacks. This call blocks, and can be
     repeated after a crash. Raise OSError.
     """
     sources: dict[Entry, Path | bytes] = {}
     for entry, path in tree.items():
         if is_reserved(entry):
             continue
-        if stat.S_ISREG(entry.mode) and entry.content in (IN_SECRET, KEY):
+        if stat.S_ISREG(entry.mode) and not entry.size_bytes:
             data = data_by_path.get(entry.path, b"")
             sources[entry._replace(size_bytes=len(data), content=hash_content(data))] = data
         else:
             sources[entry] = path
-    _Copy(FollowedVolume(root), sources).run()
+    _Copy(volume := FollowedVolume(root), sources).run()
+    return volume
 
 
 class _Copy:

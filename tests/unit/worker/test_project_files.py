@@ -21,7 +21,7 @@ from swarm.compose.files.persistent_paths import ClusterData
 from swarm.compose.files.project_files import place_files
 from swarm.compose.files.sent_files import list_files
 from swarm.images.layout import Layout
-from swarm.model.images.file_trees import KEY, Entry, check_tree, parse_entries
+from swarm.model.images.file_trees import Entry, check_tree, parse_entries
 from swarm.worker.images.store import ImageStore
 from swarm.worker.project_files import ProjectFiles
 from swarm.worker.runtime.driver import RuntimeFailed, RunVolume, TaskFile, TaskRun
@@ -91,7 +91,7 @@ class Node:
             ),
         )
         node = SimpleNamespace(store=self.store, fetcher=self)
-        return asyncio.run(ProjectFiles(node).provide(run))  # pyright: ignore
+        return asyncio.run(ProjectFiles(node, lambda *_: None).provide(run))  # pyright: ignore
 
     def follow(self) -> dict[str, str]:
         self.deploy("./app:/app")
@@ -323,15 +323,6 @@ def test_untracked_single_file_replaces_no_data(node: Node, monkeypatch):
     node.write(state="of a local run")
     node.deploy("./app/state:/state")
     assert read_folder(node.volume) == {"state": "theirs"}
-
-
-def test_key_of_version_0_4_0_replaces_its_empty_file(node: Node):
-    entries = (Entry(".", FOLDER), Entry("a.key", FILE, content=KEY, is_untracked=True))
-    (node.volume / ".swarm").mkdir(parents=True)
-    (node.volume / ".swarm/sent-0.json").write_text(json.dumps(entries))
-    (node.volume / "a.key").touch()
-    following.copy_changes(node.volume, dict.fromkeys(entries, Path()), {"a.key": b"secret"})
-    assert read_folder(node.volume) == {"a.key": "secret"}
 
 
 def test_forged_record_cant_make_the_node_hash_forever(node: Node):

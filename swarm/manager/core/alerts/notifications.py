@@ -35,8 +35,6 @@ _SUMMARY_WIDTH_MAX = 120
 _OUTAGES = (SITE, TASKS)
 # These kinds cost visitors or writes, so they are sent even if their incident is known.
 _ALWAYS_NEWS = (SITE, FAILED_OVER, DNS)
-# Version 0.4.0 has sent the drill's findings, which are no longer problems.
-_DRILL = "drill"
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,8 +201,7 @@ def _mark_ended(notices: Iterable[api.Notice], current_ids: Collection[str]) -> 
             is_over=notice.is_over or notice.problem_id not in current_ids,
         )
         for notice in notices
-        if notice.problem_id in current_ids
-        or not (notice.is_closed or kind_of(notice.problem_id) == _DRILL)
+        if notice.problem_id in current_ids or not notice.is_closed
     ]
 
 

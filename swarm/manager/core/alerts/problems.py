@@ -227,8 +227,8 @@ def _examine_rotation(view: View) -> Iterator[api.Problem]:
 
 def _examine_versions(view: View) -> Iterator[api.Problem]:
     if features.level_of_cluster(view.cluster()) < features.FEATURE_LEVEL:
-        advice = features.advise_upgrade(view.nodes())
-        text = f"New features are off until all nodes have the new version. {advice}"
+        advice = features.advise_upgrade(view.nodes(), view.cluster())
+        text = f"New features are off until the upgrade is complete. {advice}"
         yield _warning("versions", text, _UPGRADE_ALERT_DELAY_NS)
 
 

@@ -18,11 +18,9 @@ def keep_entry_order(spec: api.ServiceSpec, earlier: api.ServiceSpec) -> None:
     """Reorder the lists in `spec` to match `earlier` if they differ only in order."""
     known_by_id = {network.network_id: network for network in earlier.task.networks}
     for network in spec.task.networks:
-        if known := known_by_id.get(network.network_id):
-            # Only 0.4.0 set this field. Dropping it would replace the tasks for nothing.
-            network.encrypted = known.encrypted
-            if sorted(network.aliases) == sorted(known.aliases):
-                network.aliases[:] = list(known.aliases)
+        known = known_by_id.get(network.network_id)
+        if known and sorted(network.aliases) == sorted(known.aliases):
+            network.aliases[:] = list(known.aliases)
     lists = zip(_unordered_lists(spec), _unordered_lists(earlier), strict=True)
     for (entries, keys_of), (before, _) in lists:
         if entries != before and _by_key(entries, keys_of) == _by_key(before, keys_of):

@@ -346,6 +346,7 @@ class Consensus:
         """Replace the store with the one received in the leader's snapshot."""
         store = self._received.pop((snapshot.index, snapshot.term))
         self._received.clear()
+        store.start_converting(self.store.converter)
         self.store = store
         self.conf_state = snapshot.conf_state
         self.applied_index = self._snapshot_index = snapshot.index

@@ -199,6 +199,10 @@ class Sessions:
             # The steps of a failover follow the service's labels.
             guarded = (one for one in rows.of_service(view, row) if one.standby_node_id)
             self._resend_data(guarded if change.old is not None else (), view, now)
+        elif isinstance(row, api.ServiceRevision) and change.old and change.new:
+            # An upgrade has converted the revision, so its next task needs it again.
+            for session in self._sessions.values():
+                session.sent_revisions.discard((row.service_id, row.revision))
         elif isinstance(row, api.RegistryLogin):
             services = [*view.services_of_stack(row.stack), view.service(row.service_id)]
             self._resend_duties(_keepers_of(services, view), now)

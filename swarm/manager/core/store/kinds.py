@@ -233,10 +233,6 @@ def by_labelled_host(revision: api.ServiceRevision) -> list[str]:
     return sorted({*hosts, *(f"*.{host.partition('.')[2]}" for host in hosts)})
 
 
-def by_added_proxy_name(revision: api.ServiceRevision) -> Sequence[str]:
-    return revision.added_proxy_names
-
-
 def by_stack(release: api.Release) -> tuple[str]:
     return (release.stack,)
 
@@ -346,7 +342,6 @@ KINDS: Sequence[Kind[Any]] = (
             by_public_name,
             by_host,
             by_labelled_host,
-            by_added_proxy_name,
             by_stack_label,
         ],
     ),

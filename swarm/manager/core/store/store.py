@@ -4,7 +4,7 @@ Applying is deterministic. It reads no clock, uses no randomness and generates n
 transaction is atomic, and its result is returned to the client.
 """
 
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 
 from google.protobuf.message import DecodeError
 
@@ -18,7 +18,6 @@ from swarm.manager.core.store.kinds import (
     KINDS,
     TABLES,
     StoreObject,
-    by_added_proxy_name,
     by_number,
     noun_of,
 )
@@ -26,11 +25,15 @@ from swarm.manager.core.store.ports import find_port_conflict
 from swarm.manager.core.store.results import Remembered, RequestMemory
 from swarm.manager.core.store.snapshot import FORMAT, StoreImage, check_feature_level
 from swarm.manager.core.store.tables import Tables
+from swarm.model.cluster.features import FEATURE_LEVEL, level_of_cluster
 from swarm.model.services.updates import reserved_ports
 
 # Rows of these tables can't be deleted while tasks use them.
 _HELD_TABLES = tuple(kind.table for kind in KINDS if kind.ids_in_spec)
 _ADDRESS_TAKEN = "Another request was given the same address meanwhile. Run the command again."
+
+# See `convert_row` in swarm/migrations/.
+Converter = Callable[[StoreObject, "Store"], StoreObject | None]
 
 
 class _Rejected(Exception):  # noqa: N818
@@ -54,6 +57,17 @@ class Store(Tables):
         self.audit = AuditLog()
         self._memory = RequestMemory()
         self._recent = RecentChanges()
+        self.converter: Converter | None = None
+
+    def start_converting(self, converter: Converter | None) -> None:
+        """Convert the loaded rows, and each one that the log writes at an older feature level."""
+        self.converter = converter
+        if level_of_cluster(self.cluster()) < FEATURE_LEVEL:
+            for table in TABLES:
+                for row in list(self._rows[table].values()):
+                    if (converted := self._convert_row(row)) is not row:
+                        self._swap_row(table, row.id, row, converted)
+            self._refresh_derived()
 
     def apply(self, index: int, term: int, payload: api.LogPayload) -> Applied:
         """Apply the committed log entry that has this index and term.
@@ -224,22 +238,19 @@ class Store(Tables):
         table, new = objects.unwrap(wrapped)
         if new.id in self._rows[table]:
             raise _Rejected(api.RESULT_EXISTS, f"{noun_of(table)} {new.id} already exists")
-        if isinstance(new, api.ServiceRevision):
-            self._check_proxy_names(new)
-        self._put_row(table, None, new, at_ns, done)
-
-    def _check_proxy_names(self, row: api.ServiceRevision) -> None:
-        """Reject the log entries of 0.4.0 that its managers have rejected too."""
-        for name in row.added_proxy_names:
-            for other in self.find(api.ServiceRevision, by_added_proxy_name, name):
-                if row.checked_at_version < other.meta.version <= self._version:
-                    message = "Somebody else has just changed this route. Run the command again."
-                    raise _Rejected(api.RESULT_VERSION, message)
+        self._put_row(table, None, self._convert_row(new), at_ns, done)
 
     def _replace_row(self, change: api.Change, at_ns: int, done: list[StoreChange]) -> None:
         table, new = objects.unwrap(change.replace)
         old = self._require_row(table, new.id, change.expected_version)
-        self._put_row(table, old, new, at_ns, done)
+        self._put_row(table, old, self._convert_row(new), at_ns, done)
+
+    def _convert_row(self, row: StoreObject) -> StoreObject:
+        if self.converter is None or level_of_cluster(self.cluster()) == FEATURE_LEVEL:
+            return row
+        if (converted := self.converter(row, self)) is None:
+            raise _Rejected(api.RESULT_VERSION, "The request has met another one. Try it again.")
+        return converted
 
     def _delete_row(
         self, deletion: api.Deletion, version: int, at_ns: int, done: list[StoreChange]

@@ -77,7 +77,7 @@ class Topology:
         if here.machine == there.machine:
             return facts.LAN
         if not (here.wireguard_key and there.wireguard_key):
-            return None  # A row that 0.4.0 has sent may lack the key.
+            return None  # A node reports its own key, and may have left it out.
         # An IPv4 host can't reach an IPv6 host.
         return facts.VXLAN if (":" in here.address) == (":" in there.address) else None
 

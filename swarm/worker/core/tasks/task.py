@@ -255,6 +255,11 @@ class TaskStateMachine:
         return any(volume.generation_id in generation_ids for volume in self.task.volumes)
 
     @property
+    def is_active(self) -> bool:
+        """True if the task may run, and the agent has its secrets and its links."""
+        return self.may_run and self.served and self._networks is not None
+
+    @property
     def uses_files(self) -> bool:
         """True if the task has got its files and volumes, and isn't going to stop."""
         is_waiting = self.status.state < api.TASK_STATE_READY and self.phase is not Phase.PREPARING

@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
@@ -117,6 +118,13 @@ def _init_program() -> str:
     raise RuntimeRefused(
         "--init needs a static tini on this node. Install the package tini.", "init"
     )
+
+
+def read_cgroup(directory: Path) -> str:
+    """Return the cgroup in a bundle's config.json, or "" if that isn't written yet."""
+    with suppress(OSError, ValueError):
+        return json.loads((directory / "config.json").read_text())["linux"]["cgroupsPath"]
+    return ""
 
 
 def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:

@@ -10,8 +10,6 @@ from swarm.worker.runtime.measured import CGROUPS, is_unified
 
 # One container can use this share of the machine's processes, like a unit of systemd.
 _PIDS_SHARE = 0.15
-# Version 0.4.0 put deployers' tasks below this cgroup, and they keep running after an upgrade.
-OLD_DEPLOYERS_GROUP = "/swarm_deployers.slice"
 
 
 def group_path(name: str) -> str:

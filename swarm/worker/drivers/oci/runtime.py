@@ -319,9 +319,8 @@ class OciRuntime(MonitoredRuntime):
         await process.wait()
 
     def _cgroup_path(self, task_id: str) -> str:
-        record = self.task_dir(task_id).read_run() or {}
-        parent = cgroup.OLD_DEPLOYERS_GROUP if record.get("confined") else ""
-        return parent + cgroup.group_path(f"sw{self._mark}-{task_id}")
+        written = bundle.read_cgroup(self.task_dir(task_id).path)
+        return written or cgroup.group_path(f"sw{self._mark}-{task_id}")
 
     def _layers_in_use(self) -> set[str]:
         runs = [task.read_run() or {} for task in self.task_dirs()]

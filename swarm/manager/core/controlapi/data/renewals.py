@@ -31,7 +31,7 @@ def plan_renewal(view: View, asked: api.VolumePlace) -> api.RenameNodeVolumeRequ
         raise FailedPrecondition(f"Volume {volume.name} has a name, so it can't be renewed.")
     if needs_upgrade(view.node(place.node_id) or api.Node()):
         raise FailedPrecondition(
-            f"This node can't keep the old data. {advise_upgrade(view.nodes())}"
+            f"This node can't keep the old data. {advise_upgrade(view.nodes(), view.cluster())}"
         )
     if len(dataset.volumes) >= DATASET_VOLUMES_MAX:
         raise FailedPrecondition(

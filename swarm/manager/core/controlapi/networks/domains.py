@@ -12,9 +12,7 @@ from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, apply_
 from swarm.manager.core.store import View
 from swarm.manager.core.store.domains import find_domain_address, list_services_with_domains
 from swarm.manager.core.store.kinds import by_host, by_labelled_host
-from swarm.model import from_0_4
-from swarm.model.cluster.features import FEATURE_LEVEL_MIN, level_of_cluster
-from swarm.model.networks import proxy
+from swarm.model.networks import proxy, routers
 from swarm.model.networks.domains import (
     check_domains,
     list_awaited_ports,
@@ -27,33 +25,16 @@ from swarm.model.services.updates import is_paused, writes_data
 from swarm.model.text import join_names
 
 
-def convert_old(view: View, spec: api.ServiceSpec) -> api.ServiceSpec:
-    """Return the spec with domains instead of 0.4.0's labels, once the cluster can serve them.
-
-    Such specs come from an upgrade, from a rollback to an old release, and from an old swarmctl.
-    """
-    if (
-        not from_0_4.has_old_domains(spec)
-        or level_of_cluster(view.cluster()) == FEATURE_LEVEL_MIN
-        or view.get_by_name(api.Network, proxy.PROXY_NETWORK) is None
-    ):
-        return spec
-    row = view.service_by_name(spec.annotations.name)
-    if row and is_paused(row) and not row.domain_names:
-        return spec  # Its first domain would resume the update.
-    return from_0_4.convert_domains(spec, [view.current_spec(one.id) for one in view.services()])
-
-
 def check_spec(view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | None) -> None:
     """Raise InvalidRequest if the cluster can't serve the spec's domains, or protect them."""
     apply_rule(check_domains, spec)
     old = old_spec or api.ServiceSpec()
-    labels = proxy.list_proxy_labels(spec)
-    if spec.domains or (
-        labels != proxy.list_proxy_labels(old)
-        and labels != proxy.list_proxy_labels(from_0_4.spell_out(old))
-    ):
-        apply_rule(proxy.check_labels, from_0_4.hide_converted_labels(spec))
+    if spec.domains or proxy.list_proxy_labels(spec) != proxy.list_proxy_labels(old):
+        apply_rule(proxy.check_labels, spec)
+        old_rules = routers.list_rules(routers.gather_labels(old))
+        for wider, protected in routers.list_bypasses(routers.gather_labels(spec)):
+            if routers.EXCEPT in old_rules.get(wider, ""):
+                raise InvalidRequest(_describe_bypass(wider, protected))
     if spec.domains and any(one.network_name == proxy.PROXY_NETWORK for one in spec.task.networks):
         raise InvalidRequest(
             f"A service on the network {proxy.PROXY_NETWORK} is a proxy, and can't have a domain. "
@@ -122,11 +103,8 @@ def warn_of_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
         is_labelled = any(name in proxy.list_labelled_hosts(each) for each in specs)
         if is_labelled and any(one.passwords or one.allow for one in named):
             yield f"A router in hand-written labels also serves {name}, without its protections."
-    for wider, protected in islice(from_0_4.list_bypasses(spec), 1):
-        yield (
-            f"The proxy prefers the router {wider[:100]} to {protected[:100]}, whose pages may "
-            "lose their protection. Give the protected router a higher priority."
-        )
+    for wider, protected in islice(routers.list_bypasses(routers.gather_labels(spec)), 1):
+        yield _describe_bypass(wider, protected)
     steps = list(proxy.list_missing_steps(spec))
     if steps and view.get_by_name(api.Network, proxy.PROXY_NETWORK):
         remedy = "Remove them" if spec.domains else "Replace them with `x-domains: [DOMAIN:PORT]`"
@@ -134,6 +112,14 @@ def warn_of_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
             f"The add-on https won't serve the routers in these labels. {remedy}, or "
             f"{', and '.join(steps)}."
         )
+
+
+def _describe_bypass(*names: str) -> str:
+    wider, protected = (name.removeprefix(proxy.ROUTERS)[:100] for name in names)
+    return (
+        f"The proxy prefers the router {wider} to {protected}, whose pages may lose their "
+        "protection. Give the protected router a higher priority."
+    )
 
 
 def list_served(view: View, service: api.Service) -> list[api.ServedDomain]:

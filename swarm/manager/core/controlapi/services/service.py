@@ -213,7 +213,6 @@ def normalize_spec(
     spec = defaults.with_defaults(spec)
     secret_config_references.resolve(view, spec.task.container)
     networks.resolve_references(view, spec)
-    spec = domains.convert_old(view, spec)
     volumes.apply_definitions(view, spec.task.container)
     service_spec.check(spec)
     isolation.keep_isolated(view, spec, old_spec)

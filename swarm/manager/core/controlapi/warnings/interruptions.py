@@ -72,7 +72,7 @@ def _describe_gap(
 def _may_need_order(view: View, row: api.ServiceRevision) -> bool:
     """Return True at the first update that stops a Compose file's server, or a service behind it.
 
-    A task may have started first until now, because it had a domain or 0.4.0 took it for a site.
+    A task may have started first until now, because it had a domain.
     """
     spec, service = row.spec, view.service(row.service_id)
     labels = spec.annotations.labels

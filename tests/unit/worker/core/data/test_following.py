@@ -6,7 +6,9 @@ from swarm.model.stacks.project_files import COPY_FOLDER, PATH_LABEL, files_imag
 from swarm.worker.core import effects
 
 
-def assign(world, task_id: str, created_at_ns: int, volume: str = "app", run: int = 0) -> None:
+def assign(
+    world, task_id: str, created_at_ns: int, volume: str = "app", run: int = 0, **fields
+) -> None:
     spec = api.ServiceSpec()
     spec.annotations.labels[MULTI_WRITER.label] = "true"
     mounts, image = spec.task.container.mounts, f"{files_image_name('shop', '.')}@{task_id}"
@@ -14,7 +16,7 @@ def assign(world, task_id: str, created_at_ns: int, volume: str = "app", run: in
     mounts.add(type=api.MOUNT_TYPE_VOLUME, source=volume, target="/app", volume_labels=labels)
     mounts.add(type=api.MOUNT_TYPE_IMAGE, source=image, target=f"{COPY_FOLDER}/app")
     session, world.manager.session = world.manager.session, None
-    task = world.assign(task_id, spec)  # Without a session, nothing is sent yet.
+    task = world.assign(task_id, spec, **fields)  # Without a session, nothing is sent yet.
     task.volumes.add(name=volume, writable=True)
     task.meta.created_at_ns, task.run = created_at_ns, run
     world.manager.session = session
@@ -64,5 +66,22 @@ def test_restarted_agent_repeats_a_copy_that_it_may_have_missed(world):
     assert not world.of(effects.CopyFiles)
     world.crash()
     world.start()
+    world.pass_time(1)
+    assert [one.run.task_id for one in world.of(effects.CopyFiles)] == ["old"]
+
+
+def test_restarted_agent_copies_once_a_task_has_its_links(new_world):
+    world = new_world(1)
+    world.data_path = api.DataPath(address="192.0.2.1", port=2377, mtu=1500)
+    world.manager.nodes = [api.PeerNode(node_id="node1", number=1, data_path=world.data_path)]
+    world.manager.networks = [api.Network(id="n1", subnet="10.0.1.0/24", gateway="10.0.1.254")]
+    world.start()
+    world.settle()
+    assign(world, "old", 1, addresses=[api.NetworkAddress(network_id="n1", address="10.0.1.2/24")])
+    world.crash()
+    world.held = {effects.ReadRouter}
+    world.start()
+    world.pass_time(1)
+    world.release(effects.ReadRouter)
     world.pass_time(1)
     assert [one.run.task_id for one in world.of(effects.CopyFiles)] == ["old"]

@@ -21,6 +21,7 @@ from tests.support.cores.stacks_with_users import (
     spec_of,
     stack_request,
 )
+from tests.support.upgrades.old_labels import ONE_PATH
 from tests.support.users import ROOT
 
 ROUTERS = "traefik.http.routers"
@@ -267,3 +268,21 @@ def test_proxy_gets_an_address_that_survives_updates(cluster, mode) -> None:
     assert ip_address(address) in ip_network(cluster.proxy_network.subnet)
     joined = [one.network_id for one in cluster.task_of("shop_web").addresses]
     assert joined == [cluster.store.get_by_name(api.Network, "shop_net").id]
+
+
+@pytest.mark.parametrize(
+    ("wider", "is_warned"),
+    [
+        ({"rule": "Host(`a.test`) || Host(`www.a.test`)"}, True),
+        ({"rule": "Host(`a.test`)", "priority": "100"}, True),
+        ({"rule": "Host(`a.test`)"}, False),
+        ({"rule": "Host(`b.test`) || Host(`www.b.test`)"}, False),
+        ({"rule": "Host(`a.test`) || Host(`www.a.test`)", "entrypoints": "http"}, False),
+    ],
+)
+def test_deployment_warns_if_a_wider_router_wins(cluster, wider, is_warned: bool) -> None:
+    labels = {f"traefik.http.routers.all.{option}": value for option, value in wider.items()}
+    spec = site_of("shop_web", "", {"traefik.enable": "true"} | labels)
+    spec.task.container.labels.update(ONE_PATH)
+    found = " ".join(domains.warn_of_labels(cluster.store, spec))
+    assert ("prefers the router all to admin" in found) == is_warned

@@ -1,7 +1,5 @@
 """A deployer's transactions stay within the deployer's stacks (docs/reference/rights.md)."""
 
-from unittest.mock import patch
-
 import pytest
 from google.protobuf.descriptor import Descriptor
 
@@ -272,24 +270,6 @@ def test_access_from_an_admin_is_neither_kept_nor_restored(cluster: StacksWithUs
     refusal(
         cluster, lambda: stack_rollback.rollback(store, request, cluster.ids, cluster.now_ns, "")[0]
     )
-
-
-@pytest.mark.parametrize("is_admin", [True, False])
-def test_stack_that_0_4_0_encrypted_keeps_its_tasks(cluster: StacksWithUsers, is_admin) -> None:
-    store, caller = cluster.store, ROOT if is_admin else cluster.deployer
-    key, network = cluster.id_of("shop_web"), copy_with(store.get_by_name(api.Network, "shop_net"))
-    old = copy_with(store.current_spec(key))
-    network.spec.encrypted = old.task.networks[0].encrypted = True
-    old.task.container.image = "old"
-    cluster.write(ROOT, lambda: objects.replace(network, ""))
-    with patch.object(service, "keep_entry_order"):
-        cluster.write(ROOT, lambda: service.update(store, key, 0, old, ""))
-    assert store.current_spec(key).task.networks[0].encrypted
-    cluster.deploy(caller, "shop", spec_of("shop_web", container("image: 'old'")))
-    assert store.service(key).revision == 2
-    cluster.deploy(caller, "shop", spec_of("shop_web"))
-    cluster.write(caller, lambda: service.rollback(store, key, 0, cluster.now_ns, ""))
-    assert store.current_spec(key) == old
 
 
 def test_options_stored_later_lock_nobody_out_of_a_task(cluster: StacksWithUsers) -> None:

@@ -1,0 +1,34 @@
+"""Convert the rows of 0.4.0 that need no other row. Its labels are in routes.py."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm import api
+
+
+def drop_encrypted_flags(references: Iterable[api.NetworkReference]) -> None:
+    """Clear a flag that no new spec has. The next deployment would otherwise replace the tasks."""
+    for reference in references:
+        reference.encrypted = False
+
+
+def drop_drill_notices(channel: api.Channel) -> None:
+    """Forget the drill's findings. They are no problems, and would be reported as resolved."""
+    for notice in [one for one in channel.notices if one.problem_id.startswith("drill:")]:
+        channel.notices.remove(notice)
+
+
+def has_lost_race(
+    row: api.ServiceRevision, stored: Iterable[api.ServiceRevision], store_version: int
+) -> bool:
+    """Return True for a revision in the log that the managers of 0.4.0 have rejected.
+
+    They did so if another revision had added one of its routes since it was validated.
+    """
+    names = set(() if row.meta.version else row.added_proxy_names)
+    return bool(names) and any(
+        row.checked_at_version < other.meta.version <= store_version
+        and not names.isdisjoint(other.added_proxy_names)
+        for other in stored
+    )
