@@ -23,7 +23,7 @@ from swarm.manager.core.events import Resign
 from swarm.manager.core.scheduler.destinations import Destinations
 from swarm.manager.core.scheduler.nodes import count_nodes
 from swarm.manager.core.store import View, is_down
-from swarm.manager.core.transfers.failovers import why_no_failover
+from swarm.manager.core.transfers.failovers import AGAINST_FAILOVER, find_obstacle
 from swarm.model.failover import (
     AUTO,
     COPY_PERIOD_S,
@@ -362,7 +362,7 @@ def _find_protected(view: View) -> api.Dataset | None:
     dataset = find_dataset(view)
     if dataset is None or holds_quorum(view, dataset.node_id) or not running_tasks(view, DATABASE):
         return None
-    return None if why_no_failover(view, count_nodes(view), dataset) else dataset
+    return None if find_obstacle(view, count_nodes(view), dataset, AGAINST_FAILOVER) else dataset
 
 
 def _do_nothing() -> control.Steps:

@@ -21,7 +21,7 @@ from swarm.manager.core.scheduler.constraint import label_key, value_of
 from swarm.manager.core.scheduler.nodes import count_nodes
 from swarm.manager.core.store import Ids, Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of, replacement_of
-from swarm.manager.core.transfers.failovers import why_no_takeover
+from swarm.manager.core.transfers.failovers import find_takeover_obstacle
 from swarm.model.messages import copy_with
 from swarm.model.services.containers import is_one_off
 from swarm.model.text import ellipsis, join_names
@@ -146,7 +146,7 @@ def _fail_over(store: Store, node_ids: Collection[str], now_ns: int) -> bool:
     changes = [
         replacement_of(copy_with(row, node_id=row.standby_node_id, standby_node_id=""))
         for row in datasets
-        if not why_no_takeover(store, nodes, row)
+        if find_takeover_obstacle(store, nodes, row) is None
     ]
     _apply_changes(store, changes, now_ns)
     return bool(changes)

@@ -29,7 +29,11 @@ from swarm.manager.core.scheduler.volume_affinity import VolumeAffinity, affinit
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.image_names import find_image_of
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.transfers.failovers import is_being_copied, judge_standby, why_no_takeover
+from swarm.manager.core.transfers.failovers import (
+    find_takeover_obstacle,
+    is_being_copied,
+    judge_standby,
+)
 from swarm.model.failover import MANUAL, describe_seconds
 from swarm.model.images.reference import display_image, is_demo
 from swarm.model.messages import copy_with
@@ -199,12 +203,13 @@ class Aftermath:
     def _explain_lost_data(self, name: str, dataset: api.Dataset) -> api.DrillFinding:
         view, what = self.after, describe_volume(name)
         nodes = count_nodes(self.before, filter(None, [self.before.node(dataset.standby_node_id)]))
-        obstacle = why_no_takeover(self.before, nodes, dataset)
-        obstacle = obstacle or why_no_takeover(view, self._nodes, dataset)
+        obstacle = find_takeover_obstacle(self.before, nodes, dataset)
+        obstacle = obstacle or find_takeover_obstacle(view, self._nodes, dataset)
+        why = obstacle.text if obstacle else ""
         if has_living_copy(view, dataset):
             finding = api.DrillFinding(
                 result=api.DRILL_RESULT_NEEDS_RESTORE,
-                problem=f"its {what} doesn't fail over as planned. {obstacle}",
+                problem=f"its {what} doesn't fail over as planned. {why}",
                 remedy=f"`swarmctl volume move {rows.reference_to(view, dataset)}` would continue "
                 f"with the copy on {view.node_name(dataset.standby_node_id)}.",
             )
@@ -213,7 +218,7 @@ class Aftermath:
             finding = self._explain_backup(name, dataset, problem)
             # A replica's own data and a folder are expected to stay on their node.
             if not (dataset.owner.service or is_folder(name)):
-                finding.remedy += f" It can't fail over. {obstacle}"
+                finding.remedy += f" It can't fail over. {why}"
         # A backup doesn't make up for a failover that the user counts on.
         if judge_standby(self.before, dataset).problem:
             finding.result = api.DRILL_RESULT_STAYS_DOWN

@@ -16,7 +16,7 @@ from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.scheduler.destinations import Destinations
 from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, is_down
 from swarm.manager.core.store.kinds import by_reported_dataset
-from swarm.manager.core.transfers.failovers import why_no_failover, why_no_lease
+from swarm.manager.core.transfers.failovers import AGAINST_FAILOVER, AGAINST_LEASE, find_obstacle
 from swarm.manager.core.transfers.new_rows import new_failover
 from swarm.manager.core.transfers.preconditions import find_unmet_precondition
 from swarm.model.failover import WAIT_DEFAULT_S
@@ -178,7 +178,7 @@ def _choose_lease(ctx: PassContext, dataset: api.Dataset) -> str:
     # A shutdown stops the tasks anyway. If the machine stays away, the lease permits a failover.
     if is_shutting_down(ctx.draft.node(dataset.node_id) or api.Node()):
         return dataset.lease_id
-    if why_no_lease(Destinations(ctx.draft, ctx.scheduler.nodes, dataset)):
+    if find_obstacle(ctx.draft, ctx.scheduler.nodes, dataset, AGAINST_LEASE):
         return ""
     return dataset.lease_id or ctx.ids.new()
 
@@ -200,7 +200,9 @@ def _start_failover(ctx: PassContext, dataset: api.Dataset) -> None:
         is_recent = row.error and 0 <= ctx.now_ns - row.ended_at_ns < _RETRY_NS
         if row.kind == api.TRANSFER_KIND_FAILOVER and is_recent:
             return
-    if standbys.find_replacement(draft, dataset) or why_no_failover(draft, nodes, dataset):
+    if standbys.find_replacement(draft, dataset):
+        return
+    if find_obstacle(draft, nodes, dataset, AGAINST_FAILOVER):
         return
     failover = new_failover(dataset, ctx.ids.new(), ctx.ids.new())
     failover.lease_id = dataset.lease_id

@@ -9,16 +9,12 @@ from swarm import api
 from swarm.manager.core.datasets import rows, standbys
 from swarm.manager.core.scheduler.colocation import has_common_data
 from swarm.manager.core.scheduler.demand import Demand, demand_of
-from swarm.manager.core.scheduler.destinations import (
-    describe_no_standby,
-    describe_tie,
-    joins_dataset,
-)
+from swarm.manager.core.scheduler.destinations import describe_no_standby, joins_dataset
 from swarm.manager.core.store import View
+from swarm.manager.core.transfers.failovers import has_new_volume, list_service_obstacles
 from swarm.model.failover import AUTO, COPY_PERIOD_S, OFF, describe_seconds
 from swarm.model.services.containers import is_container
 from swarm.model.stacks.stacks import stack_of
-from swarm.model.volumes import is_local_volume
 
 # Of two nodes, the quorum always needs one.
 _NODES_FOR_FAILOVER = 3
@@ -50,7 +46,7 @@ def _why_tied(view: View, dataset: api.Dataset, *specs: api.ServiceSpec) -> str:
 def _describe_first(view: View, name: str, specs: Sequence[api.ServiceSpec]) -> Iterator[str]:
     """Predict whether new data gets a standby. The scheduler hasn't chosen its node yet."""
     policy = standbys.choose_policy(view, specs)
-    own = [spec for spec in specs if has_common_data(spec) and _has_new_volume(view, spec)]
+    own = [spec for spec in specs if has_common_data(spec) and has_new_volume(view, spec)]
     demands = _map_demands(specs)
     nodes = view.nodes() if own and policy.mode != OFF else ()
     verdicts = {
@@ -81,19 +77,9 @@ def _map_demands(specs: Sequence[api.ServiceSpec]) -> dict[str, Demand]:
     return {spec.annotations.name: demand_of(spec) for spec in specs if joins_dataset(spec)}
 
 
-def _has_new_volume(view: View, spec: api.ServiceSpec) -> bool:
-    mounts = (one for one in spec.task.container.mounts if one.type == api.MOUNT_TYPE_VOLUME)
-    return any(not rows.with_volume(view, mount.source) for mount in mounts)
-
-
 def _find_tie(view: View, name: str, *specs: api.ServiceSpec) -> str:
     """Say why one of the services couldn't follow the data of `name` to a standby, or return ""."""
     for spec in filter(joins_dataset, specs):
-        sources = [mount.source for mount in filter(is_local_volume, spec.task.container.mounts)]
-        owners = {row.owner.name for one in sources for row in rows.with_volume(view, one)}
-        is_own = name in owners or _has_new_volume(view, spec)
-        if is_own and (other := min(owners - {name}, default="")):
-            return f"Service {spec.annotations.name} also mounts the data of {other}."
-        if tie := describe_tie(spec) or standbys.why_unrouted(spec):
-            return tie
+        for obstacle in list_service_obstacles(view, name, spec):
+            return obstacle.text
     return ""
