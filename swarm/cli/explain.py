@@ -158,7 +158,7 @@ def _failure_lines(slot: api.FailingSlot) -> Iterable[str]:
         ago = time_ago(status.timestamp_ns).lower()
         reason = status.err or status.message or TASK_STATE.name_of(status.state)
         code = status.container.exit_code if status.container.HasField("exit_code") else None
-        shown = "" if code is None or f"({code})" in reason else f", exit code {code}"
+        shown = "" if code is None or status.has_exited else f", exit code {code}"
         yield f"    {ago} on {attempt.hostname}: {' '.join(reason.split())}{shown}"
     if slot.next_attempt_at_ns:
         yield f"    It restarts in {time_left(slot.next_attempt_at_ns)}."

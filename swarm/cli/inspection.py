@@ -88,7 +88,9 @@ def _find_object(client: Client, kinds: Sequence[str], reference: str) -> Json:
             ambiguous = ambiguous or error
     if ambiguous is not None:
         raise ambiguous
-    raise NotFoundError(f"Error: no such {kinds[0] if len(kinds) == 1 else 'object'}: {reference}")
+    raise NotFoundError.with_prefix(
+        f"no such {kinds[0] if len(kinds) == 1 else 'object'}: {reference}"
+    )
 
 
 def _container_json(client: Client, reference: str) -> Json:
@@ -113,7 +115,7 @@ def _image_json(client: Client, reference: str) -> Json:
         parse(reference)
     except InvalidReference:
         # An invalid image name may still refer to another type of object.
-        raise NotFoundError(f"Error: no such image: {reference}") from None
+        raise NotFoundError.with_prefix(f"no such image: {reference}") from None
     return image_json(client, reference)
 
 

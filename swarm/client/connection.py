@@ -527,36 +527,36 @@ def from_rpc_error(error: CallError) -> SwarmError:
 def _choose_error(error: CallError, details: str) -> SwarmError:
     match error.code:
         case StatusCode.NOT_FOUND if error.kind == ErrorKind.NO_SUCH_OBJECT:
-            return NotFoundError(f"Error: no such {error.subject.replace(' ', ': ', 1)}")
+            return NotFoundError.with_prefix(f"no such {error.subject.replace(' ', ': ', 1)}")
         case StatusCode.NOT_FOUND:
-            return NotFoundError(f"Error: {details}")
+            return NotFoundError.with_prefix(details)
         case StatusCode.INVALID_ARGUMENT if error.kind == ErrorKind.AMBIGUOUS:
-            return AmbiguousError(f"Error: {details}")
+            return AmbiguousError.with_prefix(details)
         case StatusCode.FAILED_PRECONDITION if error.kind == ErrorKind.IN_USE:
-            return InUseError(f"Error: {details}")
+            return InUseError.with_prefix(details)
         case StatusCode.FAILED_PRECONDITION if error.kind == ErrorKind.ON_A_WORKER:
-            return WorkerNodeError(f"Error: {details}")
+            return WorkerNodeError.with_prefix(details)
         case StatusCode.PERMISSION_DENIED:
-            return RefusedError(f"Error: {details}")
+            return RefusedError.with_prefix(details)
         case StatusCode.UNAUTHENTICATED:
-            return InvalidTokenError(f"Error: {details}")
+            return InvalidTokenError.with_prefix(details)
         case StatusCode.ABORTED:
-            return OutdatedError(f"Error: {details}")
+            return OutdatedError.with_prefix(details)
         case StatusCode.OUT_OF_RANGE:
-            return OutdatedPlanError(f"Error: {details}")
+            return OutdatedPlanError.with_prefix(details)
         case StatusCode.UNAVAILABLE:
-            return UnavailableError(f"Error: {details or error.code.name}")
+            return UnavailableError.with_prefix(details or error.code.name)
         case StatusCode.UNIMPLEMENTED:
             return UnsupportedError(
                 "swarmd doesn't support this request. If you used -H with port 2377, try port "
                 "2378. Otherwise swarmd may need `swarmctl cluster upgrade`."
             )
         case StatusCode.RESOURCE_EXHAUSTED if _TOO_LARGE in details:
-            return SwarmError(
-                "Error: the request is larger than 1.5 MiB. Make it smaller or split it."
+            return SwarmError.with_prefix(
+                "the request is larger than 1.5 MiB. Make it smaller or split it."
             )
         case _:
-            return SwarmError(f"Error: {details or error.code.name}")
+            return SwarmError.with_prefix(details or error.code.name)
 
 
 def _is_unreachable(error: CallError) -> bool:

@@ -1,5 +1,7 @@
 """The exceptions that the client raises."""
 
+from typing import Self
+
 from swarm.model.calls.rejections import Rejection
 
 
@@ -10,12 +12,15 @@ class SwarmError(Rejection):
 
     def __init__(self, message: str, *, subject: str = "") -> None:
         super().__init__(message, subject=subject)
-        self.message = message
+        # `reason` has no prefix, for callers that add words of their own.
+        self.message = self.reason = message
 
-    @property
-    def reason(self) -> str:
-        """The message without its prefix, for callers that add words of their own."""
-        return self.message.removeprefix("Error: ")
+    @classmethod
+    def with_prefix(cls, reason: str) -> Self:
+        """Return an error whose message begins with "Error: ", as Docker's client prints it."""
+        error = cls(f"Error: {reason}")
+        error.reason = reason
+        return error
 
 
 class NotFoundError(SwarmError):

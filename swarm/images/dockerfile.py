@@ -39,7 +39,7 @@ INSTRUCTIONS = frozenset(
         "WORKDIR",
     ]
 )
-VALUES_TOO_LONG = "1: the values of the variables are too long. Shorten them."
+VALUES_TOO_LONG = "the values of the variables are too long. Shorten them."
 _DIRECTIVE = re.compile(r"#\s*(\w+)\s*=\s*(\S+)\s*")
 _SYNTAX_LINE = re.compile(r"#\s*syntax\s*=", re.IGNORECASE)
 # A heredoc marker must be a separate word, so that `$((1<<20))` doesn't match.
@@ -53,6 +53,10 @@ _FROM_FLAG = re.compile(r"(?:--|--mount=|--mount=.*,)from=([^,]+)", re.IGNORECAS
 
 class DockerfileError(ValueError):
     """A Dockerfile is invalid. The message starts with the line number."""
+
+    def __init__(self, line: int, reason: str) -> None:
+        super().__init__(f"{line}: {reason}")
+        self.reason = reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +102,7 @@ class _LimitedValues(dict[str, str]):
         value = super().__getitem__(name)
         self._read_length += len(value)
         if self._read_length > DOCKERFILE_BYTES_MAX:
-            raise DockerfileError(VALUES_TOO_LONG)
+            raise DockerfileError(1, VALUES_TOO_LONG)
         return value
 
 
@@ -149,9 +153,9 @@ def parse(text: str) -> list[Instruction]:
             at = found[-1].last_line
     first = next((one for one in found if one.keyword != "ARG"), None)
     if first is None:
-        raise DockerfileError("1: file with no instructions. Begin with FROM.")
+        raise DockerfileError(1, "file with no instructions. Begin with FROM.")
     if first.keyword != "FROM":
-        raise DockerfileError(f"{first.line}: no build stage in current context. Begin with FROM.")
+        raise DockerfileError(first.line, "no build stage in current context. Begin with FROM.")
     return found
 
 
@@ -262,7 +266,7 @@ def _read_heredocs(one: Instruction, lines: list[str]) -> Instruction:
         name, indent = marker["name"], "\t" if marker["dash"] else ""
         end = next((n for n in range(at, len(lines)) if lines[n].lstrip(indent) == name), None)
         if end is None:
-            raise DockerfileError(f"{one.line}: unterminated heredoc. End it with a line {name}.")
+            raise DockerfileError(one.line, f"unterminated heredoc. End it with a line {name}.")
         content = "".join(f"{line.lstrip(indent)}\n" for line in lines[at:end])
         heredocs.append(Heredoc(name, content, expands=not marker["quote"]))
         at = end + 1
@@ -273,13 +277,11 @@ def _parse_instruction(line: int, last_line: int, logical: str) -> Instruction:
     keyword, *others = logical.split(None, 1)
     rest = "".join(others)
     if keyword.upper() not in INSTRUCTIONS:
-        raise DockerfileError(f"{line}: unknown instruction: {keyword}")
+        raise DockerfileError(line, f"unknown instruction: {keyword}")
     if not rest.strip():
-        raise DockerfileError(f"{line}: {keyword.upper()} requires at least one argument")
+        raise DockerfileError(line, f"{keyword.upper()} requires at least one argument")
     if keyword.upper() in ("ENV", "LABEL") and "=" not in rest and len(rest.split()) < 2:
-        raise DockerfileError(
-            f"{line}: {keyword.upper()} must have two arguments, as in NAME=VALUE"
-        )
+        raise DockerfileError(line, f"{keyword.upper()} must have two arguments, as in NAME=VALUE")
     return Instruction(line, last_line, keyword.upper(), rest.strip())
 
 

@@ -58,7 +58,7 @@ def apply_changes(settings: Json, changes: Iterable[str]) -> Json:
     try:
         instructions = dockerfile.parse("\n".join(["FROM scratch", *changes]))[1:]
     except dockerfile.DockerfileError as error:
-        raise ValueError(str(error).partition(": ")[2]) from None
+        raise ValueError(error.reason) from None
     # An ENTRYPOINT instruction clears the command. Apply CMD afterwards, so that it isn't lost.
     for one in sorted(instructions, key=lambda one: one.keyword == "CMD"):
         settings = merge_settings(settings, _parse_change(one, settings))

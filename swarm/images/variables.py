@@ -51,7 +51,7 @@ class Variables:
                 return None
             self._read_length += len(self._values.get(match[1] or match[2], ""))
             if self._read_length > DOCKERFILE_BYTES_MAX:
-                raise DockerfileError(VALUES_TOO_LONG)
+                raise DockerfileError(1, VALUES_TOO_LONG)
         return "$".join(expand(part, self._values) for part in text.split("\\$"))
 
     def _set(self, name: str, value: str | None) -> None:

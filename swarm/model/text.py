@@ -48,6 +48,11 @@ def blank_unprintable(text: str) -> str:
     return "".join(char if char.isprintable() else " " for char in text)
 
 
+def capitalize(text: str) -> str:
+    """Begin a sentence. Unlike `str.capitalize`, this keeps the case of names."""
+    return text[:1].upper() + text[1:]
+
+
 def format_count(number: int, noun: str) -> str:
     """Return a text such as "1 file" or "2 files"."""
     return f"{number} {noun}{'' if number == 1 else 's'}"

@@ -34,7 +34,7 @@ from swarm.node.state import StateFolder
 from swarm.node.state_format import check_format
 from swarm.worker.builds.sandbox import list_missing_programs, try_sandbox
 from swarm.worker.drivers.oci.runtime import PROGRAMS as OCI_PROGRAMS
-from swarm.worker.drivers.select import choose_runtime, driver_class, find_kept_runtime
+from swarm.worker.drivers.select import ProbeFailed, choose_runtime, driver_class, find_kept_runtime
 from swarm.worker.network.kernel.namespace import CURRENT, Namespace
 from swarm.worker.network.kernel.netlink import Netlink
 from swarm.worker.network.kernel.wireguard import try_wireguard
@@ -346,8 +346,7 @@ async def _probe_runtime(name: str, place: Path | None) -> tuple[str, str, str]:
         try:
             choice = await choose_runtime(name, RuntimeConfig(Path(folder), identity))
         except RuntimeFailed as error:
-            reason = str(error).removeprefix("no runtime works on this node: ")
-            return "", "", reason.removeprefix(f"{name}: ")
+            return "", "", error.reason if isinstance(error, ProbeFailed) else str(error)
         try:
             return choice.version, choice.runtime.warn_of_version(), ""
         finally:

@@ -36,6 +36,7 @@ class Peer:
     cluster_id: str
     who: str
     key_id: str = ""
+    name: str = ""  # The name in the certificate
 
 
 @lru_cache(maxsize=256)
@@ -84,7 +85,9 @@ def _peer_of(certificate_pem: bytes) -> Peer:
     # The result is cached, because parsing a certificate takes longer than handling a typical RPC.
     identity = identity_of(certificate_pem)
     who = f"{'user' if identity.role is Role.USER else 'node'} {identity.name}"
-    return Peer(identity.role, identity.node_id, identity.cluster_id, who, identity.key_id)
+    return Peer(
+        identity.role, identity.node_id, identity.cluster_id, who, identity.key_id, identity.name
+    )
 
 
 def authorize(

@@ -407,6 +407,7 @@ class Coverage(_message.Message):
     LAST_TARGET_FIELD_NUMBER: _builtins.int
     IS_RECENT_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    SUMMARY_FIELD_NUMBER: _builtins.int
     IS_WARNING_FIELD_NUMBER: _builtins.int
     AWAITED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
@@ -422,6 +423,8 @@ class Coverage(_message.Message):
     """True if `last` can be reached now, and is about as new as the schedule asks for."""
     problem: _builtins.str
     """Sentences that say what is wrong, and what to do. They are empty if nobody needs to act."""
+    summary: _builtins.str
+    """The sentence with which `problem` begins."""
     is_warning: _builtins.bool
     """True if the problem leaves the backups usable, or is only a matter of setting them up."""
     @_builtins.property
@@ -447,12 +450,13 @@ class Coverage(_message.Message):
         last_target: _builtins.str = ...,
         is_recent: _builtins.bool = ...,
         problem: _builtins.str = ...,
+        summary: _builtins.str = ...,
         is_warning: _builtins.bool = ...,
         awaited: Global___AwaitedData | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["awaited", b"awaited", "last", b"last", "owner", b"owner"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaited", b"awaited", "hostname", b"hostname", "is_excluded", b"is_excluded", "is_recent", b"is_recent", "is_warning", b"is_warning", "last", b"last", "last_target", b"last_target", "name", b"name", "node_id", b"node_id", "owner", b"owner", "planned_target", b"planned_target", "problem", b"problem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaited", b"awaited", "hostname", b"hostname", "is_excluded", b"is_excluded", "is_recent", b"is_recent", "is_warning", b"is_warning", "last", b"last", "last_target", b"last_target", "name", b"name", "node_id", b"node_id", "owner", b"owner", "planned_target", b"planned_target", "problem", b"problem", "summary", b"summary"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -32,6 +32,7 @@ class Problem(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     STACK_FIELD_NUMBER: _builtins.int
     TEXT_FIELD_NUMBER: _builtins.int
+    SUMMARY_FIELD_NUMBER: _builtins.int
     IS_WARNING_FIELD_NUMBER: _builtins.int
     SINCE_NS_FIELD_NUMBER: _builtins.int
     NOTIFY_AFTER_NS_FIELD_NUMBER: _builtins.int
@@ -49,6 +50,8 @@ class Problem(_message.Message):
     """The stack of a service."""
     text: _builtins.str
     """A few sentences that say what is wrong, and what to do."""
+    summary: _builtins.str
+    """One sentence that says only what is wrong."""
     is_warning: _builtins.bool
     """True if nothing is broken yet, or if the problem may well end by itself."""
     since_ns: _builtins.int
@@ -73,6 +76,7 @@ class Problem(_message.Message):
         name: _builtins.str = ...,
         stack: _builtins.str = ...,
         text: _builtins.str = ...,
+        summary: _builtins.str = ...,
         is_warning: _builtins.bool = ...,
         since_ns: _builtins.int = ...,
         notify_after_ns: _builtins.int = ...,
@@ -83,7 +87,7 @@ class Problem(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause_id", b"cause_id", "episode", b"episode", "id", b"id", "incident_id", b"incident_id", "is_warning", b"is_warning", "name", b"name", "notify_after_ns", b"notify_after_ns", "since_ns", b"since_ns", "stack", b"stack", "subject", b"subject", "subject_id", b"subject_id", "task_id", b"task_id", "text", b"text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause_id", b"cause_id", "episode", b"episode", "id", b"id", "incident_id", b"incident_id", "is_warning", b"is_warning", "name", b"name", "notify_after_ns", b"notify_after_ns", "since_ns", b"since_ns", "stack", b"stack", "subject", b"subject", "subject_id", b"subject_id", "summary", b"summary", "task_id", b"task_id", "text", b"text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

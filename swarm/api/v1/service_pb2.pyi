@@ -1480,6 +1480,7 @@ class UpdateStatus(_message.Message):
     SLOTS_FIELD_NUMBER: _builtins.int
     FAILURES_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
+    SUMMARY_FIELD_NUMBER: _builtins.int
     state: Global___UpdateState.ValueType
     started_at_ns: _builtins.int
     completed_at_ns: _builtins.int
@@ -1490,6 +1491,8 @@ class UpdateStatus(_message.Message):
     """The number of updated tasks that ended during their monitoring period."""
     reason: _builtins.str
     """Says how a task has made the update pause or roll back. `message` ends with the same words."""
+    summary: _builtins.str
+    """While there is a canary, this is `message` without the commands."""
     def __init__(
         self,
         *,
@@ -1500,10 +1503,11 @@ class UpdateStatus(_message.Message):
         slots: _builtins.int = ...,
         failures: _builtins.int = ...,
         reason: _builtins.str = ...,
+        summary: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed_at_ns", b"completed_at_ns", "failures", b"failures", "message", b"message", "reason", b"reason", "slots", b"slots", "started_at_ns", b"started_at_ns", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed_at_ns", b"completed_at_ns", "failures", b"failures", "message", b"message", "reason", b"reason", "slots", b"slots", "started_at_ns", b"started_at_ns", "state", b"state", "summary", b"summary"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

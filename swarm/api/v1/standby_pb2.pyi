@@ -259,6 +259,7 @@ class StandbyView(_message.Message):
     COPY_AGE_NS_FIELD_NUMBER: _builtins.int
     MODE_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    SUMMARY_FIELD_NUMBER: _builtins.int
     IS_FAILING_OVER_FIELD_NUMBER: _builtins.int
     IS_MISSING_FIELD_NUMBER: _builtins.int
     NEEDS_CONFIRMATION_FIELD_NUMBER: _builtins.int
@@ -272,6 +273,8 @@ class StandbyView(_message.Message):
     """Sentences that say why a failover would be impossible now, or when the standby takes over.
     They are empty if nobody must act.
     """
+    summary: _builtins.str
+    """The sentence with which `problem` begins."""
     is_failing_over: _builtins.bool
     is_missing: _builtins.bool
     """True if failover is on, but no standby keeps up with the data."""
@@ -284,13 +287,14 @@ class StandbyView(_message.Message):
         copy_age_ns: _builtins.int | None = ...,
         mode: _builtins.str = ...,
         problem: _builtins.str = ...,
+        summary: _builtins.str = ...,
         is_failing_over: _builtins.bool = ...,
         is_missing: _builtins.bool = ...,
         needs_confirmation: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns", "copy_age_ns", b"copy_age_ns"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns", "copy_age_ns", b"copy_age_ns", "hostname", b"hostname", "is_failing_over", b"is_failing_over", "is_missing", b"is_missing", "mode", b"mode", "needs_confirmation", b"needs_confirmation", "problem", b"problem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns", "copy_age_ns", b"copy_age_ns", "hostname", b"hostname", "is_failing_over", b"is_failing_over", "is_missing", b"is_missing", "mode", b"mode", "needs_confirmation", b"needs_confirmation", "problem", b"problem", "summary", b"summary"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__copy_age_ns: _TypeAlias = _typing.Literal["copy_age_ns"]  # noqa: Y015
     _WhichOneofArgType__copy_age_ns: _TypeAlias = _typing.Literal["_copy_age_ns", b"_copy_age_ns"]  # noqa: Y015

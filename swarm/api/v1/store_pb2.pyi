@@ -422,6 +422,7 @@ class Result(_message.Message):
     REJECTED_FIELD_NUMBER: _builtins.int
     ERROR_KIND_FIELD_NUMBER: _builtins.int
     SUBJECT_FIELD_NUMBER: _builtins.int
+    SUMMARY_FIELD_NUMBER: _builtins.int
     code: Global___ResultCode.ValueType
     message: _builtins.str
     """The error message for the user if the transaction was rejected."""
@@ -432,6 +433,8 @@ class Result(_message.Message):
     error_kind: _builtins.str
     """See `Rejection` in swarm/model/calls/rejections.py."""
     subject: _builtins.str
+    summary: _builtins.str
+    """A refusal's message without its remedy, for the audit log."""
     def __init__(
         self,
         *,
@@ -441,10 +444,11 @@ class Result(_message.Message):
         rejected: _builtins.bool = ...,
         error_kind: _builtins.str = ...,
         subject: _builtins.str = ...,
+        summary: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "error_kind", b"error_kind", "message", b"message", "rejected", b"rejected", "store_version", b"store_version", "subject", b"subject"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "error_kind", b"error_kind", "message", b"message", "rejected", b"rejected", "store_version", b"store_version", "subject", b"subject", "summary", b"summary"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

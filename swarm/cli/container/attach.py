@@ -144,7 +144,7 @@ class Attachment:
                     _write_output(output)
             except SwarmError as error:
                 if self._attached:
-                    raise self._disconnect_error(error.message) from None
+                    raise self._disconnect_error(error.reason) from None
                 raise
         if self._detached:
             click.echo("read escape sequence", err=True)
@@ -206,9 +206,8 @@ class Attachment:
         self._input.put(api.AttachInput(size=api.TerminalSize(rows=rows, columns=columns)))
 
     def _disconnect_error(self, reason: str) -> CliError:
-        reason = reason.removeprefix("Error: ").rstrip(".")
         return CliError(
-            f"swarmctl: The connection to the container was lost ({reason}). "
+            f"swarmctl: The connection to the container was lost ({reason.rstrip('.')}). "
             f"{self._disconnect_hint}"
         )
 

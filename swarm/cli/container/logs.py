@@ -50,7 +50,7 @@ def _resolve_compose_name(client: Client, name: str) -> str:
     views = client.tasks.list(service_ids=[service_id])
     tasks = (view.task for view in views if view.task.slot == slot)
     if (task := last_started(sorted(tasks, key=lambda one: one.meta.created_at_ns))) is None:
-        raise NotFoundError(f"Error: no such container: {name}")
+        raise NotFoundError.with_prefix(f"no such container: {name}")
     return task.id
 
 

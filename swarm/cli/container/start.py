@@ -77,6 +77,6 @@ def port(session: Session, reference: str, private_port: str | None) -> None:
         return
     wanted = private_port if "/" in private_port else f"{private_port}/tcp"
     if wanted not in published:
-        raise CliError(f"Error: No public port '{wanted}' published for {reference}")
+        raise CliError.with_prefix(f"No public port '{wanted}' published for {reference}")
     for address in published[wanted]:
         click.echo(f"{address['HostIp']}:{address['HostPort']}")

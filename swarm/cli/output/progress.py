@@ -46,10 +46,10 @@ def render(view: ServiceProgress, width: int = 80, *, bars: bool = True) -> list
     bar_length = _bar_length(width) if bars else 0
     longest = _LONGEST_ERROR if bars else _UNLIMITED_WIDTH
     lines = _job_lines(view, bar_length) if view.job else [_overall_line(view)]
-    if len(view.slots) <= MAX_SLOTS_SHOWN:
-        lines += [_slot_line(slot, view.job, bar_length, longest) for slot in view.slots]
+    slots = view.slots if len(view.slots) <= MAX_SLOTS_SHOWN else ()
+    lines += [_slot_line(slot, view.job, bar_length, longest) for slot in slots]
     message = " ".join(view.message.split())
-    if message and not any(line.endswith(f": {message}") for line in lines):
+    if message and all(_one_line(slot.error, longest) != message for slot in slots):
         # Wrap the message, because truncating it could cut off a hint at the end.
         lines += textwrap.wrap(f"pending: {message}", max(width, 1), subsequent_indent="  ")
     if view.rollback_message:
@@ -69,12 +69,14 @@ class ProgressDisplay:
         self._quiet = quiet
         self._width = width
         self._shown: list[str] = []
+        self._is_verifying = False
         self._activity, self._next_amount_at = "", 0.0
 
     def update(self, view: ServiceProgress) -> None:
         """Replace the displayed progress with `view`."""
         width = self._width if self._tty else _UNLIMITED_WIDTH
         self._show(render(view, width, bars=self._tty))
+        self._is_verifying = view.verify_seconds is not None and not view.schedule
 
     def update_copy(self, activity: str, done_bytes: int, total_bytes: int) -> None:
         """Replace the displayed progress with that of a copy. An unknown total is 0."""
@@ -101,6 +103,7 @@ class ProgressDisplay:
         self._shown = []
 
     def _show(self, lines: list[str]) -> None:
+        self._is_verifying = False
         if lines != self._shown and not self._quiet:
             self._out.write(_redraw(self._shown, lines) if self._tty else self._new_lines(lines))
             self._out.flush()
@@ -110,8 +113,7 @@ class ProgressDisplay:
         """End the display with a last line, such as "verify: Service abc converged"."""
         if self._quiet or not message:
             return
-        last = self._shown[-1] if self._shown else ""
-        if self._tty and last.startswith("verify: "):
+        if self._tty and self._is_verifying and self._shown:
             self._out.write(_redraw(self._shown, [*self._shown[:-1], message]))
         else:
             self._out.write(f"{message}\n")

@@ -259,7 +259,7 @@ def _print_warnings(warnings: Sequence[str]) -> None:
 
 
 def _no_such(name: str) -> NotFoundError:
-    return NotFoundError(f"Error: no such volume: {name}")
+    return NotFoundError.with_prefix(f"no such volume: {name}")
 
 
 def _to_row(found: api.Volume) -> dict[str, object]:

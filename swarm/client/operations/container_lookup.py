@@ -105,7 +105,7 @@ def find_compose_replica(client: Client, name: str) -> tuple[str, int | None]:
     ]
     _require_one_service(name, [service.name for service, _ in found])
     if not found:
-        raise NotFoundError(f"Error: no such container: {name}")
+        raise NotFoundError.with_prefix(f"no such container: {name}")
     service, slot = found[0]
     return service.id, slot
 
@@ -126,7 +126,7 @@ def find_container(client: Client, reference: str) -> Container:
             owner = client.tasks.get(reference).task.service_id
             found = client.services.get(owner)
         except NotFoundError:
-            raise NotFoundError(f"Error: no such container: {reference}") from None
+            raise NotFoundError.with_prefix(f"no such container: {reference}") from None
     if not is_container(found.spec):
         raise IsServiceError(f"{reference} is a service. Use `swarmctl service` instead.")
     return read_container(client, found)

@@ -211,7 +211,7 @@ def _image_created_ns(client: Client, reference: str) -> int:
         is_named = reference in row.names or f"{reference}:latest" in row.names
         if is_named or (start and row.config_digest.removeprefix("sha256:").startswith(start)):
             return row.created_at_ns
-    raise NotFoundError(f"Error: no such image: {reference}")
+    raise NotFoundError.with_prefix(f"no such image: {reference}")
 
 
 def _matches_reference(name: str, pattern: str) -> bool:

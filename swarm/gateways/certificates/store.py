@@ -247,7 +247,11 @@ def _plain_name(domain: str) -> str:
 
 def to_labels(progress: Progress) -> dict[str, str]:
     """Return the labels of a domain's progress that others can read."""
-    labels = {_LABEL: progress.domain, "status": _describe(progress)}
+    state, remark = _describe(progress)
+    validity = f"Valid until {_format_time(progress.valid_until)}." if progress.valid_until else ""
+    labels = {_LABEL: progress.domain, "status": f"{validity} {remark}".strip()}
+    if state:
+        labels["state"] = state
     if progress.warn_at:
         labels["warn-at"] = str(int(progress.warn_at))
     if progress.note == NO_PROVIDER:
@@ -257,21 +261,18 @@ def to_labels(progress: Progress) -> dict[str, str]:
     return labels
 
 
-def _describe(progress: Progress) -> str:
-    """Return the status that users see, such as "Valid until 2027-03-26 01:02:03 UTC."."""
-    sentences: list[str] = []
-    if progress.valid_until:
-        sentences.append(f"Valid until {_format_time(progress.valid_until)}.")
+def _describe(progress: Progress) -> tuple[str, str]:
+    """Return the state of the domain's order or "", and sentences about it for users."""
     if progress.note:
-        sentences.append(progress.note)
-    elif progress.record and progress.awaits_record:
-        sentences.append(f"Ordering a certificate. Waiting for the record {progress.record.name}")
-    elif progress.error:
+        return "", progress.note
+    if progress.record and progress.awaits_record:
+        return "ordering", f"Ordering a certificate. Waiting for the record {progress.record.name}"
+    if progress.error:
         retry_at = _format_time(progress.retry_at)
-        sentences += [progress.error, f"Attempt {progress.attempts + 1} follows at {retry_at}."]
-    elif progress.attempts or progress.order:
-        sentences.append("Ordering a certificate.")
-    return " ".join(sentences)
+        return "failed", f"{progress.error} Attempt {progress.attempts + 1} follows at {retry_at}."
+    return (
+        ("ordering", "Ordering a certificate.") if progress.attempts or progress.order else ("", "")
+    )
 
 
 def _format_time(seconds: float) -> str:

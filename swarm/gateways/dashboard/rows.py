@@ -43,8 +43,8 @@ from swarm.model.services.schedules import (
 )
 from swarm.model.services.updates import (
     awaited_to_complete,
-    describe_canary,
     has_canary,
+    summarize_canary,
     writes_data,
 )
 from swarm.model.stacks.releases import name_commit
@@ -340,6 +340,7 @@ def _service_row(service: api.Service) -> Json:
             for port, published, target in group_ports(service.ports)
         ],
         "pending": service.pending.message,
+        "pendingAdvice": service.pending.advice,
         "scaledReplicas": service.scaled_replicas,
         "autoscaling": describe_autoscaling(service),
         "isHeld": service.held,
@@ -348,7 +349,7 @@ def _service_row(service: api.Service) -> Json:
         "scheduleProblem": describe_schedule_problem(service),
         "job": _job_row(service) if is_scheduled(service) else None,
         "hasCanary": has_canary(service),
-        "canary": describe_canary(service),
+        "canary": summarize_canary(service),
         "updateState": UPDATE_STATE.name_of(service.update.state),
         "updateStartedAt": service.update.started_at_ns // NS_PER_MS,
         "updateCompletedAt": service.update.completed_at_ns // NS_PER_MS,

@@ -98,7 +98,7 @@ class GuardedControl:
         except InvalidRequest as error:
             if error.code in (ErrorCode.REFUSED, ErrorCode.UNAUTHENTICATED):
                 record = audit.describe_refusal(
-                    control.store, call.culprit, call.request, str(error)
+                    control.store, call.culprit, call.request, error.summary
                 )
                 await self._refusals.record_refusal(record)
             raise
@@ -122,7 +122,7 @@ class _Call:
         if gateway is not None:
             self.culprit = gateway
             if not rights.is_admin(rights.user_of(store, gateway, now_ns)):
-                raise Refused(f"User {gateway.who} may not act as somebody else. Ask an admin.")
+                raise Refused(f"User {gateway.who} may not act as somebody else", "Ask an admin.")
             self.culprit = self.context.caller
         user = rights.user_of(store, self.context.caller, now_ns)
         first = self._first_user = self._first_user or user

@@ -25,7 +25,10 @@ class ErrorCode(Enum):
 
 
 class InvalidRequest(Rejection):
-    """A request was rejected. The one-line message says what is wrong and what to do."""
+    """A request was rejected. The one-line message says what is wrong and what to do.
+
+    `summary` is the message without its remedy.
+    """
 
     def __init__(
         self,
@@ -34,8 +37,10 @@ class InvalidRequest(Rejection):
         *,
         kind: str = ErrorKind.OTHER,
         subject: str = "",
+        summary: str = "",
     ) -> None:
         self.message = _escape(message)
+        self.summary = _escape(summary) or self.message
         super().__init__(self.message, kind=kind, subject=_escape(subject))
         self.code = code
 
@@ -50,8 +55,10 @@ class FailedPrecondition(InvalidRequest):
 class Refused(InvalidRequest):
     """The user has no right to do this. The message names the user, the object and the setting."""
 
-    def __init__(self, message: str, *, subject: str = "") -> None:
-        super().__init__(message, ErrorCode.REFUSED, subject=subject)
+    def __init__(self, summary: str, remedy: str, *, subject: str = "") -> None:
+        super().__init__(
+            f"{summary}. {remedy}", ErrorCode.REFUSED, subject=subject, summary=summary
+        )
 
 
 def _escape(text: str) -> str:
@@ -131,7 +138,11 @@ def rejection_error(result: api.Result) -> InvalidRequest:
     code = _CODES.get(result.code, ErrorCode.CONFLICT)
     kind = ErrorKind.IN_USE if result.code == api.RESULT_IN_USE else result.error_kind
     return InvalidRequest(
-        result.message, code, kind=kind or ErrorKind.OTHER, subject=result.subject
+        result.message,
+        code,
+        kind=kind or ErrorKind.OTHER,
+        subject=result.subject,
+        summary=result.summary,
     )
 
 
@@ -146,4 +157,5 @@ def result_of(invalid: InvalidRequest) -> api.Result:
         rejected=True,
         error_kind=invalid.kind,
         subject=invalid.subject,
+        summary=invalid.summary if invalid.code is ErrorCode.REFUSED else "",
     )

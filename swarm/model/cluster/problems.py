@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from swarm import api
 
 
-def describe_problem(problem: api.Problem) -> str:
+def describe_problem(problem: api.Problem, *, is_brief: bool = False) -> str:
     """Return a line such as "Node n2: This node went down."."""
     name = "" if problem.subject == "cluster" else f" {problem.name}"
-    return f"{problem.subject.capitalize()}{name}: {problem.text}"
+    return f"{problem.subject.capitalize()}{name}: {problem.summary if is_brief else problem.text}"
 
 
 def drop_effects(problems: Sequence[api.Problem]) -> list[api.Problem]:

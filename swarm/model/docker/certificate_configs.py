@@ -15,6 +15,8 @@ NAME_PREFIX = "certificates."
 # This label of a domain's status is "possible" while the domain waits after a failure. The managers
 # can then change it to "requested". It is "never" if the add-on's settings allow no certificate.
 RETRY_LABEL = "retry"
+# This label is "ordering" or "failed" while a domain waits for a certificate.
+_STATE_LABEL = "state"
 # From this time, in seconds since 1970, the certificate's expiry is a problem.
 WARN_AT_LABEL = "warn-at"
 # Together these limits keep a client from filling the managers' memory. A certificate with its
@@ -70,5 +72,11 @@ def describe_certificate(annotations: api.Annotations) -> Json | None:
         until_s = datetime.fromisoformat(f"{found[1]}Z").timestamp()
     except ValueError:
         until_s = 0
-    domain = annotations.labels[LABEL]
-    return {"domain": domain, "validUntil": round(until_s * 1000), "remark": found[2]}
+    labels = annotations.labels
+    state = "failed" if labels.get(RETRY_LABEL) == "never" else ""
+    return {
+        "domain": labels[LABEL],
+        "validUntil": round(until_s * 1000),
+        "remark": found[2],
+        "state": labels.get(_STATE_LABEL, state),
+    }

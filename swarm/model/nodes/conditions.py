@@ -66,6 +66,9 @@ def list_kinds(node: api.Node) -> list[str]:
 
 def describe_condition(node: api.Node, condition: api.NodeCondition) -> str:
     """Return what is wrong, what follows from it and what to do. The text follows a node's name."""
-    consequence = _CONSEQUENCE_BY_EFFECT.get(condition.effect, "")
     advice = _ADVICE_BY_KIND[condition.kind].format(node=node.description.hostname)
-    return f"{condition.message}{consequence}. {advice}"
+    return f"{summarize_condition(condition)}. {advice}"
+
+
+def summarize_condition(condition: api.NodeCondition) -> str:
+    return condition.message + _CONSEQUENCE_BY_EFFECT.get(condition.effect, "")

@@ -49,6 +49,11 @@ def describe_canary(service: api.Service) -> str:
     return service.update.message if has_canary(service) and in_progress(service) else ""
 
 
+def summarize_canary(service: api.Service) -> str:
+    """Return the same as `describe_canary`, but without its commands."""
+    return describe_canary(service) and (service.update.summary or service.update.message)
+
+
 def without_canary(service: api.Service) -> api.Service:
     """Return a copy of the service whose update may reach all replicas."""
     promoted = copy_with(service)

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from swarm import api
-from swarm.model.text import ellipsis
+from swarm.model.text import capitalize, ellipsis
 
 # Git abbreviates to the same length.
 _COMMIT_DIGITS = 7
@@ -29,12 +29,12 @@ def describe_serving(
     names = " and ".join(map(name_release, earlier or serving))
     if earlier:
         verb = "serve" if len(earlier) > 1 else "serves"
-        yield f"R{names[1:]} still {verb}{' in part' if is_newest_serving else ''}."
+        yield f"{capitalize(names)} still {verb}{' in part' if is_newest_serving else ''}."
     elif serving and state != api.RELEASE_STATE_SUCCEEDED:
         kind = "failed" if state == api.RELEASE_STATE_FAILED else "unfinished"
         yield f"The {kind} release stays deployed."
     elif serving:
-        yield f"R{names[1:]} is serving."
+        yield f"{capitalize(names)} is serving."
     elif offers_rollback:
         yield "No release is serving now."
     if offers_rollback and (is_newest_serving or not earlier):

@@ -16,19 +16,28 @@ from swarm.worker.runtime.driver import Runtime, RuntimeConfig, RuntimeFailed
 
 _CHOSEN_FILE = "chosen"
 _OCI_VOLUMES = "oci/volumes"
+_REMEDY = "Repair this runtime, or choose another one with --runtime."
 
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """The selected runtime, with one entry in `reasons` for each runtime that was skipped.
+    """The selected runtime, with the reason for each runtime that was skipped.
 
     `stays` is True if no other runtime was tried because the node has used this one before.
     """
 
     runtime: Runtime
-    reasons: list[str]
+    reason_by_skipped: dict[str, str]
     version: str = ""
     stays: bool = False
+
+
+class ProbeFailed(RuntimeFailed):
+    """`reason` is for a reader who knows which runtime was asked for."""
+
+    def __init__(self, message: str, reason: str) -> None:
+        super().__init__(message)
+        self.reason = reason
 
 
 def explain_choice(choice: Choice) -> str:
@@ -36,9 +45,9 @@ def explain_choice(choice: Choice) -> str:
 
     An example is "Docker isn't running, so runc runs the containers".
     """
-    if not choice.reasons:
+    if not choice.reason_by_skipped:
         return ""
-    why = " and ".join(reason.partition(": ")[2].rstrip(".") for reason in choice.reasons)
+    why = " and ".join(reason.rstrip(".") for reason in choice.reason_by_skipped.values())
     if not choice.runtime.capabilities.runs_containers:
         return f"{why}, so only the built-in image {DEMO_NAME} can run"
     program = choice.version.partition(" ")[0] or choice.runtime.name
@@ -53,7 +62,7 @@ async def choose_runtime(name: str, config: RuntimeConfig, kept: str = "") -> Ch
     """
     if name not in RUNTIMES:
         raise RuntimeFailed(f'Unknown runtime "{name}". Use one of {", ".join(RUNTIMES)}.')
-    reasons: list[str] = []
+    reasons: dict[str, str] = {}
     stays = name == "auto" and kept in DRIVERS
     if stays and kept not in AUTOMATIC_DRIVERS:
         raise RuntimeFailed(
@@ -68,22 +77,18 @@ async def choose_runtime(name: str, config: RuntimeConfig, kept: str = "") -> Ch
         except TimeoutError:
             # The node keeps its choice, so it must not skip a runtime that is only slow.
             await runtime.close()
-            raise RuntimeFailed(
-                f"{candidate}: no test task has run within {HANG_TIMEOUT_S:g} s. Repair this "
-                "runtime, or choose another one with --runtime."
-            ) from None
+            reason = f"no test task has run within {HANG_TIMEOUT_S:g} s. {_REMEDY}"
+            raise ProbeFailed(f"{candidate}: {reason}", reason) from None
         except RuntimeFailed as error:
             if candidate == kept and is_disk_full_error(error):
                 # Only a running agent can remove the task that has filled the disk.
                 return Choice(runtime, reasons, stays=stays)
-            reasons.append(f"{candidate}: {error}")
+            reasons[candidate] = str(error)
         await runtime.close()
     if stays:
-        raise RuntimeFailed(
-            f"{reasons[0]}. This node keeps its tasks there. Repair this runtime, "
-            "or choose another one with --runtime."
-        )
-    raise RuntimeFailed("no runtime works on this node: " + "; ".join(reasons))
+        raise RuntimeFailed(f"{kept}: {reasons[kept]}. This node keeps its tasks there. {_REMEDY}")
+    listed = "; ".join(f"{key}: {reason}" for key, reason in reasons.items())
+    raise ProbeFailed(f"no runtime works on this node: {listed}", reasons.get(name, listed))
 
 
 def find_kept_runtime(folder: Path, *, has_tasks: bool = False) -> str:

@@ -20,15 +20,16 @@ async def test_auto_skips_runtimes_that_do_not_work(tmp_path: Path):
     nothing = {"docker_host": str(tmp_path / "none.sock"), "oci_runtime": "no-such-runtime"}
     choice = await choose_runtime("auto", config(tmp_path, **nothing))
     assert choice.runtime.name == "demo"
-    assert [reason.partition(":")[0] for reason in choice.reasons] == ["docker", "oci"]
-    assert "none.sock" in choice.reasons[0]
-    assert "no-such-runtime" in choice.reasons[1] or "root" in choice.reasons[1]
+    assert list(choice.reason_by_skipped) == ["docker", "oci"]
+    assert "none.sock" in choice.reason_by_skipped["docker"]
+    reason = choice.reason_by_skipped["oci"]
+    assert "no-such-runtime" in reason or "root" in reason
     await choice.runtime.close()
 
 
 async def test_auto_prefers_docker(tmp_path: Path, dockerd: Path):
     choice = await choose_runtime("auto", config(tmp_path, docker_host=str(dockerd)))
-    assert (choice.runtime.name, choice.reasons) == ("docker", [])
+    assert (choice.runtime.name, choice.reason_by_skipped) == ("docker", {})
     await choice.runtime.close()
 
 

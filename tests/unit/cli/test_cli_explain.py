@@ -13,6 +13,7 @@ def test_service(manager, cluster, swarmctl) -> None:
         state=api.TASK_STATE_FAILED,
         timestamp_ns=now_ns - 5 * NS,
         err="task: non-zero exit (3)",
+        has_exited=True,
         container=api.ContainerStatus(exit_code=3),
     )
     running = api.Task(

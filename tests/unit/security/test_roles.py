@@ -27,10 +27,10 @@ def test_caller_is_identified_by_its_certificate(root: certificates.KeyPair) -> 
     )
     tls = {"transport_security_type": [b"ssl"]}
     assert peer_from_auth_context(tls | {"x509_pem_cert": [worker]}) == Peer(
-        Role.WORKER, "n1", "c1", "node n1", ANY
+        Role.WORKER, "n1", "c1", "node n1", ANY, "n1"
     )
     assert peer_from_auth_context(tls | {"x509_pem_cert": [admin]}) == Peer(
-        Role.USER, "", "c1", "user jane", ANY
+        Role.USER, "", "c1", "user jane", ANY, "jane"
     )
 
 

@@ -94,9 +94,9 @@ async def test_nodes_and_users_are_authenticated(
         jane = NodeBundle(request.key_pem, admin, root.certificate_pem)
         await ask(tls.manager_channel(target, jane))
     assert service.callers == [
-        Peer(Role.MANAGER, "m2", "c1", "node m2", ANY),
-        Peer(Role.WORKER, "w1", "c1", "node w1", ANY),
-        Peer(Role.USER, "", "c1", "user jane", ANY),
+        Peer(Role.MANAGER, "m2", "c1", "node m2", ANY, "m2"),
+        Peer(Role.WORKER, "w1", "c1", "node w1", ANY, "w1"),
+        Peer(Role.USER, "", "c1", "user jane", ANY, "jane"),
     ]
 
 

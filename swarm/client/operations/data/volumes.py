@@ -80,7 +80,7 @@ def find_generation(
     on_node = (one for one in known if node in ("", one.hostname, one.node_id))
     found = [one for one in on_node if reference and one.id.startswith(reference)]
     if not found:
-        raise NotFoundError(f"Error: {describe_unknown_generation(reference)}")
+        raise NotFoundError.with_prefix(describe_unknown_generation(reference))
     if len(found) > 1:
         raise SwarmError(f"Several generations begin with {reference}. Add digits, or --node.")
     return found[0]
@@ -96,7 +96,7 @@ def remove_generation(client: Client, found: api.GenerationView, *, dry_run: boo
             "with `swarmctl volume generation ls`."
         )
     if removals and removals[0].refusal:
-        raise SwarmError(f"Error: {removals[0].refusal}")
+        raise SwarmError.with_prefix(removals[0].refusal)
 
 
 def _warn_of_missing(answer: api.ListVolumesResponse) -> list[str]:
@@ -117,7 +117,10 @@ def remove_volumes(
     removals, errors = _try_remove(client, volumes, dangling=False)
     if errors:
         kinds = {one.error_kind for one in removals}
-        raise (InUseError if ErrorKind.IN_USE in kinds else SwarmError)("\n".join(errors))
+        kind = InUseError if ErrorKind.IN_USE in kinds else SwarmError
+        joined = kind("\n".join(error.message for error in errors))
+        joined.reason = "\n".join(error.reason for error in errors)
+        raise joined
     if not keep_definition:
         _remove_definitions(client, volumes)
 
@@ -208,7 +211,7 @@ def prune_volumes(
     gone = [(one, freed[key]) for one in known if (key := (one.name, one.node_id)) in freed]
     remaining = {one.name for one in known if (one.name, one.node_id) not in freed}
     _remove_definitions(client, [one for one, _ in gone if one.name not in remaining])
-    return Pruned(gone, errors, warnings)
+    return Pruned(gone, [error.message for error in errors], warnings)
 
 
 def place_of(volume: api.Volume) -> api.VolumePlace:
@@ -225,17 +228,19 @@ def _remove_definitions(client: Client, volumes: Sequence[api.Volume]) -> None:
 
 def _try_remove(
     client: Client, volumes: Sequence[api.Volume], *, dangling: bool
-) -> tuple[list[api.VolumeRemoval], list[str]]:
-    """Remove volumes. Return the nodes' answers, and an error line for each failure."""
+) -> tuple[list[api.VolumeRemoval], list[SwarmError]]:
+    """Remove volumes. Return the nodes' answers, and an error for each failure."""
     if not volumes:
         return [], []
     request = api.RemoveVolumesRequest(volumes=map(place_of, volumes), dangling=dangling)
     removals = client.volumes.remove(request)
-    errors = [f"Error: {one.refusal}" for one in removals if one.refusal]
+    errors = [SwarmError.with_prefix(one.refusal) for one in removals if one.refusal]
     answered = {(removal.node_id, removal.name) for removal in removals}
     errors += [
-        f"Node {found.hostname} hasn't confirmed yet that volume {found.name} is removed. "
-        "Check with `swarmctl volume ls`."
+        SwarmError(
+            f"Node {found.hostname} hasn't confirmed yet that volume {found.name} is removed. "
+            "Check with `swarmctl volume ls`."
+        )
         for found in volumes
         if (found.node_id, found.name) not in answered
     ]

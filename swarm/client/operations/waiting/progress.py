@@ -57,6 +57,7 @@ class ServiceProgress(NamedTuple):
     verify_seconds: int | None = None
     schedule: str = ""
     image: str = ""
+    waits_for: Sequence[str] = ()
     preparing_node_ids: Sequence[str] = ()
 
 
@@ -94,6 +95,7 @@ def progress_of(criteria: Criteria, tasks: Sequence[api.Task]) -> Convergence:
         job=criteria.must_complete or service.run_skipped,
         verify_seconds=_verify_s(criteria, health),
         schedule=describe_schedule(service),
+        waits_for=criteria.view.waits_for,
         image=criteria.view.spec.task.container.image,
         preparing_node_ids=[
             replica.task.node_id
@@ -238,7 +240,7 @@ def describe_status(progress: Convergence) -> str:
     if view.schedule:
         return view.schedule
     if health.phase is Phase.HELD:
-        return view.message.replace("waits", "waiting", 1)
+        return f"waiting for {' and '.join(view.waits_for)}" if view.waits_for else view.message
     if problem := describe_problem(progress):
         return problem
     has_ended = {replica.state for replica in health.replicas} == {ReplicaState.COMPLETE}

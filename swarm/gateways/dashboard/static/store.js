@@ -13,7 +13,7 @@ import { connect, open } from "./socket.js";
  * @typedef {{expression: string, timezone: string, nextAt: number, runs: Run[]}} Job
  * @typedef {{id: string, name: string, revision: number, taskRevision: number,
  *   scaledReplicas: number, autoscaling: string,
- *   previousRevision: number, ports: Port[], pending: string, isHeld: boolean,
+ *   previousRevision: number, ports: Port[], pending: string, pendingAdvice: string, isHeld: boolean,
  *   isIdle: boolean, schedule: string, scheduleProblem: string, job: Job | null, hasCanary: boolean,
  *   canary: string, updateState: string, updateStartedAt: number, updateCompletedAt: number}} Service
  * @typedef {{stack: string, image: string, mode: string, isContainer: boolean, writesData: boolean, replicas: number,
@@ -24,7 +24,7 @@ import { connect, open } from "./socket.js";
  *   error: string, failures: number, run: number, isUnhealthy: boolean, volumes: string[]}} Task
  * @typedef {{id: string, name: string, subnet: string, options: string[]}} Network
  * @typedef {{id: string, name: string, stack: string, createdAt: number, author: string, isOfCertificates: boolean,
- *   certificate: {domain: string, validUntil: number, remark: string} | null}} SecretOrConfig
+ *   certificate: {domain: string, validUntil: number, remark: string, state: string} | null}} SecretOrConfig
  * @typedef {{id: string, name: string, isVoter: boolean, isReachable: boolean, role: string,
  *   hasAnswered: boolean, commitIndex: number, appliedIndex: number, silentMs: number}} Manager
  * @typedef {{at: number, managers: Manager[], leader: string, leaders: [number, string][]}} Report

@@ -69,7 +69,7 @@ def _identify_peer(view: View, peer: Peer, address: str, acts_for: str) -> api.C
         caller.address = _host_of(address)
         if not caller.user_id:
             # The name grants nothing, but tells an admin whose revoked token this probably is.
-            caller.who += f" as {peer.who.removeprefix('user ')}"
+            caller.who += f" as {peer.name}"
     caller.who = describe_author(caller.who, acts_for)
     return caller
 

@@ -24,7 +24,7 @@ from swarm.manager.core.store import View
 from swarm.model.services.modes import is_scaled_to_zero, replicas_in
 from swarm.model.services.settings import has_schedule
 from swarm.model.stacks.releases import describe_serving, name_release
-from swarm.model.text import join_names
+from swarm.model.text import capitalize, join_names
 from swarm.model.time.durations import NS_PER_MINUTE
 
 # A service that breaks within this time after a deployment belongs to that release's incident.
@@ -52,7 +52,7 @@ def describe_releases(view: View, stack: str, now_ns: int) -> Iterator[str]:
         state = result_of(view, newest, now_ns).state
         has_failed = state == api.RELEASE_STATE_FAILED
         if has_failed:
-            yield f"R{name_release(newest)[1:]} has failed."
+            yield f"{capitalize(name_release(newest))} has failed."
         can_undo = has_failed and rollback_target(view, stack) is not None
         serving = serving_releases(view, stack, now_ns)
         yield from describe_serving(newest, state, serving, offers_rollback=can_undo)
@@ -126,12 +126,14 @@ def _merge_sites(
         elif causes:
             head.text += f" {_describe_cause(view, causes[0])}"
             head.task_id = causes[0].task_id or head.task_id
+    said = {cause.text for cause in causes[:1] if not stopped}
     for cause in causes if heads else ():
         if cause is causes[0] and not stopped:
             cause.cause_id = heads[0].id
         elif any(cause.subject_id == site.subject_id for site in sites):
             # The other service is only a guess, so it must not hide the site's own failure.
-            heads[0].text += "" if cause.text in heads[0].text else f" {cause.text}"
+            heads[0].text += "" if cause.text in said else f" {cause.text}"
+            said.add(cause.text)
             cause.cause_id = heads[0].id
     return heads
 

@@ -242,7 +242,7 @@ def _update_notices(
         notice_by_id[problem.id] = api.Notice(
             problem_id=problem.id,
             episode=problem.episode,
-            summary=ellipsis(describe_problem(problem).partition(". ")[0], _SUMMARY_WIDTH_MAX),
+            summary=ellipsis(describe_problem(problem, is_brief=True), _SUMMARY_WIDTH_MAX),
             incident_id=_incident_of(problem),
             is_warning=problem.is_warning,
             is_closed=_is_failover(problem),  # Lost writes are never resolved.

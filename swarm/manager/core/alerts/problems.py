@@ -35,8 +35,14 @@ from swarm.model.cluster.ca import is_rotating
 from swarm.model.docker.certificate_configs import ERROR_LABEL, LABEL, WARN_AT_LABEL
 from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
 from swarm.model.limits import TOKEN_RENEWAL_NS
+from swarm.model.messages import copy_with
 from swarm.model.networks.ports import is_server
-from swarm.model.nodes.conditions import conditions_of, describe_condition, was_shut_down
+from swarm.model.nodes.conditions import (
+    conditions_of,
+    describe_condition,
+    summarize_condition,
+    was_shut_down,
+)
 from swarm.model.services.autoscaling import describe_autoscaling
 from swarm.model.services.containers import is_container
 from swarm.model.services.health import (
@@ -62,10 +68,11 @@ from swarm.model.services.updates import (
     describe_canary,
     is_paused,
     last_of_update,
+    summarize_canary,
     was_rolled_back,
 )
 from swarm.model.stacks.stacks import stack_of
-from swarm.model.text import blank_unprintable, ellipsis, join_names
+from swarm.model.text import blank_unprintable, capitalize, ellipsis, join_names
 from swarm.model.time.durations import NS_PER_HOUR, NS_PER_MINUTE, NS_PER_SECOND, human_duration
 from swarm.model.transfers import describe_transfer, has_ended, is_backup, kind_name
 from swarm.model.volumes import describe_volume
@@ -112,9 +119,9 @@ def problems_of_data(view: View, owner_name: str, now_ns: int) -> list[api.Probl
     found = [*_describe_worst(judge_coverage(view, row, now_ns) for row in datasets)]
     for problem in found:
         problem.incident_id = _blame_node(view, (row.node_id for row in datasets))
-    found += (
-        _problem("data", f"T{describe_doubt(view, row)[1:]}") for row in datasets if row.forks
-    )
+    for row in (row for row in datasets if row.forks):
+        summary = f"The {rows.describe_dataset(row)} has several versions with different writes"
+        found.append(_problem("data", capitalize(describe_doubt(view, row)), summary=summary))
     found += (problem for row in datasets for problem in _examine_room(view, row))
     found += (problem for row in datasets for problem in _examine_standby(view, row))
     transfers = view.find(api.Transfer, by_owner_name, owner_name)
@@ -136,11 +143,12 @@ def problems_of_data(view: View, owner_name: str, now_ns: int) -> list[api.Probl
 
 def problem_without_leader(hostname: str, since_ns: int) -> api.Problem:
     """Return the problem that a manager reports by itself, because nothing can be committed."""
+    summary = f"Manager {hostname} can't find a leader."
     text = (
-        f"Manager {hostname} can't find a leader. Either most managers are down, or {hostname} is "
-        "cut off from them. Running tasks keep running."
+        f"{summary} Either most managers are down, or {hostname} is cut off from them. Running "
+        "tasks keep running."
     )
-    problem = _problem("leader", text, NODE_ALERT_DELAY_NS, since_ns)
+    problem = _problem("leader", text, NODE_ALERT_DELAY_NS, since_ns, summary=summary)
     return _about("cluster", "", "cluster", [problem])[0]
 
 
@@ -158,18 +166,24 @@ def _about(
         problem.subject, problem.subject_id, problem.name, problem.stack = subject, key, name, stack
         # Nodes and containers write parts of the text, and must not control the reader's terminal.
         problem.text = blank_unprintable(problem.text)
+        problem.summary = blank_unprintable(problem.summary)
     return filled
 
 
-def _problem(kind: str, text: str, delay_ns: int = 0, since_ns: int = 0) -> api.Problem:
-    sentence = f"{text.rstrip('.')}."
-    return api.Problem(id=kind, text=sentence, notify_after_ns=delay_ns, since_ns=since_ns)
+def _problem(
+    kind: str, text: str, delay_ns: int = 0, since_ns: int = 0, *, summary: str = ""
+) -> api.Problem:
+    """Return a problem. It needs a `summary` if its text has several sentences."""
+    text, summary = (f"{one.rstrip('.')}." for one in (text, summary or text))
+    return api.Problem(
+        id=kind, text=text, summary=summary, notify_after_ns=delay_ns, since_ns=since_ns
+    )
 
 
-def _warning(kind: str, text: str, delay_ns: int = 0, since_ns: int = 0) -> api.Problem:
-    problem = _problem(kind, text, delay_ns, since_ns)
-    problem.is_warning = True
-    return problem
+def _warning(
+    kind: str, text: str, delay_ns: int = 0, since_ns: int = 0, *, summary: str = ""
+) -> api.Problem:
+    return copy_with(_problem(kind, text, delay_ns, since_ns, summary=summary), is_warning=True)
 
 
 def _blame_node(view: View, node_ids: Iterable[str]) -> str:
@@ -180,17 +194,20 @@ def _blame_node(view: View, node_ids: Iterable[str]) -> str:
 
 def _examine_node(view: View, node: api.Node) -> Iterator[api.Problem]:
     if node.HasField("quarantine"):
-        yield _problem("quarantine", f"This node is {node.quarantine.reason}")
+        text = f"This node is {node.quarantine.reason}"
+        yield _problem("quarantine", text, summary="This node is in quarantine")
     if is_down(node):
         tasks = view.tasks_of_node(node.id)
         stranded = (t for t in tasks if t.slot and is_desired_running(t) and not is_terminal(t))
-        text = "This node was shut down." if was_shut_down(node) else "This node went down."
+        text = summary = (
+            "This node was shut down." if was_shut_down(node) else "This node went down."
+        )
         if names := sorted({task.service_name for task in stranded}):
             text += (
                 f" No other node has taken its tasks of {join_names(names, 20)}. See why with "
                 f"`swarmctl explain service {names[0]}`."
             )
-        yield _problem(DOWN, text, NODE_ALERT_DELAY_NS, node.status.changed_at_ns)
+        yield _problem(DOWN, text, NODE_ALERT_DELAY_NS, node.status.changed_at_ns, summary=summary)
     for condition in conditions_of(node):
         make = _problem if condition.effect == api.CONDITION_EFFECT_BLOCK else _warning
         kind = CONDITION_KIND.name_of(condition.kind)
@@ -198,17 +215,19 @@ def _examine_node(view: View, node: api.Node) -> Iterator[api.Problem]:
         kind = DOWN if condition.kind == api.CONDITION_KIND_SHUTDOWN else kind
         text = f"This node {describe_condition(node, condition)}"
         text += suggest_removals(view, node.id) if condition.kind == api.CONDITION_KIND_DISK else ""
-        yield make(kind, text, NODE_ALERT_DELAY_NS)
+        summary = f"This node {summarize_condition(condition)}"
+        yield make(kind, text, NODE_ALERT_DELAY_NS, summary=summary)
 
 
 def _examine_quorum(view: View) -> Iterator[api.Problem]:
     voters = count_voters(view)
     if voters.total > 1 and voters.spare <= 0:
+        summary = f"Only {voters.up} managers are up, so the cluster has none to spare."
         text = (
-            f"Only {voters.up} managers are up, so the cluster has none to spare. If another one "
-            f"fails, nothing can be changed and no task is replaced. {advise_on_managers(view)}"
+            f"{summary} If another one fails, nothing can be changed and no task is replaced. "
+            f"{advise_on_managers(view)}"
         )
-        problem = _warning("quorum", text, NODE_ALERT_DELAY_NS)
+        problem = _warning("quorum", text, NODE_ALERT_DELAY_NS, summary=summary)
         problem.incident_id = _blame_node(view, (member.node_id for member in view.voters()))
         yield problem
 
@@ -218,18 +237,18 @@ def _examine_rotation(view: View) -> Iterator[api.Problem]:
     if cluster is None or not is_rotating(cluster):
         return
     if names := sorted(map(hostname_of, find_awaited(view, cluster))):
-        text = (
-            f"Nodes still trust the old root, because {join_names(names)} has no new certificate. "
-            "Start that node, or demote and remove it"
+        summary = (
+            f"Nodes still trust the old root, because {join_names(names)} has no new certificate."
         )
-        yield _warning("rotation", text, NODE_ALERT_DELAY_NS)
+        text = f"{summary} Start that node, or demote and remove it"
+        yield _warning("rotation", text, NODE_ALERT_DELAY_NS, summary=summary)
 
 
 def _examine_versions(view: View) -> Iterator[api.Problem]:
     if features.level_of_cluster(view.cluster()) < features.FEATURE_LEVEL:
-        advice = features.advise_upgrade(view.nodes(), view.cluster())
-        text = f"New features are off until the upgrade is complete. {advice}"
-        yield _warning("versions", text, _UPGRADE_ALERT_DELAY_NS)
+        summary = "New features are off until the upgrade is complete."
+        text = f"{summary} {features.advise_upgrade(view.nodes(), view.cluster())}"
+        yield _warning("versions", text, _UPGRADE_ALERT_DELAY_NS, summary=summary)
 
 
 def _examine_tokens(view: View, now_ns: int) -> Iterator[api.Problem]:
@@ -242,11 +261,9 @@ def _examine_tokens(view: View, now_ns: int) -> Iterator[api.Problem]:
                 day = datetime.fromtimestamp(token.expires_at_ns // NS_PER_SECOND, UTC).date()
                 name = user.spec.annotations.name
                 flag = token.description and f"--description {shlex.quote(token.description)} "
-                text = (
-                    f"Token {token.id} of user {name} is valid only until {day}. Replace it with "
-                    f"`swarmctl user token create {flag}{name}`."
-                )
-                yield _warning(f"token-{token.id}", text)
+                summary = f"Token {token.id} of user {name} is valid only until {day}."
+                text = f"{summary} Replace it with `swarmctl user token create {flag}{name}`."
+                yield _warning(f"token-{token.id}", text, summary=summary)
 
 
 def _examine_certificates(view: View, now_ns: int) -> Iterator[api.Problem]:
@@ -255,13 +272,12 @@ def _examine_certificates(view: View, now_ns: int) -> Iterator[api.Problem]:
         warn_at = labels.get(WARN_AT_LABEL, "")
         if warn_at.isdecimal() and float(warn_at) * NS_PER_SECOND <= now_ns:
             domain = ellipsis(labels[LABEL], _ERROR_WIDTH_MAX)
-            text = (
-                f"The certificate of {domain} must be renewed. "
-                f"{ellipsis(labels.get('status', ''), 3 * _ERROR_WIDTH_MAX)}"
-            )
-            yield _warning(f"certificate-{domain}", text)
+            summary = f"The certificate of {domain} must be renewed."
+            text = f"{summary} {ellipsis(labels.get('status', ''), 3 * _ERROR_WIDTH_MAX)}"
+            yield _warning(f"certificate-{domain}", text, summary=summary)
         if ERROR_LABEL in labels:
-            problem = _warning(DNS, ellipsis(labels[ERROR_LABEL], 4 * _ERROR_WIDTH_MAX))
+            text = ellipsis(labels[ERROR_LABEL], 4 * _ERROR_WIDTH_MAX)
+            problem = _warning(DNS, text, summary="A domain's DNS records can't be changed")
             problem.incident_id = _blame_node(view, (node.id for node in view.nodes()))
             yield problem
 
@@ -270,7 +286,8 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
     if service.site_failure.answers:
         yield _describe_site(view, service)
     if service.HasField("quarantine"):
-        yield _problem("quarantine", f"This service is {service.quarantine.reason}")
+        text = f"This service is {service.quarantine.reason}"
+        yield _problem("quarantine", text, summary="This service is in quarantine")
         return
     if is_paused(service) or _was_rolled_back_automatically(view, service):
         make = _problem if is_paused(service) else _warning
@@ -281,13 +298,15 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
         problem.task_id = blamed.id if blamed is not None else ""
         yield problem
     if awaits_promotion(service):
-        problem = _warning(CANARY, describe_canary(service), 0, service.canary.running_since_ns)
+        text, summary = describe_canary(service), summarize_canary(service)
+        problem = _warning(CANARY, text, 0, service.canary.running_since_ns, summary=summary)
         problem.episode = service.task_revision
         yield problem
     yield from _examine_runs(service)
     yield from _examine_backups(view, service)
     if service.needs_more_replicas:
-        yield _warning("autoscale", describe_autoscaling(service), SERVICE_ALERT_DELAY_NS)
+        text, summary = describe_autoscaling(service), "It needs more replicas than it may have"
+        yield _warning("autoscale", text, SERVICE_ALERT_DELAY_NS, summary=summary)
     if (problem := _examine_tasks(view, service, now_ns)) is not None:
         if describe_failed_run(service) and problem.task_id:
             problem.cause_id = f"{_RUN}:{service.id}"
@@ -335,8 +354,8 @@ def _examine_runs(service: api.Service) -> Iterator[api.Problem]:
 def _examine_backups(view: View, service: api.Service) -> Iterator[api.Problem]:
     """Yield a problem if backups lack some of the service's data, or have nothing to save."""
     spec = view.current_spec(service.id)
-    if text := next((one.problem for one in judge_gaps(view, service)), ""):
-        yield _problem(BACKUP, text, SERVICE_ALERT_DELAY_NS)
+    if gap := next((one for one in judge_gaps(view, service) if one.problem), None):
+        yield _problem(BACKUP, gap.problem, SERVICE_ALERT_DELAY_NS, summary=gap.summary)
     elif labelled_target(spec) and view.running_tasks(service.id):
         stack = stack_of(spec.annotations.labels)
         if not (rows.of_service(view, service) or rows.of_owner(view, stack)):
@@ -350,12 +369,14 @@ def _examine_room(view: View, dataset: api.Dataset) -> Iterator[api.Problem]:
         return
     name = node.description.data.full_volumes.get(dataset.generation.id, "")
     if rows.find_volume(dataset, name) is not None:
-        text = (
-            f"The {describe_volume(name)} on {hostname_of(node)} is full, so writes to it fail. "
-            "Delete some files, or enlarge the disk. See what uses the space with `swarmctl "
-            "system df`."
+        summary = (
+            f"The {describe_volume(name)} on {hostname_of(node)} is full, so writes to it fail."
         )
-        yield _problem("full", text)
+        text = (
+            f"{summary} Delete some files, or enlarge the disk. See what uses the space with "
+            "`swarmctl system df`."
+        )
+        yield _problem("full", text, summary=summary)
 
 
 def _describe_worst(judged: Iterable[api.Coverage]) -> Iterator[api.Problem]:
@@ -363,22 +384,24 @@ def _describe_worst(judged: Iterable[api.Coverage]) -> Iterator[api.Problem]:
     if worst is not None:
         # A user who deploys before adding the target, or moves a volume, needs no message.
         delay_ns = SERVICE_ALERT_DELAY_NS if worst.is_warning else 0
-        yield (_warning if worst.is_warning else _problem)(BACKUP, worst.problem, delay_ns)
+        make = _warning if worst.is_warning else _problem
+        yield make(BACKUP, worst.problem, delay_ns, summary=worst.summary)
 
 
 def _examine_standby(view: View, dataset: api.Dataset) -> Iterator[api.Problem]:
     if unmerged := standbys.list_unmerged(view, dataset.failovers):
         text = standbys.describe_failover(view, dataset, unmerged[-1])
-        problem = _problem(FAILED_OVER, text, _FAILOVER_ALERT_DELAY_NS)
+        summary = standbys.summarize_failover(view, dataset, unmerged[-1])
+        problem = _problem(FAILED_OVER, text, _FAILOVER_ALERT_DELAY_NS, summary=summary)
         problem.incident_id = f"{DOWN}:{unmerged[-1].old_node_id}"
         # The removal of the latest old generation must not repeat the message of an earlier one.
         problem.episode = dataset.failovers[-1].copied_at_ns
         yield problem
     if damage := standbys.describe_damage(view, dataset):
-        yield _problem("damage", damage)
+        yield _problem("damage", damage, summary=f"The {rows.describe_dataset(dataset)} is damaged")
     if (shown := judge_standby(view, dataset)).problem:
         make = _problem if shown.is_missing or shown.needs_confirmation else _warning
-        problem = make(STANDBY, shown.problem, SERVICE_ALERT_DELAY_NS)
+        problem = make(STANDBY, shown.problem, SERVICE_ALERT_DELAY_NS, summary=shown.summary)
         problem.incident_id = _blame_node(view, (dataset.node_id, dataset.standby_node_id))
         yield problem
 
@@ -391,7 +414,9 @@ def _examine_transfer(view: View, transfer: api.Transfer, now_ns: int) -> Iterat
             text = f"The {what} began {human_duration(age_ns).lower()} ago, and hasn't ended"
             yield _warning(f"slow-{kind}", text)
     elif transfer.error and not transfer.cancelled and _is_news(view, transfer):
-        problem = _problem(kind, f"The {what} failed. {transfer.error}", 0, transfer.ended_at_ns)
+        summary = f"The {what} failed."
+        text = f"{summary} {transfer.error}"
+        problem = _problem(kind, text, 0, transfer.ended_at_ns, summary=summary)
         # The message about the node has promised a failover, so its failure is news.
         if transfer.kind != api.TRANSFER_KIND_FAILOVER:
             problem.incident_id = _blame_node(view, (transfer.node_id, transfer.to_node_id))
@@ -443,7 +468,10 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
     for replica in replicas:
         if wait := sole_writers.describe_wait(view, replica.task):
             text = f"{_name_task(view, replica.task)} {wait}"
-            problem = _problem(TASKS, text, SERVICE_ALERT_DELAY_NS)
+            summary = (
+                f"{_name_task(view, replica.task)} waits, because its old task may still write"
+            )
+            problem = _problem(TASKS, text, SERVICE_ALERT_DELAY_NS, summary=summary)
             tasks = view.tasks_of_slot(*slot_key(replica.task))
             problem.incident_id = _blame_node(view, (task.node_id for task in tasks))
             return problem
@@ -454,14 +482,15 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
     if not starting:
         return None
     task = min(starting, key=lambda task: (not task.status.err, task.meta.created_at_ns))
+    summary = f"{_count_tasks(starting)} not running yet."
     text = (
-        f"{_count_tasks(starting)} not running yet. {_name_task(view, task)} is "
+        f"{summary} {_name_task(view, task)} is "
         f"{TASK_STATE.name_of(task.status.state)} on {view.node_name(task.node_id)}"
     )
     if task.status.err:
         text += f", and waits: {ellipsis(task.status.err, _ERROR_WIDTH_MAX)}"
     since_ns = max(task.meta.created_at_ns, task.start_after_ns)
-    return _warning(TASKS, text, SERVICE_ALERT_DELAY_NS, since_ns)
+    return _warning(TASKS, text, SERVICE_ALERT_DELAY_NS, since_ns, summary=summary)
 
 
 def _examine_global(view: View, criteria: Criteria) -> api.Problem | None:
@@ -495,9 +524,8 @@ def _describe_broken(view: View, replica: Replica) -> api.Problem:
     elif replica.failure is not None:
         error = ellipsis(why_ended(task.status), _ERROR_WIDTH_MAX)
         text += f"{', last' if failures > 1 else ''} on {view.node_name(task.node_id)}: {error}"
-    if replica.state is ReplicaState.GIVEN_UP:
-        text += ". It isn't restarted"
-    problem = _problem(TASKS, text, SERVICE_ALERT_DELAY_NS, replica.streak.since_ns)
+    whole = f"{text}. It isn't restarted" if replica.state is ReplicaState.GIVEN_UP else text
+    problem = _problem(TASKS, whole, SERVICE_ALERT_DELAY_NS, replica.streak.since_ns, summary=text)
     problem.task_id = task.id
     return problem
 
@@ -512,9 +540,12 @@ def _describe_unplaced(
         # The scheduler's count adds nothing, because the rest of the message names the node.
         if service.pending.filters == [Reason.NOT_AVAILABLE]:
             reason = service.pending.advice or reason
-    text = f"{_count_tasks(waiting)} without a node{reason and ': '}{reason}"
+    summary = f"{_count_tasks(waiting)} without a node"
+    text = f"{summary}{reason and ': '}{reason}"
     # The tasks' age doesn't date the problem, because each deployment replaces them.
-    problem = (_problem if reason else _warning)(TASKS, text, SERVICE_ALERT_DELAY_NS)
+    problem = (_problem if reason else _warning)(
+        TASKS, text, SERVICE_ALERT_DELAY_NS, summary=summary
+    )
     problem.cause_id = problem.incident_id = cause_id
     return problem
 

@@ -176,4 +176,6 @@ def _examine(view: View, subject: _Subject, now_ns: int) -> list[api.Problem]:
     except Exception as error:
         # One bad object must not hide the problems of all others.
         text = f"The managers can't examine {key or 'the cluster'}: {reason_of(error)}."
-        return [api.Problem(id=f"error:{key}", subject="cluster", name="cluster", text=text)]
+        problem = api.Problem(id=f"error:{key}", subject="cluster", name="cluster")
+        problem.text = problem.summary = text
+        return [problem]

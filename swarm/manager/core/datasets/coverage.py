@@ -31,8 +31,8 @@ from swarm.model.volumes import is_system_path
 
 # A backup of this age is recent under any schedule. An older one may have missed one time.
 _RECENT_NS = 48 * NS_PER_HOUR
-# A text for the user, and True if it is only a warning.
-_Complaint = tuple[str, bool]
+# A sentence about what is wrong, further sentences, and True if it is only a warning.
+_Complaint = tuple[str, str, bool]
 
 
 def is_wanted(view: View, dataset: api.Dataset) -> bool:
@@ -49,12 +49,13 @@ def judge_coverage(view: View, dataset: api.Dataset, now_ns: int) -> api.Coverag
     coverage.owner.CopyFrom(dataset.owner)
     if policy is not None:
         complaints = _list_complaints(view, status, policy, dataset, now_ns)
-        coverage.problem, coverage.is_warning = next(complaints, ("", False))
+        _set_problem(coverage, *next(complaints, ("", "", False)))
     elif wanted and status.planned_at_ns:
-        coverage.problem = (
-            f"The {rows.describe_dataset(dataset)} is no longer backed up. Bring back its labels "
-            "or a default target. If you want no backups, give its services the label "
-            f"{BACKUP.label}={NO_BACKUP}."
+        _set_problem(
+            coverage,
+            f"The {rows.describe_dataset(dataset)} is no longer backed up.",
+            "Bring back its labels or a default target. If you want no backups, give its services "
+            f"the label {BACKUP.label}={NO_BACKUP}.",
         )
     return coverage
 
@@ -68,7 +69,8 @@ def judge_volumes(view: View, dataset: api.Dataset, now_ns: int) -> dict[str, ap
         coverage = judged[volume.name] = copy_with(whole, name=volume.name)
         specs = specs_of_volume(view, volume)
         coverage.is_excluded = is_left_out(volume.name, specs)
-        unset = [] if volume.name in saved else ["planned_target", "problem", "is_warning"]
+        unset = [] if volume.name in saved else ["planned_target", "is_warning"]
+        unset += [] if volume.name in saved else ["problem", "summary"]
         unset += [] if volume.name in whole.last.volumes else ["last", "last_target", "is_recent"]
         for name in unset:
             coverage.ClearField(name)  # pyright: ignore[reportArgumentType]
@@ -87,7 +89,7 @@ def judge_gaps(view: View, service: api.Service) -> list[api.Coverage]:
     whole = api.Coverage(owner=api.DatasetOwner(name=stack or service.name, is_stack=bool(stack)))
     if policy is not None:
         whole.planned_target = policy.target_name
-        whole.problem = f"Backups lack {name_gaps(gaps)}. {describe_gaps(gaps)}"
+        _set_problem(whole, f"Backups lack {name_gaps(gaps)}.", describe_gaps(gaps))
     return [copy_with(whole, name=gap.name) for gap in gaps]
 
 
@@ -99,7 +101,7 @@ def judge_state_coverage(view: View, now_ns: int) -> api.Coverage:
     coverage = _judge_status(view, status, policy, now_ns)
     if policy is not None:
         complaints = _list_complaints(view, status, policy, None, now_ns)
-        coverage.problem, coverage.is_warning = next(complaints, ("", False))
+        _set_problem(coverage, *next(complaints, ("", "", False)))
     return coverage
 
 
@@ -196,6 +198,11 @@ def advise_on_backup(coverage: api.Coverage) -> str:
     return "Add a default target with `swarmctl backup target add`."
 
 
+def _set_problem(coverage: api.Coverage, summary: str, more: str, is_warning: bool = False) -> None:
+    coverage.summary, coverage.is_warning = summary, is_warning
+    coverage.problem = f"{summary} {more}".rstrip()
+
+
 def _judge_status(
     view: View, status: api.BackupStatus, policy: Policy | None, now_ns: int
 ) -> api.Coverage:
@@ -226,29 +233,31 @@ def _list_complaints(
     target = view.get_by_name(api.BackupTarget, name)
     if target is None:
         remedy = f"Add it with `swarmctl backup target add {name} LOCATION --password-file FILE`."
-        yield f"Nothing is backed up, because the target {name} doesn't exist. {remedy}", True
+        yield f"Nothing is backed up, because the target {name} doesn't exist.", remedy, True
         return
     if target.node_id and view.node(target.node_id) is None:
         remedy = f"Run `swarmctl backup target rm {name}`, and add another target."
-        yield f"The {what} has no backup, because the node of {name} was removed. {remedy}", False
+        yield f"The {what} has no backup, because the node of {name} was removed.", remedy, False
     has = describe_backup(
         status.last if target_of_last(view, status) else api.VolumeBackup(), now_ns
     )
     if status.error:
-        yield f"The backup of the {what} failed. {status.error.rstrip('.')}. It has {has}.", False
+        more = f"{status.error.rstrip('.')}. It has {has}."
+        yield f"The backup of the {what} failed.", more, False
     if status.shortfall:
-        yield f"The last backup of the {what} is incomplete. {status.shortfall}", False
+        yield f"The last backup of the {what} is incomplete.", status.shortfall, False
     if status.damage:
         remedy = "The next backup checks and repairs the repository."
-        yield f"Backups of the {what} may be lost. {status.damage.rstrip('.')}. {remedy}", False
+        yield f"Backups of the {what} may be lost.", f"{status.damage.rstrip('.')}. {remedy}", False
     if dataset and target.node_id == dataset.node_id:
         reason = f"the target {name} is on the same node"
         remedy = f"Run `swarmctl volume move {rows.reference_to(view, dataset)}`."
-        yield f"The {what} can't be backed up, because {reason}. {remedy}", True
+        yield f"The {what} can't be backed up, because {reason}.", remedy, True
     is_scheduled = policy.schedule and status.planned_at_ns and not view.is_test_restore
     since_ns = max(status.planned_at_ns, status.last.taken_at_ns)
     if is_scheduled and not _is_recent(since_ns, policy.schedule, now_ns):
         command = f"backup create {dataset.owner.name}" if dataset else "backup create"
-        yield f"The backup of the {what} is overdue. It has {has}. Run `swarmctl {command}`.", True
+        more = f"It has {has}. Run `swarmctl {command}`."
+        yield f"The backup of the {what} is overdue.", more, True
     if status.warning:
-        yield f"The {what} was backed up, with a warning: {status.warning}", True
+        yield f"The {what} was backed up, with a warning: {status.warning}", "", True

@@ -202,17 +202,22 @@ def needs_confirmation(view: View, dataset: api.Dataset) -> bool:
 
 def describe_takeover(view: View, dataset: api.Dataset) -> str:
     """Say when the standby takes over, as the end of a sentence about the data. Else return ""."""
+    return " ".join(explain_takeover(view, dataset)).rstrip()
+
+
+def explain_takeover(view: View, dataset: api.Dataset) -> tuple[str, str]:
+    """Return the two parts of `describe_takeover`, which are the state and the remedy."""
     if needs_confirmation(view, dataset):
         name = rows.node_name(view, dataset)
-        return (
-            f"waits for {name}, and loses nothing if that returns. To continue with the copy on "
-            f"{view.node_name(dataset.standby_node_id)} instead, switch {name} off and run "
+        return f"waits for {name}, and loses nothing if that returns.", (
+            f"To continue with the copy on {view.node_name(dataset.standby_node_id)} instead, "
+            f"switch {name} off and run "
             f"`swarmctl volume move {rows.reference_to(view, dataset)}`. That gives up the last "
             "writes, so it shows how much and asks you."
         )
     failover = find_replacement(view, dataset)
     if failover is None or failover.kind != api.TRANSFER_KIND_FAILOVER:
-        return ""
+        return "", ""
     # The standby begins its wait again after a restart.
     waits = (view.node(failover.to_node_id) or api.Node()).description.data.waits
     reported_ns = (one.since_ns for one in waits if one.transfer_id == failover.id)
@@ -222,8 +227,8 @@ def describe_takeover(view: View, dataset: api.Dataset) -> str:
         f"is failing over to {view.node_name(failover.to_node_id)}, which takes over at {at} "
         f"unless {rows.node_name(view, dataset)} returns."
     )
-    move = f" To take over sooner, run `swarmctl volume move {rows.reference_to(view, dataset)}`."
-    return text + move * bool(failover.lease_id)
+    move = f"To take over sooner, run `swarmctl volume move {rows.reference_to(view, dataset)}`."
+    return text, move * bool(failover.lease_id)
 
 
 def grant_leases(view: View, node_id: str, request: api.Leases) -> api.Leases:
@@ -269,11 +274,16 @@ def _is_readable(view: View, dataset: api.Dataset) -> bool:
     return has_working_pool(node) or not dataset.generation.is_in_pool
 
 
+def summarize_failover(view: View, dataset: api.Dataset, failover: api.Failover) -> str:
+    return (
+        f"{dataset.owner.name} has failed over from {view.node_name(failover.old_node_id)} to "
+        f"{failover.to_hostname}, with its data of {format_time(failover.copied_at_ns, 'UTC')}."
+    )
+
+
 def describe_failover(view: View, dataset: api.Dataset, failover: api.Failover) -> str:
     """Say which writes a failover has lost, and where they are."""
-    old, name = view.node_name(failover.old_node_id), dataset.owner.name
-    text = f"{name} has failed over from {old} to {failover.to_hostname}, with its data of "
-    text += f"{format_time(failover.copied_at_ns, 'UTC')}."
+    old, text = view.node_name(failover.old_node_id), summarize_failover(view, dataset, failover)
     if view.node(failover.old_node_id) is None:
         return f"{text} Later writes are only on the removed node."
     key, volumes = truncate_id(failover.old_generation_id), list_created(dataset)

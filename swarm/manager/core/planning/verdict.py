@@ -40,7 +40,7 @@ from swarm.model.networks.proxy import list_hosts
 from swarm.model.services.sites import describe_answers, list_failed, name_site
 from swarm.model.services.updates import awaits_promotion
 from swarm.model.stacks.releases import name_release
-from swarm.model.text import join_names
+from swarm.model.text import capitalize, join_names
 from swarm.model.time.durations import human_duration
 from swarm.model.volumes import short_volume_name
 
@@ -141,11 +141,11 @@ def _judge_visitors(
     else:
         head = _describe_service(releases, newest, health.sites)
     if newest and is_failed:
-        because = "" if outcome.reason in head else f", because {outcome.reason}"
+        because = "" if outcome.reason in reasons else f", because {outcome.reason}"
         # A rollback would change nothing for visitors while earlier releases serve them.
         can_undo = (reasons or newest in releases) and rollback_target(view, stack) is not None
         undo = f"To go back, run `swarmctl stack rollback {stack}`." if can_undo else ""
-        return _line(_BAD, head, f"R{name_release(newest)[1:]} has failed{because}.", undo)
+        return _line(_BAD, head, f"{capitalize(name_release(newest))} has failed{because}.", undo)
     if reasons or uncertified:
         return _line(_BAD, head)
     if any(map(awaits_promotion, services)):
@@ -280,7 +280,7 @@ def _judge_backups(
         age = human_duration(now_ns - oldest.last.taken_at_ns).lower()
         text, level = f"{age} ago, in {oldest.last_target}.", _GOOD if oldest.is_recent else _WEAK
     for problem in (one for one in problems if kinds.kind_of(one.id) == kinds.BACKUP):
-        return _line(_WEAK if problem.is_warning else _BAD, text, _first_sentence(problem.text))
+        return _line(_WEAK if problem.is_warning else _BAD, text, problem.summary)
     return _line(level, text, remedy=remedy)
 
 
@@ -315,9 +315,5 @@ def _sum_up_problems(
     if others:
         first = min(others, key=lambda problem: (problem.is_warning, problem.stack != stack))
         topic = "One other problem" if len(others) == 1 else f"{len(others)} other problems"
-        text = f"{_first_sentence(describe_problem(first))} See `swarmctl explain cluster`."
+        text = f"{describe_problem(first, is_brief=True)} See `swarmctl explain cluster`."
         yield api.VerdictLine(topic=topic, text=text, level=_WEAK if first.is_warning else _BAD)
-
-
-def _first_sentence(text: str) -> str:
-    return f"{text.partition('. ')[0].rstrip('.')}."

@@ -99,15 +99,13 @@ def describe_call(view: View, caller: api.Caller, request: Message) -> api.Audit
 
 
 def describe_refusal(
-    view: View, caller: api.Caller, request: Message | None, reason: str
+    view: View, caller: api.Caller, request: Message | None, details: str
 ) -> api.AuditRecord:
     """Return the record of a refused call. `request` is None if it hasn't been read."""
     stacks = stacks_named_by(view, request) if request is not None else ()
-    # The remedy in the later sentences would only lengthen the log.
-    details = reason.partition(". ")[0]
     if caller.kind == api.CALLER_KIND_UNKNOWN:
         details = f"No user has the token {caller.token_id}"
-    elif (target := _target_of(view, request)) not in details:
+    elif target := _target_of(view, request):
         details = f"{target}: {details}"
     record = _new_record(caller, stacks, details)
     record.refused = True
@@ -276,7 +274,7 @@ def _task_name(view: View, reference: str) -> str:
     if (service := view.service(reference)) is not None:
         return service.name
     try:
-        return _name_of(resolve.task(view, reference)).removeprefix("task ")
+        return task_name(resolve.task(view, reference))
     except InvalidRequest:
         return reference
 

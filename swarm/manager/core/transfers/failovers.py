@@ -149,7 +149,7 @@ def judge_standby(view: View, dataset: api.Dataset) -> api.StandbyView:
     """Return what a user sees of a dataset's standby, without its copy's age."""
     standby, mode = view.node(dataset.standby_node_id), standbys.policy_of(view, dataset).mode
     shown = api.StandbyView(mode=mode, hostname=rows.unique_name(view, standby) if standby else "")
-    what = f"The {rows.describe_dataset(dataset)}"
+    what, details = f"The {rows.describe_dataset(dataset)}", ""
     if standbys.is_failing_over(view, dataset):
         shown.is_failing_over = True
     elif _should_have_standby(view, dataset):
@@ -163,11 +163,11 @@ def judge_standby(view: View, dataset: api.Dataset) -> api.StandbyView:
         shown.is_missing = bool(_first(obstacles, _STANDBY_LOST | _COPY_USELESS))
         if obstacle:
             start = "has no current standby" if shown.is_missing else "can't fail over"
-            text = obstacle.text
-            shown.problem = text if shown.needs_confirmation else f"{what} {start}. {text}"
+            shown.summary, details = f"{what} {start}.", obstacle.text
     if shown.is_failing_over or shown.needs_confirmation:
-        takeover = standbys.describe_takeover(view, dataset)
-        shown.problem = f"{what} {takeover} {shown.problem}".rstrip()
+        state, remedy = standbys.explain_takeover(view, dataset)
+        shown.summary, details = f"{what} {state}", f"{remedy} {details}"
+    shown.problem = f"{shown.summary} {details}".strip()
     return shown
 
 

@@ -21,6 +21,7 @@ from swarm.manager.core.transfers.concurrency_limits import find_waiting_restore
 from swarm.model.failover import AUTO
 from swarm.model.limits import DATASET_VOLUMES_MAX
 from swarm.model.nodes.conditions import is_shutting_down
+from swarm.model.text import capitalize
 from swarm.model.transfers import is_backup, is_in_place, is_running
 from swarm.model.volumes import describe_volume, is_folder
 
@@ -78,7 +79,7 @@ def _advise_on_move(view: View, dataset: api.Dataset) -> str:
 
 def _as_sentence(reason: str) -> Iterator[str]:
     if reason:
-        yield reason[0].upper() + reason[1:]
+        yield capitalize(reason)
 
 
 def _check_node(view: View, node_id: str, role: str) -> Iterator[str]:

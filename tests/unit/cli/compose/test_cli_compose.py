@@ -492,20 +492,25 @@ def test_invalid_resolve_image_value_is_rejected(folder, swarmctl):
     assert (done.code, done.err) == (1, "Invalid option often for flag --resolve-image\n")
 
 
+def error_about(subject: str, text: str) -> SwarmError:
+    error = SwarmError.with_prefix(f"{subject}: {text}")
+    error.subject = subject
+    return error
+
+
 def test_manager_error_gets_its_file_and_line(folder):
     text = "services: {web: {image: x}}\nsecrets:\n  key: {external: true}\n"
     (folder / "parts.yaml").write_text(text)
     parts = read_stack(read_project(["parts.yaml"], {}), "shop")
     with pytest.raises(SwarmError) as refused, locate_errors(parts):
-        raise SwarmError("Error: secret key: it is too large", subject="secret key")
+        raise error_about("secret key", "it is too large")
     assert refused.value.message == "parts.yaml:3: secret key: it is too large"
     stack = read_stack(read_project(["compose.yaml"], {}, services=["web"]), "shop")
-    said = "Error: service shop_web: invalid cpu limit"
     with pytest.raises(SwarmError) as refused, locate_errors(stack):
-        raise SwarmError(said, subject="service shop_web")
+        raise error_about("service shop_web", "invalid cpu limit")
     assert refused.value.message == "compose.yaml:3: service shop_web: invalid cpu limit"
     with pytest.raises(SwarmError) as refused, locate_errors(stack):
-        raise SwarmError("Error: service other: no", subject="service other")
+        raise error_about("service other", "no")
     assert refused.value.message == "Error: service other: no"
 
 

@@ -112,7 +112,7 @@ function Reasons({ service, failure }) {
     ${service.autoscaling && !explanation?.note && html`<p class="detail">${service.autoscaling}</p>`}
     ${explanation?.note && html`<p class="detail"><${Message} text=${explanation.note} /></p>`}
     ${explanation?.waitsFor.length > 0 && html`<p class="detail">It waits for ${explanation.waitsFor.join(" and ")}.</p>`}
-    ${explanation?.waiting.slice(0, 3).map((group) => html`<div class="detail"><${Refusals} refusals=${group.refusals} />${!service.pending.includes(group.advice) && html`<${Message} text=${group.advice} />`}</div>`)}
+    ${explanation?.waiting.slice(0, 3).map((group) => html`<div class="detail"><${Refusals} refusals=${group.refusals} />${group.advice && group.advice !== service.pendingAdvice && html`<${Message} text=${group.advice} />`}</div>`)}
   `;
 }
 

@@ -84,13 +84,10 @@ export function StackPage({ name }) {
 function Certificate({ domain }) {
   const found = [...cluster.configs.values()].find((one) => one.certificate?.domain === domain)?.certificate;
   if (!found) return html`<span class="quiet">The cluster has ordered no certificate for this domain.</span>`;
-  const { validUntil, remark } = found;
-  const isOrdering = remark.startsWith("Ordering");
-  // A remark may only say whose certificate serves the domain.
-  const isFine = !remark || isOrdering || (remark.startsWith("It is ") && !remark.includes("Attempt"));
+  const { validUntil, remark, state } = found;
   const [level, word] =
     validUntil > now()
-      ? [isFine ? "good" : "busy", `Valid until ${date(validUntil)}`]
-      : [isOrdering ? "busy" : "bad", validUntil ? `Expired on ${date(validUntil)}` : "None yet"];
+      ? [state === "failed" ? "busy" : "good", `Valid until ${date(validUntil)}`]
+      : [state === "ordering" ? "busy" : "bad", validUntil ? `Expired on ${date(validUntil)}` : "None yet"];
   return html`<${Badge} level=${level}>${word}<//> ${remark && sentence(remark)}`;
 }

@@ -31,7 +31,6 @@ export function Canaries({ services, stack }) {
   `;
 }
 
-// The managers' message ends with the commands that the buttons stand for.
 const describeCanary = ({ canary, isHeld }) =>
-  canary.replace(/ Run `.*/, "") ||
+  canary ||
   (isHeld ? "Its canary waits for the services that it depends on." : "An update waits at its canary.");

@@ -9,7 +9,7 @@ from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequ
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_volume_name
 from swarm.manager.core.store.objects import hostname_of
-from swarm.model.text import ellipsis, join_names
+from swarm.model.text import capitalize, ellipsis, join_names
 from swarm.model.transfers import STATE_REPOSITORY, describe_conflict
 from swarm.model.volumes import (
     describe_unknown_generation,
@@ -84,7 +84,7 @@ def locate_files(view: View, place: api.VolumePlace) -> api.VolumePlace:
             f"Node {hostname}, which has the {describe_volume(volume.name)}, {state}. {advice}"
         )
     if doubt := generations.describe_doubt(view, dataset):
-        raise FailedPrecondition(doubt[0].upper() + doubt[1:])
+        raise FailedPrecondition(capitalize(doubt))
     if lock := generations.find_lock(view, dataset):
         raise FailedPrecondition(describe_conflict(lock))
     return api.VolumePlace(name=volume.name, node_id=node.id, generation_id=dataset.generation.id)

@@ -51,7 +51,8 @@ def review_canaries(ctx: PassContext, service: api.Service, spec: api.ServiceSpe
     elif not 0 < canary.running_since_ns <= ctx.now_ns:
         # A time in the future means that the previous leader's clock was ahead.
         canary.running_since_ns = ctx.now_ns
-    changed.update.message = _describe_state(ctx, changed, spec)
+    changed.update.summary, commands = _describe_state(ctx, changed, spec)
+    changed.update.message = f"{changed.update.summary} {commands}".rstrip()
     if changed != service:
         ctx.replace_service(changed)
     return changed != service
@@ -96,7 +97,10 @@ def _choose_slots(ctx: PassContext, service: api.Service, chosen: Sequence[int])
     return [rank[-1] for rank in ranks[:missing]]
 
 
-def _describe_state(ctx: PassContext, service: api.Service, spec: api.ServiceSpec) -> str:
+def _describe_state(
+    ctx: PassContext, service: api.Service, spec: api.ServiceSpec
+) -> tuple[str, str]:
+    """Return what the canary does, and the commands that end it."""
     canary, name = service.canary, service.name
     count, image = len(canary.slots), spec.task.container.image
     stable = ctx.draft.spec(service.id, service.stable_revision)
@@ -106,14 +110,14 @@ def _describe_state(ctx: PassContext, service: api.Service, spec: api.ServiceSpe
     promote = f"Run `swarmctl service promote {name}` to continue"
     abort = f"`swarmctl service abort {name}` to go back."
     if not count:
-        return f"Too few replicas are left to try {version}. {promote}, or {abort}"
+        return f"Too few replicas are left to try {version}.", f"{promote}, or {abort}"
     names = [task_name(api.Task(service_name=name, slot=number)) for number in canary.slots]
     listed = ", ".join(names[:_NAMES_SHOWN_MAX]) + (", ..." if count > _NAMES_SHOWN_MAX else "")
     ending = "s" if count == 1 else ""
     if not is_canary_waiting(service):
-        return f"{share} start{ending} {version} as a canary ({listed})."
+        return f"{share} start{ending} {version} as a canary ({listed}).", ""
     running = f"{share} run{ending} {version} as a canary ({listed})."
     if not canary.promote_after_ns:
-        return f"{running} {promote}, or {abort}"
+        return running, f"{promote}, or {abort}"
     duration = format_duration(canary.promote_after_ns)
-    return f"{running} The update continues after {duration} without a failure. Run {abort}"
+    return f"{running} The update continues after {duration} without a failure.", f"Run {abort}"

@@ -50,17 +50,20 @@ def user_of(view: View, caller: api.Caller, now_ns: int = 0) -> api.User:
             raise _revoked_token()
         if token.expires_at_ns <= now_ns:
             end = datetime.fromtimestamp(token.expires_at_ns // NS_PER_SECOND, UTC)
-            message = (
-                f"Your token expired at {end:%Y-%m-%d %H:%M} UTC. An admin, or root on a manager, "
-                f"gets a new one with `swarmctl user token create {user.spec.annotations.name}`."
+            raise _invalid_token(
+                f"Your token expired at {end:%Y-%m-%d %H:%M} UTC",
+                "An admin, or root on a manager, gets a new one with "
+                f"`swarmctl user token create {user.spec.annotations.name}`.",
             )
-            raise InvalidRequest(message, ErrorCode.UNAUTHENTICATED)
     return user
 
 
 def _revoked_token() -> InvalidRequest:
-    message = "Your token has been revoked. Ask an admin for a new one."
-    return InvalidRequest(message, ErrorCode.UNAUTHENTICATED)
+    return _invalid_token("Your token has been revoked", "Ask an admin for a new one.")
+
+
+def _invalid_token(summary: str, remedy: str) -> InvalidRequest:
+    return InvalidRequest(f"{summary}. {remedy}", ErrorCode.UNAUTHENTICATED, summary=summary)
 
 
 def is_admin(user: api.User) -> bool:

@@ -20,7 +20,7 @@ class Violation(NamedTuple):
 
 
 def refuse(user: api.User, action: str, remedy: str = ASK_ADMIN, subject: str = "") -> Refused:
-    return Refused(f"User {user.spec.annotations.name} may not {action}. {remedy}", subject=subject)
+    return Refused(f"User {user.spec.annotations.name} may not {action}", remedy, subject=subject)
 
 
 def ask_for(user: api.User, flag: str) -> str:

@@ -218,7 +218,7 @@ class _Reader:
             return
         _hide_foreign(message)
         if isinstance(message, api.Problem):
-            message.text = _HIDDEN_PROBLEM
+            message.text = message.summary = _HIDDEN_PROBLEM
         elif isinstance(message, api.ClusterEvent):
             for key in [key for key in message.attributes if not _is_public(message.kind, key)]:
                 del message.attributes[key]

@@ -44,7 +44,7 @@ def test_dead_node_causes_one_message_and_its_return_another(cluster, ops):
     ops.fail_over()
     assert not ops.listen(200)
     cluster.revive("a")
-    assert ops.listen(200) == ["Resolved: Node a: This node went down"]
+    assert ops.listen(200) == ["Resolved: Node a: This node went down."]
 
 
 def test_short_outage_causes_no_message(cluster, ops):

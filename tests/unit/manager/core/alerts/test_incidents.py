@@ -166,7 +166,7 @@ def test_problem_that_outlasts_its_cause_gets_its_own_wait(cluster):
     cluster.say_goodbye("a")
     ops.listen(200)
     cluster.remove_node("a")
-    assert ops.listen(100) == ["Resolved: Node a: This node went down"]
+    assert ops.listen(100) == ["Resolved: Node a: This node went down."]
     assert "1 task is without a node" in ops.listen(40)[0]
 
 

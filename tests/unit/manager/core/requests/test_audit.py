@@ -9,7 +9,7 @@ from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.cluster import users
 from swarm.manager.core.controlapi.secrets import secrets_configs
 from swarm.manager.core.controlapi.services import service
-from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.errors import InvalidRequest, Refused, rejection_error, result_of
 from swarm.manager.core.requests import audit, requests, rights
 from swarm.manager.core.store import Store
 from swarm.manager.core.store import audit as audit_log
@@ -213,9 +213,15 @@ def test_refusal_names_its_object_and_stack() -> None:
         ("Attach", api.AttachInput(start={"reference": key, "port": 80}), "port-forward", ""),
     ):
         caller = copy_with(cluster.viewer, method=method)
-        record = audit.describe_refusal(cluster.store, caller, request, "Vi may not. Ask an admin.")
+        record = audit.describe_refusal(cluster.store, caller, request, "Vi may not")
         assert (record.action, record.details) == (action, f"{prefix}Vi may not")
         assert (record.refused, record.stacks) == (True, ["bank"])
+
+
+def test_stored_refusal_keeps_its_summary_apart() -> None:
+    error = rejection_error(result_of(Refused("Vi may not use a. b", "Ask an admin.")))
+    assert error.summary == "Vi may not use a. b"
+    assert error.message == "Vi may not use a. b. Ask an admin."
 
 
 def test_token_of_a_removed_user_is_refused_and_recorded(cluster: SmallCluster) -> None:
