@@ -186,10 +186,8 @@ class Machine:
     def _list_cgroups(self) -> Iterator[str]:
         for identity in self._list_identities():
             pattern = f"swarm-sw{router_mark(identity.cluster_id, identity.node_id)}-*"
-            for parent in ("", cgroup.OLD_DEPLOYERS_GROUP):
-                for root in (cgroup.CGROUPS, cgroup.CGROUPS / "pids"):
-                    for path in Path(f"{root}{parent}").glob(pattern):
-                        yield f"{parent}/{path.name}"
+            for root in (cgroup.CGROUPS, cgroup.CGROUPS / "pids"):
+                yield from (f"/{path.name}" for path in root.glob(pattern))
 
 
 class Machines:
