@@ -22,6 +22,7 @@ import threading
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 from tests.support.linux.machines import Machine, Machines
@@ -147,16 +148,26 @@ def installed_machines(names: Sequence[str]) -> Machines:
     """
     made = Machines(names)
     made.all[names[0]].copy_folder(EXAMPLES)
-    ask = [sys.executable, ROOT / "deploy/environment.py", "--print-id"]
-    build = subprocess.check_output(ask, text=True).strip()
     for machine in made.all.values():
-        machine.run("mkdir", "-p", "/opt/swarm-builds")
-        machine.run("ln", "-s", sys.prefix, f"/opt/swarm-builds/{build}")
-        machine.run("ln", "-s", sys.prefix, "/opt/swarm")
-        machine.run("ln", "-s", str(ROOT), "/root/swarm")
-        for name in ("swarmctl", "swarmd"):
-            machine.run("ln", "-sf", f"/opt/swarm/bin/{name}", f"/usr/local/bin/{name}")
+        install(machine)
     return made
+
+
+def install(machine: Machine) -> Machine:
+    """Give a fresh or rebooted machine this checkout's programs, and return it."""
+    machine.run("mkdir", "-p", "/opt/swarm-builds")
+    machine.run("ln", "-s", sys.prefix, f"/opt/swarm-builds/{_identify_build()}")
+    machine.run("ln", "-s", sys.prefix, "/opt/swarm")
+    machine.run("ln", "-s", str(ROOT), "/root/swarm")
+    for name in ("swarmctl", "swarmd"):
+        machine.run("ln", "-sf", f"/opt/swarm/bin/{name}", f"/usr/local/bin/{name}")
+    return machine
+
+
+@cache
+def _identify_build() -> str:
+    ask = [sys.executable, ROOT / "deploy/environment.py", "--print-id"]
+    return subprocess.check_output(ask, text=True).strip()
 
 
 def run_page(page: Path) -> None:

@@ -6,7 +6,6 @@ redirects had a router and a middleware with a name such as shop_web-redirect-1.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 
 from swarm import api
@@ -30,7 +29,6 @@ def convert_domains(old: api.ServiceSpec, others: Iterable[api.ServiceSpec]) -> 
     generated, spec = routes.list_generated_routers(old), _undo_ranking(old)
     domains = [domain for router in generated for domain in _take_domains(spec, router)]
     spec.domains.extend(sorted(domains, key=lambda domain: domain.name))
-    drop_moved_labels(spec)
     check_domains(spec)
     proxy.check_labels(spec)
     names = {router.removeprefix(ROUTERS).lower() for router in generated}
@@ -41,16 +39,6 @@ def convert_domains(old: api.ServiceSpec, others: Iterable[api.ServiceSpec]) -> 
         for key in own:
             del spec.annotations.labels[key]
     return spec
-
-
-def drop_moved_labels(spec: api.ServiceSpec) -> None:
-    """Remove the container's labels whose middlewares the domains have taken over."""
-    labels, router = spec.task.container.labels, routes.name_routers(spec)
-    for key, value in list(labels.items()):
-        found = re.fullmatch(rf"{router}-([0-9]{{1,5}})\.middlewares", key, re.IGNORECASE)
-        served = [one for one in spec.domains if found and one.port == int(found[1])]
-        if served and all(list(one.middlewares) == split_list(value) for one in served):
-            del labels[key]
 
 
 def _undo_ranking(old: api.ServiceSpec) -> api.ServiceSpec:

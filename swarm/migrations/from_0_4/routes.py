@@ -13,7 +13,7 @@ from itertools import product
 from swarm import api
 from swarm.model.messages import copy_with
 from swarm.model.networks import routers
-from swarm.model.networks.proxy import ROUTERS
+from swarm.model.networks.proxy import ROUTERS, is_enabled
 from swarm.model.networks.routers import EXCEPT, HOST, MIDDLEWARES, Labels
 
 HOST_LIST = re.compile(rf"{HOST.pattern}(?:\s*\|\|\s*{HOST.pattern})*", re.IGNORECASE)
@@ -27,16 +27,26 @@ def is_old_proxy(spec: api.ServiceSpec) -> bool:
     return f"{MIDDLEWARES}traefik-retry-get.retry.status" in spec.annotations.labels
 
 
-def name_routers(spec: api.ServiceSpec) -> str:
-    """Return a regular expression for the beginning of the routers that `x-domains` generated."""
+def _name_routers(spec: api.ServiceSpec) -> str:
     return re.escape(ROUTERS + spec.annotations.name.replace(".", "-"))
 
 
 def list_generated_routers(spec: api.ServiceSpec) -> list[str]:
-    """Return the routers with a name such as shop_web-8000 or shop_web-redirect-1."""
+    """Return the routers that `x-domains` generated, such as shop_web-80 or shop_web-redirect-1."""
     found = () if spec.domains else routers.list_rules(spec.annotations.labels)
-    name = rf"{name_routers(spec)}(-redirect)?-[0-9]{{1,5}}"
+    name = rf"{_name_routers(spec)}(-redirect)?-[0-9]{{1,5}}"
     return [router for router in found if re.fullmatch(name, router, re.IGNORECASE)]
+
+
+def drop_container_middlewares(spec: api.ServiceSpec) -> None:
+    """Remove the container's labels that give a generated router its middlewares.
+
+    A service with a domain would be refused for them. All revisions lose them, so that their tasks
+    stay equal.
+    """
+    labels, name = spec.task.container.labels, rf"{_name_routers(spec)}-[0-9]{{1,5}}\.middlewares"
+    for key in [key for key in labels if re.fullmatch(name, key, re.IGNORECASE)]:
+        del labels[key]
 
 
 def spell_out(spec: api.ServiceSpec) -> api.ServiceSpec:
@@ -64,7 +74,9 @@ def spell_out(spec: api.ServiceSpec) -> api.ServiceSpec:
         if priority != len(narrowed) and f"{router}.priority".lower() not in lowered:
             labels[f"{router}.priority"] = str(priority)
     spec = copy_with(spec)
-    spec.annotations.labels.update(dict(labels.items() - given.items()))
+    if spec.domains or (generated and is_enabled(labels)):
+        drop_container_middlewares(spec)
+    spec.annotations.labels.update(dict(labels.items() - routers.gather_labels(spec).items()))
     return spec
 
 

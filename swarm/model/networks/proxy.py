@@ -111,7 +111,10 @@ def check_labels(spec: api.ServiceSpec) -> None:
         if key.endswith(f"-{value}.{_PORT}"):
             continue  # This label only defines a service for hand-written routers.
         is_about_domain = spec.domains and (_PROTECTION.match(key) or of_domain.match(key))
-        uses_domain = key.endswith(".service") and _GENERATED_NAME.fullmatch(value)
+        is_defined = not spec.domains and f"{SERVICES}{value}.{_PORT}" in own
+        uses_domain = (
+            key.endswith(".service") and _GENERATED_NAME.fullmatch(value) and not is_defined
+        )
         if (is_about_domain or uses_domain) and not (
             is_served and own.get(key) == value and _has_whole_router(own, key)
         ):

@@ -1,4 +1,4 @@
-"""Read a release's folder in tests/upgrades, which has two files.
+"""Read a release's folder in tests/upgrades, which has these files.
 
 `messages.txt` lists the fields and calls of protos/. `cluster.tar.xz` holds these:
 
@@ -6,6 +6,10 @@
     swarm.backup                    a backup of that cluster
     rows.json                       the result of `read_rows`, as that release has seen it
     passphrase, unlock-key, token   the keys to all this
+
+`site.tar.xz` is another cluster with n1/, n2/, swarm.backup and passphrase. 0.4.0 has deployed the
+project in site/ twice, and has backed it up. 0.5.0 has then run on that state, and has converted
+the service web. The add-on's networks stand in for Traefik.
 """
 
 from __future__ import annotations
@@ -44,8 +48,8 @@ LOG = "/var/log/swarmd.log"
 VERSIONS = sorted(path.name for path in KEPT.glob("*"))
 
 
-def unpack(kept: Path, folder: Path) -> None:
-    archive = kept / "cluster.tar.xz"
+def unpack(kept: Path, folder: Path, name: str = "cluster") -> None:
+    archive = kept / f"{name}.tar.xz"
     subprocess.run(["tar", "--numeric-owner", "-xf", archive, "-C", folder], check=True)
 
 

@@ -11,6 +11,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.domains import find_domain_address
 from swarm.manager.core.store.objects import replacement_of
+from swarm.migrations.from_0_4.domains import convert_domains
 from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.messages import copy_with
 from swarm.model.networks.routers import EXCEPT, gather_labels
@@ -98,6 +99,32 @@ def test_rollback_reaches_a_release_from_before_the_upgrade(cluster) -> None:
     request = api.RollbackStackRequest(name="shop")
     cluster.request(rollback(cluster.store, request, cluster.ids, cluster.now_ns, "")[0])
     assert list_middlewares(cluster.site) == [["auth"], ["auth"]]
+
+
+def test_rollback_reaches_routers_that_no_domain_can_replace(cluster) -> None:
+    cluster.release(old_site(GENERATED | STICKY, WHOLE_SITE))
+    cluster.release(site_of("shop_web", "c.test:80"))
+    cluster.restart()
+    cluster.upgrade()
+    request = api.RollbackStackRequest(name="shop")
+    cluster.request(rollback(cluster.store, request, cluster.ids, cluster.now_ns, "")[0])
+    assert cluster.level == FEATURE_LEVEL
+    assert gather_labels(cluster.site).items() >= WHOLE_SITE.items()
+
+
+def test_service_that_0_5_0_has_converted_keeps_its_tasks() -> None:
+    cluster = OldCluster(5)
+    cluster.release(old_site(GENERATED, WHOLE_SITE))
+    key, task = cluster.id_of("shop_web"), cluster.task_of("shop_web")
+    converted = convert_domains(cluster.site, [])
+    converted.task.CopyFrom(cluster.site.task)
+    cluster.update_service(key, converted)
+    cluster.restart()
+    cluster.request(
+        service.update(cluster.store, key, 0, copy_with(cluster.site, confined=True), "")
+    )
+    cluster.pass_time(30)
+    assert cluster.task_of("shop_web").id == task.id
 
 
 def test_release_of_a_removed_service_is_converted(cluster) -> None:
