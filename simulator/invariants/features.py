@@ -1,4 +1,4 @@
-"""Checks that the cluster turns on no feature that one of its nodes lacks."""
+"""Checks that the cluster turns on no feature that a node lacks, and converts without a loss."""
 
 from collections.abc import Sequence
 
@@ -8,6 +8,7 @@ from swarm import api
 from swarm.manager.core.store import StoreChange
 
 ALL_UPGRADED = "new features wait for all nodes"
+CONVERTED_WHOLE = "a conversion keeps each task and each password"
 
 
 def check_feature_level(cluster: Cluster, changes: Sequence[StoreChange]) -> None:
@@ -16,3 +17,14 @@ def check_feature_level(cluster: Cluster, changes: Sequence[StoreChange]) -> Non
             for name, machine in cluster.machines.items():
                 if machine.description.engine.feature_level < change.new.feature_level:
                     raise Violation(ALL_UPGRADED, f"{name} lacks level {change.new.feature_level}")
+        elif isinstance(old := change.old, api.ServiceRevision) and isinstance(
+            new := change.new, api.ServiceRevision
+        ):
+            if old.spec.task != new.spec.task or _list_guards(old.spec) - _list_guards(new.spec):
+                raise Violation(CONVERTED_WHOLE, f"revision {new.id} has lost something")
+
+
+def _list_guards(spec: api.ServiceSpec) -> set[str]:
+    """Return the middlewares of the spec's routers and domains."""
+    labelled = (one for key, one in spec.annotations.labels.items() if key.endswith(".middlewares"))
+    return {*labelled, *(",".join(domain.middlewares) for domain in spec.domains)} - {""}

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from simulator.patching import Real, mutant, stub
 from swarm import api
+from swarm.manager.core.cluster import feature_level
 from swarm.manager.core.dispatcher import sessions
 from swarm.manager.core.store import domains
 from swarm.model.networks.domains import needs_ingress
@@ -26,3 +27,13 @@ def domain_opens_all_ports(real: Real, address: str, targets: list[str], *_ports
 def agent_gets_passwords(real: Real, row: api.ServiceRevision) -> api.ServiceRevision:
     """Plant a bug that sends the whole spec to the agents."""
     return row
+
+
+@mutant(feature_level._with_domains)
+def conversion_drops_password(
+    real: Real, view: object, service: api.Service, spec: api.ServiceSpec
+) -> api.Service:
+    """Plant a bug that gives a converted domain none of its router's middlewares."""
+    for domain in spec.domains:
+        domain.ClearField("middlewares")
+    return real(view, service, spec)

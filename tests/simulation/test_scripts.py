@@ -14,6 +14,7 @@ from simulator.faults.agents import AgentFaults
 from simulator.faults.new_cluster import force_new_cluster
 from simulator.invariants import CheckedCluster
 from simulator.invariants.convergence import why_not_converged
+from simulator.invariants.features import CONVERTED_WHOLE
 from simulator.invariants.routers import index_routers
 from simulator.invariants.walk import walk_from_outside
 from simulator.mutants import MUTANTS
@@ -38,6 +39,7 @@ from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.cluster.scale import Scale
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
 from swarm.model.networks.networks import NONE
+from swarm.model.networks.proxy import PROXY_NETWORK, PUBLIC_NETWORK
 from swarm.model.services.containers import new_container_spec
 from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.simulation.planted_bugs import (
@@ -47,6 +49,7 @@ from tests.support.simulation.planted_bugs import (
     SAME_ANSWER,
     STARTED_ONCE,
 )
+from tests.support.upgrades.old_labels import GENERATED, WHOLE_SITE
 
 SECOND_NS = 1_000_000_000
 
@@ -351,15 +354,15 @@ def roll_back_to_host_access(cluster: CheckedCluster, user: Client) -> Steps:
     )
 
 
+def install(machine: Machine, level: int) -> None:
+    machine.agent.crash()
+    machine.description = deepcopy(machine.description)
+    machine.description.engine.feature_level = level
+    machine.start_agent()
+
+
 def upgrade_while_worker_is_down(cluster: CheckedCluster, _user: Client) -> Steps:
     """Upgrade one worker long after the other nodes, and then give it the old version again."""
-
-    def install(machine: Machine, level: int) -> None:
-        machine.agent.crash()
-        machine.description = deepcopy(machine.description)
-        machine.description.engine.feature_level = level
-        machine.start_agent()
-
     late = first_worker(cluster)
     late.agent.crash()
     for machine in cluster.machines.values():
@@ -375,7 +378,44 @@ def upgrade_while_worker_is_down(cluster: CheckedCluster, _user: Client) -> Step
     assert not late.agent.connected
 
 
+def convert_while_leaders_crash(cluster: CheckedCluster, user: Client) -> Steps:
+    """Cut the leader's power in the middle of a conversion, and then all managers' at its end."""
+    for name in (PROXY_NETWORK, PUBLIC_NETWORK):
+        row = api.NetworkSpec(annotations={"name": name}, internal=name == PROXY_NETWORK)
+        yield from user.write(
+            "creates", lambda v, ids, _, row=row: networks.create(v, row, ids, "")
+        )
+    for name in "abcd":
+        spec = new_spec(replicas=1)
+        spec.annotations.name = f"{name}_web"
+        spec.task.networks.add(network_id=PUBLIC_NETWORK)
+        for key, value in (GENERATED | WHOLE_SITE).items():
+            own = value.replace("shop", name).replace("a.test", f"{name}.test")
+            spec.annotations.labels[key.replace("shop", name)] = own
+        yield from user.create_service(spec)
+    yield from await_convergence(cluster)
+    task_ids = {task.id for task in cluster.leader().store.tasks()}
+    for machine in cluster.machines.values():
+        install(machine, FEATURE_LEVEL)
+    for count in (1, 4):
+        while not (leader := cluster.leader()) or count_converted(leader.store) < count:
+            yield 0.001
+        assert leader.store.cluster().feature_level < FEATURE_LEVEL
+        for host in [leader] if count == 1 else cluster.managers():
+            host.crash()
+            host.start()
+    while not (leader := cluster.leader()) or leader.store.cluster().feature_level < FEATURE_LEVEL:
+        yield 0.1
+    assert count_converted(leader.store) == 4
+    assert {task.id for task in leader.store.tasks()} == task_ids
+
+
+def count_converted(store) -> int:
+    return sum(bool(row.domain_names) for row in store.services())
+
+
 SCRIPTS = [
+    convert_while_leaders_crash,
     roll_back_while_tasks_wait,
     scale_a_paused_update,
     recover_after_a_promotion,
@@ -400,6 +440,7 @@ SCRIPTS = [
 ]
 # Maps a planted bug to its script and the invariant that it must violate.
 SCRIPTED_BUGS = {
+    "conversion-drops-password": (convert_while_leaders_crash, CONVERTED_WHOLE),
     "start-after-rollback": (roll_back_while_tasks_wait, OVERLAP),
     "node-says-anything": (forge_huge_description, "an entry is small enough for every manager"),
     "refusal-tried-again": (repeat_refused_request, SAME_ANSWER),
@@ -413,7 +454,7 @@ def run_script(script: Script) -> None:
     # The workload "networks" gives each node a router.
     scenario = Scenario(seed=0, workloads=frozenset({"networks"}), task_history_limit=1)
     scenario.scale = Scale(deletions_kept_s=0.5, scored_nodes=1)
-    if script is upgrade_while_worker_is_down:
+    if script in (upgrade_while_worker_is_down, convert_while_leaders_crash):
         scenario.feature_level = FEATURE_LEVEL - 1
     cluster = CheckedCluster(scenario, Trace())
     cluster.start_machines()

@@ -1,8 +1,9 @@
-"""`cluster upgrade` takes a cluster that 0.4.0's own wheel has built to this version."""
+"""The guide's steps take a cluster that 0.4.0's own wheel has built to this version."""
 
 from __future__ import annotations
 
 import re
+import shutil
 import subprocess
 import threading
 import time
@@ -19,7 +20,7 @@ from tests.support.images.debian import write_postgres_image, write_shop_images
 from tests.support.images.registry import publish
 from tests.support.loopback.shop import copy_shop
 from tests.support.networks.lab import Node
-from tests.support.ssh.faults import find_processes
+from tests.support.ssh.faults import find_processes, stop_swarmd
 from tests.support.ssh.internet import serve_internet
 from tests.support.ssh.site import LOG, SshSite, start_site
 from tests.support.volumes.s3 import PASSWORD, S3
@@ -29,6 +30,11 @@ pytestmark = pytest.mark.timeout(3000)
 
 NEW = VERSION.partition("+")[0]
 UPGRADE = "swarmctl cluster upgrade --password-file password"
+INSTALL = "/root/deploy/install.sh --wheel /root/*.whl"
+PACK_RELEASE = """
+from swarm.client.machines.software import pack_release
+open("release.tgz", "wb").write(pack_release())
+"""
 DEPLOY = "cd shop; swarmctl stack deploy -c compose.yaml -c site.yaml shop"
 DOMAINS = [f"{name}.{DOMAIN}" for name in ("www", "admin", "wiki")]
 # Each of these requests needs the password. The web server would answer /health without it.
@@ -189,18 +195,26 @@ def test_upgrade_from_0_4_loses_nothing(site: SshSite, tmp_path: Path) -> None:
     publish(tmp_path / "hub", tmp_path / "newer.image", "library/")
 
     site.install_swarmctl(NEW)
-    assert "interrupts your sites" in site.run(f"{UPGRADE} --plan", exit_code=2)
+    assert "stop swarmd on all" in site.run(UPGRADE, exit_code=1)
+    site.run(f"/opt/swarmctl/bin/python -c '{PACK_RELEASE}'")
+    for node in site.nodes.values():
+        shutil.copy(site.laptop.path("/home/anna/release.tgz"), node.path("/root"))
+        node.shell(f"cd /root; tar -xzf release.tgz; {INSTALL} --prepare")
     with watching_passwords(site):
-        said = site.run(UPGRADE)
-    assert said.index("interrupts your sites") < said.index("Backing up")
-    assert "aren't converted" not in said
+        for node in site.nodes.values():
+            stop_swarmd(node)
+        for node in site.nodes.values():
+            node.shell(INSTALL)
+        site.await_ready_nodes()
+        await_passwords(site, PROTECTED)
+        site.run(UPGRADE)
     assert set(site.list_nodes("EngineVersion").values()) == {NEW}
     await_passwords(site, PROTECTED)
     after = list_images(site), list_certificates(site), read_files(site), find_database(site)
     assert after == before
     assert count_orders(site) == 2
     assert f"admin.{DOMAIN}" in site.run("swarmctl explain stack shop")
-    assert "Converting" not in site.run(UPGRADE)
+    site.run(UPGRADE)
 
     # The old file is refused, because it would lose its passwords.
     site.run(DEPLOY, exit_code=1)
