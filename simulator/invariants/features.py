@@ -1,6 +1,7 @@
 """Checks that the cluster turns on no feature that a node lacks, and converts without a loss."""
 
 from collections.abc import Sequence
+from typing import cast
 
 from simulator.violation import Violation
 from simulator.world.cluster import Cluster
@@ -17,11 +18,13 @@ def check_feature_level(cluster: Cluster, changes: Sequence[StoreChange]) -> Non
             for name, machine in cluster.machines.items():
                 if machine.description.engine.feature_level < change.new.feature_level:
                     raise Violation(ALL_UPGRADED, f"{name} lacks level {change.new.feature_level}")
-        elif isinstance(old := change.old, api.ServiceRevision) and isinstance(
-            new := change.new, api.ServiceRevision
-        ):
-            if old.spec.task != new.spec.task or _list_guards(old.spec) - _list_guards(new.spec):
-                raise Violation(CONVERTED_WHOLE, f"revision {new.id} has lost something")
+        elif isinstance(change.old, api.ServiceRevision) and change.new:
+            _check_conversion(change.old.spec, cast("api.ServiceRevision", change.new))
+
+
+def _check_conversion(old: api.ServiceSpec, row: api.ServiceRevision) -> None:
+    if old.task != row.spec.task or _list_guards(old) - _list_guards(row.spec):
+        raise Violation(CONVERTED_WHOLE, f"revision {row.id} has lost something")
 
 
 def _list_guards(spec: api.ServiceSpec) -> set[str]:
