@@ -135,9 +135,8 @@ def is_being_copied(view: View, nodes: NodeSet, dataset: api.Dataset) -> bool:
     """Return True if the dataset only needs its standby's next copy to be able to fail over."""
     reasons = {obstacle.reason for obstacle in list_obstacles(view, nodes, dataset)}
     is_manual = _is_manual(view, dataset)
-    if reasons & {*_STANDBY_LOST, Reason.COPIES_FAIL} or (
-        reasons & _LEASE_REASONS and not is_manual
-    ):
+    lacks_lease = reasons & _LEASE_REASONS and not is_manual
+    if lacks_lease or reasons & {*_STANDBY_LOST, Reason.COPIES_FAIL}:
         return False
     if Reason.NO_COPY in reasons:
         return Reason.STANDBY_UNFIT not in reasons
