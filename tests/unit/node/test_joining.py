@@ -14,6 +14,7 @@ import pytest
 from swarm import api
 from swarm.api.v1.join_pb2_grpc import JoinServicer, add_JoinServicer_to_server
 from swarm.manager.api.peers.join import TOO_MANY
+from swarm.model.calls.rejections import ErrorKind, Rejection, trailers_of
 from swarm.node import joining
 from swarm.node.addresses import Addresses
 from swarm.node.errors import JoinError
@@ -193,18 +194,13 @@ async def test_join_waits_when_hundreds_of_machines_join(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     nothing = grpc.aio.Metadata()
-    refusals = [
-        (grpc.StatusCode.UNAVAILABLE, "Socket closed"),
-        (
-            grpc.StatusCode.UNAVAILABLE,
-            "Too many nodes are joining at the same time. Try again in a moment.",
-        ),
-    ]
+    busy = grpc.aio.Metadata(*trailers_of(Rejection(TOO_MANY, kind=ErrorKind.TOO_MANY_JOINS)))
+    refusals = [(nothing, "Socket closed"), (busy, TOO_MANY)]
 
     async def join_at(*_: object) -> str:
         if refusals:
-            code, details = refusals.pop(0)
-            raise grpc.aio.AioRpcError(code, nothing, nothing, details=details)
+            trailers, details = refusals.pop(0)
+            raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, nothing, trailers, details)
         return "joined"
 
     monkeypatch.setattr(joining, "_join_at", join_at)
@@ -213,6 +209,6 @@ async def test_join_waits_when_hundreds_of_machines_join(
     root = create_root("c1", now=datetime.now(UTC))
     request = api.JoinClusterRequest(token=generate_token(root.certificate_pem))
     assert await joining.join_cluster(["m1"], request, keys) == "joined"
-    refusals += 3 * [(grpc.StatusCode.UNAVAILABLE, TOO_MANY)]
+    refusals += 3 * [(busy, TOO_MANY)]
     with pytest.raises(JoinError, match="Too many nodes are joining at the same time"):
         await joining.join_cluster(["m1"], request, keys)

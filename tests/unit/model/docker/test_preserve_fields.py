@@ -46,6 +46,7 @@ def _full() -> api.ServiceSpec:
     spec = api.ServiceSpec()
     _fill(spec)
     spec.ClearField("explicit_defaults")  # Each request replaces this field.
+    spec.task.networks[0].ClearField("encrypted")  # The store clears this field in old rows.
     for resources in (spec.task.resources.limits, spec.task.resources.reservations):
         resources.generic[0].count = 0  # Named resources have no count.
     return spec

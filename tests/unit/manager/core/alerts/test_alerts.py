@@ -179,8 +179,7 @@ def test_event_that_ends_before_its_message_is_still_sent():
     assert notifications.write_message(channel, [], 10 * SECOND).past[0].id == "run:job"
 
 
-def test_notices_of_the_previous_version_end_as_they_should(cluster, ops):
-    ops.channel.notices.add(problem_id="drill:db", summary="It would stay down")
+def test_notice_without_an_incident_ends(cluster, ops):
     ops.channel.notices.add(problem_id="down:x", summary="Node x")
     assert (ops.listen(15), *ops.channel.notices) == (["Resolved: Node x"],)
 
