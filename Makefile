@@ -64,7 +64,7 @@ endif
 
 .PHONY: protos-check
 protos-check: venv  ## check that the generated code in swarm/api/v1 matches protos/
-	@$(BIN)/python tools/check_protos.py
+	@$(BIN)/python tools/protos.py --check
 
 .PHONY: check
 check: lint protos-check test  ## run lint and the quick tests, which need no root
@@ -100,12 +100,9 @@ audit:  ## check all lock files against published advisories (needs the internet
 	done; \
 	echo tools/ui/package-lock.json; npm audit --prefix tools/ui --package-lock-only && exit $$status
 
-PROTOS = $(sort $(wildcard protos/swarm/api/v1/*.proto))
-
 .PHONY: protos
 protos:  ## generate swarm/api/v1 from protos/
-	PATH="$(abspath $(BIN)):$$PATH" $(BIN)/python -m grpc_tools.protoc -Iprotos --python_out=. --grpc_python_out=. \
-	  --mypy_out=. --mypy_grpc_out=. $(PROTOS)
+	$(BIN)/python tools/protos.py
 
 SIMULATION = $(BIN)/python -m simulator $(if $(MUTANT),--mutant '$(MUTANT)') \
   $(if $(FAULTS),--faults '$(FAULTS)') $(if $(WORKLOADS),--workloads '$(WORKLOADS)') \
