@@ -229,9 +229,11 @@ def test_upgrade_from_0_4_loses_nothing(site: SshSite, tmp_path: Path) -> None:
         assert "Traceback" not in node.path(LOG).read_text()
 
     # The standby and the backup are those that 0.4.0 has made.
-    site.run("swarmctl swarm update --failover 40s")
     (victim,) = find_database(site)
     site.nodes.pop(victim).cut_power()
+    explain = "swarmctl explain cluster || :"
+    until(lambda: "swarmctl volume move shop" in site.run(explain), saying="the data waits")
+    site.run("swarmctl volume move --force shop")
     until(lambda: set(visit(site, f"https://{DOMAIN}/")) == {"200"}, 300, "the standby serves")
     assert count_orders(site) == 2
     site.run("swarmctl backup restore --force shop")
