@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, Generator
+from contextlib import asynccontextmanager, contextmanager
 
 import aiohttp
 from aiodocker import DockerError
@@ -42,6 +42,16 @@ async def engine_errors(what: str) -> AsyncGenerator[None, None]:
         yield
     except (DockerError, aiohttp.ClientError, OSError, TimeoutError) as error:
         raise RuntimeFailed(f"cannot {what}: {describe_error(error)}") from None
+
+
+@contextmanager
+def ignore_status(*statuses: int) -> Generator[None]:
+    """Leave the block without an error if Docker answers with one of these HTTP statuses."""
+    try:
+        yield
+    except DockerError as error:
+        if error.status not in statuses:
+            raise
 
 
 async def raise_for_status(response: aiohttp.ClientResponse) -> None:

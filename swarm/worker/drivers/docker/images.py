@@ -58,13 +58,10 @@ class DockerImages(ImageEngine):
 
     async def has(self, reference: str) -> bool:
         async with errors.engine_errors(f'look for image "{reference}"'):
-            try:
+            with errors.ignore_status(400, 404):
                 await self.docker.images.inspect(reference)
-            except DockerError as error:
-                if error.status in (400, 404):
-                    return False
-                raise
-        return True
+                return True
+        return False
 
     async def load(self, archive: Path) -> list[str]:
         async with self._record_added() as references:

@@ -15,12 +15,13 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
-from aiodocker import Docker, DockerError
+from aiodocker import Docker
 from aiodocker.containers import DockerContainer
 
 from swarm.worker.drivers.docker.changed_files import copy_changes
 from swarm.worker.drivers.docker.container_config import FILES_LABEL
 from swarm.worker.drivers.docker.contents import DockerContents
+from swarm.worker.drivers.docker.errors import ignore_status
 from swarm.worker.drivers.docker.logs import unix_ns
 
 # The writable folder with the files has this attribute. It moves with the folder, so a swap is
@@ -97,11 +98,8 @@ class KeptFiles:
         """Return the other containers that have the same `files_id` and the same image."""
         found: list[_Container] = []
         for container in await self._list_containers([f"{FILES_LABEL}={own.files_id}"]):
-            try:
+            with ignore_status(404):
                 found += [await _inspect(container)] if container.id != own.id else ()
-            except DockerError as error:
-                if error.status != 404:
-                    raise
         return [one for one in found if one.image_id == own.image_id]
 
     def _open(self, container: _Container) -> DockerContents:

@@ -40,6 +40,7 @@ from swarm.worker.drivers.docker.errors import (
     CONNECTION_STATUS,
     describe_error,
     engine_errors,
+    ignore_status,
     is_name_conflict,
     raise_for_status,
 )
@@ -472,13 +473,10 @@ class DockerRuntime(driver.Runtime):
             container = await self._find_container(task_id)
             if container is None:
                 return
-            try:
+            with ignore_status(304, 404, 409):
                 if signal and grace_s > 0:
                     await self._signal_first(container, signal, grace_s)
                 await container.stop(t=0 if signal else math.ceil(grace_s))
-            except DockerError as error:
-                if error.status not in (304, 404, 409):
-                    raise
 
     async def _signal_first(self, container: DockerContainer, signal: str, grace_s: float) -> None:
         # If the engine rejects the signal, SIGKILL must still follow.
@@ -546,17 +544,13 @@ class DockerRuntime(driver.Runtime):
         async with engine_errors("list containers"):
             await self._networks.replace_dead_agent()
             for container in await self._list_containers([]):
-                try:
+                with ignore_status(404):
                     shown = await container.show()
-                except DockerError as error:
-                    if error.status == 404:
-                        continue
-                    raise
-                task = state.parse_container(shown)
-                self._record_container(task.task_id, container.id, task.labels)
-                written = _list_written(task.labels, shown.get("Mounts"))
-                self._written_volumes_by_task[task.task_id] = written
-                found.append(task)
+                    task = state.parse_container(shown)
+                    self._record_container(task.task_id, container.id, task.labels)
+                    written = _list_written(task.labels, shown.get("Mounts"))
+                    self._written_volumes_by_task[task.task_id] = written
+                    found.append(task)
             await self._pauses.resume_forgotten()
         return found
 
@@ -679,12 +673,9 @@ class DockerRuntime(driver.Runtime):
         measured: dict[str, driver.TaskSpace] = {}
         async with engine_errors("measure the containers' files"):
             for task_id in task_ids:
-                try:
+                with ignore_status(404):
                     if container := await self._find_container(task_id):
                         measured[task_id] = await measure_files(self._docker, container.id)
-                except DockerError as error:
-                    if error.status != 404:
-                        raise
         return measured
 
     async def measure_storage(self) -> driver.Storage:

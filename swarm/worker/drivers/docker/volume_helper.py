@@ -9,12 +9,13 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from aiodocker import Docker, DockerError
+from aiodocker import Docker
 
 from swarm import api
 from swarm.model.messages import copy_with
 from swarm.worker.drivers.docker.container_config import container_config
 from swarm.worker.drivers.docker.contents import DockerContents
+from swarm.worker.drivers.docker.errors import ignore_status
 from swarm.worker.runtime.driver import CLUSTER_LABEL, Identity, PathNotFound, TaskRun
 
 
@@ -57,11 +58,8 @@ class VolumeHelper:
                         await contents.check_dev_null(f"{path}/dev/null")
 
     async def remove_container(self, task_id: str) -> None:
-        try:
+        with ignore_status(404):
             await self.docker().containers.container(self._name(task_id)).delete(v=True)
-        except DockerError as error:
-            if error.status != 404:
-                raise
 
     async def _create_container(
         self, task_id: str, mounts: Sequence[api.Mount], image: str

@@ -19,7 +19,12 @@ from swarm.model.calls.rejections import ErrorKind
 from swarm.model.messages import copy_with
 from swarm.model.volumes import is_anonymous_name, is_named_volume
 from swarm.worker.drivers.docker.contents import request_engine
-from swarm.worker.drivers.docker.errors import describe_error, engine_errors, raise_for_status
+from swarm.worker.drivers.docker.errors import (
+    describe_error,
+    engine_errors,
+    ignore_status,
+    raise_for_status,
+)
 from swarm.worker.drivers.docker.logs import unix_ns
 from swarm.worker.drivers.docker.outside_writers import is_outside, match_writers
 from swarm.worker.drivers.docker.podman import is_podman
@@ -144,12 +149,9 @@ class DockerVolumes(Volumes):
 
     async def inspect(self, name: str) -> api.Volume:
         async with engine_errors(f"inspect volume {name}"):
-            try:
+            with ignore_status(404):
                 volume = await self._docker.volumes.get(name)
                 return _parse_volume(cast("dict[str, Any]", await volume.show()), in_use=False)
-            except DockerError as error:
-                if error.status != 404:
-                    raise
         return api.Volume(name=name, driver="local")
 
     async def delete_folder(self, folder: Path) -> None:
