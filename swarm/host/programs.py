@@ -1,6 +1,9 @@
 """Run a short external program, such as `ip` or `losetup`."""
 
 import subprocess
+from asyncio.subprocess import Process
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
 
 from swarm.model.limits import HANG_TIMEOUT_S
 
@@ -41,3 +44,14 @@ def run_program(
         reason = " ".join(done.stderr.split()) or f"exit code {done.returncode}"
         raise ProgramFailed(f"`{' '.join(command)}` failed: {reason}", done.stderr)
     return done.stdout
+
+
+@asynccontextmanager
+async def kill_on_exit(process: Process) -> AsyncGenerator[None]:
+    """If the process still runs when the block ends, kill it and wait for its end."""
+    try:
+        yield
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.communicate()

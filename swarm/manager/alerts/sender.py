@@ -11,9 +11,9 @@ import logging
 import re
 import signal
 import sys
-from contextlib import suppress
 from urllib.parse import unquote
 
+from swarm.host.programs import kill_on_exit
 from swarm.model.limits import HANG_TIMEOUT_S
 
 _ANSWER_TIMEOUT_S = 20
@@ -46,14 +46,10 @@ async def send_message(url: str, title: str, body: str, kind: str = "info") -> s
     except OSError as error:
         return f"The sender can't start: {error.strerror}."
     try:
-        async with asyncio.timeout(HANG_TIMEOUT_S):
+        async with kill_on_exit(child), asyncio.timeout(HANG_TIMEOUT_S):
             said, _ = await child.communicate(json.dumps([url, title, body, kind]).encode())
     except TimeoutError:
         return f"The sender didn't start within {HANG_TIMEOUT_S:g} s."
-    finally:
-        with suppress(ProcessLookupError):
-            child.kill()
-        await child.wait()
     if child.returncode == -signal.SIGALRM:
         return f"There was no answer within {_ANSWER_TIMEOUT_S} s."
     if child.returncode == 0:

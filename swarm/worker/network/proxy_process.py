@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from swarm.host.background import cancel_and_wait
+from swarm.host.programs import kill_on_exit
 from swarm.worker.network.proxy_commands import Command, Message, send_message
 
 RESTART_DELAY_S = 0.5  # Delay restarts so that a proxy in a crash loop doesn't hog the CPU.
@@ -79,12 +80,8 @@ class ProxyProcess:
                 stdout=asyncio.subprocess.PIPE,
             )
         assert child.stdout is not None
-        try:
+        async with kill_on_exit(child):
             async for line in child.stdout:
                 if done := self._done_by_ticket.get(int(line)):
                     done.set()
             return await child.wait()
-        finally:
-            if child.returncode is None:
-                child.kill()
-                await child.communicate()

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm import api
+from swarm.host.programs import kill_on_exit
 from swarm.host.uninterrupted import uninterrupted
 from swarm.model.limits import PROCESS_LIST_BYTES_MAX
 from swarm.worker.runtime import jail
@@ -83,13 +84,9 @@ class LocalContents:
         process = await asyncio.create_subprocess_exec(
             *copier_command(self.file_system, action, path), stdin=PIPE, stdout=PIPE, stderr=PIPE
         )
-        try:
+        async with kill_on_exit(process):
             yield process
             _, error = await process.communicate()
-        finally:
-            if process.returncode is None:
-                process.kill()
-                await process.communicate()
         if process.returncode == jail.EXIT_NOT_FOUND:
             raise PathNotFound(path, "volume" if "volume" in self.file_system else "container")
         if process.returncode:
@@ -106,13 +103,8 @@ class LocalContents:
         except FileNotFoundError:
             raise RuntimeFailed("The task's node has no ps. Install procps there.") from None
         assert ps.stdout is not None
-        try:
+        async with kill_on_exit(ps):
             table = await read_process_list(ps.stdout.read)
-        except BaseException:
-            with suppress(ProcessLookupError):
-                ps.kill()
-            raise
-        finally:
             _, error = await ps.communicate()
         if ps.returncode:
             reason = error.decode(errors="replace").partition("\n")[0]

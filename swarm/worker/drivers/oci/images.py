@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from swarm.host.disk import fsync_folder
+from swarm.host.programs import kill_on_exit
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.layout import ImageDamaged, Layout, StoredImage
@@ -270,12 +271,8 @@ async def _run_helper(
         process = await asyncio.create_subprocess_exec(
             *command, stdin=stdin, stdout=stdout, stderr=PIPE
         )
-    try:
+    async with kill_on_exit(process):
         out, error = await process.communicate()
-    finally:
-        if process.returncode is None:  # The caller was cancelled, so stop the helper.
-            process.kill()
-            await process.wait()
     if process.returncode:
         why = error.decode(errors="replace") or f"exit code {process.returncode}"
         # A full disk or the OOM killer says nothing about the layer.
