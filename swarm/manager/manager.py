@@ -286,24 +286,12 @@ class Manager:
     def introduce_peer(self, raft_id: int, address: str) -> None:
         self._transport.introduce_peer(raft_id, address)
 
-    def receive_messages(self, messages: list[api.Message]) -> None:
-        self.submit(ev.Received(messages))
-
-    def receive_snapshot(self, message: api.Message, store: Store) -> None:
-        self.submit(ev.SnapshotReceived(message, store))
-
-    def receive_relay(self, batch: api.RelayBatch) -> None:
-        self.submit(ev.Relayed(batch))
-
     def open_session(self, node_id: str) -> AgentSession:
         session = AgentSession(secrets.token_hex(8), node_id, asyncio.Queue())
         self._sessions[session.session_id] = session
         self._sessions_of.setdefault(node_id, []).append(session)
         self.submit(ev.SessionOpened(session.session_id, node_id))
         return session
-
-    def session_message(self, session: AgentSession, message: api.AgentMessage) -> None:
-        self.submit(ev.SessionMessage(session.session_id, message))
 
     def close_session(self, session: AgentSession) -> None:
         if self._forget_session(session.session_id) is not None:

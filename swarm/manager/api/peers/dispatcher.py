@@ -15,7 +15,7 @@ from swarm.manager.core.controlapi.images.unused_images import release
 from swarm.manager.core.dispatcher.image_peers import find_pull_peers, may_copy_pulled
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.errors import ErrorCode, InvalidRequest, not_found
-from swarm.manager.core.events import LargeMessageSent
+from swarm.manager.core.events import LargeMessageSent, SessionMessage
 from swarm.manager.core.store import image_names
 from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes
@@ -135,7 +135,7 @@ class DispatcherApi(DispatcherServicer):
                 cost = 1 + message.ByteSize() / AGENT_MESSAGE_UNIT_BYTES
                 await asyncio.sleep(bucket.wait_s(time.monotonic(), cost))
                 bucket.try_acquire(time.monotonic(), cost)
-                self._manager.session_message(session, message)
+                self._manager.submit(SessionMessage(session.session_id, message))
         except InvalidRequest as invalid:
             session.close_reason = str(invalid)
         finally:

@@ -9,6 +9,7 @@ from swarm.manager.api.calls.authorization import peer_of
 from swarm.manager.api.calls.interceptor import Context
 from swarm.manager.api.cluster.backup import save_state
 from swarm.manager.attach import AttachBroker
+from swarm.manager.core.events import Relayed
 from swarm.manager.errors import Unavailable
 from swarm.manager.health import raft_status
 from swarm.manager.logs import LogBroker
@@ -43,7 +44,7 @@ class ManagersApi(ManagersServicer):
         self, request_iterator: AsyncIterator[api.RelayBatch], context: Context
     ) -> api.RelaySummary:
         async for batch in request_iterator:
-            self._manager.receive_relay(batch)
+            self._manager.submit(Relayed(batch))
         return api.RelaySummary()
 
     async def Logs(

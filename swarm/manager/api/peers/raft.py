@@ -12,6 +12,7 @@ from swarm.manager.api.calls.authorization import peer_of
 from swarm.manager.api.calls.interceptor import Context
 from swarm.manager.core.cluster import admission
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
+from swarm.manager.core.events import Received, SnapshotReceived
 from swarm.manager.core.store import Restoration, Store, View
 from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.errors import Unavailable
@@ -40,7 +41,7 @@ class RaftApi(RaftServicer):
             # Check every batch, because the sender may be removed from the cluster while the stream
             # is open.
             self._admit_sender(sender)
-            self._manager.receive_messages([m for m in batch.messages if m.from_ == sender.raft_id])
+            self._manager.submit(Received([m for m in batch.messages if m.from_ == sender.raft_id]))
         return api.RaftStreamSummary()
 
     async def SendSnapshot(  # type: ignore[override]
@@ -68,7 +69,7 @@ class RaftApi(RaftServicer):
             raise Unavailable(str(error)) from None
         except DiskClosed as error:
             raise Unavailable(str(error)) from None
-        self._manager.receive_snapshot(message, store)
+        self._manager.submit(SnapshotReceived(message, store))
         return api.SnapshotReceipt(accepted=True)
 
     async def _receive_snapshot(
