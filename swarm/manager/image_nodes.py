@@ -87,11 +87,6 @@ class ImageNodes:
         self._bundle = bundle
         self._peers = ImagePeers()
 
-    @property
-    def own_node_id(self) -> str:
-        member = self._manager.store.member(self._manager.core.raft_id)
-        return member.node_id if member is not None else ""
-
     def choose_peers(self, image: api.Image, node_id: str) -> list[api.ImagePeerAddress]:
         return self._peers.find_peers(image, node_id, self._manager.store, time.monotonic())
 
@@ -108,7 +103,7 @@ class ImageNodes:
         clock = asyncio.get_running_loop().time
         deadline, hung_at = clock() + _AGENT_CONNECT_S, clock() + HANG_TIMEOUT_S
         while clock() < min(deadline, hung_at):
-            node = self._manager.store.node(self.own_node_id) or api.Node()
+            node = self._manager.store.node(self._manager.node_id) or api.Node()
             if address := node.description.images.address:
                 async with self._agents.open_channel(address, node.id) as channel:
                     if await _try_connecting(channel, deadline):

@@ -205,10 +205,14 @@ class Manager:
         return self.core.leading
 
     @property
+    def node_id(self) -> str:
+        """The id of this manager's node, or "" until the store has this member."""
+        return (self.store.member(self.core.raft_id) or api.Member()).node_id
+
+    @property
     def hostname(self) -> str:
         """The name by which messages call this manager's node."""
-        node_id = (self.store.member(self.core.raft_id) or api.Member()).node_id
-        return self.store.node_name(node_id)
+        return self.store.node_name(self.node_id)
 
     @property
     def connected_nodes(self) -> int:

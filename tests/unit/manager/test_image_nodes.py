@@ -72,8 +72,8 @@ async def test_manager_waits_for_the_address_of_a_restarted_agent(tmp_path: Path
         node.description.images.address = f"unix:{tmp_path}/{next(names)}"
         return node
 
-    store = SimpleNamespace(node=read_node, member=lambda _: None)
-    manager = cast("Any", SimpleNamespace(store=store, core=SimpleNamespace(raft_id=1)))
+    store = SimpleNamespace(node=read_node)
+    manager = cast("Any", SimpleNamespace(store=store, node_id="own"))
     agents = Agents(manager, lambda address, _: grpc.aio.insecure_channel(address))
     images = ImageNodes(manager, agents, cast("Any", None))
     try:
@@ -121,8 +121,8 @@ async def test_call_waits_while_the_agent_starts(
     virtual_time, monkeypatch: pytest.MonkeyPatch, start_s: int, waited_s: int
 ) -> None:
     monkeypatch.setattr(image_nodes, "_AGENT_RETRY_S", 5)
-    store = SimpleNamespace(node=lambda _: None, member=lambda _: None)
-    manager = cast("Any", SimpleNamespace(store=store, core=SimpleNamespace(raft_id=1)))
+    store = SimpleNamespace(node=lambda _: None)
+    manager = cast("Any", SimpleNamespace(store=store, node_id="own"))
     began, unused = virtual_time(), cast("Any", None)
     images = ImageNodes(manager, unused, unused, lambda: virtual_time() < began + start_s)
     with pytest.raises(Unavailable):

@@ -16,7 +16,8 @@ class NodeMethods(requests.ControlRequests):
     ) -> api.GetNodeResponse:
         """Return a node. If it is a manager whose reachability is unknown, ask the leader."""
         await self.read(context)
-        found = node_view(self._resolve_node(request.reference), self.manager)
+        own_id = self.manager.node_id if request.reference == "self" else ""
+        found = node_view(resolve.node(self.store, own_id or request.reference), self.manager)
         if not found.HasField("manager") or found.manager.reachability != api.REACHABILITY_UNKNOWN:
             return api.GetNodeResponse(node=found)
         return await self.forwarding.on_leader(
@@ -96,9 +97,3 @@ class NodeMethods(requests.ControlRequests):
             view.node.description.ClearField("images")
             answer.nodes.append(view)
         return answer
-
-    def _resolve_node(self, reference: str) -> api.Node:
-        if reference == "self":
-            member = self.store.member(self.manager.core.raft_id)
-            reference = member.node_id if member is not None else reference
-        return resolve.node(self.store, reference)

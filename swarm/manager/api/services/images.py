@@ -61,7 +61,7 @@ class ImageMethods(ControlRequests):
         node's agent.
         """
         await self.read(context)
-        store, node_id = self.store, self.image_nodes.own_node_id
+        store, node_id = self.store, self.manager.node_id
         known = [
             images.resolve_locally(store, q.reference, node_id, only_registry=q.only_registry)
             for q in request.queries
@@ -229,7 +229,7 @@ class ImageMethods(ControlRequests):
 
     async def _register_local(self, found: Sequence[api.Image], context: CallContext) -> None:
         if found:
-            await self._register_images(found, self.image_nodes.own_node_id, context)
+            await self._register_images(found, self.manager.node_id, context)
 
     async def _register_images(
         self, found: Sequence[api.Image], keeper_node_id: str, context: CallContext

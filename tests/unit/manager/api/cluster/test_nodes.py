@@ -43,7 +43,9 @@ async def test_leader_is_asked_if_third_manager_is_reachable() -> None:
         current_members=members.values,
     )
     core = SimpleNamespace(raft_id=1, leader=2, store=store)
-    manager = SimpleNamespace(core=core, store=store, read=_read, reachable_members=lambda: None)
+    manager = SimpleNamespace(
+        core=core, store=store, node_id="m1", read=_read, reachable_members=lambda: None
+    )
     leader = Leader()
     methods = NodeMethods(cast("Manager", manager), cast("Forwarding", leader))
     context: Any = SimpleNamespace(time_remaining=lambda: None)
