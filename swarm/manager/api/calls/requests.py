@@ -35,8 +35,14 @@ MANAGER = api.Caller(kind=api.CALLER_KIND_SOCKET, who="manager")
 _Methods = TypeVar("_Methods", bound="ControlRequests")
 
 
-class _Removal(Protocol):
+class _Request(Protocol):
     request_id: str
+
+
+_Write = TypeVar("_Write", bound=_Request)
+
+
+class _Removal(_Request, Protocol):
     reference: str
 
 
@@ -77,6 +83,17 @@ class ControlRequests:
                 transaction = attempts.send(await self.manager.propose(transaction))
         except StopIteration as done:
             return cast("api.Result", done.value)
+
+    async def commit_request(
+        self,
+        build: Callable[[Store, _Write, str], api.Transaction],
+        request: _Write,
+        caller: api.Caller,
+    ) -> api.Result:
+        """Commit the transaction that `build` makes of the store, the request and its author."""
+        return await self.commit(
+            caller, request.request_id, lambda: build(self.store, request, caller.who)
+        )
 
     async def retry_certificates(self, specs: Sequence[api.ServiceSpec]) -> None:
         """Ask for the missing certificates of services that were just deployed, even unchanged."""

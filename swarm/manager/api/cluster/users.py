@@ -46,9 +46,7 @@ class UserMethods(ControlRequests):
     async def UpdateUser(
         self, request: api.UpdateUserRequest, caller: api.Caller
     ) -> api.UpdateUserResponse:
-        await self.commit(
-            caller, request.request_id, lambda: users.update(self.store, request, caller.who)
-        )
+        await self.commit_request(users.update, request, caller)
         return api.UpdateUserResponse(user=self.written_object(api.User, request.user_id))
 
     @on_leader

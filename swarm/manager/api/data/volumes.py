@@ -131,9 +131,5 @@ class VolumeMethods(ControlRequests):
     async def LeaveVolumes(
         self, request: api.LeaveVolumesRequest, caller: api.Caller
     ) -> api.LeaveVolumesResponse:
-        await self.commit(
-            caller,
-            request.request_id,
-            lambda: visible_data.allow_leaving(self.store, request, caller.who),
-        )
+        await self.commit_request(visible_data.allow_leaving, request, caller)
         return api.LeaveVolumesResponse()

@@ -34,9 +34,7 @@ class ContainerMethods(ImageMethods):
     async def StartContainer(
         self, request: api.StartContainerRequest, caller: api.Caller
     ) -> api.StartContainerResponse:
-        done = await self.commit(
-            caller, request.request_id, lambda: containers.start(self.store, request, caller.who)
-        )
+        done = await self.commit_request(containers.start, request, caller)
         # If the request has changed nothing, the service's version is the older one.
         service = self.store.service(request.service_id)
         version = min(done.store_version, service.meta.version if service else done.store_version)
@@ -46,20 +44,15 @@ class ContainerMethods(ImageMethods):
     async def StopContainer(
         self, request: api.StopContainerRequest, caller: api.Caller
     ) -> api.StopContainerResponse:
-        await self.commit(
-            caller, request.request_id, lambda: containers.stop(self.store, request, caller.who)
-        )
+        await self.commit_request(containers.stop, request, caller)
         return api.StopContainerResponse()
 
     @on_leader
     async def KillContainer(
         self, request: api.KillContainerRequest, caller: api.Caller
     ) -> api.KillContainerResponse:
-        def build() -> api.Transaction:
-            return containers.kill(self.store, request, caller.who)
-
         if self.is_done(request.request_id) or containers.ends_run(self.store, request):
-            await self.commit(caller, request.request_id, build)
+            await self.commit_request(containers.kill, request, caller)
             return api.KillContainerResponse()
         async with self._agent_of(request.task_id) as agent:
             return await agent.KillContainer(request)

@@ -60,9 +60,7 @@ class NetworkMethods(ControlRequests):
     async def ConnectNetwork(
         self, request: api.ConnectNetworkRequest, caller: api.Caller
     ) -> api.ConnectNetworkResponse:
-        await self.commit(
-            caller, request.request_id, lambda: networks.connect(self.store, request, caller.who)
-        )
+        await self.commit_request(networks.connect, request, caller)
         return api.ConnectNetworkResponse()
 
     async def DiagnoseNetworks(

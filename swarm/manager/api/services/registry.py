@@ -36,9 +36,7 @@ class RegistryMethods(ControlRequests):
     async def UpdateRegistry(
         self, request: api.UpdateRegistryRequest, caller: api.Caller
     ) -> api.UpdateRegistryResponse:
-        await self.commit(
-            caller, request.request_id, lambda: registry.update(self.store, request, caller.who)
-        )
+        await self.commit_request(registry.update, request, caller)
         return api.UpdateRegistryResponse()
 
     async def CheckRegistryAccess(

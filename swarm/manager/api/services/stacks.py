@@ -40,11 +40,7 @@ class StackMethods(ServiceChanges):
     async def RecordAdvice(
         self, request: api.RecordAdviceRequest, caller: api.Caller
     ) -> api.RecordAdviceResponse:
-        await self.commit(
-            caller,
-            request.request_id,
-            lambda: releases.record_advice(self.store, request, caller.who),
-        )
+        await self.commit_request(releases.record_advice, request, caller)
         return api.RecordAdviceResponse()
 
     async def StackHistory(
