@@ -16,7 +16,8 @@ from swarm import api
 from swarm.api.v1.join_pb2_grpc import JoinStub
 from swarm.host.background import Background
 from swarm.host.sockets.connection_limit import ConnectionLimit
-from swarm.host.sockets.listener import Listener, bind, choose_family
+from swarm.host.sockets.datagrams import bind_datagrams
+from swarm.host.sockets.listener import Listener, bind
 from swarm.manager.probes import payload_of
 from swarm.model import limits
 from swarm.model.cluster.features import FEATURE_LEVEL_MIN, OLDER_RELEASE_ADVICE, PEER_LEVEL_MIN
@@ -167,19 +168,11 @@ class _Inbox:
         # Nodes on one machine are linked without UDP.
         if host and not is_local_address(manager.advertise_host):
             with suppress(OSError):
-                self._open_udp_port(port)
+                sock = self._stack.enter_context(bind_datagrams("0.0.0.0", port))  # noqa: S104 - as wg does
+                self._loop.add_reader(sock, self._read_datagram, sock)
+                self._stack.callback(self._loop.remove_reader, sock)
                 probes.append(_create_probe(host, port, is_udp=True))
         return probes
-
-    def _open_udp_port(self, port: int) -> None:
-        family, everywhere = choose_family("0.0.0.0", dual_stack=True)  # noqa: S104 - as wg does
-        sock = self._stack.enter_context(socket.socket(family, socket.SOCK_DGRAM))
-        if family == socket.AF_INET6:
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        sock.setblocking(False)
-        sock.bind((everywhere, port))
-        self._loop.add_reader(sock, self._read_datagram, sock)
-        self._stack.callback(self._loop.remove_reader, sock)
 
     def _read_datagram(self, sock: socket.socket) -> None:
         with suppress(OSError):
