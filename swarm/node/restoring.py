@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from swarm import api
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread
-from swarm.images.layout import COPY_BYTES, ImageDamaged, Layout
+from swarm.images.layout import ImageDamaged, Layout
 from swarm.manager.core.cluster.recovery import choose_backup
 from swarm.manager.core.controlapi.data.backup_targets import check_keys, check_s3_location
 from swarm.manager.storage.backup import Backup, BackupReader
@@ -109,13 +109,14 @@ async def _decrypt(
 
 
 async def _download(settings: api.RestoreSettings, work: Path) -> Source:
+    from swarm.worker.images.archive import read_chunks
     from swarm.worker.volumes.backups.state import IMAGES, STATE, download_part
 
     restic = _open_target(settings, work)
     with _as_node_errors():
         stored = choose_backup(await restic.read_backups(), settings.backup_id)
         state = await download_part(restic, stored.id, STATE, work)
-    backup = await _decrypt(settings, _read_chunks(state), None)
+    backup = await _decrypt(settings, read_chunks(state), None)
     if backup.store.get_by_name(api.BackupTarget, stored.target_name) is None:
         raise NodeError(f"Backup {stored.id[:8]} doesn't know its own target. Name another backup.")
     images = None
@@ -171,12 +172,6 @@ def _as_node_errors(advice: str = "") -> Generator[None]:
         raise NodeError(f"{error.finding} Check the keys in the --env-file.") from None
     except StepFailed as error:
         raise NodeError(f"{error}{advice}") from None
-
-
-async def _read_chunks(path: Path) -> AsyncIterator[bytes]:
-    with path.open("rb") as file:
-        while data := await asyncio.to_thread(file.read, COPY_BYTES):
-            yield data
 
 
 def _link_target(place: Path, folder: Path) -> None:
