@@ -227,10 +227,6 @@ class NodeIdentity:
     def update_state(self, **changes: object) -> None:
         self.state = self.folder.update_state(**changes)
 
-    def restore_state(self, before: StoredState) -> None:
-        self.folder.save(before)
-        self.state, self._addresses = before, None
-
     def save_bundle(self, bundle: NodeBundle) -> None:
         """Save and use a renewed certificate, which may have a different role."""
         self.keys.save(bundle, now=datetime.now(UTC))

@@ -244,8 +244,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
         front.check()
         await docker_sockets.open()
         node = Node(config)
-        daemon_api = DaemonApi(node)
-        node.set_daemon_api(daemon_api)
+        daemon_api = node.manager.daemon_api = DaemonApi(node)
         await node.start()
         interceptor = Interceptor(check_certificates(lambda: ""))
         server = await serve_socket(

@@ -268,7 +268,7 @@ class ManagerLifecycle:
                 # swarmd is shutting down while a thread is still rewriting the Raft log. The next
                 # start will finish creating the new cluster.
                 raise
-            self._identity.restore_state(before)
+            self._identity.set_identity(before, self._identity.bundle)
             await self._resume_or_retry()
             raise
         try:

@@ -184,7 +184,7 @@ class ManagerServer:
         join_api = JoinApi(
             self.manager,
             self.forwarding,
-            self._open_join_channel,
+            lambda address: join_channel(address, self._bundle().root_pem, CHANNEL_OPTIONS),
             self._hostname,
             lambda: self._addresses.node_address,
         )
@@ -296,9 +296,6 @@ class ManagerServer:
         if host == self._addresses.advertise_host and node_id == self._bundle().identity.node_id:
             address = join_host_port(self._addresses.own_host(), port)
         return node_channel(address, node_id, self._bundle(), CHANNEL_OPTIONS)
-
-    def _open_join_channel(self, address: str) -> grpc.aio.Channel:
-        return join_channel(address, self._bundle().root_pem, CHANNEL_OPTIONS)
 
     def _cluster_id(self) -> str:
         return self._bundle().identity.cluster_id

@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
 from swarm.host.background import Background, cancel_and_wait
 from swarm.host.trees import remove_tree
 from swarm.manager.errors import Unavailable
@@ -66,10 +65,6 @@ class Node:
         """Whether the node has a problem that an operator must fix."""
         is_blocked = self.manager.state is ManagerState.BLOCKED
         return is_blocked or "certificate" in self.identity.problems
-
-    def set_daemon_api(self, daemon_api: DaemonServicer) -> None:
-        """Set the node API that a manager serves remotely. Call this before `start`."""
-        self.manager.daemon_api = daemon_api
 
     async def start(self) -> None:
         """Resume the role that is saved in the state folder.
