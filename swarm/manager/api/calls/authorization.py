@@ -23,6 +23,12 @@ _METHODS = [m for m in DESCRIPTOR.services_by_name["Control"].methods if m.name 
 CONTROL_METHODS: Final = tuple(method.name for method in _METHODS)
 STREAMED_METHODS: Final = frozenset(method.name for method in _METHODS if method.server_streaming)
 
+# These calls run on the manager that receives them, so only users may make them.
+_NEVER_FORWARDED = (
+    *("Attach", "Audit", "Backup", "WatchManagers"),
+    *("CommitContainer", "CompareFiles", "ListProcesses", "ReadFiles", "ReadRoot", "WriteFiles"),
+    *("BuildImage", "LoadImage", "PullImage", "PushImage", "ResolveImages", "SaveImage"),
+)
 ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     "/swarm.api.v1.Raft/Stream": _MANAGERS,
     "/swarm.api.v1.Raft/SendSnapshot": _MANAGERS,
@@ -49,23 +55,12 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     # `Calls` stream is authorized separately.
     **{_CONTROL + name: _USERS | _MANAGERS for name in CONTROL_METHODS},
     _CONTROL + "Calls": _USERS | _MANAGERS,
-    # These calls are never forwarded to the leader, so only users may make them.
-    **{
-        _CONTROL + name: _USERS
-        for name in ("Backup", "Attach", "ReadFiles", "WriteFiles", "ListProcesses")
-    },
-    **{
-        _CONTROL + name: _USERS
-        for name in ("ReadRoot", "CommitContainer", "WatchManagers", "CompareFiles")
-    },
+    **{_CONTROL + name: _USERS for name in _NEVER_FORWARDED},
     # Only managers may register an image. They do so once the image is stored on a node.
     _CONTROL + "RegisterImages": _MANAGERS,
     _CONTROL + "AppendAudit": _MANAGERS,
     # The registry subprocess requests its TLS certificate from the manager on the same node.
     _CONTROL + "CreateRegistryCertificate": _ON_THE_NODE,
-    # Image transfers run on the node that receives the request and are never forwarded.
-    **{_CONTROL + name: _USERS for name in ("LoadImage", "SaveImage", "PullImage", "BuildImage")},
-    **{_CONTROL + name: _USERS for name in ("PushImage", "ResolveImages", "Audit")},
 }
 
 RAFT_METHODS: Final = frozenset(name for name in ALLOWED if name.startswith("/swarm.api.v1.Raft/"))
