@@ -12,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
+from swarm.host.disk import write_all
 from swarm.model.containers.file_target import FILE_PERMISSIONS
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused, TaskFile
 from swarm.worker.runtime.mounts import file_system_type
@@ -129,14 +130,11 @@ def _refuse_foreign_owners(files: Iterable[TaskFile]) -> None:
 
 
 def _write_file(path: Path, file: TaskFile) -> None:
-    with suppress(FileNotFoundError):
-        path.unlink()
+    path.unlink(missing_ok=True)
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
     descriptor = os.open(path, flags, 0o600)
     try:
-        left = memoryview(file.data)
-        while left:
-            left = left[os.write(descriptor, left) :]
+        write_all(descriptor, file.data, 0)
         if os.geteuid() == 0:
             os.fchown(descriptor, file.uid, file.gid)
         os.fchmod(descriptor, file.mode & FILE_PERMISSIONS)

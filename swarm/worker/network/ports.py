@@ -18,6 +18,7 @@ from itertools import islice
 from pathlib import Path
 
 from swarm import api
+from swarm.host.background import Background
 from swarm.host.sockets.datagrams import bind_datagrams
 from swarm.host.sockets.listener import bind
 from swarm.model.limits import HANG_TIMEOUT_S, PORT_FAULTS_MAX
@@ -101,7 +102,7 @@ class NodePorts:
         self._sockets_by_task: dict[str, _Bound] = {}
         self._proxy: ProxyProcess | None = None
         self._idle_timer: asyncio.TimerHandle | None = None
-        self._closing_proxies: set[asyncio.Task[None]] = set()
+        self._closing_proxies = Background()
 
     def set_router(self, namespace_path: str, inner_address: str) -> None:
         """Tell the proxy which network namespace and source address to use for reaching tasks."""
@@ -187,7 +188,7 @@ class NodePorts:
             self._release_port(published)
         for task_id in self._sockets_by_task:
             await self.close_task(task_id, 0, cut=False)
-        await asyncio.gather(*retries, *self._closing_proxies, return_exceptions=True)
+        await asyncio.gather(*retries, self._closing_proxies.wait(), return_exceptions=True)
         if self._lock is not None:
             self._lock.close()
 
@@ -461,9 +462,7 @@ class NodePorts:
 
     def _stop_proxy(self) -> None:
         if self._proxy is not None:
-            closing = asyncio.create_task(self._proxy.close())
-            self._closing_proxies.add(closing)
-            closing.add_done_callback(self._closing_proxies.discard)
+            self._closing_proxies.spawn(self._proxy.close())
             self._proxy = None
 
 
