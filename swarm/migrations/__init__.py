@@ -17,7 +17,7 @@ from swarm.migrations.from_0_4 import domains, routes, rows
 from swarm.migrations.from_0_4.keys import fill_keys as convert_volume
 from swarm.model.cluster.features import level_of_cluster
 from swarm.model.messages import copy_with
-from swarm.model.networks.proxy import PROXY_NETWORK, PROXY_SERVICE
+from swarm.model.networks.proxy import PROXY_NETWORK, list_proxy_labels
 
 __all__ = ["convert_revisions", "convert_row", "convert_volume"]
 
@@ -32,8 +32,6 @@ class Stored(Protocol):
     def store_version(self) -> int: ...
     def cluster(self) -> api.Cluster | None: ...
     def services(self) -> Collection[api.Service]: ...
-    def service_by_name(self, name: str) -> api.Service | None: ...
-    def current_spec(self, service_id: str) -> api.ServiceSpec: ...
     def spec(self, service_id: str, revision: int) -> api.ServiceSpec | None: ...
     def rows(self, row_type: type[api.ServiceRevision]) -> Collection[api.ServiceRevision]: ...
     def get_by_name(self, row_type: type[api.Network], name: str) -> api.Network | None: ...
@@ -42,20 +40,18 @@ class Stored(Protocol):
 def convert_row(row: _Row, stored: Stored) -> _Row | None:
     """Return a row of an older level in today's shape. A second call changes nothing.
 
-    The last release must be able to use the result. Return None if the store must reject it.
+    The last release must be able to use the result, so a spec's task stays as it is. Return None if
+    the store must reject the row.
     """
     if isinstance(row, api.Channel):
         rows.drop_drill_notices(row := copy_with(row))
     elif isinstance(row, api.ServiceRevision):
         if rows.has_lost_race(row, stored.rows(api.ServiceRevision), stored.store_version):
             return None
-        proxy = stored.service_by_name(PROXY_SERVICE) or api.Service()
+        spec = routes.spell_out(row.spec)
         is_0_4 = level_of_cluster(stored.cluster()) == _LEVEL_OF_0_4
-        is_0_4 |= routes.is_old_proxy(stored.current_spec(proxy.id))
-        convert = routes.spell_out if is_0_4 else from_0_5.convert_spec
-        row = copy_with(row)
-        row.spec.CopyFrom(convert(row.spec))
-        rows.drop_encrypted_flags(row.spec.task.networks)
+        if spec != row.spec and (is_0_4 or from_0_5.spelled_out(row.spec, _list_specs(stored))):
+            (row := copy_with(row)).spec.CopyFrom(spec)
     return row
 
 
@@ -67,21 +63,37 @@ def convert_revisions(
     Raise ValueError with sentences for the user if the current one can't be converted yet. An
     earlier one then keeps its routers.
     """
-    old = [row for row in revisions if routes.list_generated_routers(row.spec)]
-    proxy = stored.service_by_name(PROXY_SERVICE) or api.Service()
-    # An unfinished update of the add-on may still go back.
-    proxies = (stored.spec(proxy.id, one) for one in (proxy.revision, proxy.stable_revision))
-    if old and any(map(routes.is_old_proxy, filter(None, proxies))):
-        raise ValueError("Its domains need the new add-on. Run `swarmctl cluster upgrade`.")
-    if not old or stored.get_by_name(api.Network, PROXY_NETWORK) is None:
-        return  # Without the add-on, the routers are for the user's own proxy.
-    others = [stored.current_spec(one.id) for one in stored.services()]
-    for row in old:
+    has_routers = any(routes.list_generated_routers(row.spec) for row in revisions)
+    specs = list(_list_specs(stored)) if has_routers else []
+    for proxy in filter(routes.is_old_proxy, specs):
+        raise ValueError(
+            "Its domains need this version's add-on https in the place of "
+            f"{proxy.annotations.name}. Run `swarmctl cluster upgrade`."
+        )
+    # Without the add-on, the routers are for the user's own proxy.
+    has_addon = stored.get_by_name(api.Network, PROXY_NETWORK) is not None
+    names = {row.spec.annotations.name for row in revisions}
+    used = set(
+        domains.list_used_services(one for one in specs if one.annotations.name not in names)
+    )
+    for row in revisions:
+        is_current = service is not None and service.revision == row.revision
+        spec = row.spec if is_current else from_0_5.protect_earlier(row.spec)
+        spec = routes.move_container_middlewares(rows.drop_encrypted_flags(spec))
         try:
-            spec = domains.convert_domains(row.spec, others)
+            if has_addon and routes.list_generated_routers(spec):
+                spec = domains.convert_domains(spec, used)
         except ValueError as error:
-            if service and service.revision == row.revision:
+            if is_current:
                 raise ValueError(f"{error} Deploy it again, or rename its routers.") from None
-        else:
+        if spec != row.spec:
             (converted := copy_with(row)).spec.CopyFrom(spec)
             yield converted
+
+
+def _list_specs(stored: Stored) -> Iterator[api.ServiceSpec]:
+    """Yield the specs for a proxy that services have, or to which an update may go back."""
+    for one in stored.services():
+        for revision in (one.revision, one.stable_revision):
+            if (spec := stored.spec(one.id, revision)) and any(list_proxy_labels(spec)):
+                yield spec

@@ -6,7 +6,7 @@ redirects had a router and a middleware with a name such as shop_web-redirect-1.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from swarm import api
 from swarm.migrations.from_0_4 import routes
@@ -20,11 +20,11 @@ _SWITCHES = ("traefik.enable", "traefik.swarm.lbswarm", "traefik.docker.lbswarm"
 _OWN_SETTINGS = "Its routers have settings that no domain can have."
 
 
-def convert_domains(old: api.ServiceSpec, others: Iterable[api.ServiceSpec]) -> api.ServiceSpec:
+def convert_domains(old: api.ServiceSpec, used: Collection[str]) -> api.ServiceSpec:
     """Return a copy in which domains replace the generated routers, or raise ValueError.
 
-    A domain gets its router's middlewares, whose labels stay. The routers of `others` may use this
-    service's ports.
+    A domain gets its router's middlewares, whose labels stay. `used` are the Traefik services that
+    the routers of other services name.
     """
     generated, spec = routes.list_generated_routers(old), _undo_ranking(old)
     domains = [domain for router in generated for domain in _take_domains(spec, router)]
@@ -34,8 +34,7 @@ def convert_domains(old: api.ServiceSpec, others: Iterable[api.ServiceSpec]) -> 
     names = {router.removeprefix(ROUTERS).lower() for router in generated}
     unused = {*_SWITCHES, *(f"{SERVICES}{name}.loadbalancer.server.port" for name in names)}
     own, _ = proxy.list_proxy_labels(spec)
-    others = (one for one in others if one.annotations.name != spec.annotations.name)
-    if unused >= routers.lower_keys(own).keys() and names.isdisjoint(_list_used_services(others)):
+    if unused >= routers.lower_keys(own).keys() and names.isdisjoint(used):
         for key in own:
             del spec.annotations.labels[key]
     return spec
@@ -87,7 +86,7 @@ def _take_options(spec: api.ServiceSpec, prefix: str) -> dict[str, str]:
     return {key[len(prefix) + 1 :].lower(): labels.pop(key) for key in keys}
 
 
-def _list_used_services(specs: Iterable[api.ServiceSpec]) -> Iterator[str]:
+def list_used_services(specs: Iterable[api.ServiceSpec]) -> Iterator[str]:
     for labels in (one for spec in specs for one in proxy.list_proxy_labels(spec)):
         used = (value for key, value in labels.items() if key.lower().endswith(".service"))
         yield from (name.lower().removesuffix("@swarm") for name in used)

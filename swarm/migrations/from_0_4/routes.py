@@ -38,15 +38,18 @@ def list_generated_routers(spec: api.ServiceSpec) -> list[str]:
     return [router for router in found if re.fullmatch(name, router, re.IGNORECASE)]
 
 
-def drop_container_middlewares(spec: api.ServiceSpec) -> None:
-    """Remove the container's labels that give a generated router its middlewares.
+def move_container_middlewares(old: api.ServiceSpec) -> api.ServiceSpec:
+    """Return a copy whose container doesn't name the middlewares of a generated router.
 
-    A service with a domain would be refused for them. All revisions lose them, so that their tasks
-    stay equal.
+    A service with a domain is refused for such a label. Its domains or its own labels have them.
     """
+    spec, given = copy_with(old), routers.gather_labels(old)
     labels, name = spec.task.container.labels, rf"{_name_routers(spec)}-[0-9]{{1,5}}\.middlewares"
-    for key in [key for key in labels if re.fullmatch(name, key, re.IGNORECASE)]:
-        del labels[key]
+    if spec.domains or (list_generated_routers(spec) and is_enabled(given)):
+        for key in [key for key in labels if re.fullmatch(name, key, re.IGNORECASE)]:
+            del labels[key]
+    spec.annotations.labels.update(dict(given.items() - routers.gather_labels(spec).items()))
+    return spec
 
 
 def spell_out(spec: api.ServiceSpec) -> api.ServiceSpec:
@@ -74,9 +77,7 @@ def spell_out(spec: api.ServiceSpec) -> api.ServiceSpec:
         if priority != len(narrowed) and f"{router}.priority".lower() not in lowered:
             labels[f"{router}.priority"] = str(priority)
     spec = copy_with(spec)
-    if spec.domains or (generated and is_enabled(labels)):
-        drop_container_middlewares(spec)
-    spec.annotations.labels.update(dict(labels.items() - routers.gather_labels(spec).items()))
+    spec.annotations.labels.update(dict(labels.items() - given.items()))
     return spec
 
 

@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm import api
+from swarm.model.messages import copy_with
 
 
-def drop_encrypted_flags(references: Iterable[api.NetworkReference]) -> None:
-    """Clear a flag that no new spec has. The next deployment would otherwise replace the tasks."""
-    for reference in references:
+def drop_encrypted_flags(spec: api.ServiceSpec) -> api.ServiceSpec:
+    """Return a copy without a flag that would make the next deployment replace the tasks."""
+    spec = copy_with(spec)
+    for reference in spec.task.networks:
         reference.encrypted = False
+    return spec
 
 
 def drop_drill_notices(channel: api.Channel) -> None:

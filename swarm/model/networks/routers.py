@@ -18,6 +18,7 @@ HOST = re.compile(r"host\(\s*[`\"]([^`\"]{0,252}[^`\".])\.?[`\"]\s*\)", re.IGNOR
 # With this text, a rule of the form (A) && !(B) leaves some requests to another router.
 EXCEPT = ") && !("
 _PATH = re.compile(r"(?<!!)path(?:prefix)?\(\s*[`\"]([^`\"]*)", re.IGNORECASE)
+_WILDCARD = re.compile(r"hostregexp\(|host\(\s*[`\"]\*", re.IGNORECASE)
 _PROTECTING_TYPE = re.compile(r"\w+auth|ip(allow|white)list|chain|plugin")
 # The work grows with the square of both.
 _ROUTERS_MAX, _RULES_LENGTH_MAX = 20, 16 << 10
@@ -45,11 +46,25 @@ def list_bypasses(labels: Labels) -> Iterator[tuple[str, str]]:
         return float(priority) if priority.isdecimal() else len(rule_by_router[router])
 
     for other, (router, rule) in product(protected, rule_by_router.items()):
-        hosts = set(HOST.findall(rule_by_router[other]))
-        is_near = EXCEPT not in rule and not (hosts and hosts.isdisjoint(HOST.findall(rule)))
+        hosts, other_hosts = _list_only_hosts(rule), _list_only_hosts(rule_by_router[other])
+        is_apart = hosts and other_hosts and hosts.isdisjoint(other_hosts)
+        is_near = not (is_apart or EXCEPT in rule)
         is_above = is_near and rank(router) >= rank(other)
         if is_above and is_wider(lowered, router, other, is_protected=router in protected):
             yield router, other
+
+
+def list_raised_wildcards(old: Labels, new: Labels) -> Iterator[str]:
+    """Yield the wildcards' routers that lose their priority, and so outrank other services."""
+    lost = lower_keys(old).keys() - lower_keys(new).keys()
+    for router, rule in list_rules(new).items():
+        if _WILDCARD.search(rule) and f"{router}.priority".lower() in lost:
+            yield router
+
+
+def _list_only_hosts(rule: str) -> set[str]:
+    """Return the hosts to which a rule is limited, or nothing if it may match others."""
+    return set() if _WILDCARD.search(rule) else {host.lower() for host in HOST.findall(rule)}
 
 
 def list_rules(labels: Labels) -> dict[str, str]:

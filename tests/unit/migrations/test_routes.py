@@ -5,15 +5,13 @@ from itertools import combinations
 import pytest
 
 from swarm import api
-from swarm.migrations import from_0_5
-from swarm.migrations.from_0_4.domains import convert_domains
-from swarm.migrations.from_0_4.routes import spell_out
+from swarm.migrations.from_0_4.domains import convert_domains, list_used_services
+from swarm.migrations.from_0_4.routes import move_container_middlewares, spell_out
 from swarm.model.networks.domains import format_domain
 from swarm.model.networks.proxy import list_proxy_labels
 from swarm.model.networks.routers import gather_labels, list_bypasses
 from tests.support.cores.stacks_with_users import site_of
 from tests.support.upgrades.old_labels import (
-    BY_HAND,
     GENERATED,
     ONE_PATH,
     PORT,
@@ -25,7 +23,9 @@ from tests.support.upgrades.old_labels import (
 
 
 def convert(spec: api.ServiceSpec, *others: api.ServiceSpec) -> api.ServiceSpec:
-    return convert_domains(spell_out(spec), others)
+    return convert_domains(
+        move_container_middlewares(spell_out(spec)), {*list_used_services(others)}
+    )
 
 
 def test_generated_labels_become_domains() -> None:
@@ -150,12 +150,5 @@ def test_second_conversion_changes_nothing(count: int) -> None:
         labels = {key: value for one in chosen for key, value in one.items()}
         for old in (old_site(GENERATED | labels), old_site(GENERATED, labels)):
             spec = spell_out(old)
-            assert spell_out(spec) == spec == from_0_5.convert_spec(spec)
+            assert spell_out(spec) == spec
             assert not list(list_bypasses(gather_labels(spec)))
-
-
-def test_routes_that_0_5_0_never_changed_stay() -> None:
-    for spec in (old_site(BY_HAND | ONE_PATH), old_site({"traefik.enable": "true"}, ONE_PATH)):
-        assert from_0_5.convert_spec(spec) == spec
-    rules = gather_labels(from_0_5.convert_spec(old_site(BY_HAND, ONE_PATH)))
-    assert rules[f"{ROUTERS}.by_hand.rule"].endswith(f"!({ONE_PATH[f'{ROUTERS}.admin.rule']})")

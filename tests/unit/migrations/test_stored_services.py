@@ -12,6 +12,7 @@ from swarm.manager.core.store import Store
 from swarm.manager.core.store.domains import find_domain_address
 from swarm.manager.core.store.objects import replacement_of
 from swarm.migrations.from_0_4.domains import convert_domains
+from swarm.migrations.from_0_4.routes import move_container_middlewares
 from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.messages import copy_with
 from swarm.model.networks.routers import EXCEPT, gather_labels
@@ -116,15 +117,63 @@ def test_service_that_0_5_0_has_converted_keeps_its_tasks() -> None:
     cluster = OldCluster(5)
     cluster.release(old_site(GENERATED, WHOLE_SITE))
     key, task = cluster.id_of("shop_web"), cluster.task_of("shop_web")
-    converted = convert_domains(cluster.site, [])
+    converted = convert_domains(move_container_middlewares(cluster.site), [])
     converted.task.CopyFrom(cluster.site.task)
     cluster.update_service(key, converted)
     cluster.restart()
-    cluster.request(
-        service.update(cluster.store, key, 0, copy_with(cluster.site, confined=True), "")
-    )
-    cluster.pass_time(30)
-    assert cluster.task_of("shop_web").id == task.id
+    assert cluster.site.task == converted.task  # A leader of 0.5.0 may get this spec back.
+    for replicas in (2, 3):
+        scaled = copy_with(cluster.site)
+        scaled.replicated.replicas = replicas
+        cluster.request(service.update(cluster.store, key, 0, scaled, ""))
+        cluster.upgrade()
+        cluster.pass_time(30)
+        assert task.id in [one.id for one in cluster.running(key)]
+    assert f"{ROUTERS}.shop_web-80.middlewares" not in cluster.site.task.container.labels
+
+
+def test_routes_that_0_5_0_never_changed_stay() -> None:
+    cluster = OldCluster(5)
+    cluster.release(old_site(BY_HAND | ONE_PATH))
+    before = cluster.site
+    cluster.restart()
+    cluster.upgrade()
+    assert (cluster.level, cluster.site) == (FEATURE_LEVEL, before)
+
+
+def test_earlier_revision_keeps_its_protected_path(cluster) -> None:
+    cluster.release(old_site(BY_HAND | ONE_PATH))
+    cluster.release(site_of("shop_web", ""))
+    cluster.restart()
+    cluster.upgrade()
+    earlier = cluster.store.spec(cluster.id_of("shop_web"), 2)
+    assert EXCEPT in earlier.annotations.labels[f"{ROUTERS}.by_hand.rule"]
+
+
+@pytest.mark.parametrize("protected", [ONE_PATH, {}])
+@pytest.mark.parametrize("rule", ["HostRegexp(`^.+[.]a-very-long-name.test$`)", "Host(`*.test`)"])
+def test_deployment_cannot_raise_a_wildcard(cluster, rule: str, protected) -> None:
+    spec = old_site({"traefik.enable": "true"}, {f"{ROUTERS}.all.rule": rule} | protected)
+    cluster.release(spec)
+    cluster.restart()
+    cluster.upgrade()
+    with pytest.raises(InvalidRequest, match="priority"):
+        cluster.release(spec)
+    spec.task.container.labels[f"{ROUTERS}.all.priority"] = "2"
+    cluster.release(spec)
+
+
+def test_old_proxy_cannot_return_to_converted_sites(cluster) -> None:
+    cluster.release(old_site(GENERATED))
+    cluster.release(site_of("traefik_traefik", "", OLD_ADDON), "traefik")
+    cluster.restart()
+    cluster.upgrade()
+    (proxy := site_of("traefik_traefik", "")).task.networks.add(network_id="swarm-proxy")
+    cluster.release(proxy, "traefik")
+    assert cluster.site.domains
+    request = api.RollbackStackRequest(name="traefik")
+    with pytest.raises(InvalidRequest, match="need the add-on https"):
+        cluster.write(ROOT, lambda: rollback(cluster.store, request, cluster.ids, 0, "")[0])
 
 
 def test_release_of_a_removed_service_is_converted(cluster) -> None:
@@ -169,7 +218,7 @@ def test_new_service_is_stored_as_it_was_written(cluster) -> None:
     ("labels", "other", "advice"),
     [
         (STICKY, None, "no domain can have. Deploy it again"),
-        ({}, site_of("traefik_traefik", "", OLD_ADDON), "need the new add-on"),
+        ({}, site_of("proxy_traefik", "", OLD_ADDON), "in the place of proxy_traefik"),
         ({}, site_of("blog_web", "a.test:80"), "because blog_web has it"),
     ],
 )
@@ -195,7 +244,7 @@ def test_obstacle_keeps_the_level_and_the_password(cluster, labels, other, advic
 def test_old_proxy_of_0_5_0_got_all_labels_changed() -> None:
     cluster = OldCluster(5)
     cluster.release(old_site(BY_HAND | ONE_PATH))
-    cluster.release(site_of("traefik_traefik", "", OLD_ADDON), "traefik")
+    cluster.release(site_of("proxy_traefik", "", OLD_ADDON), "proxy")
     cluster.restart()
     assert EXCEPT in cluster.site.annotations.labels[f"{ROUTERS}.by_hand.rule"]
 
@@ -233,6 +282,7 @@ def test_encrypted_network_replaces_no_task(cluster) -> None:
     cluster.pass_time(30)
     task = cluster.task_of("shop_web")
     cluster.restart()
+    cluster.upgrade()
     cluster.request(service.update(cluster.store, key, 0, new, ""))
     assert cluster.task_of("shop_web").id == task.id
 

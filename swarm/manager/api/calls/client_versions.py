@@ -35,11 +35,12 @@ def _list_specs(request: Message) -> Sequence[api.ServiceSpec]:
 
 def _adds_domain_as_labels(view: View, spec: api.ServiceSpec) -> bool:
     """Return True if the spec has a new router such as shop_web-80, as clients once wrote."""
-    prefix = f"{ROUTERS}{spec.annotations.name.replace('.', '-')}-"
+    prefix = f"{spec.annotations.name.replace('.', '-')}-"
     row = view.service_by_name(spec.annotations.name)
     deployed = view.current_spec(row.id) if row else api.ServiceSpec()
+    labels = spec.annotations.labels
     return any(
-        key.removeprefix(prefix).removeprefix("redirect-").removesuffix(".rule").isdecimal()
-        for key in spec.annotations.labels
-        if key.startswith(prefix) and key not in deployed.annotations.labels
+        labels.get(f"{ROUTERS}{name}.tls") == "true" and name.removeprefix(prefix).isdecimal()
+        for key, name in labels.items()
+        if key == f"{ROUTERS}{name}.service" and key not in deployed.annotations.labels
     )

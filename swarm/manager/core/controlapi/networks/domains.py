@@ -29,13 +29,13 @@ def check_spec(view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | No
     """Raise InvalidRequest if the cluster can't serve the spec's domains, or protect them."""
     apply_rule(check_domains, spec)
     old = old_spec or api.ServiceSpec()
-    if spec.domains or proxy.list_proxy_labels(spec) != proxy.list_proxy_labels(old):
+    is_same = (spec.domains, spec.task.networks) == (old.domains, old.task.networks)
+    if (spec.domains and not is_same) or proxy.list_proxy_labels(spec) != proxy.list_proxy_labels(
+        old
+    ):
         apply_rule(proxy.check_labels, spec)
-        old_rules = routers.list_rules(routers.gather_labels(old))
-        for wider, protected in routers.list_bypasses(routers.gather_labels(spec)):
-            if routers.EXCEPT in old_rules.get(wider, ""):
-                raise InvalidRequest(_describe_bypass(wider, protected))
-    if spec.domains and any(one.network_name == proxy.PROXY_NETWORK for one in spec.task.networks):
+        _check_ranks(routers.gather_labels(old), routers.gather_labels(spec))
+    if spec.domains and _is_proxy(spec):
         raise InvalidRequest(
             f"A service on the network {proxy.PROXY_NETWORK} is a proxy, and can't have a domain. "
             "Remove that network."
@@ -46,17 +46,39 @@ def check_spec(view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | No
         )
 
 
+def _check_ranks(old: routers.Labels, new: routers.Labels) -> None:
+    """Raise InvalidRequest if a router would get the requests that it has left to others."""
+    old_rules = routers.list_rules(old)
+    for wider, protected in routers.list_bypasses(new):
+        if routers.EXCEPT in old_rules.get(wider, ""):
+            raise InvalidRequest(_describe_bypass(wider, protected))
+    for router in routers.list_raised_wildcards(old, new):
+        raise InvalidRequest(
+            "Without a priority, a wildcard takes the visitors of other names, and skips their "
+            f"passwords. Add the label {router[:200]}.priority=2."
+        )
+
+
 def check_transaction(view: View, transaction: api.Transaction) -> None:
     """Raise FailedPrecondition if the transaction takes the proxy's network from a domain."""
     network = view.get_by_name(api.Network, proxy.PROXY_NETWORK)
     deleted = {change.delete.id for change in transaction.changes if change.HasField("delete")}
-    if network is None or network.id not in deleted:
+    is_left = any(
+        _is_proxy(view.current_spec(row.service_id)) and not _is_proxy(row.spec)
+        for row in new_revisions(transaction)
+        if row.spec.annotations.name == proxy.PROXY_SERVICE
+    )
+    if network is None or not (is_left or network.id in deleted):
         return
     if names := [row.name for row in list_services_with_domains(view) if row.id not in deleted]:
         raise FailedPrecondition(
             f"The domains of {join_names(names)} need the add-on https and its network "
             f"{proxy.PROXY_NETWORK}. Remove these domains first."
         )
+
+
+def _is_proxy(spec: api.ServiceSpec) -> bool:
+    return any(one.network_name == proxy.PROXY_NETWORK for one in spec.task.networks)
 
 
 def warn_of_changes(view: View, transaction: api.Transaction) -> Iterator[str]:

@@ -14,7 +14,8 @@ TOO_OLD = "too old for this cluster.*Upgrade it"
 
 def with_router(router: str) -> api.ServiceSpec:
     spec = spec_of("shop_web")
-    spec.annotations.labels[f"traefik.http.routers.{router}.rule"] = "Host(`a.test`)"
+    for option, value in {"rule": "Host(`a.test`)", "tls": "true", "service": router}.items():
+        spec.annotations.labels[f"traefik.http.routers.{router}.{option}"] = value
     return spec
 
 
@@ -28,9 +29,8 @@ def test_client_two_releases_behind_is_refused(monkeypatch: pytest.MonkeyPatch) 
             check_client(store, level, request)
 
 
-@pytest.mark.parametrize("router", ["shop_web-80", "shop_web-redirect-1"])
-def test_domain_as_labels_reveals_a_client_without_a_level(router: str) -> None:
-    store, spec = StacksWithUsers().store, with_router(router)
+def test_domain_as_labels_reveals_a_client_without_a_level() -> None:
+    store, spec = StacksWithUsers().store, with_router("shop_web-80")
     for request in (
         api.CreateServiceRequest(spec=spec),
         api.UpdateServiceRequest(spec=spec),
@@ -44,6 +44,9 @@ def test_domain_as_labels_reveals_a_client_without_a_level(router: str) -> None:
 def test_own_and_deployed_routers_pass() -> None:
     cluster = StacksWithUsers()
     check_client(cluster.store, 0, api.CreateServiceRequest(spec=with_router("shop_web-admin")))
+    own = with_router("shop_web-443")
+    del own.annotations.labels["traefik.http.routers.shop_web-443.service"]
+    check_client(cluster.store, 0, api.CreateServiceRequest(spec=own))
     deployed = with_router("site-80")
     deployed.annotations.name = "site"
     with pytest.raises(InvalidRequest, match=TOO_OLD):

@@ -276,6 +276,8 @@ def test_proxy_gets_an_address_that_survives_updates(cluster, mode) -> None:
         ({"rule": "Host(`a.test`) || Host(`www.a.test`)"}, True),
         ({"rule": "Host(`a.test`)", "priority": "100"}, True),
         ({"rule": "Host(`a.test`)"}, False),
+        ({"rule": "HostRegexp(`^.+[.]test$`)", "priority": "100"}, True),
+        ({"rule": "PathPrefix(`/`)", "priority": "100"}, True),
         ({"rule": "Host(`b.test`) || Host(`www.b.test`)"}, False),
         ({"rule": "Host(`a.test`) || Host(`www.a.test`)", "entrypoints": "http"}, False),
     ],
