@@ -5,11 +5,12 @@ from itertools import combinations
 import pytest
 
 from swarm import api
+from swarm.migrations import from_0_5
 from swarm.migrations.from_0_4.domains import convert_domains, list_used_services
 from swarm.migrations.from_0_4.routes import move_container_middlewares, spell_out
 from swarm.model.networks.domains import format_domain
 from swarm.model.networks.proxy import list_proxy_labels
-from swarm.model.networks.routers import gather_labels, list_bypasses
+from swarm.model.networks.routers import HOST, gather_labels, list_bypasses
 from tests.support.cores.stacks_with_users import site_of
 from tests.support.upgrades.old_labels import (
     GENERATED,
@@ -152,3 +153,35 @@ def test_second_conversion_changes_nothing(count: int) -> None:
             spec = spell_out(old)
             assert spell_out(spec) == spec
             assert not list(list_bypasses(gather_labels(spec)))
+
+
+def test_list_of_hosts_ranks_as_its_shortest_name() -> None:
+    shortest = len("Host(`a.test`)")
+    labels = spell_out(old_site(BY_HAND | GENERATED)).annotations.labels
+    assert labels[f"{ROUTERS}.by_hand.priority"] == str(shortest)
+    assert labels[f"{ROUTERS}.shop_web-80.priority"] == str(shortest - 1)
+
+
+def test_path_gets_only_the_www_names_of_the_site() -> None:
+    hosts = ["a.test", "www.a.test", "b.test", "www.b.test", "c.test"]
+    site = {f"{ROUTERS}.shop_web-80.rule": " || ".join(f"Host(`{one}`)" for one in hosts)}
+    path = {f"{ROUTERS}.admin.rule": "(Host(`a.test`) || Host(`b.test`) || Host(`c.test`))"}
+    rule = gather_labels(spell_out(old_site(GENERATED | site, ONE_PATH | path)))[min(path)]
+    assert sorted(HOST.findall(rule)) == sorted(hosts)
+
+
+@pytest.mark.parametrize("labels", [BY_HAND, GENERATED | {"traefik.enable": "false"}])
+def test_container_keeps_a_middleware_that_no_domain_gets(labels) -> None:
+    spec = old_site(labels, WHOLE_SITE)
+    assert move_container_middlewares(spec) == spec
+
+
+def test_containers_routes_count_only_without_a_domain() -> None:
+    spec = old_site({"traefik.enable": "true"}, ONE_PATH)
+    assert gather_labels(spec).items() >= ONE_PATH.items()
+    spec.domains.add(name="a.test", port=80)
+    assert gather_labels(spec) == dict(spec.annotations.labels)
+
+
+def test_earlier_revision_without_a_bypass_stays() -> None:
+    assert from_0_5.protect_earlier(old_site(BY_HAND)) == old_site(BY_HAND)

@@ -132,13 +132,12 @@ def test_service_that_0_5_0_has_converted_keeps_its_tasks() -> None:
     assert f"{ROUTERS}.shop_web-80.middlewares" not in cluster.site.task.container.labels
 
 
-def test_routes_that_0_5_0_never_changed_stay() -> None:
-    cluster = OldCluster(5)
+def test_hand_written_routes_change_only_if_0_4_0_changed_them(cluster) -> None:
     cluster.release(old_site(BY_HAND | ONE_PATH))
-    before = cluster.site
+    before, level = cluster.site, cluster.level
     cluster.restart()
     cluster.upgrade()
-    assert (cluster.level, cluster.site) == (FEATURE_LEVEL, before)
+    assert (cluster.level, cluster.site == before) == (FEATURE_LEVEL, level == 5)
 
 
 def test_earlier_revision_keeps_its_protected_path(cluster) -> None:
