@@ -12,14 +12,14 @@ from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list, tabulate
+from swarm.cli.output.tables import key_column, print_list, tabulate
 from swarm.client.operations.filters import parse_moment
 from swarm.model.cluster.users import record_to_json
 from swarm.model.limits import AUDIT_RECORDS_MAX
 from swarm.model.time.durations import NS_PER_SECOND
 
 _COLUMNS = tuple(
-    Column(field, field.upper())
+    key_column(field, field.upper())
     for field in record_to_json(api.AuditRecord())  # A template can name every field.
 )
 _HEADER = ("TIME", "USER", "FROM", "ACTION", "RESULT", "DETAILS")

@@ -16,7 +16,7 @@ from swarm.cli.framework import flags
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list
+from swarm.cli.output.tables import Column, Columns, print_list
 from swarm.model.text import join_names
 from swarm.model.time.durations import NS_PER_SECOND, format_duration
 
@@ -28,7 +28,12 @@ _WORD_BY_RESULT = {
     api.DRILL_RESULT_NEEDS_RESTORE: "needs a restore",
     api.DRILL_RESULT_STAYS_DOWN: "stays down",
 }
-_COLUMNS = (Column("Lose", "LOSE"), Column("Result", "RESULT"), Column("Findings", "FINDINGS"))
+_COLUMNS: Columns[api.Loss] = (
+    Column("Lose", "LOSE", lambda loss: loss.name),
+    Column("NodeIDs", "NODE IDS", lambda loss: [*loss.node_ids], default=False),
+    Column("Result", "RESULT", lambda loss: _WORD_BY_RESULT[loss.result]),
+    Column("Findings", "FINDINGS", lambda loss: [*map(_to_json, loss.findings)]),
+)
 # In a longer drill, the losses without findings are only counted.
 _LOSSES_LISTED_MAX = 10
 _RESULT_WIDTH_MIN = len("STAYS DOWN")
@@ -71,7 +76,7 @@ def drill(
         if time.monotonic() > deadline:
             break
     if format:
-        print_list(map(_to_row, losses), _COLUMNS, format=format)
+        print_list(losses, _COLUMNS, format=format)
     else:
         click.echo("\n".join([*_format_table(losses), "", _summarize(losses)]))
     for note in overview.notes:
@@ -86,19 +91,14 @@ def drill(
         raise click.exceptions.Exit(EXIT_NOT_SURVIVED)
 
 
-def _to_row(loss: api.Loss) -> dict[str, object]:
-    findings = [
-        {
-            "Service": finding.service_name,
-            "Result": _WORD_BY_RESULT[finding.result],
-            "Problem": finding.problem,
-            "Remedy": finding.remedy,
-            "Accepted": finding.accepted,
-        }
-        for finding in loss.findings
-    ]
-    result = _WORD_BY_RESULT[loss.result]
-    return {"Lose": loss.name, "NodeIDs": [*loss.node_ids], "Result": result, "Findings": findings}
+def _to_json(finding: api.DrillFinding) -> dict[str, object]:
+    return {
+        "Service": finding.service_name,
+        "Result": _WORD_BY_RESULT[finding.result],
+        "Problem": finding.problem,
+        "Remedy": finding.remedy,
+        "Accepted": finding.accepted,
+    }
 
 
 def _format_table(losses: Sequence[api.Loss]) -> Iterator[str]:

@@ -16,22 +16,22 @@ from swarm.cli.cluster.flags import allow_option
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError
-from swarm.cli.output.tables import Column, print_list
+from swarm.cli.output.tables import Column, Columns, print_list
 from swarm.local import cluster as clusters
 from swarm.local import partition, processes, record
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
 from swarm.model.nodes.runtimes import RUNTIME_HELP
 
-_COLUMNS = (
-    Column("Name", "NAME"),
-    Column("Role", "ROLE"),
-    Column("Leader", "LEADER"),
-    Column("Address", "ADDRESS"),
-    Column("PID", "PID"),
-    Column("State", "STATE"),
-    Column("Socket", "SOCKET", default=False),
-    Column("StateDir", "STATE DIR", default=False),
+_COLUMNS: Columns[clusters.NodeState] = (
+    Column("Name", "NAME", lambda one: one.node.name),
+    Column("Role", "ROLE", lambda one: one.node.role),
+    Column("Leader", "LEADER", lambda one: "Leader" if one.leader else ""),
+    Column("Address", "ADDRESS", lambda one: one.node.host),
+    Column("PID", "PID", lambda one: str(one.pid or "")),
+    Column("State", "STATE", lambda one: one.state),
+    Column("Socket", "SOCKET", lambda one: str(one.node.socket), default=False),
+    Column("StateDir", "STATE DIR", lambda one: str(one.node.state_dir), default=False),
 )
 
 
@@ -135,20 +135,7 @@ def _find_variables_pointing_to(folder: Path) -> list[str]:
 @_dir_option
 def ps(format: str | None, quiet: bool, folder: str | None) -> None:
     states = clusters.node_states(_load_cluster(folder))
-    rows = [
-        {
-            "Name": state.node.name,
-            "Role": state.node.role,
-            "Leader": "Leader" if state.leader else "",
-            "Address": state.node.host,
-            "PID": str(state.pid or ""),
-            "State": state.state,
-            "Socket": str(state.node.socket),
-            "StateDir": str(state.node.state_dir),
-        }
-        for state in states
-    ]
-    print_list(rows, _COLUMNS, format=format, quiet=quiet, quiet_field="Name")
+    print_list(states, _COLUMNS, format=format, quiet=quiet, quiet_field="Name")
 
 
 @local.command("env", help="Print the commands that connect a shell to the test cluster")

@@ -12,18 +12,20 @@ from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import remove_command
-from swarm.cli.output.tables import Column, print_list, time_ago
+from swarm.cli.output.tables import Column, Columns, print_list, time_ago
 from swarm.model.limits import CHANNEL_URL_LENGTH_MAX
 from swarm.model.stacks.stacks import stack_of
 
-_COLUMNS = (
-    Column("ID", "ID", default=False),
-    Column("Name", "NAME"),
-    Column("Type", "TYPE"),
-    Column("Stack", "STACK"),
-    Column("Problems", "OPEN PROBLEMS"),
-    Column("LastSent", "LAST SENT"),
-    Column("Error", "ERROR"),
+_COLUMNS: Columns[api.Channel] = (
+    Column("ID", "ID", lambda c: c.id, default=False),
+    Column("Name", "NAME", lambda c: c.name),
+    Column("Type", "TYPE", lambda c: c.scheme),
+    Column("Stack", "STACK", lambda c: c.stack),
+    Column("Problems", "OPEN PROBLEMS", lambda c: sum(not one.is_over for one in c.notices)),
+    Column(
+        "LastSent", "LAST SENT", lambda c: time_ago(c.sent_at_ns[-1]) if c.sent_at_ns else "never"
+    ),
+    Column("Error", "ERROR", lambda c: c.error),
 )
 
 notify = DockerGroup("notify", help="Manage where the cluster reports its problems")
@@ -60,7 +62,7 @@ def add(session: Session, name: str, stack: str | None) -> None:
 @click.pass_obj
 def ls(session: Session, format: str | None, quiet: bool) -> None:
     channels = sorted(session.client.channels.list(), key=lambda channel: channel.name)
-    print_list(map(_to_row, channels), _COLUMNS, format=format, quiet=quiet)
+    print_list(channels, _COLUMNS, format=format, quiet=quiet)
 
 
 notify.add_command(remove_command("channel", lambda client, name: client.channels.remove(name)))
@@ -71,15 +73,3 @@ notify.add_command(remove_command("channel", lambda client, name: client.channel
 @click.pass_obj
 def test(session: Session, reference: str) -> None:
     click.echo(f"Manager {session.client.channels.test(reference)} has sent a message.")
-
-
-def _to_row(channel: api.Channel) -> dict[str, object]:
-    return {
-        "ID": channel.id,
-        "Name": channel.name,
-        "Type": channel.scheme,
-        "Stack": channel.stack,
-        "Problems": sum(not notice.is_over for notice in channel.notices),
-        "LastSent": time_ago(channel.sent_at_ns[-1]) if channel.sent_at_ns else "never",
-        "Error": channel.error,
-    }

@@ -9,19 +9,16 @@ from pathlib import Path
 import click
 
 from swarm import api
+from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup, docker_command
 from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import STRING, list_option
 from swarm.cli.framework.session import Session
-from swarm.cli.framework.verbs import inspect_command, list_command, remove_command
+from swarm.cli.framework.verbs import inspect_command, remove_command
 from swarm.cli.output.pretty import config_text, secret_text
-from swarm.cli.output.tables import Column, label_fields, time_ago
+from swarm.cli.output.tables import Column, Columns, label_columns, print_list, time_ago
 from swarm.cli.service.values import to_map
-from swarm.client import Client
-from swarm.client.operations.filters import Filters
 from swarm.client.operations.names import natural_key
 from swarm.client.operations.secrets_configs import CONFIG, SECRET, Kind
-from swarm.model.docker.json_values import Json
 
 # Read past the size limit for secrets and configs, so oversized files are rejected, not truncated.
 _READ_BYTES_MAX = 1 << 20
@@ -35,8 +32,10 @@ def _make_group(kind: Kind) -> DockerGroup:
         help=f"Create a {noun} from a file or STDIN{' as content' if is_secret else ''}",
         unsupported=("--driver", "-d") if is_secret else (),
     )
-    @list_option("--label", "-l", help=f"{noun.capitalize()} labels")
-    @click.option("--template-driver", "driver", type=STRING, default="", help="Template driver")
+    @flags.list_option("--label", "-l", help=f"{noun.capitalize()} labels")
+    @click.option(
+        "--template-driver", "driver", type=flags.STRING, default="", help="Template driver"
+    )
     @click.argument("name", metavar=noun.upper())
     @click.argument("file", metavar="file|-")
     @click.pass_obj
@@ -45,21 +44,28 @@ def _make_group(kind: Kind) -> DockerGroup:
         spec = kind.spec_type(annotations=annotations, data=data, template_driver=driver)
         click.echo(kind.collection(session.client).create(spec).id)
 
-    def list_rows(client: Client, filters: Filters) -> list[Json]:
-        rows = map(_to_row, kind.find(client, filters))
-        return sorted(rows, key=lambda row: natural_key(row["Name"]))
-
-    columns = (
-        Column("ID", "ID"),
-        Column("Name", "NAME"),
-        Column("Driver", "DRIVER", default=is_secret),
-        Column("CreatedAt", "CREATED"),
-        Column("UpdatedAt", "UPDATED"),
-        Column("Labels", "LABELS", default=False),
+    columns: Columns[api.Secret | api.Config] = (
+        Column("ID", "ID", lambda row: row.id),
+        Column("Name", "NAME", lambda row: row.spec.annotations.name),
+        Column("Driver", "DRIVER", lambda _: "", default=is_secret),
+        Column("CreatedAt", "CREATED", lambda row: time_ago(row.meta.created_at_ns)),
+        Column("UpdatedAt", "UPDATED", lambda row: time_ago(row.meta.updated_at_ns)),
+        *label_columns(lambda row: row.spec.annotations.labels),
     )
+
+    @docker_command("ls", aliases=("list",), help=f"List {noun}s")
+    @flags.filter_option()
+    @flags.format_option()
+    @flags.quiet_option()
+    @click.pass_obj
+    def ls(session: Session, filter: Sequence[str], format: str | None, quiet: bool) -> None:
+        found = kind.find(session.client, flags.parse_filters(filter))
+        found.sort(key=lambda row: natural_key(row.spec.annotations.name))
+        print_list(found, columns, format=format, quiet=quiet)
+
     commands = [
         create,
-        list_command(noun, list_rows, columns),
+        ls,
         inspect_command(noun, kind.get_json, secret_text if is_secret else config_text),
         remove_command(noun, lambda client, name: kind.collection(client).remove(name)),
     ]
@@ -76,17 +82,6 @@ def _read_content(name: str) -> bytes:
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise CliError(f"error reading content from {name!r}: {reason}") from error
-
-
-def _to_row(row: api.Secret | api.Config) -> Json:
-    return {
-        "ID": row.id,
-        "Name": row.spec.annotations.name,
-        "Driver": "",
-        "CreatedAt": time_ago(row.meta.created_at_ns),
-        "UpdatedAt": time_ago(row.meta.updated_at_ns),
-        **label_fields(row.spec.annotations.labels),
-    }
 
 
 secret = _make_group(SECRET)

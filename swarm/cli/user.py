@@ -16,7 +16,7 @@ from swarm.cli.framework.command import DockerGroup, docker_command
 from swarm.cli.framework.errors import CliError, act_on_each, print_warnings
 from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import inspect_command, remove_command
-from swarm.cli.output.tables import Column, print_list, time_ago
+from swarm.cli.output.tables import Column, Columns, print_list, time_ago
 from swarm.client import Client
 from swarm.client.connection import retry_on_conflict
 from swarm.model.cluster.ca import root_by_id
@@ -29,25 +29,16 @@ from swarm.model.time.times import fixed_nano
 
 _Item = TypeVar("_Item")
 
-_USER_COLUMNS = (
-    Column("ID", "ID", default=False),
-    Column("Name", "NAME"),
-    Column("Role", "ROLE"),
-    Column("Stacks", "STACKS"),
-    Column("Networks", "NETWORKS"),
-    Column("Ports", "PORTS"),
-    Column("Domains", "DOMAINS"),
-    Column("HostAccess", "HOST ACCESS"),
-    Column("Tokens", "TOKENS"),
-)
-_TOKEN_COLUMNS = (
-    Column("ID", "ID"),
-    Column("User", "USER"),
-    Column("Description", "DESCRIPTION"),
-    Column("Created", "CREATED"),
-    Column("CreatedBy", "CREATED BY"),
-    Column("Expires", "EXPIRES"),
-    Column("Root", "ROOT"),
+_USER_COLUMNS: Columns[api.User] = (
+    Column("ID", "ID", lambda u: u.id, default=False),
+    Column("Name", "NAME", lambda u: u.spec.annotations.name),
+    Column("Role", "ROLE", lambda u: role_name(u.spec.role)),
+    Column("Stacks", "STACKS", lambda u: ",".join(u.spec.stacks)),
+    Column("Networks", "NETWORKS", lambda u: ",".join(u.spec.networks)),
+    Column("Ports", "PORTS", lambda u: ",".join(map(format_ports, u.spec.ports))),
+    Column("Domains", "DOMAINS", lambda u: ",".join(u.spec.domains)),
+    Column("HostAccess", "HOST ACCESS", lambda u: u.spec.host_access),
+    Column("Tokens", "TOKENS", lambda u: sum(t.expires_at_ns > time.time_ns() for t in u.tokens)),
 )
 _ROLE_HELP = "Set the role: viewer, deployer or admin"
 _HOST_ACCESS_HELP = "Allow bind mounts, devices and privileges, which make the user root"
@@ -185,8 +176,8 @@ def update(
 @flags.quiet_option("Only display names")
 @click.pass_obj
 def ls(session: Session, format: str | None, quiet: bool) -> None:
-    rows = map(_to_row, sorted(session.client.users.list(), key=_name_of))
-    print_list(rows, _USER_COLUMNS, format=format, quiet=quiet, quiet_field="Name")
+    users = sorted(session.client.users.list(), key=_name_of)
+    print_list(users, _USER_COLUMNS, format=format, quiet=quiet, quiet_field="Name")
 
 
 @token.command("create", help="Print another token of a user")
@@ -213,8 +204,18 @@ def list_tokens(session: Session, reference: str | None, format: str | None, qui
     else:
         found = sorted(users.list() if reference is None else [users.get(reference)], key=_name_of)
     root_ids = list(root_by_id(session.client.cluster.get().cluster))
-    rows = [_token_row(owner, one, root_ids) for owner in found for one in owner.tokens]
-    print_list(rows, _TOKEN_COLUMNS, format=format, quiet=quiet)
+    owner_by_id = {one.id: _name_of(owner) for owner in found for one in owner.tokens}
+    columns: Columns[api.Token] = (
+        Column("ID", "ID", lambda one: one.id),
+        Column("User", "USER", lambda one: owner_by_id[one.id]),
+        Column("Description", "DESCRIPTION", lambda one: one.description),
+        Column("Created", "CREATED", lambda one: time_ago(one.issued_at_ns)),
+        Column("CreatedBy", "CREATED BY", lambda one: one.who),
+        Column("Expires", "EXPIRES", _describe_expiry),
+        Column("Root", "ROOT", lambda one: _describe_root(one, root_ids)),
+    )
+    tokens = [one for owner in found for one in owner.tokens]
+    print_list(tokens, columns, format=format, quiet=quiet)
 
 
 @token.command("rm", aliases=("remove",), help="Revoke one or more tokens")
@@ -297,38 +298,12 @@ def _describe_expiry(row: api.Token) -> str:
     )
 
 
-def _to_row(row: api.User) -> dict[str, object]:
-    return {
-        "ID": row.id,
-        "Name": _name_of(row),
-        "Role": role_name(row.spec.role),
-        "Stacks": ",".join(row.spec.stacks),
-        "Networks": ",".join(row.spec.networks),
-        "Ports": ",".join(map(format_ports, row.spec.ports)),
-        "Domains": ",".join(row.spec.domains),
-        "HostAccess": row.spec.host_access,
-        "Tokens": sum(one.expires_at_ns > time.time_ns() for one in row.tokens),
-    }
-
-
 def _describe_root(row: api.Token, root_ids: list[str]) -> str:
     """Say how old the token's root is. `root_ids` are the accepted roots, newest first."""
     if row.root_id not in root_ids:
         return "locked out"
     age = root_ids.index(row.root_id)
     return f"old ({age} of {FORMER_ROOTS_MAX} rotations)" if age else "current"
-
-
-def _token_row(owner: api.User, row: api.Token, root_ids: list[str]) -> dict[str, object]:
-    return {
-        "ID": row.id,
-        "User": _name_of(owner),
-        "Description": row.description,
-        "Created": time_ago(row.issued_at_ns),
-        "CreatedBy": row.who,
-        "Expires": _describe_expiry(row),
-        "Root": _describe_root(row, root_ids),
-    }
 
 
 def _to_json(row: api.User) -> Json:

@@ -14,7 +14,7 @@ from swarm.cli.framework.command import DockerGroup, lazy_group, lazy_verb
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings, try_each
 from swarm.cli.framework.pruning import require_consent
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list, time_ago
+from swarm.cli.output.tables import Column, Columns, print_list, time_ago
 from swarm.cli.service.change_flags import plan_flag
 from swarm.cli.service.plan import EXIT_NOTHING_TO_DO
 from swarm.cli.volume import transfers
@@ -28,16 +28,20 @@ from swarm.model.text import format_count, truncate_id
 from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.transfers import STATE_REPOSITORY, name_volumes
 
-_COLUMNS = (
-    Column("ID", "ID", truncate_id),
-    Column("Stack", "STACK"),
-    Column("TakenAt", "TAKEN AT"),
-    Column("TakenSince", "TAKEN"),
-    Column("Size", "SIZE"),
-    Column("Release", "RELEASE"),
-    Column("Node", "NODE"),
-    Column("Volumes", "VOLUMES"),
-    Column("Series", "SERIES", truncate_id, default=False),
+_COLUMNS: Columns[api.VolumeBackup] = (
+    Column("ID", "ID", lambda one: one.id, truncate_id),
+    Column("Stack", "STACK", lambda one: _name_of(one.owner)),
+    Column("TakenAt", "TAKEN AT", lambda one: _format_time(one.taken_at_ns)),
+    Column("TakenSince", "TAKEN", lambda one: time_ago(one.taken_at_ns)),
+    Column("Size", "SIZE", lambda one: human_size(one.size_bytes, 3) if one.size_bytes else ""),
+    Column("Release", "RELEASE", lambda one: one.release or ""),
+    Column("Node", "NODE", lambda one: one.hostname),
+    Column("Volumes", "VOLUMES", lambda one: name_volumes(one.volumes)),
+    Column("Series", "SERIES", lambda one: one.series, truncate_id, default=False),
+)
+_RARE_COLUMNS: Columns[api.VolumeBackup] = (
+    Column("Lacks", "LACKS", lambda one: name_volumes(one.lacks) if one.lacks else ""),
+    Column("Ended", "KEPT UNTIL PRUNED", lambda one: one.has_series_ended),
 )
 
 target_flag = click.option(
@@ -144,10 +148,8 @@ def ls(
         coverage = () if found else session.client.backup_targets.list_coverage()
         if not (found or any(name in (one.name, _name_of(one.owner)) for one in coverage)):
             raise CliError(f"{name} has no backups. Name a stack that is or was backed up.")
-    rows = map(_to_row, reversed(found))
-    ended = Column("Ended", "KEPT UNTIL PRUNED", default=any(b.has_series_ended for b in found))
-    lacks = Column("Lacks", "LACKS", default=any(one.lacks for one in found))
-    print_list(rows, (*_COLUMNS, lacks, ended), format=format, quiet=quiet, no_trunc=no_trunc)
+    columns = (*_COLUMNS, *(column.hide_if_empty(found) for column in _RARE_COLUMNS))
+    print_list(reversed(found), columns, format=format, quiet=quiet, no_trunc=no_trunc)
 
 
 @backup.command(
@@ -234,22 +236,6 @@ def _describe_series(backups: Sequence[api.VolumeBackup]) -> str:
 
 def _name_of(owner: api.DatasetOwner) -> str:
     return owner.name or STATE_REPOSITORY
-
-
-def _to_row(found: api.VolumeBackup) -> dict[str, object]:
-    return {
-        "ID": found.id,
-        "Stack": _name_of(found.owner),
-        "TakenAt": _format_time(found.taken_at_ns),
-        "TakenSince": time_ago(found.taken_at_ns),
-        "Size": human_size(found.size_bytes, 3) if found.size_bytes else "",
-        "Release": found.release or "",
-        "Node": found.hostname,
-        "Volumes": name_volumes(found.volumes),
-        "Lacks": name_volumes(found.lacks) if found.lacks else "",
-        "Series": found.series,
-        "Ended": found.has_series_ended,
-    }
 
 
 def _format_time(unix_ns: int) -> str:

@@ -14,7 +14,7 @@ from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, act_on_each, print_warnings
 from swarm.cli.framework.passwords import read_password
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list, tabulate, time_ago
+from swarm.cli.output.tables import Column, Columns, print_list, tabulate, time_ago
 from swarm.cli.service.create import read_env_files
 from swarm.cli.service.values import to_map
 from swarm.client import Client
@@ -24,16 +24,6 @@ from swarm.model.text import format_count
 from swarm.model.transfers import NODE_SCHEME
 from swarm.model.volumes import is_folder
 
-_COLUMNS = (
-    Column("ID", "ID", default=False),
-    Column("Name", "NAME"),
-    Column("Location", "LOCATION"),
-    Column("Default", "DEFAULT"),
-    Column("Schedule", "SCHEDULE"),
-    Column("Keep", "KEEP", default=False),
-    Column("LastStateBackup", "LAST STATE BACKUP"),
-    Column("CreatedSince", "CREATED"),
-)
 # Nodes measure their volumes in the background. The summary leaves out a size that takes longer.
 _MEASURE_S, _MEASURE_POLL_S = 3.0, 0.25
 
@@ -145,8 +135,8 @@ def update(
 def ls(session: Session, format: str | None, quiet: bool) -> None:
     calls = session.client.backup_targets
     state = next((one for one in calls.list_coverage() if not one.name), api.Coverage())
-    rows = [_to_row(one, state) for one in sorted(calls.list(), key=lambda one: one.name)]
-    print_list(rows, _COLUMNS, format=format, quiet=quiet, quiet_field="Name")
+    targets = sorted(calls.list(), key=lambda one: one.name)
+    print_list(targets, _list_columns(state), format=format, quiet=quiet, quiet_field="Name")
     if state.problem and not (quiet or format):
         print_warnings([state.problem])
 
@@ -230,17 +220,22 @@ def _measure(client: Client, places: set[tuple[str, str]]) -> dict[tuple[str, st
     return {}
 
 
-def _to_row(target: api.BackupTarget, state: api.Coverage) -> dict[str, object]:
-    # Only admins see a target's location and settings.
-    is_shown = bool(target.location)
-    has_state = state.last_target == target.name
-    return {
-        "ID": target.id,
-        "Name": target.name,
-        "Location": target.location,
-        "Default": target.is_default,
-        "Schedule": (target.schedule or BACKUP_SCHEDULE.default) if is_shown else "",
-        "Keep": (target.keep or BACKUP_KEEP.default) if is_shown else "",
-        "LastStateBackup": time_ago(state.last.taken_at_ns) if has_state else "",
-        "CreatedSince": time_ago(target.meta.created_at_ns),
-    }
+def _list_columns(state: api.Coverage) -> Columns[api.BackupTarget]:
+    def describe_last_backup(target: api.BackupTarget) -> str:
+        return time_ago(state.last.taken_at_ns) if state.last_target == target.name else ""
+
+    return (
+        Column("ID", "ID", lambda t: t.id, default=False),
+        Column("Name", "NAME", lambda t: t.name),
+        # Only admins see a target's location and settings.
+        Column("Location", "LOCATION", lambda t: t.location),
+        Column("Default", "DEFAULT", lambda t: t.is_default),
+        Column(
+            "Schedule", "SCHEDULE", lambda t: t.location and (t.schedule or BACKUP_SCHEDULE.default)
+        ),
+        Column(
+            "Keep", "KEEP", lambda t: t.location and (t.keep or BACKUP_KEEP.default), default=False
+        ),
+        Column("LastStateBackup", "LAST STATE BACKUP", describe_last_backup),
+        Column("CreatedSince", "CREATED", lambda t: time_ago(t.meta.created_at_ns)),
+    )

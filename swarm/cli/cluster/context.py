@@ -15,7 +15,7 @@ from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, act_on_each
 from swarm.cli.framework.flags import STRING, docker_bool_option, format_option, quiet_option
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list
+from swarm.cli.output.tables import Column, Columns, print_list
 from swarm.cli.service.values import comma_separated
 from swarm.client import contexts
 from swarm.client.endpoints import default_endpoint, parse_endpoints
@@ -23,14 +23,9 @@ from swarm.client.tokens import cluster_id_of, is_ending, read_token
 from swarm.host.whole_files import open_atomic
 from swarm.model.limits import TOKEN_BYTES_MAX
 
+_ABOUT_DEFAULT = "Current SWARM_HOST based configuration"
 _TABLE = (
     "table {{.Name}}{{if .Current}} *{{end}}\t{{.Description}}\t{{.DockerEndpoint}}\t{{.Error}}"
-)
-_COLUMNS = (
-    Column("Name", "NAME"),
-    Column("Description", "DESCRIPTION"),
-    Column("DockerEndpoint", "ENDPOINT"),
-    Column("Error", "ERROR"),
 )
 
 
@@ -95,24 +90,23 @@ def _ask_for_token() -> str:
 def ls(session: Session, format: str | None, quiet: bool) -> None:
     environment = session.environment
     default = environment.get("SWARM_HOST") or default_endpoint(environment).name
-    found = [(contexts.DEFAULT, "Current SWARM_HOST based configuration", default)]
-    for name in contexts.list_names(environment):
-        known = contexts.load(environment, name)
-        hosts = known.hosts or read_token(known.token, f"context {name}").manager_addresses
-        found.append((name, known.description, ",".join(hosts)))
+    found = [contexts.Context(contexts.DEFAULT, _ABOUT_DEFAULT, (default,), "")]
+    found += (contexts.load(environment, name) for name in contexts.list_names(environment))
     chosen = session.context or contexts.current_name(environment)
-    rows = [
-        {
-            "Name": name,
-            "Description": description,
-            "DockerEndpoint": endpoint,
-            "Error": "",
-            "Current": name == chosen,
-        }
-        for name, description, endpoint in found
-    ]
+    columns: Columns[contexts.Context] = (
+        Column("Name", "NAME", lambda one: one.name),
+        Column("Current", "", lambda one: one.name == chosen, default=False),
+        Column("Description", "DESCRIPTION", lambda one: one.description),
+        Column("DockerEndpoint", "ENDPOINT", _join_hosts),
+        Column("Error", "ERROR", lambda _: ""),
+    )
     form = format if format or quiet else _TABLE
-    print_list(rows, _COLUMNS, format=form, quiet=quiet, quiet_field="Name")
+    print_list(found, columns, format=form, quiet=quiet, quiet_field="Name")
+
+
+def _join_hosts(known: contexts.Context) -> str:
+    hosts = known.hosts or read_token(known.token, f"context {known.name}").manager_addresses
+    return ",".join(hosts)
 
 
 @context.command("rm", aliases=("remove",), help="Remove one or more contexts")

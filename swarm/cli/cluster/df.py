@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import click
 
@@ -12,13 +12,13 @@ from swarm.cli.framework import flags
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list
+from swarm.cli.output.tables import Column, key_column, print_list
 from swarm.client.operations.system import reclaimable_bytes
 from swarm.model.images.reference import display_image
 from swarm.model.quantities import human_size
 from swarm.model.text import truncate_id
 
-Row = dict[str, object]
+Row = Mapping[str, object]
 
 _NONE = "<none>"
 # Maps each kind of item to its word in a row, and to its field in the tables of sums.
@@ -28,30 +28,30 @@ _NAMES_BY_KIND = {
     api.DISK_ITEM_KIND_VOLUME: ("volume", "Volumes"),
     api.DISK_ITEM_KIND_BUILD_CACHE: ("build cache", "BuildCache"),
 }
-_NODE = Column("Node", "NODE")
+_NODE = key_column("Node", "NODE")
 _SUMS = (
-    Column("Images", "IMAGES"),
-    Column("Containers", "CONTAINERS"),
-    Column("Volumes", "VOLUMES"),
+    key_column("Images", "IMAGES"),
+    key_column("Containers", "CONTAINERS"),
+    key_column("Volumes", "VOLUMES"),
 )
 _NODE_COLUMNS = (
     _NODE,
-    Column("Used", "USED"),
-    Column("Free", "FREE"),
+    key_column("Used", "USED"),
+    key_column("Free", "FREE"),
     *_SUMS,
-    Column("BuildCache", "BUILD CACHE"),
-    Column("Other", "OTHER"),
-    Column("Reclaimable", "RECLAIMABLE"),
+    key_column("BuildCache", "BUILD CACHE"),
+    key_column("Other", "OTHER"),
+    key_column("Reclaimable", "RECLAIMABLE"),
 )
-_STACK_COLUMNS = (_NODE, Column("Stack", "STACK"), *_SUMS, Column("Size", "TOTAL"))
+_STACK_COLUMNS = (_NODE, key_column("Stack", "STACK"), *_SUMS, key_column("Size", "TOTAL"))
 _ITEM_COLUMNS = (
     _NODE,
-    Column("Type", "TYPE"),
-    Column("Name", "NAME"),
-    Column("ID", "ID", truncate=truncate_id),
-    Column("Stack", "STACK"),
-    Column("Size", "SIZE"),
-    Column("InUse", "IN USE"),
+    key_column("Type", "TYPE"),
+    key_column("Name", "NAME"),
+    Column[Row]("ID", "ID", lambda row: row["ID"], truncate_id),
+    key_column("Stack", "STACK"),
+    key_column("Size", "SIZE"),
+    key_column("InUse", "IN USE"),
 )
 
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 import json
 import time
 from collections import Counter
+from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 import click
@@ -31,9 +33,9 @@ from swarm.cli.framework.flags import (
     quiet_option,
 )
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list
+from swarm.cli.output.tables import Column, Columns, key_column, print_list
 from swarm.cli.service.logs import log_flags, print_logs
-from swarm.cli.service.tasks import COLUMNS, print_tasks
+from swarm.cli.service.tasks import COLUMNS, TaskRow, print_tasks
 from swarm.cli.volume.group import ls as list_volumes
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import hostnames, natural_key
@@ -52,12 +54,6 @@ _UNSUPPORTED = (
     "commit", "export", "pause", "publish", "push", "unpause", "watch",
     "--all-resources", "--dry-run", "--parallel", "--verbose",
 )  # fmt: skip
-_PS_COLUMNS = (
-    *COLUMNS,
-    *(Column(name, name.upper(), default=False) for name in ("Project", "Service", "State")),
-    *(Column(name, name.upper(), default=False) for name in ("Status", "Health", "Publishers")),
-    Column("ExitCode", "EXIT CODE", default=False),
-)
 
 
 @click.group(
@@ -135,14 +131,8 @@ def ps(
     ]
     if not names_only:
         state_by_id = {state.view.service.id: state for state in states}
-        print_tasks(
-            tasks,
-            hostnames(client),
-            no_resolve=False,
-            columns=_PS_COLUMNS,
-            more_fields=lambda view: _compose_fields(state_by_id[view.task.service_id], view),
-            **flags,
-        )
+        columns = _list_ps_columns(state_by_id)
+        print_tasks(tasks, hostnames(client), no_resolve=False, columns=columns, **flags)
         return
     shown = {view.task.service_id for view in tasks}
     for state in states:
@@ -150,23 +140,42 @@ def ps(
             click.echo(state.short_name)
 
 
-def _compose_fields(state: ServiceState, view: api.TaskView) -> dict[str, object]:
-    """Return the fields of `docker compose ps` that scripts read with `--format`."""
-    container = Container.of_task(view)
-    ports = _publishers(state.view) if view.task.status.state == api.TASK_STATE_RUNNING else []
-    has_health = container.state == "running" and container.health != "none"
-    fields: dict[str, object] = {
-        "Project": stack_name(state.view),
-        "Service": state.short_name,
-        "State": container.state,
-        "Status": container.describe_status(time.time_ns()),
-        "Health": container.health if has_health else "",
-        "ExitCode": container.exit_code,
-        "Publishers": ports,
-    }
-    if ports:
-        fields["Ports"] = ", ".join(format_ports(state.view.service.ports, "0.0.0.0"))  # noqa: S104
-    return fields
+def _list_ps_columns(state_by_id: Mapping[str, ServiceState]) -> Columns[TaskRow]:
+    """Return the columns of tasks, and the fields that scripts read from `docker compose ps`."""
+
+    def state_of(row: TaskRow) -> ServiceState:
+        return state_by_id[row.view.task.service_id]
+
+    def list_publishers(row: TaskRow) -> list[dict[str, object]]:
+        is_running = row.view.task.status.state == api.TASK_STATE_RUNNING
+        return _publishers(state_of(row).view) if is_running else []
+
+    def describe_ports(row: TaskRow) -> object:
+        published = format_ports(state_of(row).view.service.ports, "0.0.0.0")  # noqa: S104
+        return ", ".join(published) if list_publishers(row) else own_ports.read(row)
+
+    def describe_health(row: TaskRow) -> str:
+        container = Container.of_task(row.view)
+        return (
+            container.health if container.state == "running" and container.health != "none" else ""
+        )
+
+    *others, own_ports = COLUMNS
+    extra: Columns[TaskRow] = (
+        Column("Project", "PROJECT", lambda row: stack_name(state_of(row).view)),
+        Column("Service", "SERVICE", lambda row: state_of(row).short_name),
+        Column("State", "STATE", lambda row: Container.of_task(row.view).state),
+        Column(
+            "Status",
+            "STATUS",
+            lambda row: Container.of_task(row.view).describe_status(time.time_ns()),
+        ),
+        Column("Health", "HEALTH", describe_health),
+        Column("Publishers", "PUBLISHERS", list_publishers),
+        Column("ExitCode", "EXIT CODE", lambda row: Container.of_task(row.view).exit_code),
+    )
+    hidden = (replace(column, default=False) for column in extra)
+    return (*others, replace(own_ports, read=describe_ports), *hidden)
 
 
 def _publishers(view: api.ServiceView) -> list[dict[str, object]]:
@@ -214,7 +223,7 @@ def ls(
     if format == "json" and not quiet:
         click.echo(to_json(rows))  # Docker Compose prints one array instead of JSON lines
         return
-    columns = (Column("Name", "NAME"), Column("Status", "STATUS"))
+    columns = (key_column("Name", "NAME"), key_column("Status", "STATUS"))
     print_list(rows, columns, format=format, quiet=quiet, quiet_field="Name")
 
 

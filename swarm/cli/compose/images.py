@@ -23,7 +23,7 @@ from swarm.cli.framework.flags import (
 )
 from swarm.cli.image.build import parse_build_args, parse_ssh, print_build, ssh_flag
 from swarm.cli.image.group import pull_image
-from swarm.cli.output.tables import Column, print_list
+from swarm.cli.output.tables import Column, Columns, key_column, print_list
 from swarm.client import Client
 from swarm.client.operations.images.images import find_image
 from swarm.client.operations.services import services_of
@@ -39,12 +39,12 @@ from swarm.model.quantities import human_size
 from swarm.model.services.tasks import task_name
 from swarm.model.text import truncate_id
 
-_COLUMNS = (
-    Column("ContainerName", "CONTAINER"),
-    Column("Repository", "REPOSITORY"),
-    Column("Tag", "TAG"),
-    Column("ID", "IMAGE ID", truncate_id),
-    Column("Size", "SIZE"),
+_COLUMNS: Columns[Mapping[str, object]] = (
+    key_column("ContainerName", "CONTAINER"),
+    key_column("Repository", "REPOSITORY"),
+    key_column("Tag", "TAG"),
+    Column("ID", "IMAGE ID", lambda row: row["ID"], truncate_id),
+    key_column("Size", "SIZE"),
 )
 
 image_flags = option_group(

@@ -11,7 +11,7 @@ from swarm.cli.compose.deploy import DeploymentDisplay
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.flags import UINT, Value, format_option, no_trunc_option, quiet_option
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list, time_ago
+from swarm.cli.output.tables import Column, Columns, print_list, time_ago
 from swarm.cli.service.change_flags import (
     plan_flags,
     show_values_flag,
@@ -30,17 +30,6 @@ _TABLE = (
     "table {{.Release}}\t{{.Status}}\t{{.Commit}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t"
     "{{.Result}}{{if .Reason}}: {{.Reason}}{{end}}\t{{.Changes}}"
 )
-_COLUMNS = (
-    Column("Release", "RELEASE"),
-    Column("Status", "STATUS"),
-    Column("Commit", "COMMIT"),
-    Column("CreatedSince", "CREATED"),
-    Column("CreatedAt", "CREATED AT"),
-    Column("CreatedBy", "CREATED BY"),
-    Column("Result", "RESULT"),
-    Column("Reason", ""),
-    Column("Changes", "CHANGES", partial(ellipsis, width=72)),
-)
 
 
 @docker_command("history", help="List the releases of a stack")
@@ -53,24 +42,23 @@ _COLUMNS = (
 def history(session: Session, name: str, format: str | None, no_trunc: bool, quiet: bool) -> None:
     views = session.client.stacks.history(name)
     numbers = {view.release.number for view in views}
-    rows = [
-        {
-            "Release": view.release.number,
-            "Status": describe_role(view),
-            "Commit": name_commit(view.release.commit),
-            "CreatedAt": rfc3339_nano(view.release.meta.created_at_ns),
-            "CreatedSince": time_ago(view.release.meta.created_at_ns),
-            "CreatedBy": view.release.who,
-            "Result": describe_result(view.release),
-            "Reason": view.release.result.reason,
-            "Changes": describe_release(view, numbers, shows_values=shows_values()),
-        }
-        for view in reversed(views)
-    ]
+    describe_changes = partial(describe_release, numbers=numbers, shows_values=shows_values())
+    columns: Columns[api.ReleaseView] = (
+        Column("Release", "RELEASE", lambda v: v.release.number),
+        Column("Status", "STATUS", describe_role),
+        Column("Commit", "COMMIT", lambda v: name_commit(v.release.commit)),
+        Column("CreatedSince", "CREATED", lambda v: time_ago(v.release.meta.created_at_ns)),
+        Column("CreatedAt", "CREATED AT", lambda v: rfc3339_nano(v.release.meta.created_at_ns)),
+        Column("CreatedBy", "CREATED BY", lambda v: v.release.who),
+        Column("Result", "RESULT", lambda v: describe_result(v.release)),
+        Column("Reason", "", lambda v: v.release.result.reason),
+        Column("Changes", "CHANGES", describe_changes, partial(ellipsis, width=72)),
+    )
     if not quiet and format in (None, "table"):
-        has_commits = any(row["Commit"] for row in rows)
+        has_commits = any(name_commit(view.release.commit) for view in views)
         format = _TABLE if has_commits else _TABLE.replace("{{.Commit}}\t", "")
-    print_list(rows, _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc, quiet_field="Release")
+    rows = reversed(views)
+    print_list(rows, columns, format=format, quiet=quiet, no_trunc=no_trunc, quiet_field="Release")
 
 
 def _parse_release(text: str) -> int:

@@ -11,7 +11,7 @@ from swarm import api
 from swarm.cli.framework.command import DockerGroup, lazy_verb
 from swarm.cli.framework.flags import filter_option, format_option, parse_filters, quiet_option
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list
+from swarm.cli.output.tables import Column, Columns, print_list
 from swarm.cli.service.list import print_services
 from swarm.cli.service.logs import log_flags, print_logs
 from swarm.cli.service.tasks import list_tasks, task_flags
@@ -47,24 +47,22 @@ def ls(session: Session, format: str | None) -> None:
     views_by_stack = defaultdict[str, list[api.ReleaseView]](list)
     for view in session.client.stacks.list_releases():
         views_by_stack[view.release.stack].append(view)
-    rows = [
-        {
-            "Name": name,
-            "Services": str(counts[name]),
-            "Serving": summarize_releases(views) if (views := views_by_stack[name]) else "",
-            "Commit": next((name_commit(v.release.commit) for v in views if v.is_serving), ""),
-            "Orchestrator": "Swarm",
-        }
-        for name in sorted(counts, key=natural_key)
-    ]
-    columns = (
-        Column("Name", "NAME"),
-        Column("Services", "SERVICES"),
-        Column("Serving", "SERVING RELEASE", default=any(row["Serving"] for row in rows)),
-        Column("Commit", "COMMIT", default=any(row["Commit"] for row in rows)),
-        Column("Orchestrator", "ORCHESTRATOR", default=False),
+
+    def describe_serving(name: str) -> str:
+        return summarize_releases(views) if (views := views_by_stack[name]) else ""
+
+    def find_commit(name: str) -> str:
+        serving = (view for view in views_by_stack[name] if view.is_serving)
+        return next((name_commit(view.release.commit) for view in serving), "")
+
+    columns: Columns[str] = (
+        Column("Name", "NAME", str),
+        Column("Services", "SERVICES", lambda name: str(counts[name])),
+        Column("Serving", "SERVING RELEASE", describe_serving).hide_if_empty(counts),
+        Column("Commit", "COMMIT", find_commit).hide_if_empty(counts),
+        Column("Orchestrator", "ORCHESTRATOR", lambda _: "Swarm", default=False),
     )
-    print_list(rows, columns, format=format)
+    print_list(sorted(counts, key=natural_key), columns, format=format)
 
 
 @stack.command("services", help="List the services in the stack")

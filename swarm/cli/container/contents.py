@@ -13,7 +13,7 @@ from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import NODE, docker_bool_option, ignored_option, option_group
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list
+from swarm.cli.output.tables import key_column, print_list
 from swarm.client import Client, NotFoundError
 from swarm.client.client import FilePlace
 from swarm.client.copying import copy_in, copy_out
@@ -123,6 +123,6 @@ def top(session: Session, reference: str, ps_args: tuple[str, ...]) -> None:
 
 def print_processes(client: Client, task_id: str, ps_args: str = "") -> None:
     table = client.tasks.list_processes(task_id, ps_args)
-    columns = [Column(f"Cell{number}", title) for number, title in enumerate(table.titles)]
+    columns = [key_column(f"Cell{number}", title) for number, title in enumerate(table.titles)]
     rows = [{f"Cell{number}": cell for number, cell in enumerate(r.cells)} for r in table.rows]
     print_list(rows, columns, format=None)

@@ -15,7 +15,7 @@ from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import EXIT_ERROR, EXIT_USAGE, CliError, act_on_each, print_warnings
 from swarm.cli.framework.pruning import confirm_prune, prune_filters, prune_flags
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, label_fields, print_list, time_ago
+from swarm.cli.output.tables import Column, Columns, in_utc, label_columns, print_list, time_ago
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.errors import WorkerNodeError
 from swarm.client.operations.container_lookup import IsServiceError, find_container, list_containers
@@ -33,24 +33,10 @@ from swarm.model.networks.ports import format_ports
 from swarm.model.services.containers import ALIVE_STATES, Container
 from swarm.model.services.tasks import is_terminal
 from swarm.model.text import ellipsis, quote, truncate_id
-from swarm.model.time.durations import NS_PER_SECOND
 
 _COMMAND_WIDTH = 20
 _WAIT_CHECK_S = 30.0  # This is rare enough for a command that runs for days.
 _PENDING_NOTICE_S = 3.0
-_COLUMNS = (
-    Column("ID", "CONTAINER ID", truncate_id),
-    Column("Image", "IMAGE", display_image),
-    Column("Command", "COMMAND"),
-    Column("RunningFor", "CREATED"),
-    Column("Status", "STATUS"),
-    Column("Ports", "PORTS"),
-    Column("Names", "NAMES"),
-    Column("Node", "NODE"),
-    Column("State", "STATE", default=False),
-    Column("CreatedAt", "CREATED AT", default=False),
-    Column("Labels", "LABELS", default=False),
-)
 
 
 def watch_tasks(client: Client, service_id: str) -> Iterator[api.Task]:
@@ -136,12 +122,13 @@ def ps(
     with hint_on_worker("ps"):
         nodes = hostnames(session.client)
     every = all or most or "status" in filters
-    rows = [
-        _container_row(container, nodes, no_trunc=no_trunc)
+    found = [
+        container
         for container in list_containers(session.client)
         if (every or container.state in ALIVE_STATES) and passes(container)
     ]
-    print_list(rows[: most or None], _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc)
+    columns = _list_columns(nodes, no_trunc=no_trunc)
+    print_list(found[: most or None], columns, format=format, quiet=quiet, no_trunc=no_trunc)
 
 
 @docker_command("rm", help="Remove one or more containers", unsupported=("--link", "-l"))
@@ -201,22 +188,23 @@ def hint_on_worker(command: str) -> Generator[None]:
         ) from error
 
 
-def _container_row(
-    container: Container, nodes: Mapping[str, str], *, no_trunc: bool
-) -> dict[str, object]:
-    command, now_ns = " ".join(container.command), time.time_ns()
-    created_ns = container.service.meta.created_at_ns
-    created = time.gmtime(created_ns // NS_PER_SECOND)
-    return {
-        "ID": container.service.id,
-        "Image": container.spec.task.container.image,
-        "Command": quote(command if no_trunc else ellipsis(command, _COMMAND_WIDTH)),
-        "RunningFor": time_ago(created_ns),
-        "Status": container.describe_status(now_ns),
-        "State": container.state,
-        "CreatedAt": time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", created),
-        **label_fields(container.labels),
-        "Ports": ", ".join(format_ports(container.service.ports)),
-        "Names": container.service.name,
-        "Node": nodes.get(container.task.task.node_id, "") if container.task else "",
-    }
+def _list_columns(nodes: Mapping[str, str], *, no_trunc: bool) -> Columns[Container]:
+    def quote_command(container: Container) -> str:
+        command = " ".join(container.command)
+        return quote(command if no_trunc else ellipsis(command, _COMMAND_WIDTH))
+
+    return (
+        Column("ID", "CONTAINER ID", lambda c: c.service.id, truncate_id),
+        Column("Image", "IMAGE", lambda c: c.spec.task.container.image, display_image),
+        Column("Command", "COMMAND", quote_command),
+        Column("RunningFor", "CREATED", lambda c: time_ago(c.service.meta.created_at_ns)),
+        Column("Status", "STATUS", lambda c: c.describe_status(time.time_ns())),
+        Column("Ports", "PORTS", lambda c: ", ".join(format_ports(c.service.ports))),
+        Column("Names", "NAMES", lambda c: c.service.name),
+        Column("Node", "NODE", lambda c: nodes.get(c.task.task.node_id, "") if c.task else ""),
+        Column("State", "STATE", lambda c: c.state, default=False),
+        Column(
+            "CreatedAt", "CREATED AT", lambda c: in_utc(c.service.meta.created_at_ns), default=False
+        ),
+        *label_columns(lambda c: c.labels),
+    )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import click
 
@@ -11,7 +11,7 @@ from swarm import api
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.flags import docker_bool_option, format_option, no_trunc_option
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list
+from swarm.cli.output.tables import Column, Columns, print_list
 from swarm.client import Client, NotFoundError
 from swarm.client.operations.names import hostnames, natural_key
 from swarm.model.quantities import bytes_size, human_size
@@ -21,18 +21,6 @@ from swarm.model.text import truncate_id
 # Look up at most this many tasks individually. Beyond that, list all tasks in a single call.
 _ONE_BY_ONE_MAX = 10
 _CLEAR = "\033[H\033[J"
-_COLUMNS = (
-    Column("ID", "CONTAINER ID", truncate_id),
-    Column("Container", "CONTAINER", truncate_id, default=False),
-    Column("Name", "NAME"),
-    Column("CPUPerc", "CPU %"),
-    Column("MemUsage", "MEM USAGE / LIMIT"),
-    Column("MemPerc", "MEM %"),
-    Column("NetIO", "NET I/O"),
-    Column("BlockIO", "BLOCK I/O"),
-    Column("PIDs", "PIDS"),
-    Column("Node", "NODE"),
-)
 
 
 @docker_command(
@@ -60,8 +48,8 @@ def stats(
         if not (no_stream and number == 0):  # Computing CPU usage takes two samples.
             if sys.stdout.isatty() and not no_stream:
                 sys.stdout.write(_CLEAR)
-            rows = names.build_rows(answer.tasks, before)
-            print_list(rows, _COLUMNS, format=format, no_trunc=no_trunc)
+            rows = names.sort_by_task(answer.tasks)
+            print_list(rows, _list_columns(names, before), format=format, no_trunc=no_trunc)
             sys.stdout.flush()
             if no_stream:
                 return
@@ -76,31 +64,13 @@ class _NameCache:
         self._tasks: dict[str, str] = {}
         self._nodes: dict[str, str] = {}
 
-    def build_rows(
-        self, usages: Sequence[api.TaskUsage], before: dict[str, api.TaskUsage]
-    ) -> list[dict[str, str]]:
+    def sort_by_task(self, usages: Sequence[api.TaskUsage]) -> list[api.TaskUsage]:
         if len({usage.task_id for usage in usages} - self._tasks.keys()) > _ONE_BY_ONE_MAX:
             views = self._client.tasks.list()
             self._tasks |= {view.task.id: task_name(view.task) for view in views}
-        shown = [
-            {
-                "ID": usage.task_id,
-                "Container": usage.task_id,
-                "Name": self._task_name(usage.task_id),
-                "CPUPerc": _cpu_share(usage, before.get(usage.task_id)),
-                "MemUsage": f"{bytes_size(usage.memory_bytes)} / "
-                f"{bytes_size(usage.memory_limit_bytes)}",
-                "MemPerc": f"{100 * usage.memory_bytes / (usage.memory_limit_bytes or 1):.2f}%",
-                "NetIO": _in_and_out(usage.network_received_bytes, usage.network_sent_bytes),
-                "BlockIO": _in_and_out(usage.disk_read_bytes, usage.disk_written_bytes),
-                "PIDs": str(usage.pids),
-                "Node": self._node_name(usage.node_id),
-            }
-            for usage in usages
-        ]
-        return sorted(shown, key=lambda row: natural_key(str(row["Name"])))
+        return sorted(usages, key=lambda usage: natural_key(self.find_task_name(usage.task_id)))
 
-    def _task_name(self, task_id: str) -> str:
+    def find_task_name(self, task_id: str) -> str:
         if task_id not in self._tasks:
             try:
                 name = task_name(self._client.tasks.get(task_id).task)
@@ -109,13 +79,31 @@ class _NameCache:
             self._tasks[task_id] = name
         return self._tasks[task_id]
 
-    def _node_name(self, node_id: str) -> str:
+    def find_node_name(self, node_id: str) -> str:
         if node_id not in self._nodes:
             self._nodes |= hostnames(self._client)
         return self._nodes.get(node_id, node_id)
 
 
-def _in_and_out(in_bytes: int, out_bytes: int) -> str:
+def _list_columns(names: _NameCache, before: Mapping[str, api.TaskUsage]) -> Columns[api.TaskUsage]:
+    def describe_memory(usage: api.TaskUsage) -> str:
+        return f"{bytes_size(usage.memory_bytes)} / {bytes_size(usage.memory_limit_bytes)}"
+
+    return (
+        Column("ID", "CONTAINER ID", lambda u: u.task_id, truncate_id),
+        Column("Container", "CONTAINER", lambda u: u.task_id, truncate_id, default=False),
+        Column("Name", "NAME", lambda u: names.find_task_name(u.task_id)),
+        Column("CPUPerc", "CPU %", lambda u: _cpu_share(u, before.get(u.task_id))),
+        Column("MemUsage", "MEM USAGE / LIMIT", describe_memory),
+        Column("MemPerc", "MEM %", lambda u: f"{u.memory_bytes / (u.memory_limit_bytes or 1):.2%}"),
+        Column("NetIO", "NET I/O", lambda u: _pair(u.network_received_bytes, u.network_sent_bytes)),
+        Column("BlockIO", "BLOCK I/O", lambda u: _pair(u.disk_read_bytes, u.disk_written_bytes)),
+        Column("PIDs", "PIDS", lambda u: str(u.pids)),
+        Column("Node", "NODE", lambda u: names.find_node_name(u.node_id)),
+    )
+
+
+def _pair(in_bytes: int, out_bytes: int) -> str:
     return f"{human_size(in_bytes, 3)} / {human_size(out_bytes, 3)}"
 
 

@@ -5,7 +5,7 @@ See `swarm/cli/secrets_configs.py` for a group that uses all three.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 import click
@@ -15,28 +15,8 @@ from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, act_on_each, find_each
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
-from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client
 from swarm.model.docker.json_values import Json
-
-
-def list_command(
-    noun: str,
-    list_rows: Callable[[Client, Mapping[str, Sequence[str]]], Iterable[Json]],
-    columns: Sequence[Column],
-) -> click.Command:
-    """Return an `ls` command. `list_rows` returns the table rows that match the given filters."""
-
-    @docker_command("ls", aliases=("list",), help=f"List {noun}s")
-    @flags.filter_option()
-    @flags.format_option()
-    @flags.quiet_option()
-    @click.pass_obj
-    def ls(session: Session, filter: Sequence[str], format: str | None, quiet: bool) -> None:
-        filters = flags.parse_filters(filter)
-        print_list(list_rows(session.client, filters), columns, format=format, quiet=quiet)
-
-    return ls
 
 
 def inspect_command(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import sys
-import time
 from collections.abc import Generator
 from pathlib import Path
 from typing import IO
@@ -18,9 +17,9 @@ from swarm.cli.framework.errors import CliError, print_warnings, try_each
 from swarm.cli.framework.pruning import confirm_prune, prune_filters, prune_flags
 from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import inspect_command
-from swarm.cli.output.tables import Column, print_list, time_ago
+from swarm.cli.output.tables import Column, Columns, in_utc, print_list, time_ago
 from swarm.client import NotFoundError
-from swarm.client.operations.filters import matcher
+from swarm.client.operations.filters import NamedImage, matcher
 from swarm.client.operations.images.images import image_json, list_images, load_lines, prune_images
 from swarm.client.registry_logins import registry_auth
 from swarm.host import regular_file
@@ -30,15 +29,6 @@ from swarm.model.quantities import human_size
 from swarm.model.text import truncate_id
 
 _NONE = "<none>"
-_COLUMNS = (
-    Column("Repository", "REPOSITORY"),
-    Column("Tag", "TAG"),
-    Column("Digest", "DIGEST", default=False),
-    Column("ID", "IMAGE ID", truncate=truncate_id),
-    Column("CreatedSince", "CREATED"),
-    Column("Size", "SIZE"),
-    Column("CreatedAt", "CREATED AT", default=False),
-)
 
 
 image = DockerGroup(
@@ -69,12 +59,8 @@ def ls(
 ) -> None:
     is_named = matcher(session.client, "image", {"reference": [repository] if repository else []})
     found = list_images(session.client, flags.parse_filters(filter))
-    rows = [_to_row(*named) for named in found if is_named(named)]
-    columns = [
-        Column(c.field, c.header, c.truncate, c.default or (digests and c.field == "Digest"))
-        for c in _COLUMNS
-    ]
-    print_list(rows, columns, format=format, quiet=quiet, no_trunc=no_trunc)
+    rows = (NamedImage(*named) for named in found if is_named(named))
+    print_list(rows, _list_columns(digests=digests), format=format, quiet=quiet, no_trunc=no_trunc)
 
 
 image.add_command(inspect_command("image", image_json))
@@ -219,15 +205,16 @@ def _open_output(output: str | None) -> Generator[IO[bytes]]:
         raise CliError(f"cannot write {output}: {error.strerror}") from None
 
 
-def _to_row(row: api.Image, name: str) -> dict[str, object]:
-    repository, _, tag_ = name.rpartition(":")
-    created = time.gmtime(row.created_at_ns / 1e9)
-    return {
-        "Repository": repository or _NONE,
-        "Tag": tag_ or _NONE,
-        "Digest": row.id,
-        "ID": row.config_digest,
-        "CreatedSince": time_ago(row.created_at_ns) if row.created_at_ns > 0 else "N/A",
-        "CreatedAt": time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", created),
-        "Size": human_size(size_of(row), 3),
-    }
+def _list_columns(*, digests: bool) -> Columns[NamedImage]:
+    def describe_age(row: NamedImage) -> str:
+        return time_ago(row.image.created_at_ns) if row.image.created_at_ns > 0 else "N/A"
+
+    return (
+        Column("Repository", "REPOSITORY", lambda row: row.name.rpartition(":")[0] or _NONE),
+        Column("Tag", "TAG", lambda row: row.name.rpartition(":")[2] or _NONE),
+        Column("Digest", "DIGEST", lambda row: row.image.id, default=digests),
+        Column("ID", "IMAGE ID", lambda row: row.image.config_digest, truncate_id),
+        Column("CreatedSince", "CREATED", describe_age),
+        Column("Size", "SIZE", lambda row: human_size(size_of(row.image), 3)),
+        Column("CreatedAt", "CREATED AT", lambda r: in_utc(r.image.created_at_ns), default=False),
+    )

@@ -13,24 +13,29 @@ from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import find_each
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
-from swarm.cli.output.tables import Column, label_fields, print_list
+from swarm.cli.output.tables import Column, Columns, label_columns, print_list
 from swarm.client.operations.networks import find_networks, inspect_network
-from swarm.model.docker.json_values import Json, rfc3339_nano
+from swarm.model.docker.json_values import rfc3339_nano
 from swarm.model.docker.network import driver_of, scope_of
 from swarm.model.docker.template_types import Time
 from swarm.model.text import truncate_id
 
-_COLUMNS = (
-    Column("ID", "NETWORK ID", truncate_id),
-    Column("Name", "NAME"),
-    Column("Driver", "DRIVER"),
-    Column("Scope", "SCOPE"),
-    Column("Subnet", "SUBNET", default=False),
-    Column("IPv4", "IPV4", default=False),
-    Column("IPv6", "IPV6", default=False),
-    Column("Internal", "INTERNAL", default=False),
-    Column("Labels", "LABELS", default=False),
-    Column("CreatedAt", "CREATED AT", default=False),
+_COLUMNS: Columns[api.Network] = (
+    Column("ID", "NETWORK ID", lambda n: n.id, truncate_id),
+    Column("Name", "NAME", lambda n: n.spec.annotations.name),
+    Column("Driver", "DRIVER", driver_of),
+    Column("Scope", "SCOPE", scope_of),
+    Column("Subnet", "SUBNET", lambda n: n.subnet, default=False),
+    Column("IPv4", "IPV4", lambda _: "true", default=False),
+    Column("IPv6", "IPV6", lambda _: "false", default=False),
+    Column("Internal", "INTERNAL", lambda n: str(n.spec.internal).lower(), default=False),
+    Column(
+        "CreatedAt",
+        "CREATED AT",
+        lambda n: str(Time(rfc3339_nano(n.meta.created_at_ns))),
+        default=False,
+    ),
+    *label_columns(lambda n: n.spec.annotations.labels),
 )
 
 
@@ -43,8 +48,8 @@ _COLUMNS = (
 def ls(
     session: Session, filter: Sequence[str], format: str | None, no_trunc: bool, quiet: bool
 ) -> None:
-    rows = map(_to_row, find_networks(session.client, flags.parse_filters(filter)))
-    print_list(rows, _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc)
+    found = find_networks(session.client, flags.parse_filters(filter))
+    print_list(found, _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc)
 
 
 @docker_command("inspect", help="Display detailed information on one or more networks")
@@ -55,18 +60,3 @@ def ls(
 def inspect(session: Session, references: Sequence[str], format: str | None, verbose: bool) -> None:
     found, errors = find_each(references, partial(inspect_network, session.client, verbose=verbose))
     print_inspect(found, errors, format=format)
-
-
-def _to_row(network: api.Network) -> Json:
-    return {
-        "ID": network.id,
-        "Name": network.spec.annotations.name,
-        "Driver": driver_of(network),
-        "Scope": scope_of(network),
-        "Subnet": network.subnet,
-        "IPv4": "true",
-        "IPv6": "false",
-        "Internal": str(network.spec.internal).lower(),
-        "CreatedAt": str(Time(rfc3339_nano(network.meta.created_at_ns))),
-        **label_fields(network.spec.annotations.labels),
-    }

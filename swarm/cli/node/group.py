@@ -8,23 +8,11 @@ from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup, lazy_verb
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list
+from swarm.cli.output.tables import Column, Columns, print_list
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import natural_key
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, REACHABILITY
 from swarm.model.nodes.conditions import conditions_of, describe_condition, list_kinds
-
-_COLUMNS = (
-    Column("ID", "ID"),
-    Column("Self", "", default=False),
-    Column("Hostname", "HOSTNAME"),
-    Column("Status", "STATUS"),
-    Column("Availability", "AVAILABILITY"),
-    Column("ManagerStatus", "MANAGER STATUS"),
-    Column("EngineVersion", "ENGINE VERSION"),
-    Column("TLSStatus", "TLS STATUS", default=False),
-)
-
 
 node = DockerGroup(
     "node",
@@ -53,13 +41,12 @@ def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: boo
     own_id = client.nodes.get("self").node.id
     chosen = [view for view in nodes if passes(view)]
     chosen.sort(key=lambda view: (natural_key(view.node.description.hostname), view.node.id))
-    rows = [_to_row(view, own_id) for view in chosen]
-    if not quiet and format in (None, "table"):
-        for row in rows:
-            row["ID"] = f"{row['ID']} {'*' if row['Self'] else ' '}"
+    columns = _list_columns(own_id, marks_own=not quiet and format in (None, "table"))
     # A healthy cluster's table is the same as Docker's.
-    condition = Column("Condition", "CONDITION", default=any(row["Condition"] for row in rows))
-    print_list(rows, (*_COLUMNS, condition), format=format, quiet=quiet)
+    condition = Column[api.NodeView](
+        "Condition", "CONDITION", lambda v: ",".join(list_kinds(v.node))
+    )
+    print_list(chosen, (*columns, condition.hide_if_empty(chosen)), format=format, quiet=quiet)
     for view in chosen:
         name = view.node.description.hostname
         if view.node.HasField("quarantine"):
@@ -68,19 +55,26 @@ def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: boo
             click.echo(f"WARNING: node {name} {describe_condition(view.node, each)}", err=True)
 
 
-def _to_row(view: api.NodeView, own_id: str) -> dict[str, object]:
-    found = view.node
-    return {
-        "ID": found.id,
-        "Self": found.id == own_id,
-        "Hostname": found.description.hostname,
-        "Status": NODE_STATE.name_of(found.status.state).capitalize(),
-        "Availability": AVAILABILITY.name_of(found.spec.availability).capitalize(),
-        "ManagerStatus": _manager_status(view),
-        "EngineVersion": found.description.engine.engine_version,
-        "TLSStatus": "Ready",
-        "Condition": ",".join(list_kinds(found)),
-    }
+def _list_columns(own_id: str, *, marks_own: bool) -> Columns[api.NodeView]:
+    def mark_id(node_id: str) -> str:
+        return f"{node_id} {'*' if node_id == own_id else ' '}" if marks_own else node_id
+
+    return (
+        Column("ID", "ID", lambda v: mark_id(v.node.id)),
+        Column("Self", "", lambda v: v.node.id == own_id, default=False),
+        Column("Hostname", "HOSTNAME", lambda v: v.node.description.hostname),
+        Column("Status", "STATUS", lambda v: NODE_STATE.name_of(v.node.status.state).capitalize()),
+        Column(
+            "Availability",
+            "AVAILABILITY",
+            lambda v: AVAILABILITY.name_of(v.node.spec.availability).capitalize(),
+        ),
+        Column("ManagerStatus", "MANAGER STATUS", _manager_status),
+        Column(
+            "EngineVersion", "ENGINE VERSION", lambda v: v.node.description.engine.engine_version
+        ),
+        Column("TLSStatus", "TLS STATUS", lambda _: "Ready", default=False),
+    )
 
 
 def _manager_status(view: api.NodeView) -> str:

@@ -5,14 +5,18 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from itertools import groupby
-from typing import NamedTuple
+from operator import itemgetter
+from typing import Generic, TypeVar
 
 from swarm.cli.output.row_templates import render_lines
 from swarm.model.gotemplate import to_json
 from swarm.model.text import display_width
 from swarm.model.time.durations import NS_PER_SECOND, format_duration, human_duration
+
+Item = TypeVar("Item")
 
 _MINIMUM_WIDTH = 10
 _PADDING = 3
@@ -20,34 +24,49 @@ _TABLE = "table"
 _JSON = "json"
 
 
-class Column(NamedTuple):
+@dataclass(frozen=True)
+class Column(Generic[Item]):
     """A table column.
 
-    `field` is its key in templates and JSON. `truncate` shortens the value unless `--no-trunc` is
-    set. If `default` is False, the default table omits the column.
+    `field` is its key in templates and JSON, and `read` returns its value for an item. `truncate`
+    shortens the value unless `--no-trunc` is set. If `default` is False, the default table omits
+    the column.
     """
 
     field: str
     header: str
+    read: Callable[[Item], object]
     truncate: Callable[[str], str] | None = None
     default: bool = True
 
+    def hide_if_empty(self, items: Iterable[Item]) -> Column[Item]:
+        """Return a column that the default table has only if one of the items has a value."""
+        return replace(self, default=any(map(self.read, items)))
+
+
+Columns = Sequence[Column[Item]]
+
+
+def key_column(field: str, header: str) -> Column[Mapping[str, object]]:
+    """Return a column for items that map fields to their values."""
+    return Column(field, header, itemgetter(field))
+
 
 def print_list(
-    rows: Iterable[Mapping[str, object]],
-    columns: Sequence[Column],
+    items: Iterable[Item],
+    columns: Columns[Item],
     *,
     format: str | None = None,
     quiet: bool = False,
     no_trunc: bool = False,
     quiet_field: str = "ID",
 ) -> None:
-    """Print rows in the given format: "table", "table TEMPLATE", "json" or a template.
+    """Print items in the given format: "table", "table TEMPLATE", "json" or a template.
 
     With `quiet` and the default format, print only `quiet_field`. If the template is invalid, raise
     CliError and print nothing.
     """
-    shown = [_truncate_row(row, columns, no_trunc) for row in rows]
+    shown = [_read_row(item, columns, no_trunc) for item in items]
     if format and format != _TABLE:
         text = _format_rows(format, shown, columns)
     elif quiet:
@@ -59,9 +78,7 @@ def print_list(
     sys.stdout.write(text)
 
 
-def _format_rows(
-    format: str, rows: Sequence[Mapping[str, object]], columns: Sequence[Column]
-) -> str:
+def _format_rows(format: str, rows: Sequence[Mapping[str, object]], columns: Columns[Item]) -> str:
     """Return the rows as JSON lines, or rendered through a template."""
     if format == _JSON:
         return "".join(f"{to_json(row)}\n" for row in rows)
@@ -103,16 +120,14 @@ def _column_widths(table: Sequence[Sequence[str]]) -> list[list[int]]:
     return widths
 
 
-def _truncate_row(
-    row: Mapping[str, object], columns: Sequence[Column], no_trunc: bool
-) -> Mapping[str, object]:
-    """Return the row with its keys sorted and its long values truncated."""
-    shown = {field: row[field] for field in sorted(row)}
-    for column in () if no_trunc else columns:
-        value = shown.get(column.field)
-        if column.truncate is not None and isinstance(value, str):
-            shown[column.field] = column.truncate(value)
-    return shown
+def _read_row(item: Item, columns: Columns[Item], no_trunc: bool) -> Mapping[str, object]:
+    """Return an item's values, sorted by field and with the long ones truncated."""
+    row: dict[str, object] = {}
+    for column in sorted(columns, key=lambda column: column.field):
+        value = row[column.field] = column.read(item)
+        if column.truncate and not no_trunc and isinstance(value, str):
+            row[column.field] = column.truncate(value)
+    return row
 
 
 def _to_cell(value: object) -> str:
@@ -121,13 +136,19 @@ def _to_cell(value: object) -> str:
     return "" if value is None else str(value)
 
 
-def label_fields(labels: Mapping[str, str]) -> dict[str, object]:
-    """Return the values for `{{.Labels}}` and `{{.Label "name"}}` in --format templates."""
+def label_columns(labels_of: Callable[[Item], Mapping[str, str]]) -> Columns[Item]:
+    """Return the columns for `{{.Labels}}` and `{{.Label "name"}}` in --format templates."""
 
-    def label(name: str) -> str:
-        return labels.get(name, "")
+    def join_labels(item: Item) -> str:
+        return ",".join(f"{key}={value}" for key, value in sorted(labels_of(item).items()))
 
-    return {"Labels": ",".join(f"{key}={labels[key]}" for key in sorted(labels)), "Label": label}
+    def look_up_in(item: Item) -> Callable[[str], str]:
+        return lambda name: labels_of(item).get(name, "")
+
+    return (
+        Column("Labels", "LABELS", join_labels, default=False),
+        Column("Label", "", look_up_in, default=False),
+    )
 
 
 def failed_times(failures: int, since_ns: int) -> str:
@@ -145,3 +166,7 @@ def time_left(until_ns: int) -> str:
 
 def time_ago(unix_ns: int) -> str:
     return f"{human_duration(max(time.time_ns() - unix_ns, 0))} ago"
+
+
+def in_utc(unix_ns: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime(unix_ns // NS_PER_SECOND))

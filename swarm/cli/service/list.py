@@ -11,7 +11,7 @@ from swarm import api
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.flags import filter_option, format_option, parse_filters, quiet_option
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list
+from swarm.cli.output.tables import Column, Columns, print_list
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import natural_key
 from swarm.model.images.reference import display_image
@@ -28,15 +28,6 @@ from swarm.model.services.schedules import (
 from swarm.model.text import truncate_id
 from swarm.model.time.durations import human_duration
 
-_COLUMNS = (
-    Column("ID", "ID", truncate_id),
-    Column("Name", "NAME"),
-    Column("Mode", "MODE"),
-    Column("Replicas", "REPLICAS"),
-    Column("Image", "IMAGE"),
-    Column("Ports", "PORTS"),
-)
-
 
 @docker_command("ls", aliases=("list",), help="List services")
 @filter_option()
@@ -51,7 +42,7 @@ def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: boo
 
 def print_services(services: Iterable[api.ServiceView], *, format: str | None, quiet: bool) -> None:
     chosen = sorted(services, key=lambda view: natural_key(view.service.name))
-    print_list([_service_row(view) for view in chosen], _COLUMNS, format=format, quiet=quiet)
+    print_list(chosen, _COLUMNS, format=format, quiet=quiet)
     warn_of_quarantine(chosen)
 
 
@@ -61,17 +52,6 @@ def warn_of_quarantine(services: Iterable[api.ServiceView]) -> None:
         if view.service.HasField("quarantine"):
             reason = view.service.quarantine.reason
             click.echo(f"WARNING: service {view.service.name} is {reason}", err=True)
-
-
-def _service_row(view: api.ServiceView) -> dict[str, object]:
-    return {
-        "ID": view.service.id,
-        "Name": view.service.name,
-        "Mode": mode_name(view.spec),
-        "Replicas": _format_replicas(view),
-        "Image": display_image(view.spec.task.container.image),
-        "Ports": ", ".join(format_ports(ingress_ports(view.service.ports))),
-    }
 
 
 def _format_replicas(view: api.ServiceView) -> str:
@@ -118,3 +98,13 @@ def _format_schedule(service: api.Service, now_ns: int) -> str:
     else:
         parts.append("suspended" if schedule.suspended else "manual")
     return ", ".join(parts)
+
+
+_COLUMNS: Columns[api.ServiceView] = (
+    Column("ID", "ID", lambda v: v.service.id, truncate_id),
+    Column("Name", "NAME", lambda v: v.service.name),
+    Column("Mode", "MODE", lambda v: mode_name(v.spec)),
+    Column("Replicas", "REPLICAS", _format_replicas),
+    Column("Image", "IMAGE", lambda v: display_image(v.spec.task.container.image)),
+    Column("Ports", "PORTS", lambda v: ", ".join(format_ports(ingress_ports(v.service.ports)))),
+)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 import click
 
 from swarm import api
 from swarm.cli.framework import flags
-from swarm.cli.output.tables import Column, failed_times, print_list, time_ago, time_left
+from swarm.cli.output.tables import Column, Columns, failed_times, print_list, time_ago, time_left
 from swarm.client import Client
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import hostnames, natural_key
@@ -37,15 +37,23 @@ def _shorten_error(text: str) -> str:
     return f'"{ellipsis(error, _LONGEST_ERROR)}"' if error else ""
 
 
-COLUMNS = (
-    Column("ID", "ID", truncate_id),
-    Column("Name", "NAME"),
-    Column("Image", "IMAGE", display_image),
-    Column("Node", "NODE"),
-    Column("DesiredState", "DESIRED STATE"),
-    Column("CurrentState", "CURRENT STATE"),
-    Column("Error", "ERROR", _shorten_error),
-    Column("Ports", "PORTS"),
+class TaskRow(NamedTuple):
+    """A task, with its name and its node's name as the table shows them."""
+
+    view: api.TaskView
+    name: str
+    node: str
+
+
+COLUMNS: Columns[TaskRow] = (
+    Column("ID", "ID", lambda row: row.view.task.id, truncate_id),
+    Column("Name", "NAME", lambda row: row.name),
+    Column("Image", "IMAGE", lambda row: row.view.spec.task.container.image, display_image),
+    Column("Node", "NODE", lambda row: row.node),
+    Column("DesiredState", "DESIRED STATE", lambda row: desired_state(row.view).capitalize()),
+    Column("CurrentState", "CURRENT STATE", lambda row: _current_state(row.view)),
+    Column("Error", "ERROR", lambda row: _describe_error(row.view), _shorten_error),
+    Column("Ports", "PORTS", lambda row: ",".join(format_ports(host_ports(row.view)))),
 )
 
 
@@ -65,25 +73,19 @@ def print_tasks(
     quiet: bool,
     no_trunc: bool,
     no_resolve: bool,
-    columns: Sequence[Column] = COLUMNS,
-    more_fields: Callable[[api.TaskView], Mapping[str, object]] = lambda _: {},
+    columns: Columns[TaskRow] = COLUMNS,
 ) -> None:
-    """Print a table of tasks.
-
-    `nodes` maps node IDs to hostnames. `more_fields` returns fields to add to a task's row, or to
-    replace in it. Raise CliError if the format is invalid.
-    """
+    """Print a table of tasks. `nodes` maps IDs to hostnames. Raise CliError for a bad format."""
     named = [(_task_name(view.task, no_resolve), view) for view in tasks]
     named.sort(key=lambda pair: pair[1].task.meta.created_at_ns, reverse=True)
     named.sort(key=lambda pair: natural_key(pair[0]))
     indent = " \\_ " if (format or "table").startswith("table") else ""
-    rows: list[dict[str, object]] = []
+    rows: list[TaskRow] = []
     previous = None
     for name, view in named:
         shown = f"{indent}{name}" if name == previous else name
         node = view.task.node_id
-        rows.append(_task_row(view, shown, node if no_resolve else nodes.get(node, node)))
-        rows[-1] |= more_fields(view)
+        rows.append(TaskRow(view, shown, node if no_resolve else nodes.get(node, node)))
         previous = name
     print_list(rows, columns, format=format, quiet=quiet, no_trunc=no_trunc or quiet)
     if not (format or quiet or no_trunc):
@@ -116,21 +118,12 @@ def _describe_failures(task: api.Task) -> str:
     return failed_times(*streak) + next_try
 
 
-def _task_row(view: api.TaskView, name: str, node: str) -> dict[str, object]:
+def _describe_error(view: api.TaskView) -> str:
     task, error = view.task, " ".join(error_of(view.task).split())
     if view.node_down and task.status.state <= api.TASK_STATE_RUNNING:
         error = error or "its node is down"
     error = error or _describe_failures(task)
-    return {
-        "ID": task.id,
-        "Name": name,
-        "Image": view.spec.task.container.image,
-        "Node": node,
-        "DesiredState": desired_state(view).capitalize(),
-        "CurrentState": _current_state(view),
-        "Error": f'"{error}"' if error else "",
-        "Ports": ",".join(format_ports(host_ports(view))),
-    }
+    return f'"{error}"' if error else ""
 
 
 def _current_state(view: api.TaskView) -> str:

@@ -12,7 +12,7 @@ from swarm.cli.framework.command import DockerGroup, docker_command
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, act_on_each
 from swarm.cli.framework.pruning import require_consent
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list, time_ago
+from swarm.cli.output.tables import Column, Columns, print_list, time_ago
 from swarm.cli.volume import transfers
 from swarm.client import Client
 from swarm.client.operations.data.transfer_previews import preview_transfers
@@ -22,16 +22,23 @@ from swarm.model.text import join_names, truncate_id
 from swarm.model.transfers import name_volumes
 from swarm.model.volumes import describe_owner
 
-_COLUMNS = (
-    Column("ID", "ID", truncate_id),
-    Column("Owner", "OWNER"),
-    Column("Node", "NODE"),
-    Column("State", "STATE"),
-    Column("CreatedSince", "CREATED"),
-    Column("WrittenSince", "LAST WRITE"),
-    Column("Size", "SIZE"),
-    Column("Origin", "ORIGIN"),
-    Column("Volumes", "VOLUMES"),
+
+def _name_state(found: api.GenerationView) -> str:
+    return api.GenerationState.Name(found.state).removeprefix("GENERATION_STATE_").lower()
+
+
+_COLUMNS: Columns[api.GenerationView] = (
+    Column("ID", "ID", lambda g: g.id, truncate_id),
+    Column("Owner", "OWNER", lambda g: describe_owner(g.owner)),
+    Column("Node", "NODE", lambda g: g.hostname),
+    Column("State", "STATE", _name_state),
+    Column("CreatedSince", "CREATED", lambda g: time_ago(g.created_at_ns)),
+    Column(
+        "WrittenSince", "LAST WRITE", lambda g: time_ago(g.written_at_ns) if g.written_at_ns else ""
+    ),
+    Column("Size", "SIZE", lambda g: human_size(g.size_bytes, 3) if g.size_bytes else ""),
+    Column("Origin", "ORIGIN", lambda g: g.origin),
+    Column("Volumes", "VOLUMES", lambda g: name_volumes(g.volumes)),
 )
 
 generation = DockerGroup("generation", help="Manage the present and older states of your data")
@@ -50,8 +57,8 @@ generation = DockerGroup("generation", help="Manage the present and older states
 @click.argument("name", metavar="STACK", default="")
 @click.pass_obj
 def ls(session: Session, name: str, format: str | None, no_trunc: bool, quiet: bool) -> None:
-    rows = map(_to_row, session.client.volumes.list_generations(name))
-    print_list(rows, _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc)
+    found = session.client.volumes.list_generations(name)
+    print_list(found, _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc)
 
 
 @generation.command(
@@ -129,17 +136,3 @@ def _replace_data(
     return transfers.run_transfers(
         client, preview.request, detach=detach, quiet=quiet, shown_warnings=preview.warnings
     )
-
-
-def _to_row(found: api.GenerationView) -> dict[str, object]:
-    return {
-        "ID": found.id,
-        "Owner": describe_owner(found.owner),
-        "Node": found.hostname,
-        "State": api.GenerationState.Name(found.state).removeprefix("GENERATION_STATE_").lower(),
-        "CreatedSince": time_ago(found.created_at_ns),
-        "WrittenSince": time_ago(found.written_at_ns) if found.written_at_ns else "",
-        "Size": human_size(found.size_bytes, 3) if found.size_bytes else "",
-        "Origin": found.origin,
-        "Volumes": name_volumes(found.volumes),
-    }

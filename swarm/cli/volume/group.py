@@ -14,7 +14,7 @@ from swarm.cli.framework.errors import EXIT_USAGE, CliError, act_on_each, print_
 from swarm.cli.framework.pruning import confirm_prune, prune_filters, prune_flags, require_consent
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
-from swarm.cli.output.tables import Column, label_fields, print_list, time_ago
+from swarm.cli.output.tables import Column, Columns, label_columns, print_list, time_ago
 from swarm.cli.service.change_flags import plan_flag
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO
 from swarm.cli.service.values import to_map
@@ -31,16 +31,16 @@ from swarm.model.docker.volume import volume_to_json
 from swarm.model.failover import describe_standby
 from swarm.model.quantities import human_size
 
-_COLUMNS = (
-    Column("Driver", "DRIVER"),
-    Column("Name", "VOLUME NAME"),
-    Column("Node", "NODE"),
-    Column("Standby", "STANDBY"),
-    Column("LastBackup", "LAST BACKUP"),
-    Column("Status", "STATUS"),
-    Column("Mountpoint", "MOUNTPOINT", default=False),
-    Column("Scope", "SCOPE", default=False),
-    Column("Labels", "LABELS", default=False),
+_COLUMNS: Columns[api.Volume] = (
+    Column("Driver", "DRIVER", lambda v: v.driver),
+    Column("Name", "VOLUME NAME", lambda v: v.name),
+    Column("Node", "NODE", lambda v: v.hostname),
+    Column("Standby", "STANDBY", describe_standby),
+    Column("LastBackup", "LAST BACKUP", lambda v: _describe_last_backup(v.coverage)),
+    Column("Status", "STATUS", lambda v: v.status),
+    Column("Mountpoint", "MOUNTPOINT", lambda v: v.mountpoint, default=False),
+    Column("Scope", "SCOPE", lambda _: "local", default=False),
+    *label_columns(lambda v: v.labels),
 )
 
 volume = DockerGroup(
@@ -118,11 +118,10 @@ def create(
 @click.pass_obj
 def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: bool) -> None:
     volumes = _list_volumes(session, filter)
-    rows = [_to_row(found) for found in volumes]
     if quiet:
         # Print each volume name only once, because `volume rm NAME` acts on all nodes.
-        rows = list({row["Name"]: row for row in rows}.values())
-    print_list(rows, _COLUMNS, format=format, quiet=quiet, quiet_field="Name")
+        volumes = list({found.name: found for found in volumes}.values())
+    print_list(volumes, _COLUMNS, format=format, quiet=quiet, quiet_field="Name")
     if not (quiet or format):
         problems = (text for one in volumes for text in (one.standby.problem, one.coverage.problem))
         print_warnings(dict.fromkeys(text for text in problems if text))
@@ -260,20 +259,6 @@ def _print_warnings(warnings: Sequence[str]) -> None:
 
 def _no_such(name: str) -> NotFoundError:
     return NotFoundError.with_prefix(f"no such volume: {name}")
-
-
-def _to_row(found: api.Volume) -> dict[str, object]:
-    return {
-        "Driver": found.driver,
-        "Name": found.name,
-        "Node": found.hostname,
-        "Standby": describe_standby(found),
-        "LastBackup": _describe_last_backup(found.coverage),
-        "Status": found.status,
-        "Mountpoint": found.mountpoint,
-        "Scope": "local",
-        **label_fields(found.labels),
-    }
 
 
 def _describe_last_backup(coverage: api.Coverage) -> str:

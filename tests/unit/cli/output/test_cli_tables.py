@@ -4,23 +4,25 @@ from __future__ import annotations
 
 import io
 import json
+from collections.abc import Mapping
 from contextlib import redirect_stdout
 from typing import Any
 
 import pytest
 
 from swarm.cli.framework.errors import CliError
-from swarm.cli.output.tables import Column, print_list, tabulate
+from swarm.cli.output.tables import Column, Columns, key_column, print_list, tabulate
 from swarm.model.text import truncate_id
 
-COLUMNS = (
-    Column("ID", "ID", truncate_id),
-    Column("Name", "NAME"),
-    Column("Mode", "MODE"),
-    Column("Replicas", "REPLICAS"),
-    Column("Image", "IMAGE"),
-    Column("Ports", "PORTS"),
-    Column("Labels", "LABELS", default=False),
+COLUMNS: Columns[Mapping[str, object]] = (
+    Column("ID", "ID", lambda row: row["ID"], truncate_id),
+    key_column("Name", "NAME"),
+    key_column("Mode", "MODE"),
+    key_column("Replicas", "REPLICAS"),
+    key_column("Image", "IMAGE"),
+    key_column("Ports", "PORTS"),
+    Column("Labels", "LABELS", lambda row: row["Labels"], default=False),
+    Column("Label", "", lambda row: row["Label"], default=False),
 )
 ROWS: list[dict[str, object]] = [
     {
