@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from datetime import datetime
 from itertools import starmap
+from typing import Any
 
 import click
 
@@ -30,33 +31,20 @@ _LINE = "{:<19}   {:<16}   {:<15}   {:<17}   {:<7}   {}\n"
 @docker_command("audit", help="Show who did what, and what was refused")
 @flags.docker_bool_option("--follow", "-f", help="Keep showing new records")
 @flags.format_option()
-@flags.docker_bool_option("--refused", help="Show only what was refused")
+@flags.docker_bool_option("--refused", "only_refused", help="Show only what was refused")
 @click.option("--since", type=flags.STRING, help="Show records since a timestamp or a time ago")
 @click.option("--stack", type=flags.STRING, help="Show only the records of this stack")
 @click.option("--tail", "-n", type=flags.UINT, help="Show only this many of the newest records")
 @click.option("--user", type=flags.STRING, help="Show only the records of this user")
 @click.pass_obj
 def audit(
-    session: Session,
-    follow: bool,
-    format: str | None,
-    refused: bool,
-    since: str | None,
-    stack: str | None,
-    tail: int | None,
-    user: str | None,
+    session: Session, format: str | None, since: str | None, tail: int | None, **fields: Any
 ) -> None:
-    request = api.AuditRequest(
-        user=user or "",
-        stack=stack or "",
-        since_ns=parse_moment("since", since),
-        only_refused=refused,
-        tail=None if tail is None else min(tail, AUDIT_RECORDS_MAX),
-        follow=follow,
-    )
+    tail = None if tail is None else min(tail, AUDIT_RECORDS_MAX)
+    request = api.AuditRequest(since_ns=parse_moment("since", since), tail=tail, **fields)
     format = None if format == "table" else format
     pages = (answer.records for answer in session.client.users.audit(request))
-    if not follow:
+    if not request.follow:
         pages = iter([[record for page in pages for record in page]])
     for number, records in enumerate(pages):
         if format:
@@ -65,7 +53,8 @@ def audit(
         else:
             lines = [*([] if number else [_HEADER]), *map(_to_cells, records)]
             click.echo(
-                "".join(starmap(_LINE.format, lines)) if follow else tabulate(lines), nl=False
+                "".join(starmap(_LINE.format, lines)) if request.follow else tabulate(lines),
+                nl=False,
             )
         sys.stdout.flush()
 

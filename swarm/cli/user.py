@@ -6,7 +6,7 @@ import re
 import time
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import click
 
@@ -80,35 +80,26 @@ user.add_command(remove_command("user", lambda client, name: client.users.remove
 
 @user.command("create", help="Create a user, and print a first token")
 @click.option("--role", type=_ROLE, help=_ROLE_HELP)
-@flags.list_option("--stack", help="Give the user a stack, or all that match a prefix like 'pr-*'")
-@flags.list_option("--network", help="Let the user's services join a network outside their stacks")
-@flags.list_option("--publish", type=_PORTS, help="Let them publish a port, or a range of ports")
-@flags.list_option("--domain", type=_DOMAIN, help="Let them serve a domain, or '*.example.com'")
+@flags.list_option(
+    "--stack", "stacks", help="Give the user a stack, or all that match a prefix like 'pr-*'"
+)
+@flags.list_option(
+    "--network", "networks", help="Let the user's services join a network outside their stacks"
+)
+@flags.list_option(
+    "--publish", "ports", type=_PORTS, help="Let them publish a port, or a range of ports"
+)
+@flags.list_option(
+    "--domain", "domains", type=_DOMAIN, help="Let them serve a domain, or '*.example.com'"
+)
 @flags.docker_bool_option("--host-access", help=_HOST_ACCESS_HELP)
 @_token_options
 @click.argument("name", metavar="USER")
 @click.pass_obj
 def create(
-    session: Session,
-    name: str,
-    role: api.UserRole.ValueType | None,
-    stack: Sequence[str],
-    network: Sequence[str],
-    publish: Sequence[api.PortRange],
-    domain: Sequence[str],
-    host_access: bool,
-    description: str,
-    expiry: int | None,
+    session: Session, name: str, description: str, expiry: int | None, **rights: Any
 ) -> None:
-    spec = api.UserSpec(
-        annotations=api.Annotations(name=name),
-        role=role or api.USER_ROLE_UNSPECIFIED,
-        stacks=stack,
-        networks=network,
-        ports=publish,
-        domains=domain,
-        host_access=host_access,
-    )
+    spec = api.UserSpec(annotations=api.Annotations(name=name), **rights)
     users = session.client.users
     _print_token(users.create(spec, lifetime_ns=_lifetime_ns(expiry), description=description))
     print_warnings(_find_warnings(session.client, spec))

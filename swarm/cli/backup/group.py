@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from datetime import datetime
+from typing import Any
 
 import click
 
@@ -208,18 +209,11 @@ def prune(
 @click.argument("source", metavar="STACK:VOLUME/PATH")
 @click.argument("destination", metavar="DEST_PATH")
 @click.pass_obj
-def cp(
-    session: Session,
-    source: str,
-    destination: str,
-    archive: bool,
-    backup_id: str,
-    target: str,
-) -> None:
+def cp(session: Session, source: str, destination: str, archive: bool, **fields: Any) -> None:
     name, _, path = source.partition(":")
     if not (name and path and destination):
         raise CliError("Name a source such as shop:uploads/a.png, and a destination.", EXIT_USAGE)
-    request = api.ReadBackupRequest(name=name, target=target, backup_id=backup_id, path=path)
+    request = api.ReadBackupRequest(name=name, path=path, **fields)
     if destination == "-":
         sys.stdout.buffer.writelines(session.client.backups.read(request))
     else:

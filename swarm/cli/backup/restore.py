@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from typing import Any
 
 import click
 
@@ -41,7 +41,11 @@ _OUTBOUND = "The copy has the real secrets, and can send mail or write to outsid
 )
 @flags.list_option("--volume", "volumes", help="Restore only this volume")
 @click.option(
-    "--to", type=flags.NODE, default="", help="Restore on this node (default: the data's node)"
+    "--to",
+    "to_node",
+    type=flags.NODE,
+    default="",
+    help="Restore on this node (default: the data's node)",
 )
 @target_flag
 @transfers.force_flag
@@ -52,17 +56,13 @@ _OUTBOUND = "The copy has the real secrets, and can send mail or write to outsid
 def restore(
     session: Session,
     name: str,
-    backup_id: str,
     as_name: str | None,
     allow_outbound: bool,
-    volumes: Sequence[str],
-    to: str,
-    target: str,
     force: bool,
-    node: str,
     detach: bool,
     quiet: bool,
     plan: bool,
+    **fields: Any,
 ) -> int | None:
     if not name:
         raise CliError(EMPTY_STACK_NAME)
@@ -76,16 +76,8 @@ def restore(
     client = session.client
     if as_name and not allow_outbound:
         _check_isolation(client)
-    request = api.CreateTransferRequest(
-        kind=api.TRANSFER_KIND_RESTORE,
-        name=name,
-        node=node,
-        to_node=to,
-        target=target,
-        backup_id=backup_id,
-        volumes=volumes,
-        as_name=as_name or "",
-    )
+    kind = api.TRANSFER_KIND_RESTORE
+    request = api.CreateTransferRequest(kind=kind, name=name, as_name=as_name or "", **fields)
     preview = preview_transfers(client, request)
     if as_name:
         copy = copy_with(_copy_of(preview), allow_outbound=allow_outbound)

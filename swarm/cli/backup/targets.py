@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 import click
 
@@ -65,23 +66,12 @@ target = DockerGroup("target", help="Manage where backups are stored")
 @click.argument("location")
 @click.pass_obj
 def add(
-    session: Session,
-    name: str,
-    location: str,
-    password_file: str | None,
-    env_file: Sequence[str],
-    is_default: bool | None,
-    schedule: str | None,
-    keep: str | None,
+    session: Session, password_file: str | None, env_file: Sequence[str], **fields: Any
 ) -> None:
     request = api.CreateBackupTargetRequest(
-        name=name,
-        location=location,
         environment=to_map(read_env_files(env_file, session.environment)),
         password=read_password(password_file, "password", confirm=True),
-        is_default=is_default,
-        schedule=schedule or "",
-        keep=keep or "",
+        **fields,
     )
     added = session.client.backup_targets.create(request)
     click.echo(added.name)
@@ -101,30 +91,17 @@ def add(
 @_settings_flags
 @click.argument("reference", metavar="TARGET")
 @click.pass_obj
-def update(
-    session: Session,
-    reference: str,
-    env_file: Sequence[str],
-    is_default: bool | None,
-    schedule: str | None,
-    keep: str | None,
-) -> None:
+def update(session: Session, env_file: Sequence[str], **fields: Any) -> None:
     environment = to_map(read_env_files(env_file, session.environment))
     if env_file and not environment:
         raise CliError("The --env-file sets no variable, so nothing was changed.")
-    if not (environment or schedule or keep) and is_default is None:
+    request = api.UpdateBackupTargetRequest(environment=environment, **fields)
+    if not (environment or request.schedule or request.keep or request.HasField("is_default")):
         raise CliError("Give --env-file, --default, --schedule or --keep.", EXIT_USAGE)
-    request = api.UpdateBackupTargetRequest(
-        reference=reference,
-        environment=environment,
-        is_default=is_default,
-        schedule=schedule or "",
-        keep=keep or "",
-    )
     answer = session.client.backup_targets.update(request)
     click.echo(answer.backup_target.name)
     print_warnings(answer.warnings)
-    if is_default:
+    if request.is_default:
         _print_summary(session.client, answer.backup_target)
 
 

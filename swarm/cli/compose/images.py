@@ -13,7 +13,6 @@ from swarm.cli.compose.files import ComposeOptions
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, print_warnings, try_each
 from swarm.cli.framework.flags import (
-    STRING,
     docker_bool_option,
     format_option,
     ignored_option,
@@ -21,7 +20,7 @@ from swarm.cli.framework.flags import (
     option_group,
     quiet_option,
 )
-from swarm.cli.image.build import parse_build_args, parse_ssh, print_build, ssh_flag
+from swarm.cli.image.build import parse_build_args, parse_ssh, print_build, progress_flag, ssh_flag
 from swarm.cli.image.group import pull_image
 from swarm.cli.output.tables import Column, Columns, key_column, print_list
 from swarm.client import Client
@@ -75,12 +74,7 @@ def read_image_flags(flags: Mapping[str, Any]) -> dict[str, str]:
 )  # fmt: skip
 @list_option("--build-arg", "build_args", help="Set build-time variables")
 @docker_bool_option("--no-cache", help="Do not use cache when building the image")
-@click.option(
-    "--progress",
-    type=STRING,
-    expose_value=False,
-    help='Set type of progress output (always "plain")',
-)
+@progress_flag
 @docker_bool_option("--pull", help="Always attempt to pull a newer version of the image")
 @ssh_flag
 @docker_bool_option("--with-dependencies", help="Also build dependencies (transitively)")

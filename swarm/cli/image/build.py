@@ -9,6 +9,7 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -27,6 +28,12 @@ ssh_flag = list_option(
     "ssh",
     help='SSH agent socket or keys to expose to the build (format: "default|ID=PATH")',
 )
+progress_flag = click.option(
+    "--progress",
+    type=STRING,
+    expose_value=False,
+    help='Set type of progress output (always "plain")',
+)
 
 
 @docker_command(
@@ -44,7 +51,7 @@ ssh_flag = list_option(
         "--ulimit",
     ),
 )  # fmt: skip
-@list_option("--tag", "-t", "tags", help='Name and optionally a tag (format: "name:tag")')
+@list_option("--tag", "-t", "names", help='Name and optionally a tag (format: "name:tag")')
 @click.option(
     "--file", "-f", type=STRING, help='Name of the Dockerfile (default: "PATH/Dockerfile")'
 )
@@ -62,7 +69,7 @@ ssh_flag = list_option(
     help='Secret to expose to the build (format: "id=mysecret[,src=/local/secret]")',
 )
 @ssh_flag
-@click.option("--progress", type=STRING, help='Set type of progress output (always "plain")')
+@progress_flag
 @ignored_option(
     "--rm",
     "--force-rm",
@@ -74,31 +81,21 @@ ssh_flag = list_option(
 @click.pass_obj
 def build(
     session: Session,
-    tags: tuple[str, ...],
     file: str | None,
     build_args: tuple[str, ...],
     contexts: tuple[str, ...],
     labels: tuple[str, ...],
-    target: str | None,
-    no_cache: bool,
-    platform: str | None,
-    pull: bool,
     secrets: tuple[str, ...],
     ssh: tuple[str, ...],
-    progress: str | None,
     quiet: bool,
     path: str,
+    **fields: Any,
 ) -> None:
-    del progress
     settings = api.BuildSettings(
-        names=tags,
         build_args=parse_build_args(build_args, session.environment),
         labels=to_map(labels),
-        target=target or "",
-        no_cache=no_cache,
-        platform=platform or "",
-        pull=pull,
         secrets=dict(_read_secret(text, session.environment) for text in secrets),
+        **fields,
     )
     with print_build(quiet=quiet) as on_output:
         start = partial(

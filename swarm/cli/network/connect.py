@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 import click
 
@@ -22,29 +23,15 @@ _EPILOG = "The change applies to all replicas of a service. --ip and --link rest
     epilog=_EPILOG,
     unsupported=("--gw-priority", "--ip6", "--link-local-ip"),
 )
-@list_option("--alias", help="Add network-scoped alias for the container")
+@list_option("--alias", "aliases", help="Add network-scoped alias for the container")
 @list_option("--driver-opt", help="Driver options for the network")
-@click.option("--ip", type=STRING, default="", help='IPv4 address (e.g., "172.30.100.104")')
-@list_option("--link", help="Add link to another container")
-@click.argument("network")
+@click.option("--ip", "fixed_address", type=STRING, help='IPv4 address (e.g., "172.30.100.104")')
+@list_option("--link", "links", help="Add link to another container")
+@click.argument("network_id", metavar="NETWORK")
 @click.argument("container")
 @click.pass_obj
-def connect(
-    session: Session,
-    network: str,
-    container: str,
-    alias: Sequence[str],
-    driver_opt: Sequence[str],
-    ip: str,
-    link: Sequence[str],
-) -> None:
-    reference = api.NetworkReference(
-        network_id=network,
-        aliases=alias,
-        fixed_address=ip,
-        links=link,
-        driver_options=to_map(driver_opt),
-    )
+def connect(session: Session, container: str, driver_opt: Sequence[str], **fields: Any) -> None:
+    reference = api.NetworkReference(driver_options=to_map(driver_opt), **fields)
     connect_container(session.client, container, reference)
 
 

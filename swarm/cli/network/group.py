@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 import click
 
@@ -60,17 +61,13 @@ network = DockerGroup(
 def create(
     session: Session,
     name: str,
-    attachable: bool,
     aux_address: Sequence[str],
     driver: str,
-    gateway: str,
-    ingress: bool,
-    internal: bool,
-    ip_range: str,
     label: Sequence[str],
     opt: Sequence[str],
     scope: str,
     subnet: Sequence[str],
+    **fields: Any,
 ) -> None:
     try:
         check_driver(driver, scope)
@@ -84,13 +81,9 @@ def create(
     spec = api.NetworkSpec(
         annotations=api.Annotations(name=name, labels=to_map(label)),
         subnet=subnet[0] if subnet else "",
-        gateway=gateway,
-        ip_range=ip_range,
         aux_addresses=to_map(aux_address),
-        attachable=attachable,
-        internal=internal,
-        ingress=ingress,
         options=options,
+        **fields,
     )
     click.echo(session.client.networks.create(spec).id)
 

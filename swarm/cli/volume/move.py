@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import click
 
 from swarm import api
@@ -24,23 +26,20 @@ from swarm.model.transfers import describe_transfer
 )
 @transfers.force_flag
 @click.option(
-    "--to", type=flags.NODE, default="", help="Move to this node (default: the standby, if any)"
+    "--to",
+    "to_node",
+    type=flags.NODE,
+    default="",
+    help="Move to this node (default: the standby, if any)",
 )
 @transfers.transfer_flags
 @click.argument("name", metavar="STACK")
 @click.pass_obj
 def move(
-    session: Session,
-    name: str,
-    force: bool,
-    to: str,
-    node: str,
-    detach: bool,
-    quiet: bool,
-    plan: bool,
+    session: Session, force: bool, detach: bool, quiet: bool, plan: bool, **fields: Any
 ) -> int | None:
-    client, kind = session.client, api.TRANSFER_KIND_MOVE
-    request = api.CreateTransferRequest(kind=kind, name=name, node=node, to_node=to)
+    client = session.client
+    request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_MOVE, **fields)
     preview = preview_transfers(client, request)
     if plan:
         return transfers.print_transfer_plan(preview.lines, preview.warnings)
