@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 import click
 
 from swarm import api
@@ -56,6 +59,16 @@ address_flags = option_group(
     ),
     listen_addr_option,
 )
+
+
+def read_address_flags(flags: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields that `address_flags` set in the requests of `init` and `join`."""
+    return {
+        "advertise_address": flags["advertise_addr"],
+        "listen_address": flags["listen_addr"],
+        "availability": parse_availability(flags["availability"]),
+        "data_path_address": flags["data_path_addr"],
+    }
 
 
 def parse_availability(word: str | None) -> api.NodeAvailability.ValueType:

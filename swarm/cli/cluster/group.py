@@ -9,7 +9,7 @@ import click
 
 from swarm import api
 from swarm.cli.cluster.ca import ca
-from swarm.cli.cluster.flags import SETTINGS, address_flags, machine_flags, parse_availability
+from swarm.cli.cluster.flags import SETTINGS, address_flags, machine_flags, read_address_flags
 from swarm.cli.cluster.unlock_keys import print_unlock_key, read_unlock_key
 from swarm.cli.framework.command import DockerGroup, was_given
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
@@ -124,13 +124,9 @@ def init(
     allow: tuple[str, ...],
     plan: bool,
     force_new_cluster: bool,
-    advertise_addr: str | None,
-    listen_addr: str | None,
-    data_path_addr: str | None,
     data_path_port: int | None,
     default_addr_pool: tuple[str, ...],
     default_addr_pool_mask_length: int | None,
-    availability: str | None,
     autolock: bool | None,
     cert_expiry: int | None,
     dispatcher_heartbeat: int | None,
@@ -138,6 +134,7 @@ def init(
     max_snapshots: int | None,
     snapshot_interval: int | None,
     task_history_limit: int | None,
+    **addresses: str | None,
 ) -> None:
     session: Session = ctx.obj
     if machines:
@@ -150,9 +147,7 @@ def init(
         _reject_settings(ctx)
     history = defaults.TASK_HISTORY_LIMIT if task_history_limit is None else task_history_limit
     request = api.InitRequest(
-        advertise_address=advertise_addr or "",
-        listen_address=listen_addr or "",
-        availability=parse_availability(availability),
+        **read_address_flags(addresses),
         certificate_expiry_ns=cert_expiry or defaults.CERTIFICATE_EXPIRY_NS,
         heartbeat_period_ns=dispatcher_heartbeat or defaults.HEARTBEAT_PERIOD_NS,
         task_history_limit=history,
@@ -161,7 +156,6 @@ def init(
         force_new_cluster=force_new_cluster,
         auto_lock=bool(autolock),
         failover=failover or "",
-        data_path_address=data_path_addr or "",
         network=api.NetworkSettings(
             address_pools=[pool.strip() for text in default_addr_pool for pool in text.split(",")],
             subnet_length=default_addr_pool_mask_length or 0,
@@ -208,15 +202,7 @@ def _print_join_line(role: str, token: str, address: str) -> None:
 @click.option("--token", type=STRING, help="Token for entry into the swarm")
 @click.argument("remote", metavar="HOST:PORT")
 @click.pass_obj
-def join(
-    session: Session,
-    remote: str,
-    token: str | None,
-    advertise_addr: str | None,
-    listen_addr: str | None,
-    data_path_addr: str | None,
-    availability: str | None,
-) -> None:
+def join(session: Session, remote: str, token: str | None, **addresses: str | None) -> None:
     if token == "-":  # noqa: S105 - where it comes from
         token = sys.stdin.readline().strip()
     if not token:
@@ -224,13 +210,9 @@ def join(
             "A join token is needed. Run 'swarmctl swarm join-token worker' on a manager, "
             "then use --token SWMTKN-1-…"
         )
+    managers = [text.strip() for text in remote.split(",") if text.strip()]
     request = api.JoinRequest(
-        token=token,
-        remote_addresses=[text.strip() for text in remote.split(",") if text.strip()],
-        advertise_address=advertise_addr or "",
-        listen_address=listen_addr or "",
-        availability=parse_availability(availability),
-        data_path_address=data_path_addr or "",
+        token=token, remote_addresses=managers, **read_address_flags(addresses)
     )
     answer = session.client.daemon.join(request)
     role = "manager" if answer.role == api.NODE_ROLE_MANAGER else "worker"
