@@ -16,48 +16,33 @@ from swarm.cli.service.plan import show_plan
 from swarm.cli.service.wait import show_progress
 
 
-@docker_command("promote", help="Continue an update that waits at its canary")
-@change_flags.waiting_flags
-@change_flags.plan_flags
-@click.argument("service")
-@click.pass_obj
-def promote(session: Session, service: str, **flags: Any) -> int | None:
-    return _end_canaries(session, api.EndCanariesRequest(service=service, promote=True), flags)
+def _make_command(verb: str, noun: str, help: str) -> click.Command:
+    @docker_command(verb, help=help)
+    @change_flags.waiting_flags
+    @change_flags.plan_flags
+    @click.argument(noun)
+    @click.pass_obj
+    def command(session: Session, **flags: Any) -> int | None:
+        request = api.EndCanariesRequest(
+            promote=verb == "promote", check_index=flags["check_index"], **{noun: flags[noun]}
+        )
+        return _end_canaries(session, request, flags)
+
+    return command
 
 
-@docker_command("abort", help="Return a service's canary to the old version")
-@change_flags.waiting_flags
-@change_flags.plan_flags
-@click.argument("service")
-@click.pass_obj
-def abort(session: Session, service: str, **flags: Any) -> int | None:
-    return _end_canaries(session, api.EndCanariesRequest(service=service), flags)
-
-
-@docker_command("promote", help="Continue all updates of a stack that wait at a canary")
-@change_flags.waiting_flags
-@change_flags.plan_flags
-@click.argument("stack")
-@click.pass_obj
-def promote_stack(session: Session, stack: str, **flags: Any) -> int | None:
-    return _end_canaries(session, api.EndCanariesRequest(stack=stack, promote=True), flags)
-
-
-@docker_command("abort", help="Undo a stack's release that waits at a canary")
-@change_flags.waiting_flags
-@change_flags.plan_flags
-@click.argument("stack")
-@click.pass_obj
-def abort_stack(session: Session, stack: str, **flags: Any) -> int | None:
-    return _end_canaries(session, api.EndCanariesRequest(stack=stack), flags)
+promote = _make_command("promote", "service", "Continue an update that waits at its canary")
+abort = _make_command("abort", "service", "Return a service's canary to the old version")
+promote_stack = _make_command(
+    "promote", "stack", "Continue all updates of a stack that wait at a canary"
+)
+abort_stack = _make_command("abort", "stack", "Undo a stack's release that waits at a canary")
 
 
 def _end_canaries(
     session: Session, request: api.EndCanariesRequest, flags: dict[str, Any]
 ) -> int | None:
     client, quiet, timeout_ns = session.client, flags["quiet"], flags["wait_timeout"]
-    if flags["check_index"] is not None:
-        request.check_index = flags["check_index"]
     if flags["plan"]:
         return show_plan(client, [api.PlannedChange(end_canaries=request)], flags["format"])
     display = DeploymentDisplay(client, request.stack, quiet=quiet)
