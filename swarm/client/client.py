@@ -216,14 +216,6 @@ class Services(Collection[api.ServiceView]):
         """
         return self._call("RemoveService", reference=reference, check_index=check_index).warnings
 
-    def promote(self, reference: str) -> None:
-        """Let an update continue beyond its canary, without waiting for its tasks."""
-        self._call("EndCanaries", service=reference, promote=True)
-
-    def abort(self, reference: str) -> None:
-        """Return a service with a canary to its old version, without waiting for its tasks."""
-        self._call("EndCanaries", service=reference)
-
     def history(self, reference: str) -> api.ServiceHistoryResponse:
         return self._call("ServiceHistory", reference=reference)
 
@@ -456,16 +448,6 @@ class Stacks(_Calls):
     def rollback(self, request: api.RollbackStackRequest) -> api.RollbackStackResponse:
         """Return a stack to an earlier release, without waiting for its tasks."""
         return self._connection.call(lambda s: s.control.RollbackStack, request)
-
-    def promote(self, name: str) -> api.EndCanariesResponse:
-        """Promote all canaries of a stack, without waiting for its tasks."""
-        request = api.EndCanariesRequest(stack=name, promote=True)
-        return self._connection.call(lambda s: s.control.EndCanaries, request)
-
-    def abort(self, name: str) -> api.EndCanariesResponse:
-        """Undo a release that has canaries, without waiting for its tasks."""
-        request = api.EndCanariesRequest(stack=name)
-        return Cluster(self._connection).end_canaries(request)
 
     def copy(self, request: api.CopyStackRequest) -> Sequence[str]:
         """Deploy a release under another name, without waiting. Return the warnings.
@@ -719,7 +701,7 @@ class Cluster(_Calls):
         return self._connection.call(lambda s: s.control.Plan, request)
 
     def end_canaries(self, request: api.EndCanariesRequest) -> api.EndCanariesResponse:
-        """Promote or abort like the methods of `services` and `stacks`, with all options."""
+        """Promote or abort the canaries of a service or a stack, without waiting for the tasks."""
         return self._connection.call(lambda s: s.control.EndCanaries, request)
 
     def explain(self, request: api.ExplainRequest) -> api.ExplainResponse:
