@@ -13,7 +13,7 @@ from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, act_on_each, print_warnings
-from swarm.cli.framework.passwords import read_password
+from swarm.cli.framework.passwords import password_file_flag, read_password
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, Columns, print_list, tabulate, time_ago
 from swarm.cli.service.create import read_env_files
@@ -58,9 +58,7 @@ target = DockerGroup("target", help="Manage where backups are stored")
     "target, this one becomes the default, unless you pass --default=false. The password encrypts "
     "the backups. Keep a copy of it outside the cluster, because nobody can restore without it.",
 )
-@click.option(
-    "--password-file", type=flags.STRING, help="Read the password from a file (default: ask for it)"
-)
+@password_file_flag
 @_settings_flags
 @click.argument("name")
 @click.argument("location")
@@ -70,7 +68,7 @@ def add(
 ) -> None:
     request = api.CreateBackupTargetRequest(
         environment=to_map(read_env_files(env_file, session.environment)),
-        password=read_password(password_file, "password", confirm=True),
+        password=read_password(password_file, confirm=True),
         **fields,
     )
     added = session.client.backup_targets.create(request)

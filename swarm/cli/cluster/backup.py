@@ -17,8 +17,8 @@ from swarm.cli.backup.lost import restore_lost
 from swarm.cli.cluster.flags import advertise_addr_option, listen_addr_option
 from swarm.cli.framework.command import DockerGroup, lazy_verb
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
-from swarm.cli.framework.flags import STRING, docker_bool_option, list_option
-from swarm.cli.framework.passwords import read_password
+from swarm.cli.framework.flags import docker_bool_option, list_option
+from swarm.cli.framework.passwords import password_file_flag, read_password
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import time_ago
 from swarm.cli.service.create import read_env_files
@@ -33,9 +33,6 @@ from swarm.model.transfers import NODE_SCHEME
 
 _CHUNK_BYTES = 256 << 10
 no_images_flag = docker_bool_option("--no-images", help="Leave out the backup's images")
-_password_file_option = click.option(
-    "--password-file", type=STRING, help="Read the password from a file (default: ask for it)"
-)
 
 cluster = DockerGroup(
     "cluster",
@@ -51,11 +48,11 @@ cluster = DockerGroup(
     "backup create`.",
 )
 @no_images_flag
-@_password_file_option
+@password_file_flag
 @click.argument("file", metavar="FILE|-")
 @click.pass_obj
 def backup(session: Session, file: str, no_images: bool, password_file: str | None) -> None:
-    password = read_password(password_file, "password", confirm=True)
+    password = read_password(password_file, confirm=True)
     if file == "-":
         _to_stdout(_warn(session.client.cluster.backup(password, without_images=no_images)))
     else:
@@ -135,7 +132,7 @@ def _open_atomic(path: Path) -> Generator[IO[bytes]]:
 @list_option("--env-file", help="Read AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from a file")
 @listen_addr_option
 @no_images_flag
-@_password_file_option
+@password_file_flag
 @docker_bool_option(
     "--rehearse", help="Try a restore with volumes, and leave the living cluster alone"
 )
@@ -170,7 +167,7 @@ def restore(
         settings = api.RestoreSettings(
             advertise_address=advertise_addr or "",
             listen_address=listen_addr or "",
-            passphrase=read_password(password_file, "password", confirm=False),
+            passphrase=read_password(password_file, confirm=False),
             location=location,
             environment=to_map(read_env_files(env_file, session.environment)),
             backup_id=backup_id,

@@ -8,23 +8,24 @@ from pathlib import Path
 import click
 
 from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.flags import STRING
+
+password_file_flag = click.option(
+    "--password-file", type=STRING, help="Read the password from a file (default: ask for it)"
+)
 
 
-def read_password(path: str | None, noun: str, *, confirm: bool) -> str:
-    """Read a password from a file, or prompt the user if `path` is None.
-
-    `noun` is the first word of the command's flag, such as "password" in --password-file.
-    """
+def read_password(path: str | None, *, confirm: bool) -> str:
+    """Read a password from a file, or prompt the user if `path` is None."""
     if path is None:
         if not sys.stdin.isatty():
-            raise CliError(f"The {noun} can't be typed here. Give it with --{noun}-file.")
+            raise CliError("The password can't be typed here. Give it with --password-file.")
         if confirm:
-            click.echo(f"Keep the {noun} that you type now. A restore needs it.", err=True)
-        prompt = f"{noun.capitalize()} of the backup"
-        answer: str = click.prompt(prompt, hide_input=True, confirmation_prompt=confirm, err=True)
-        return answer
+            click.echo("Keep the password that you type now. A restore needs it.", err=True)
+        prompt = "Password of the backup"
+        return click.prompt(prompt, hide_input=True, confirmation_prompt=confirm, err=True)
     try:
         return Path(path).read_text().rstrip("\r\n")
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not a text file"
-        raise CliError(f"cannot read the {noun} file {path}: {reason}") from None
+        raise CliError(f"cannot read the password file {path}: {reason}") from None

@@ -66,7 +66,7 @@ def upgrade(
             f"Backing up the cluster, and then upgrading {names} to {steps.version}", err=True
         )
         unlock_key = _ask_for_unlock_key(session)
-        password = read_password(password_file, "password", confirm=True)
+        password = read_password(password_file, confirm=True)
         folder = user_config_dir(session.environment) / "backups"
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         path = folder / f"{time.strftime('%Y%m%d-%H%M%S')}-before-{steps.version}.backup"
