@@ -9,7 +9,7 @@ import click
 from swarm import api
 from swarm.cli.compose.deploy import DeploymentDisplay
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.flags import UINT, Value, format_option, no_trunc_option, quiet_option
+from swarm.cli.framework.flags import format_option, no_trunc_option, quiet_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, Columns, print_list, time_ago
 from swarm.cli.service.change_flags import (
@@ -20,6 +20,7 @@ from swarm.cli.service.change_flags import (
     warn_of_unused_timeout,
 )
 from swarm.cli.service.plan import show_plan
+from swarm.cli.service.values import counted_from_one
 from swarm.client import Client
 from swarm.client.operations.history import describe_release, describe_result, describe_role
 from swarm.model.docker.json_values import rfc3339_nano
@@ -61,17 +62,10 @@ def history(session: Session, name: str, format: str | None, no_trunc: bool, qui
     print_list(rows, columns, format=format, quiet=quiet, no_trunc=no_trunc, quiet_field="Release")
 
 
-def _parse_release(text: str) -> int:
-    number = UINT.convert(text, None, None)
-    if not number:
-        raise ValueError("releases are counted from 1")
-    return number
-
-
 @docker_command("rollback", help="Return a stack to an earlier release")
 @click.option(
     "--to",
-    type=Value("uint", _parse_release),
+    type=counted_from_one("release"),
     help="Return to this release (default: the last good one)",
 )
 @waiting_flags

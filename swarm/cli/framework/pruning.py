@@ -3,25 +3,29 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 import click
 
 from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import docker_bool_option, list_option, metavar, parse_filters
+from swarm.cli.framework.flags import (
+    docker_bool_option,
+    list_option,
+    metavar,
+    option_group,
+    parse_filters,
+)
 from swarm.cli.framework.session import Session
 from swarm.client.operations.filters import Filters, matcher
 
-
-def prune_flags(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add --filter and --force to a command."""
-    command = docker_bool_option("--force", "-f", help="Do not prompt for confirmation")(command)
-    return list_option(
+prune_flags = option_group(
+    list_option(
         "--filter",
         type=metavar("filter"),
         help='Provide filter values (e.g. "until=<timestamp>", "label=<key>=<value>")',
-    )(command)
+    ),
+    docker_bool_option("--force", "-f", help="Do not prompt for confirmation"),
+)
 
 
 def prune_filters(session: Session, values: Sequence[str], noun: str = "prune") -> Filters:

@@ -11,25 +11,18 @@ import click
 from swarm import api
 from swarm.cli.framework.command import docker_command, was_given
 from swarm.cli.framework.errors import CliError, print_warnings
-from swarm.cli.framework.flags import UINT, Value, docker_bool_option
+from swarm.cli.framework.flags import docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.service import change_flags
 from swarm.cli.service.flags import UNSUPPORTED_IN_BOTH, UPDATE, spec_flags
 from swarm.cli.service.plan import show_plan
 from swarm.cli.service.spec import removals_without_effect, suggest_port_removals, update_spec
-from swarm.cli.service.values import resolve_env
+from swarm.cli.service.values import counted_from_one, resolve_env
 from swarm.cli.service.wait import report_change
 from swarm.client.operations.images.digests import pin_new_image
 from swarm.client.operations.services import change_service, plan_change, scale_service
 from swarm.client.operations.stacks.domains import require_https
 from swarm.client.registry_logins import registry_auth
-
-
-def _parse_revision(text: str) -> int:
-    number = UINT.convert(text, None, None)
-    if not number:
-        raise ValueError("revisions are counted from 1")
-    return number
 
 
 @docker_command(
@@ -111,7 +104,7 @@ def _roll_back(
 )
 @click.option(
     "--to",
-    type=Value("uint", _parse_revision),
+    type=counted_from_one("revision"),
     help="Return to this revision, listed by `swarmctl history service`",
 )
 @change_flags.waiting_flags

@@ -11,7 +11,7 @@ import shlex
 from collections.abc import Iterable, Mapping
 
 from swarm import api
-from swarm.cli.framework.flags import INT, Value
+from swarm.cli.framework.flags import INT, UINT, Value
 from swarm.model.containers.devices import parse_gpus
 from swarm.model.networks.networks import HOST_GATEWAY, is_ip_address
 from swarm.model.quantities import parse_bytes
@@ -252,3 +252,14 @@ def int_between(low: int, high: int) -> Value:
         return number
 
     return Value("int", parse)
+
+
+def counted_from_one(noun: str) -> Value:
+    """Return a flag type for the number of a revision or a release."""
+
+    def parse(text: str) -> int:
+        if not (number := UINT.convert(text, None, None)):
+            raise ValueError(f"{noun}s are counted from 1")
+        return number
+
+    return Value("uint", parse)
