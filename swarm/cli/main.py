@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import click
 
 from swarm.cli.container.group import VERBS as CONTAINER_VERBS
-from swarm.cli.framework.command import DockerGroup, lazy_group, lazy_verb
+from swarm.cli.framework.command import DockerGroup, LazyCommand, lazy_group
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option, list_option
 from swarm.cli.framework.run import run
@@ -91,32 +91,32 @@ _GROUPS = (
     lazy_group("volume", "volume.group"),
 )
 _VERBS = (
-    lazy_verb("audit", "audit:audit"),
-    lazy_verb("build", "image.build:build"),
-    lazy_verb("diagnose", "cluster.diagnose:diagnose"),
-    lazy_verb("drill", "drill:drill"),
-    lazy_verb("events", "events:events"),
-    lazy_verb("images", "image.group:ls"),
-    lazy_verb("info", "cluster.system:info"),
-    lazy_verb("init", "cluster.group:init"),
-    lazy_verb("inspect", "inspection:inspect"),
-    lazy_verb("join", "cluster.group:join"),
-    lazy_verb("join-token", "cluster.group:join_token"),
-    lazy_verb("leave", "cluster.group:leave"),
-    lazy_verb("load", "image.group:load"),
-    lazy_verb("login", "image.login:login"),
-    lazy_verb("logout", "image.login:logout"),
-    lazy_verb("port-forward", "container.port_forward:port_forward"),
-    lazy_verb("ps", "container.list:ps"),
-    lazy_verb("pull", "image.group:pull"),
-    lazy_verb("push", "image.group:push"),
-    lazy_verb("rm", "container.list:rm"),
-    lazy_verb("rmi", "image.group:rm"),
-    lazy_verb("save", "image.group:save"),
-    lazy_verb("tag", "image.group:tag"),
-    lazy_verb("ui", "cluster.ui:ui"),
-    lazy_verb("version", "cluster.system:version"),
-    lazy_verb("whoami", "user:whoami"),
+    LazyCommand("audit", "audit:audit"),
+    LazyCommand("build", "image.build:build"),
+    LazyCommand("diagnose", "cluster.diagnose:diagnose"),
+    LazyCommand("drill", "drill:drill"),
+    LazyCommand("events", "events:events"),
+    LazyCommand("images", "image.group:ls"),
+    LazyCommand("info", "cluster.system:info"),
+    LazyCommand("init", "cluster.group:init"),
+    LazyCommand("inspect", "inspection:inspect"),
+    LazyCommand("join", "cluster.group:join"),
+    LazyCommand("join-token", "cluster.group:join_token"),
+    LazyCommand("leave", "cluster.group:leave"),
+    LazyCommand("load", "image.group:load"),
+    LazyCommand("login", "image.login:login"),
+    LazyCommand("logout", "image.login:logout"),
+    LazyCommand("port-forward", "container.port_forward:port_forward"),
+    LazyCommand("ps", "container.list:ps"),
+    LazyCommand("pull", "image.group:pull"),
+    LazyCommand("push", "image.group:push"),
+    LazyCommand("rm", "container.list:rm"),
+    LazyCommand("rmi", "image.group:rm"),
+    LazyCommand("save", "image.group:save"),
+    LazyCommand("tag", "image.group:tag"),
+    LazyCommand("ui", "cluster.ui:ui"),
+    LazyCommand("version", "cluster.system:version"),
+    LazyCommand("whoami", "user:whoami"),
     *(verb for verb in CONTAINER_VERBS if verb.name not in ("inspect", "ls", "prune", "rm")),
 )
 _DOCKER_VERBS = (

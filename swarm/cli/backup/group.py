@@ -11,7 +11,7 @@ import click
 
 from swarm import api
 from swarm.cli.framework import flags
-from swarm.cli.framework.command import DockerGroup, lazy_group, lazy_verb
+from swarm.cli.framework.command import DockerGroup, LazyCommand, lazy_group
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings, try_each
 from swarm.cli.framework.pruning import require_consent
 from swarm.cli.framework.session import Session
@@ -56,7 +56,7 @@ backup = DockerGroup(
     "backup",
     help="Back up and restore your data",
     lazy=(
-        lazy_verb("restore", "backup.restore:restore"),
+        LazyCommand("restore", "backup.restore:restore"),
         lazy_group("target", "backup.targets"),
     ),
 )

@@ -15,7 +15,7 @@ import click
 from swarm import api
 from swarm.cli.backup.lost import restore_lost
 from swarm.cli.cluster.flags import advertise_addr_option, listen_addr_option
-from swarm.cli.framework.command import DockerGroup, lazy_verb
+from swarm.cli.framework.command import DockerGroup, LazyCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.flags import docker_bool_option, list_option
 from swarm.cli.framework.passwords import password_file_flag, read_password
@@ -37,7 +37,7 @@ no_images_flag = docker_bool_option("--no-images", help="Leave out the backup's 
 cluster = DockerGroup(
     "cluster",
     help="Back up, restore and upgrade the cluster",
-    lazy=[lazy_verb("upgrade", "machines.upgrade:upgrade")],
+    lazy=[LazyCommand("upgrade", "machines.upgrade:upgrade")],
 )
 
 

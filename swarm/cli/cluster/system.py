@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from swarm.cli.container.list import prune as prune_containers
-from swarm.cli.framework.command import DockerGroup, docker_command, lazy_verb
+from swarm.cli.framework.command import DockerGroup, LazyCommand, docker_command
 from swarm.cli.framework.flags import docker_bool_option, inspect_format_option
 from swarm.cli.framework.pruning import confirm_prune, prune_filters, prune_flags
 from swarm.cli.framework.session import Session
@@ -170,9 +170,9 @@ system = DockerGroup(
     help="Manage the cluster",
     commands=[info],
     lazy=(
-        lazy_verb("df", "cluster.df:df"),
-        lazy_verb("events", "events:events"),
-        lazy_verb("serve", "cluster.serve:serve"),
+        LazyCommand("df", "cluster.df:df"),
+        LazyCommand("events", "events:events"),
+        LazyCommand("serve", "cluster.serve:serve"),
     ),
     unsupported=("dial-stdio",),
 )

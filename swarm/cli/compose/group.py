@@ -19,7 +19,7 @@ from swarm import api
 from swarm.cli.compose.files import ComposeOptions, file_flags, find_env_files, print_notes
 from swarm.cli.container.stats import stats as container_stats
 from swarm.cli.events import events as cluster_events
-from swarm.cli.framework.command import DockerGroup, lazy_verb
+from swarm.cli.framework.command import DockerGroup, LazyCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import (
     STRING,
@@ -60,24 +60,24 @@ _UNSUPPORTED = (
     cls=DockerGroup,
     name="compose",
     lazy=(
-        lazy_verb("attach", "compose.running:attach"),
-        lazy_verb("build", "compose.images:build"),
-        lazy_verb("cp", "compose.contents:cp"),
-        lazy_verb("create", "compose.up:create"),
-        lazy_verb("down", "compose.down:down"),
-        lazy_verb("exec", "compose.running:exec_"),
-        lazy_verb("images", "compose.images:images"),
-        lazy_verb("kill", "compose.stop:kill"),
-        lazy_verb("pull", "compose.images:pull"),
-        lazy_verb("restart", "compose.start:restart"),
-        lazy_verb("rm", "compose.stop:rm"),
-        lazy_verb("run", "compose.run:run"),
-        lazy_verb("scale", "compose.running:scale"),
-        lazy_verb("start", "compose.start:start"),
-        lazy_verb("stop", "compose.stop:stop"),
-        lazy_verb("top", "compose.contents:top"),
-        lazy_verb("up", "compose.up:up"),
-        lazy_verb("wait", "compose.running:wait"),
+        LazyCommand("attach", "compose.running:attach"),
+        LazyCommand("build", "compose.images:build"),
+        LazyCommand("cp", "compose.contents:cp"),
+        LazyCommand("create", "compose.up:create"),
+        LazyCommand("down", "compose.down:down"),
+        LazyCommand("exec", "compose.running:exec_"),
+        LazyCommand("images", "compose.images:images"),
+        LazyCommand("kill", "compose.stop:kill"),
+        LazyCommand("pull", "compose.images:pull"),
+        LazyCommand("restart", "compose.start:restart"),
+        LazyCommand("rm", "compose.stop:rm"),
+        LazyCommand("run", "compose.run:run"),
+        LazyCommand("scale", "compose.running:scale"),
+        LazyCommand("start", "compose.start:start"),
+        LazyCommand("stop", "compose.stop:stop"),
+        LazyCommand("top", "compose.contents:top"),
+        LazyCommand("up", "compose.up:up"),
+        LazyCommand("wait", "compose.running:wait"),
     ),
     help="Define and run multi-container applications",
     unsupported=_UNSUPPORTED,

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.framework.command import DockerGroup, lazy_verb
+from swarm.cli.framework.command import DockerGroup, LazyCommand
 from swarm.cli.framework.flags import filter_option, format_option, parse_filters, quiet_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, Columns, print_list
@@ -26,14 +26,14 @@ stack = DockerGroup(
     help="Manage Swarm stacks",
     unsupported=("--orchestrator",),
     lazy=(
-        lazy_verb("abort", "service.canary:abort_stack"),
-        lazy_verb("config", "compose.stack_deploy:config"),
-        lazy_verb("deploy", "compose.stack_deploy:deploy", aliases=("up",)),
-        lazy_verb("diff", "compose.stack_deploy:diff"),
-        lazy_verb("history", "compose.releases:history"),
-        lazy_verb("promote", "service.canary:promote_stack"),
-        lazy_verb("rollback", "compose.releases:rollback"),
-        lazy_verb("rm", "compose.stack_deploy:rm", aliases=("remove", "down")),
+        LazyCommand("abort", "service.canary:abort_stack"),
+        LazyCommand("config", "compose.stack_deploy:config"),
+        LazyCommand("deploy", "compose.stack_deploy:deploy", aliases=("up",)),
+        LazyCommand("diff", "compose.stack_deploy:diff"),
+        LazyCommand("history", "compose.releases:history"),
+        LazyCommand("promote", "service.canary:promote_stack"),
+        LazyCommand("rollback", "compose.releases:rollback"),
+        LazyCommand("rm", "compose.stack_deploy:rm", aliases=("remove", "down")),
     ),
 )
 

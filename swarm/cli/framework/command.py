@@ -24,12 +24,16 @@ from swarm.cli.framework.flag_parser import (
     parse_line,
 )
 from swarm.cli.framework.flags import BadFlagValue, BoolFlag, parse_bool
+from swarm.model.text import format_count
 
 CONTEXT_SETTINGS = {"help_option_names": ["--help", "-h"]}
 
 
 class LazyCommand(NamedTuple):
-    """A subcommand whose module is imported on first use, to keep startup fast."""
+    """A subcommand whose module is imported on first use, to keep startup fast.
+
+    `target` is "module:attribute", relative to `swarm.cli`.
+    """
 
     name: str
     target: str
@@ -37,20 +41,14 @@ class LazyCommand(NamedTuple):
 
     def load(self) -> click.Command:
         module, _, attribute = self.target.partition(":")
-        return cast("click.Command", getattr(importlib.import_module(module), attribute))
-
-
-def lazy_verb(name: str, target: str, aliases: tuple[str, ...] = ()) -> LazyCommand:
-    """Declare a lazily imported command.
-
-    `target` is "module:attribute", relative to `swarm.cli`.
-    """
-    return LazyCommand(name, f"swarm.cli.{target}", aliases)
+        return cast(
+            "click.Command", getattr(importlib.import_module(f"swarm.cli.{module}"), attribute)
+        )
 
 
 def lazy_group(name: str, module: str) -> LazyCommand:
     """Declare a lazily imported command group. `module` is relative to `swarm.cli`."""
-    return lazy_verb(name, f"{module}:{name}")
+    return LazyCommand(name, f"{module}:{name}")
 
 
 def was_given(ctx: click.Context, name: str) -> bool:
@@ -319,15 +317,11 @@ def _expected_arguments(command: click.Command, count: int) -> str:
     if count >= low and (high is None or count <= high):
         return ""
     if high is None:
-        return f"requires at least {low} {_argument_noun(low)}"
+        return f"requires at least {format_count(low, 'argument')}"
     if high == 0:
         return "accepts no arguments"
     if low == high:
-        return f"requires {low} {_argument_noun(low)}"
+        return f"requires {format_count(low, 'argument')}"
     if low == 0:
-        return f"requires at most {high} {_argument_noun(high)}"
-    return f"requires at least {low} and at most {high} {_argument_noun(high)}"
-
-
-def _argument_noun(count: int) -> str:
-    return "argument" if count == 1 else "arguments"
+        return f"requires at most {format_count(high, 'argument')}"
+    return f"requires at least {low} and at most {format_count(high, 'argument')}"

@@ -19,7 +19,6 @@ def run(
     root: click.Command,
     argv: Sequence[str] | None = None,
     *,
-    prog_name: str = "swarmctl",
     translate: Translate | None = None,
     obj: object = None,
 ) -> int:
@@ -30,7 +29,7 @@ def run(
     """
     _prepare_streams()
     try:
-        result = root.main(argv, prog_name=prog_name, standalone_mode=False, obj=obj)
+        result = root.main(argv, prog_name="swarmctl", standalone_mode=False, obj=obj)
         sys.stdout.flush()
     except (click.Abort, KeyboardInterrupt):
         return EXIT_INTERRUPTED
@@ -41,7 +40,7 @@ def run(
         return EXIT_ERROR
     except Exception as error:
         known = translate(error) if translate else None
-        return _report_error(known or CliError(f"{prog_name}: {_one_line(error)}"))
+        return _report_error(known or CliError(f"swarmctl: {_one_line(error)}"))
     return result if isinstance(result, int) else 0
 
 

@@ -12,7 +12,7 @@ import click
 
 from swarm import api
 from swarm.cli.framework import flags
-from swarm.cli.framework.command import DockerGroup, lazy_verb
+from swarm.cli.framework.command import DockerGroup, LazyCommand
 from swarm.cli.framework.errors import CliError, print_warnings, try_each
 from swarm.cli.framework.pruning import confirm_prune, prune_filters, prune_flags
 from swarm.cli.framework.session import Session
@@ -34,7 +34,7 @@ _NONE = "<none>"
 image = DockerGroup(
     "image",
     help="Manage images",
-    lazy=(lazy_verb("build", "image.build:build"),),
+    lazy=(LazyCommand("build", "image.build:build"),),
     unsupported=("history", "import"),
 )
 

@@ -6,7 +6,7 @@ import click
 
 from swarm import api
 from swarm.cli.framework import flags
-from swarm.cli.framework.command import DockerGroup, lazy_verb
+from swarm.cli.framework.command import DockerGroup, LazyCommand
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, Columns, print_list
 from swarm.client.operations.filters import matcher
@@ -18,13 +18,13 @@ node = DockerGroup(
     "node",
     help="Manage Swarm nodes",
     lazy=(
-        lazy_verb("add", "machines.setup:add"),
-        lazy_verb("demote", "node.roles:demote"),
-        lazy_verb("inspect", "node.inspect:inspect"),
-        lazy_verb("promote", "node.roles:promote"),
-        lazy_verb("ps", "node.ps:ps"),
-        lazy_verb("rm", "node.remove:rm", aliases=("remove",)),
-        lazy_verb("update", "node.update:update"),
+        LazyCommand("add", "machines.setup:add"),
+        LazyCommand("demote", "node.roles:demote"),
+        LazyCommand("inspect", "node.inspect:inspect"),
+        LazyCommand("promote", "node.roles:promote"),
+        LazyCommand("ps", "node.ps:ps"),
+        LazyCommand("rm", "node.remove:rm", aliases=("remove",)),
+        LazyCommand("update", "node.update:update"),
     ),
 )
 

@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from swarm.cli.framework.command import DockerGroup, lazy_verb
+from swarm.cli.framework.command import DockerGroup, LazyCommand
 
 service = DockerGroup(
     "service",
     help="Manage Swarm services",
     lazy=(
-        lazy_verb("abort", "service.canary:abort"),
-        lazy_verb("create", "service.create:create"),
-        lazy_verb("inspect", "service.inspect:inspect"),
-        lazy_verb("logs", "service.logs:logs"),
-        lazy_verb("ls", "service.list:ls", aliases=("list",)),
-        lazy_verb("promote", "service.canary:promote"),
-        lazy_verb("ps", "service.ps:ps"),
-        lazy_verb("rm", "service.remove:rm", aliases=("remove",)),
-        lazy_verb("rollback", "service.update:rollback"),
-        lazy_verb("run", "service.run:run"),
-        lazy_verb("scale", "service.scale:scale"),
-        lazy_verb("update", "service.update:update"),
+        LazyCommand("abort", "service.canary:abort"),
+        LazyCommand("create", "service.create:create"),
+        LazyCommand("inspect", "service.inspect:inspect"),
+        LazyCommand("logs", "service.logs:logs"),
+        LazyCommand("ls", "service.list:ls", aliases=("list",)),
+        LazyCommand("promote", "service.canary:promote"),
+        LazyCommand("ps", "service.ps:ps"),
+        LazyCommand("rm", "service.remove:rm", aliases=("remove",)),
+        LazyCommand("rollback", "service.update:rollback"),
+        LazyCommand("run", "service.run:run"),
+        LazyCommand("scale", "service.scale:scale"),
+        LazyCommand("update", "service.update:update"),
     ),
 )

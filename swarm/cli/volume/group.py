@@ -9,7 +9,7 @@ import click
 
 from swarm import api
 from swarm.cli.framework import flags
-from swarm.cli.framework.command import DockerGroup, lazy_verb
+from swarm.cli.framework.command import DockerGroup, LazyCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, act_on_each, print_warnings, try_each
 from swarm.cli.framework.pruning import confirm_prune, prune_filters, prune_flags, require_consent
 from swarm.cli.framework.session import Session
@@ -47,11 +47,11 @@ volume = DockerGroup(
     "volume",
     help="Manage volumes",
     lazy=(
-        lazy_verb("abandon", "volume.generations:abandon"),
-        lazy_verb("cancel", "volume.move:cancel"),
-        lazy_verb("cp", "container.contents:volume_cp"),
-        lazy_verb("generation", "volume.generations:generation"),
-        lazy_verb("move", "volume.move:move"),
+        LazyCommand("abandon", "volume.generations:abandon"),
+        LazyCommand("cancel", "volume.move:cancel"),
+        LazyCommand("cp", "container.contents:volume_cp"),
+        LazyCommand("generation", "volume.generations:generation"),
+        LazyCommand("move", "volume.move:move"),
     ),
     unsupported=("update",),
 )

@@ -22,7 +22,7 @@ SEEN: list[dict[str, Any]] = []
 @click.group(
     cls=DockerGroup,
     help="A cluster",
-    lazy=(LazyCommand("config", "swarm.cli.secrets_configs:config"),),
+    lazy=(LazyCommand("config", "secrets_configs:config"),),
 )
 @click.option("--host", "-H", type=flags.STRING, help="Where the manager is")
 def root(host: str | None) -> None:
@@ -328,7 +328,7 @@ def test_lazy_commands_are_imported_when_used(capsys: pytest.CaptureFixture[str]
     group = DockerGroup("swarmctl", lazy=[lazy], first_page="A cluster")
     assert run(group, ["--help"]) == 0
     assert run(group, ["configs", "ls"]) == 1
-    assert "No module named 'no'" in capsys.readouterr().err
+    assert "No module named 'swarm.cli.no'" in capsys.readouterr().err
 
 
 def test_filters() -> None:
