@@ -119,14 +119,6 @@ def find_network_fault(cluster: LocalCluster) -> str:
     return next((path.lacks for path in paths if path.fallback in FAULTY_FALLBACKS), "")
 
 
-def find_leader(cluster: LocalCluster, client: Client) -> LocalNode | None:
-    """Return the leader, or None if there is none. Raise SwarmError without a quorum."""
-    for view in client.nodes.list():
-        if view.manager.leader:
-            return cluster.node(view.node.description.hostname)
-    return None
-
-
 def _why_not_ready(
     cluster: LocalCluster, names: Collection[str], nodes: Collection[api.NodeView]
 ) -> str:

@@ -15,17 +15,16 @@ from pathlib import Path
 from swarm.client import SwarmError
 from swarm.local import cluster as clusters
 from swarm.local import members, processes, record
+from swarm.local.demo import SERVICE, Demo
 from swarm.local.errors import LocalError
-from swarm.local.failover import MANAGERS, WORKERS, Failover
 from swarm.local.record import LocalCluster
-from swarm.local.stage import Stage
 from swarm.model.images.reference import DEMO_NAME
 from swarm.model.nodes.runtimes import DEMO_RUNTIME, RUNTIME_HELP
 from swarm.node.state import StateFolder
 from swarm.worker.runtime.builtin_images.demo import has_static_busybox
 from swarm.worker.volumes.store import DATA, POOLED
 
-SERVICE = "web"
+_MANAGERS, _WORKERS = 3, 2
 _WITHOUT_CONTAINERS = f"""\
 This cluster has no containers. It runs only {DEMO_NAME}, and has no volumes, networks or builds.
 `sudo ./deploy/quickstart` installs what is missing and gives you all of them."""
@@ -61,9 +60,9 @@ def _run_quickstart(folder: Path, runtime: str) -> None:
         _say(f"Removing the earlier cluster in {folder}, with its services")
     clusters.clear(folder)
     try:
-        cluster = clusters.up(folder, MANAGERS, WORKERS, _choose_runtime(runtime), _say)
+        cluster = clusters.up(folder, _MANAGERS, _WORKERS, _choose_runtime(runtime), _say)
         with members.connect(cluster) as client:
-            url = _run_demo(Stage(cluster, client, _say))
+            url = Demo(cluster, client, _say).run()
         dashboard_link = processes.start_dashboard(cluster)
     except BaseException:
         clusters.clear(folder)
@@ -85,16 +84,6 @@ def _check_no_volumes(cluster: LocalCluster) -> None:
 def _choose_runtime(wanted: str) -> str:
     """Return `wanted`, or the demo runtime if containers couldn't run the demo image."""
     return DEMO_RUNTIME if wanted == "auto" and not has_static_busybox() else wanted
-
-
-def _run_demo(stage: Stage) -> str:
-    """Run the demo and return the URL at which its service can be reached."""
-    stage.swarmctl("node", "ls")
-    failover = Failover(stage, SERVICE)
-    failover.create_service()
-    failover.kill_leader()
-    stage.swarmctl("node", "ls")
-    return failover.url
 
 
 def _print_next_steps(cluster: LocalCluster, url: str, dashboard_link: str) -> None:
