@@ -55,7 +55,7 @@ def claim(folder: Path, nodes: int) -> Claim:
     port = next((port for port in _JOIN_PORTS if _are_free(_PROBE_HOST, port)), JOIN_PORT)
     for block in _candidate_blocks(folder):
         try:
-            held = _bind_port(_host_in(block, _CLAIM_HOST), port)
+            held = socket.create_server((_host_in(block, _CLAIM_HOST), port))
         except OSError:
             continue
         if _are_free(_host_in(block, 1), port):
@@ -77,22 +77,10 @@ def _host_in(block: str, number: int) -> str:
     return str(ipaddress.ip_network(block)[number])
 
 
-def _bind_port(host: str, port: int) -> socket.socket:
-    held = socket.socket()
-    # Connections in TIME_WAIT must not make the port look taken.
-    held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    try:
-        held.bind((host, port))
-        held.listen(1)
-    except OSError:
-        held.close()
-        raise
-    return held
-
-
 def is_free(host: str, port: int) -> bool:
     try:
-        _bind_port(host, port).close()
+        # This sets SO_REUSEADDR, so connections in TIME_WAIT don't make the port look taken.
+        socket.create_server((host, port)).close()
     except OSError:
         return False
     return True

@@ -183,8 +183,7 @@ def kill(cluster: LocalCluster, names: Sequence[str], *, daemon_only: bool) -> f
     were gone. Raise LocalError if a node isn't running.
     """
     nodes = [cluster.node(name) for name in names]
-    families = [_running_family(node) for node in nodes]
-    processes.kill_all({process for family in families for process in family})
+    processes.kill_all(_find_processes(cluster, names))
     killed_at = time.monotonic()
     if not daemon_only:
         for node in nodes:
@@ -200,15 +199,11 @@ def pause(cluster: LocalCluster, names: Sequence[str]) -> None:
 
     Their tasks keep running. Raise LocalError if a node isn't running.
     """
-    families = [_running_family(cluster.node(name)) for name in names]
-    for family in families:
-        processes.signal_all(family, signal.SIGSTOP)
+    processes.signal_all(_find_processes(cluster, names), signal.SIGSTOP)
 
 
 def unpause(cluster: LocalCluster, names: Sequence[str]) -> None:
-    families = [_running_family(cluster.node(name)) for name in names]
-    for family in families:
-        processes.signal_all(family, signal.SIGCONT)
+    processes.signal_all(_find_processes(cluster, names), signal.SIGCONT)
 
 
 def start(cluster: LocalCluster, names: Sequence[str]) -> list[str]:
@@ -228,12 +223,12 @@ def start(cluster: LocalCluster, names: Sequence[str]) -> list[str]:
     return [node.name for node in stopped]
 
 
-def _running_family(node: LocalNode) -> set[processes.ProcessId]:
-    found = processes.daemon_and_agent(node)
-    if not found:
-        raise LocalError(
-            f"{node.name} is not running. Start it with `swarmctl local start {node.name}`."
-        )
+def _find_processes(cluster: LocalCluster, names: Sequence[str]) -> set[processes.ProcessId]:
+    found: set[processes.ProcessId] = set()
+    for name in names:
+        if not (own := processes.daemon_and_agent(cluster.node(name))):
+            raise LocalError(f"{name} is not running. Start it with `swarmctl local start {name}`.")
+        found |= own
     return found
 
 
