@@ -7,6 +7,7 @@ from swarm.client import Client, InUseError, NotFoundError
 from swarm.client.operations.container_lookup import list_containers
 from swarm.client.operations.data.volumes import (
     create_volume,
+    list_mounted,
     list_volumes,
     prune_volumes,
     remove_once_free,
@@ -54,7 +55,7 @@ def _remove_volume(request: Request) -> Response:
     """Remove a volume from all nodes. With `force`, a missing volume isn't an error."""
     client, name = request.client, request.path["id"]
     try:
-        remove = remove_volumes if _is_mounted(client, name) else remove_once_free
+        remove = remove_volumes if name in list_mounted(client) else remove_once_free
         remove(client, _find_volumes(client, name))
     except NotFoundError:
         if not request.get_bool("force"):
@@ -75,11 +76,6 @@ def _containers_with(client: Client, name: str) -> list[str]:
         if (container.is_standalone or container.state in ALIVE_STATES)
         and any(mount.source == name for mount in container.spec.task.container.mounts)
     ]
-
-
-def _is_mounted(client: Client, name: str) -> bool:
-    specs = (view.spec.task.container for view in client.services.list())
-    return any(mount.source == name for spec in specs for mount in spec.mounts)
 
 
 def _prune_volumes(request: Request) -> Json:

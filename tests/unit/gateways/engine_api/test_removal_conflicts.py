@@ -35,7 +35,7 @@ def rejected(message: str) -> SwarmError:
 )
 def test_only_a_volume_in_use_is_a_conflict(answer, expected, monkeypatch) -> None:
     monkeypatch.setattr(volumes, "_containers_with", lambda *_: [])
-    monkeypatch.setattr(volumes, "_is_mounted", lambda *_: True)
+    monkeypatch.setattr(volumes, "list_mounted", lambda _: {"data"})
     request = Mock(path={"id": "data"})
     listed = api.ListVolumesResponse(volumes=[api.Volume(name="data")])
     request.client.volumes.list.return_value = listed
