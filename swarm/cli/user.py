@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, TypeVar
 
@@ -118,20 +118,9 @@ def create(
 @flags.docker_bool_option("--host-access", default=None, help=_HOST_ACCESS_HELP)
 @click.argument("reference", metavar="USER")
 @click.pass_obj
-def update(
-    session: Session,
-    reference: str,
-    role: api.UserRole.ValueType | None,
-    stack_add: Sequence[str],
-    stack_rm: Sequence[str],
-    network_add: Sequence[str],
-    network_rm: Sequence[str],
-    publish_add: Sequence[api.PortRange],
-    publish_rm: Sequence[api.PortRange],
-    domain_add: Sequence[str],
-    domain_rm: Sequence[str],
-    host_access: bool | None,
-) -> None:
+def update(session: Session, reference: str, **given: Any) -> None:
+    role, host_access = given["role"], given["host_access"]
+
     def attempt() -> tuple[api.UserSpec, api.UserSpec]:
         found = session.client.users.get(reference)
         old = found.spec
@@ -141,10 +130,10 @@ def update(
         spec = api.UserSpec(
             annotations=old.annotations,
             role=role or old.role,
-            stacks=_change_list("--stack-rm", stacks, stack_add, stack_rm),
-            networks=_change_list("--network-rm", kept.networks, network_add, network_rm),
-            ports=_change_list("--publish-rm", kept.ports, publish_add, publish_rm),
-            domains=_change_list("--domain-rm", kept.domains, domain_add, domain_rm),
+            stacks=_change_list(stacks, given, "stack"),
+            networks=_change_list(kept.networks, given, "network"),
+            ports=_change_list(kept.ports, given, "publish"),
+            domains=_change_list(kept.domains, given, "domain"),
             host_access=kept.host_access if host_access is None else host_access,
         )
         return old, session.client.users.update(found.id, found.meta.version, spec).spec
@@ -152,12 +141,12 @@ def update(
     old, spec = retry_on_conflict(attempt)
     click.echo(reference)
     click.echo(f"Rights {'now' if spec != old else 'as before'}: {describe_rights(spec)}", err=True)
-    has_more = host_access or network_add or domain_add
+    has_more = host_access or given["network_add"] or given["domain_add"]
     warnings = _find_warnings(session.client, spec) if has_more else []
     is_demoted = role == api.USER_ROLE_VIEWER != old.role
-    if network_rm or publish_rm or host_access is False or is_demoted:
+    if given["network_rm"] or given["publish_rm"] or host_access is False or is_demoted:
         warnings.append("The user's running services keep what they have, until you update them.")
-    if domain_rm:
+    if given["domain_rm"]:
         warnings.append("A stack that serves this domain keeps it, until you remove it there.")
     print_warnings(warnings)
 
@@ -245,16 +234,15 @@ def _print_token(text: str) -> None:
     click.echo(text)
 
 
-def _change_list(
-    flag: str, items: Iterable[_Item], added: Sequence[_Item], removed: Sequence[_Item]
-) -> list[_Item]:
-    """Add and remove items. Raise CliError for one that is missing, as its right might remain."""
-    kept = list(items)
+def _change_list(items: Iterable[_Item], given: Mapping[str, Any], noun: str) -> list[_Item]:
+    """Apply --NOUN-add and -rm. Raise CliError for a missing item, as its right might remain."""
+    kept, added, removed = list(items), given[f"{noun}_add"], given[f"{noun}_rm"]
     for item in removed:
         if item not in kept:
             shown = format_ports(item) if isinstance(item, api.PortRange) else item
             raise CliError(
-                f"{flag} {shown}: The user has no such entry. Copy one from `swarmctl user ls`."
+                f"--{noun}-rm {shown}: The user has no such entry. Copy one from "
+                "`swarmctl user ls`."
             )
     kept = [item for item in kept if item not in removed]
     return kept + [item for item in added if item not in kept]
