@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple
 
 from swarm import api
 from swarm.client import Client
@@ -30,12 +30,13 @@ from swarm.model.messages import copy_with
 from swarm.model.services.autoscaling import warn_of_ignored_count
 
 
-class Change(NamedTuple):
+@dataclass(frozen=True)
+class Change:
     """A plan as `--plan --format json` prints it, and the call that carries it out."""
 
     plan: Json
     # This raises SwarmError if the managers refuse, for example because the plan is out of date.
-    apply: Callable[[Client], None]
+    apply: Callable[[Client], object]
 
 
 def plan_change(client: Client, asked: Json) -> Change:
@@ -113,11 +114,7 @@ def _remove_service(client: Client, asked: Json) -> Change:
 def _run_job(client: Client, asked: Json) -> Change:
     service = client.services.get(asked["id"]).service
     plan = _describe_in_words(f"A run of {service.name} starts now. Its schedule stays as it is.")
-    return Change(plan, partial(_start_run, service.id))
-
-
-def _start_run(service_id: str, client: Client) -> None:
-    client.services.run(service_id)
+    return Change(plan, lambda client: client.services.run(service.id))
 
 
 def _end_canaries(client: Client, asked: Json) -> Change:
@@ -191,11 +188,7 @@ def _move_data(client: Client, asked: Json) -> Change:
 def _plan_transfers(client: Client, request: api.CreateTransferRequest) -> Change:
     preview = preview_transfers(client, request)
     plan = _describe_in_words(*preview.lines, warnings=preview.warnings)
-    return Change(plan, partial(_start_transfer, preview.request))
-
-
-def _start_transfer(request: api.CreateTransferRequest, client: Client) -> None:
-    client.transfers.create(request)
+    return Change(plan, lambda client: client.transfers.create(preview.request))
 
 
 def _set_availability(client: Client, asked: Json) -> Change:
