@@ -15,6 +15,7 @@ from swarm import api
 from swarm.compose.errors import ComposeError, Gap, GapKind
 from swarm.compose.export import export_service
 from swarm.compose.gaps import Gaps
+from swarm.compose.specs.deploy import DEPLOY_PATH_BY_LEGACY_KEY
 from swarm.model.containers.file_target import target_path
 from swarm.model.networks.names import list_written_aliases
 from swarm.model.services.defaults import with_defaults
@@ -23,17 +24,8 @@ from swarm.model.stacks.stacks import IMAGE_LABEL, MISSING_FILES_LABEL
 from swarm.model.volumes import clean_path, is_inside
 
 _SHM = "/dev/shm"  # noqa: S108 - a path in the container
-_LIMITS = ("deploy", "resources", "limits")
 # An exported service has these settings under other keys.
-_PATH_BY_KEY = {
-    "cpus": (*_LIMITS, "cpus"),
-    "mem_limit": (*_LIMITS, "memory"),
-    "pids_limit": (*_LIMITS, "pids"),
-    "mem_reservation": ("deploy", "resources", "reservations", "memory"),
-    "scale": ("deploy", "replicas"),
-    "ulimits": ("ulimits",),
-    "extra_hosts": ("extra_hosts",),
-}
+_PATH_BY_KEY = DEPLOY_PATH_BY_LEGACY_KEY | {key: (key,) for key in ("ulimits", "extra_hosts")}
 
 
 def list_lost(stack: str, old: api.ServiceSpec, new: api.ServiceSpec, gaps: Gaps) -> Gaps:

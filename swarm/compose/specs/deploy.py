@@ -16,7 +16,7 @@ from swarm.model.quantities import parse_bytes, parse_cpus, quota_to_nano_cpus
 from swarm.model.services import defaults
 from swarm.model.services.modes import drop_inapplicable_settings, is_job
 
-_DEPLOY_PATH_BY_LEGACY_KEY: dict[str, tuple[str, ...]] = {
+DEPLOY_PATH_BY_LEGACY_KEY: dict[str, tuple[str, ...]] = {
     "scale": ("deploy", "replicas"),
     "cpus": ("deploy", "resources", "limits", "cpus"),
     "mem_limit": ("deploy", "resources", "limits", "memory"),
@@ -87,7 +87,7 @@ def _apply_section(spec: api.ServiceSpec, deploy: Fields, scale: int | None) -> 
 
 def _check_legacy_keys(fields: Fields) -> None:
     """Raise ComposeError if a legacy key contradicts its equivalent under `deploy`."""
-    for key, path in _DEPLOY_PATH_BY_LEGACY_KEY.items():
+    for key, path in DEPLOY_PATH_BY_LEGACY_KEY.items():
         older, newer = fields.node.get(key), at_path(fields.node, path)
         if not isinstance(older, Scalar) or not isinstance(newer, Scalar):
             continue
