@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from collections.abc import Mapping as Variables
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TypeAlias
 
 from swarm.compose.errors import Gap, Place
@@ -94,18 +94,16 @@ class Project:
     environment: Variables[str, str]
     # The Compose files that were merged, relative to `folder`. Standard input isn't listed.
     files: tuple[str, ...]
-    contents: Contents = field(default_factory=dict[tuple[str, str], bytes])
+    contents: Contents
     # The gaps of the variables that secrets and configs are made of, with the keys of `contents`.
-    content_gaps: dict[tuple[str, str], tuple[Gap, ...]] = field(
-        default_factory=dict[tuple[str, str], tuple[Gap, ...]]
-    )
-    notes: tuple[Note, ...] = ()
+    content_gaps: dict[tuple[str, str], tuple[Gap, ...]]
+    notes: tuple[Note, ...]
     # The keys are absolute. The services that were left out count too.
-    relative_paths: dict[str, MountedPath] = field(default_factory=dict[str, MountedPath])
+    relative_paths: dict[str, MountedPath]
     # The same for the paths that the file starts with / or ~.
-    absolute_paths: dict[str, MountedPath] = field(default_factory=dict[str, MountedPath])
-    home: str = ""
+    absolute_paths: dict[str, MountedPath]
+    home: str
     # The services that were left out, but are no orphans.
-    unselected: tuple[str, ...] = ()
+    unselected: tuple[str, ...]
     # All services of the file. A build can need the image of one that was left out.
-    all_services: dict[str, Mapping] = field(default_factory=dict[str, Mapping])
+    all_services: dict[str, Mapping]
