@@ -13,6 +13,7 @@ from swarm.model.networks.proxy import list_proxy_labels
 from swarm.model.networks.routers import HOST, gather_labels, list_bypasses
 from tests.support.cores.stacks_with_users import site_of
 from tests.support.upgrades.old_labels import (
+    BY_HAND,
     GENERATED,
     ONE_PATH,
     PORT,
