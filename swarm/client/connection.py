@@ -548,8 +548,8 @@ def _choose_error(error: CallError, details: str) -> SwarmError:
             return UnavailableError.with_prefix(details or error.code.name)
         case StatusCode.UNIMPLEMENTED:
             return UnsupportedError(
-                "swarmd doesn't support this request. If you used -H with port 2377, try port "
-                "2378. Otherwise swarmd may need `swarmctl cluster upgrade`."
+                "swarmd doesn't support this request. Upgrade all nodes with `swarmctl cluster "
+                "upgrade`. If you used -H with port 2377, try port 2378 instead."
             )
         case StatusCode.RESOURCE_EXHAUSTED if _TOO_LARGE in details:
             return SwarmError.with_prefix(

@@ -22,6 +22,7 @@ _WILDCARD = re.compile(r"hostregexp\(|host\(\s*[`\"]\*", re.IGNORECASE)
 _PROTECTING_TYPE = re.compile(r"\w+auth|ip(allow|white)list|chain|plugin")
 # The work grows with the square of both.
 _ROUTERS_MAX, _RULES_LENGTH_MAX = 20, 16 << 10
+_PRIORITY_DIGITS_MAX = 19  # Traefik reads it as a 64-bit number.
 
 Labels = Mapping[str, str]
 
@@ -40,18 +41,21 @@ def list_bypasses(labels: Labels) -> Iterator[tuple[str, str]]:
     """Yield each router that outranks a protected one with its pages, and that one."""
     lowered, rule_by_router = lower_keys(labels), list_rules(labels)
     protected = list_protected(labels)
-
-    def rank(router: str) -> float:
-        priority = lowered.get(f"{router}.priority".lower(), "")
-        return float(priority) if priority.isdecimal() else len(rule_by_router[router])
-
+    rank_by_router = {one: rank(lowered, one) for one in rule_by_router if protected}
     for other, (router, rule) in product(protected, rule_by_router.items()):
         hosts, other_hosts = _list_only_hosts(rule), _list_only_hosts(rule_by_router[other])
         is_apart = hosts and other_hosts and hosts.isdisjoint(other_hosts)
         is_near = not (is_apart or EXCEPT in rule)
-        is_above = is_near and rank(router) >= rank(other)
+        is_above = is_near and rank_by_router[router] >= rank_by_router[other]
         if is_above and is_wider(lowered, router, other, is_protected=router in protected):
             yield router, other
+
+
+def rank(labels: Labels, router: str) -> int:
+    """Return a router's priority. Without a label, that is the length of its rule."""
+    lowered = lower_keys(labels)
+    priority = lowered.get(f"{router}.priority".lower(), "")[:_PRIORITY_DIGITS_MAX]
+    return int(priority) if priority.isdecimal() else len(lowered[f"{router}.rule".lower()])
 
 
 def list_raised_wildcards(old: Labels, new: Labels) -> Iterator[str]:

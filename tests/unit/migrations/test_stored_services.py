@@ -199,9 +199,9 @@ def test_deployment_cannot_drop_a_converted_protection(cluster) -> None:
     cluster.release(spec := old_site(BY_HAND, ONE_PATH))
     cluster.restart()
     cluster.upgrade()
-    with pytest.raises(InvalidRequest, match="prefers the router by_hand to admin"):
+    with pytest.raises(InvalidRequest, match=r"by_hand to admin.*admin\.priority=37\."):
         cluster.release(spec)
-    spec.task.container.labels[f"{ROUTERS}.admin.priority"] = "1000"
+    spec.task.container.labels[f"{ROUTERS}.admin.priority"] = "37"
     cluster.release(spec)
     assert dict(cluster.site.annotations.labels).items() >= BY_HAND.items()
 

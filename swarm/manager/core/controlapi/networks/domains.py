@@ -51,7 +51,7 @@ def _check_ranks(old: routers.Labels, new: routers.Labels) -> None:
     old_rules = routers.list_rules(old)
     for wider, protected in routers.list_bypasses(new):
         if routers.EXCEPT in old_rules.get(wider, ""):
-            raise InvalidRequest(_describe_bypass(wider, protected))
+            raise InvalidRequest(_describe_bypass(wider, protected, new))
     for router in routers.list_raised_wildcards(old, new):
         raise InvalidRequest(
             "Without a priority, a wildcard takes the visitors of other names, and skips their "
@@ -125,8 +125,9 @@ def warn_of_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
         is_labelled = any(name in proxy.list_labelled_hosts(each) for each in specs)
         if is_labelled and any(one.passwords or one.allow for one in named):
             yield f"A router in hand-written labels also serves {name}, without its protections."
-    for wider, protected in islice(routers.list_bypasses(routers.gather_labels(spec)), 1):
-        yield _describe_bypass(wider, protected)
+    labels = routers.gather_labels(spec)
+    for wider, protected in islice(routers.list_bypasses(labels), 1):
+        yield _describe_bypass(wider, protected, labels)
     steps = list(proxy.list_missing_steps(spec))
     if steps and view.get_by_name(api.Network, proxy.PROXY_NETWORK):
         remedy = "Remove them" if spec.domains else "Replace them with `x-domains: [DOMAIN:PORT]`"
@@ -136,11 +137,11 @@ def warn_of_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
         )
 
 
-def _describe_bypass(*names: str) -> str:
-    wider, protected = (name.removeprefix(proxy.ROUTERS)[:100] for name in names)
+def _describe_bypass(wider: str, protected: str, labels: routers.Labels) -> str:
+    first, second = (name.removeprefix(proxy.ROUTERS)[:100] for name in (wider, protected))
     return (
-        f"The proxy prefers the router {wider} to {protected}, whose pages may lose their "
-        "protection. Give the protected router a higher priority."
+        f"The proxy prefers the router {first} to {second}, whose pages may lose their protection. "
+        f"Add the label {protected[:200]}.priority={routers.rank(labels, wider) + 1}."
     )
 
 
