@@ -7,7 +7,7 @@ from itertools import islice
 
 from swarm import api, migrations
 from swarm.manager.core.allocator.revision import with_endpoints
-from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
+from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import Draft, StoreChange, StoreObject, View
@@ -83,7 +83,7 @@ class FeatureLevel(Controller):
                     draft.replace(_with_domains(draft, service, spec))
                 for row in rows:
                     draft.replace(row)
-        except (ValueError, InvalidRequest) as error:
+        except Exception as error:  # One bad service must not stop the leader.
             name = stored[-1].spec.annotations.name
             self._obstacle_by_service[service_id] = f"Service {name} isn't converted. {error}"
             return False

@@ -249,7 +249,9 @@ class Store(Tables):
         if self.converter is None or level_of_cluster(self.cluster()) == FEATURE_LEVEL:
             return row
         if (converted := self.converter(row, self)) is None:
-            raise _Rejected(api.RESULT_VERSION, "The request has met another one. Try it again.")
+            raise _Rejected(
+                api.RESULT_VERSION, "Another request came first. Run the command again."
+            )
         return converted
 
     def _delete_row(

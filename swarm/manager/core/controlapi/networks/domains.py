@@ -29,10 +29,9 @@ def check_spec(view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | No
     """Raise InvalidRequest if the cluster can't serve the spec's domains, or protect them."""
     apply_rule(check_domains, spec)
     old = old_spec or api.ServiceSpec()
-    is_same = (spec.domains, spec.task.networks) == (old.domains, old.task.networks)
-    if (spec.domains and not is_same) or proxy.list_proxy_labels(spec) != proxy.list_proxy_labels(
-        old
-    ):
+    is_moved = (spec.domains, spec.task.networks) != (old.domains, old.task.networks)
+    is_relabelled = proxy.list_proxy_labels(spec) != proxy.list_proxy_labels(old)
+    if is_relabelled or (spec.domains and is_moved):
         apply_rule(proxy.check_labels, spec)
         _check_ranks(routers.gather_labels(old), routers.gather_labels(spec))
     if spec.domains and _is_proxy(spec):
