@@ -27,7 +27,7 @@ from swarm.client.machines.upgrades import is_outdated, is_up, name_of, version_
 from swarm.client.operations.waiting.health import list_broken_stacks
 from swarm.client.tokens import cluster_id_of
 from swarm.model.calls.rejections import FOREIGN_MACHINE
-from swarm.model.cluster.features import FEATURE_LEVEL, level_of_cluster, needs_upgrade
+from swarm.model.cluster.features import FEATURE_LEVEL, is_upgrading, needs_upgrade
 from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.model.text import join_names
 
@@ -237,8 +237,7 @@ class RollingUpgrade:
         def find_obstacle() -> str:
             cluster = self._client.cluster.get().cluster
             unknown = "Read `journalctl -u swarmd` on the leader."
-            is_done = level_of_cluster(cluster) >= FEATURE_LEVEL
-            return "" if is_done else cluster.level_obstacle or unknown
+            return (cluster.level_obstacle or unknown) if is_upgrading(cluster) else ""
 
         if obstacle := poll(find_obstacle, _LEVEL_TIMEOUT_S):
             raise StepError(

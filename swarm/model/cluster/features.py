@@ -30,6 +30,11 @@ def level_of_cluster(cluster: api.Cluster | None) -> int:
     return (cluster.feature_level if cluster else 0) or FEATURE_LEVEL
 
 
+def is_upgrading(cluster: api.Cluster | None) -> bool:
+    """Return True until the leader has raised the cluster's level to this version's."""
+    return level_of_cluster(cluster) < FEATURE_LEVEL
+
+
 def is_too_old(description: api.NodeDescription, cluster: api.Cluster | None) -> bool:
     """Return True if a node is more than one release behind, or lacks the cluster's features."""
     engine = description.engine

@@ -245,7 +245,7 @@ def _examine_rotation(view: View) -> Iterator[api.Problem]:
 
 
 def _examine_versions(view: View) -> Iterator[api.Problem]:
-    if features.level_of_cluster(view.cluster()) < features.FEATURE_LEVEL:
+    if features.is_upgrading(view.cluster()):
         summary = "New features are off until the upgrade is complete."
         text = f"{summary} {features.advise_upgrade(view.nodes(), view.cluster())}"
         yield _warning("versions", text, _UPGRADE_ALERT_DELAY_NS, summary=summary)

@@ -12,7 +12,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.store import Draft, StoreChange, StoreObject, View
 from swarm.manager.core.store.domains import find_domain_conflict
-from swarm.model.cluster.features import FEATURE_LEVEL, level_of_cluster, needs_upgrade
+from swarm.model.cluster.features import FEATURE_LEVEL, is_upgrading, needs_upgrade
 from swarm.model.messages import copy_with
 
 # A pass looks at this many services, and converts at most one of them.
@@ -29,7 +29,7 @@ class FeatureLevel(Controller):
         self._obstacle_by_service: dict[str, str] = {}
 
     def start(self, view: View) -> None:
-        if _is_old(view):
+        if is_upgrading(view.cluster()):
             self._due_ids = {row.service_id: None for row in view.rows(api.ServiceRevision)}
 
     def load_row(self, row: StoreObject, _view: View, _now: float) -> None:
@@ -44,16 +44,16 @@ class FeatureLevel(Controller):
         self.retry_row(change.row, view)
 
     def retry_row(self, row: StoreObject, view: View) -> None:
-        if isinstance(row, api.Service | api.ServiceRevision) and _is_old(view):
+        if isinstance(row, api.Service | api.ServiceRevision) and is_upgrading(view.cluster()):
             # The change may have removed another service's obstacle.
             key = row.id if isinstance(row, api.Service) else row.service_id
             self._due_ids |= dict.fromkeys([key, *self._obstacle_by_service])
 
     def next_wakeup(self, ctx: PassContext) -> float | None:
-        return ctx.now if self._due_ids and not self._old_node_ids and _is_old(ctx.draft) else None
+        return ctx.now if self._due_ids and self._may_convert(ctx.draft) else None
 
     def run_pass(self, ctx: PassContext) -> None:
-        if self._old_node_ids or not _is_old(ctx.draft):
+        if not self._may_convert(ctx.draft):
             return
         for service_id in list(islice(self._due_ids, _SERVICES_PER_PASS)):
             del self._due_ids[service_id]
@@ -61,6 +61,9 @@ class FeatureLevel(Controller):
                 return  # The level waits until this is committed.
         if not self._due_ids:
             self._raise_level(ctx.draft)
+
+    def _may_convert(self, view: View) -> bool:
+        return not self._old_node_ids and is_upgrading(view.cluster())
 
     def _raise_level(self, draft: Draft) -> None:
         cluster = draft.cluster() or api.Cluster()
@@ -89,10 +92,6 @@ class FeatureLevel(Controller):
             return False
         self._obstacle_by_service.pop(service_id, None)
         return bool(rows)
-
-
-def _is_old(view: View) -> bool:
-    return level_of_cluster(view.cluster()) < FEATURE_LEVEL
 
 
 def _with_domains(view: View, service: api.Service, spec: api.ServiceSpec) -> api.Service:

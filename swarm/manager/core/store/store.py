@@ -25,7 +25,7 @@ from swarm.manager.core.store.ports import find_port_conflict
 from swarm.manager.core.store.results import Remembered, RequestMemory
 from swarm.manager.core.store.snapshot import FORMAT, StoreImage, check_feature_level
 from swarm.manager.core.store.tables import Tables
-from swarm.model.cluster.features import FEATURE_LEVEL, level_of_cluster
+from swarm.model.cluster.features import is_upgrading
 from swarm.model.services.updates import reserved_ports
 
 # Rows of these tables can't be deleted while tasks use them.
@@ -62,7 +62,7 @@ class Store(Tables):
     def start_converting(self, converter: Converter | None) -> None:
         """Convert the loaded rows, and each one that the log writes at an older feature level."""
         self.converter = converter
-        if level_of_cluster(self.cluster()) < FEATURE_LEVEL:
+        if is_upgrading(self.cluster()):
             for table in TABLES:
                 for row in list(self._rows[table].values()):
                     if (converted := self._convert_row(row)) is not row:
@@ -246,7 +246,7 @@ class Store(Tables):
         self._put_row(table, old, self._convert_row(new), at_ns, done)
 
     def _convert_row(self, row: StoreObject) -> StoreObject:
-        if self.converter is None or level_of_cluster(self.cluster()) == FEATURE_LEVEL:
+        if self.converter is None or not is_upgrading(self.cluster()):
             return row
         if (converted := self.converter(row, self)) is None:
             raise _Rejected(
