@@ -48,7 +48,7 @@ def convert_row(row: _Row, stored: Stored) -> _Row | None:
     elif isinstance(row, api.ServiceRevision):
         if rows.has_lost_race(row, stored.rows(api.ServiceRevision), stored.store_version):
             return None
-        spec = routes.spell_out(row.spec)
+        spec = routes.spell_out(row.spec) if any(list_proxy_labels(row.spec)) else row.spec
         is_0_4 = level_of_cluster(stored.cluster()) == _LEVEL_OF_0_4
         if spec != row.spec and (is_0_4 or from_0_5.spelled_out(row.spec, _list_specs(stored))):
             (row := copy_with(row)).spec.CopyFrom(spec)

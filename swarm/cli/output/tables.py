@@ -66,7 +66,8 @@ def print_list(
     With `quiet` and the default format, print only `quiet_field`. If the template is invalid, raise
     CliError and print nothing.
     """
-    shown = [_read_row(item, columns, no_trunc) for item in items]
+    by_field = sorted(columns, key=lambda column: column.field)
+    shown = [_read_row(item, by_field, no_trunc) for item in items]
     if format and format != _TABLE:
         text = _format_rows(format, shown, columns)
     elif quiet:
@@ -121,9 +122,9 @@ def _column_widths(table: Sequence[Sequence[str]]) -> list[list[int]]:
 
 
 def _read_row(item: Item, columns: Columns[Item], no_trunc: bool) -> Mapping[str, object]:
-    """Return an item's values, sorted by field and with the long ones truncated."""
+    """Return an item's values by field, with the long ones truncated."""
     row: dict[str, object] = {}
-    for column in sorted(columns, key=lambda column: column.field):
+    for column in columns:
         value = row[column.field] = column.read(item)
         if column.truncate and not no_trunc and isinstance(value, str):
             row[column.field] = column.truncate(value)

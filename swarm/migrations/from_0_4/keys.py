@@ -30,8 +30,9 @@ def fill_keys(
     `copied` is the volume's record. This call blocks. Raise ValueError if a key stays empty.
     """
     empty = [one.path for one in copied if one.content == _KEY and _read(volume, one.path) == b""]
+    generations = list_generations() if empty else ()
     for path in empty:
-        found = {data for other in list_generations() if (data := _read(other, path))}
+        found = {data for other in generations if (data := _read(other, path))}
         if len(found) != 1:
             raise ValueError(
                 f"It has lost the content of {BAD_NAME_CHARACTER.sub('?', path)[:200]}, which "

@@ -40,10 +40,12 @@ def gather_labels(spec: api.ServiceSpec) -> dict[str, str]:
 def list_bypasses(labels: Labels) -> Iterator[tuple[str, str]]:
     """Yield each router that outranks a protected one with its pages, and that one."""
     lowered, rule_by_router = lower_keys(labels), list_rules(labels)
-    protected = list_protected(labels)
-    rank_by_router = {one: rank(lowered, one) for one in rule_by_router if protected}
+    if not (protected := list_protected(labels)):
+        return
+    rank_by_router = {one: rank(lowered, one) for one in rule_by_router}
+    hosts_by_router = {one: _list_only_hosts(rule) for one, rule in rule_by_router.items()}
     for other, (router, rule) in product(protected, rule_by_router.items()):
-        hosts, other_hosts = _list_only_hosts(rule), _list_only_hosts(rule_by_router[other])
+        hosts, other_hosts = hosts_by_router[router], hosts_by_router[other]
         is_apart = hosts and other_hosts and hosts.isdisjoint(other_hosts)
         is_near = not (is_apart or EXCEPT in rule)
         is_above = is_near and rank_by_router[router] >= rank_by_router[other]
