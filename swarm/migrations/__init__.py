@@ -1,7 +1,7 @@
 """Convert what older releases have stored. No other code knows their shapes.
 
-A node's start gives `convert_row` to the store, and `convert_volume` to the agent. The leader uses
-the other functions before it raises the feature level. See docs/design/upgrades.md.
+A node's start gives `convert_row` to the store, and `convert_volume` to the agent. The leader calls
+`convert_revisions` before it raises the feature level. See docs/design/upgrades.md.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ def convert_revisions(
 
 
 def _list_specs(stored: Stored) -> Iterator[api.ServiceSpec]:
-    """Yield the specs for a proxy that services have, or to which an update may go back."""
+    """Yield each current or stable spec that has labels for a proxy."""
     for one in stored.services():
         for revision in (one.revision, one.stable_revision):
             if (spec := stored.spec(one.id, revision)) and any(list_proxy_labels(spec)):

@@ -17,7 +17,7 @@ def drop_encrypted_flags(spec: api.ServiceSpec) -> api.ServiceSpec:
 
 
 def drop_drill_notices(channel: api.Channel) -> None:
-    """Forget the drill's findings. They are no problems, and would be reported as resolved."""
+    """Forget the drill's findings, which the channel would otherwise report as resolved."""
     for notice in [one for one in channel.notices if one.problem_id.startswith("drill:")]:
         channel.notices.remove(notice)
 

@@ -48,7 +48,7 @@ class Entry(NamedTuple):
     content: str = ""
     # A volume keeps such a file if the project lacks it, because only some checkouts have it.
     is_untracked: bool = False
-    # The format has this position, and an entry's id depends on it.
+    # Nothing reads this field. It stays because stored entries have it, and their ids include it.
     unused: bool = False
     # True if Git tracks the file. A deployment names each other file that is new in a volume.
     is_tracked: bool = False

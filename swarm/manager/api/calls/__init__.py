@@ -1,1 +1,1 @@
-"""What each call passes through, and how its method reads, writes and answers."""
+"""Identify, limit and forward calls, and give their methods a way to read and write."""

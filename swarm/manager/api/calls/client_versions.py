@@ -38,7 +38,7 @@ def _list_specs(request: Message) -> Sequence[api.ServiceSpec]:
 
 
 def _adds_domain_as_labels(deployed: api.ServiceSpec, spec: api.ServiceSpec) -> bool:
-    """Return True if the spec has a new router such as shop_web-80, as clients once wrote."""
+    """Return True if the spec adds a router such as shop_web-80, which marks an old client."""
     prefix = f"{spec.annotations.name.replace('.', '-')}-"
     labels = spec.annotations.labels
     return any(

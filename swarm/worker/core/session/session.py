@@ -18,7 +18,8 @@ from swarm.worker.core.session.outbox import Outbox
 
 # Each interval between heartbeats differs from the period by up to this fraction.
 _JITTER = 0.1
-# The lower limit allows for an election. Without a quorum, the whole time delays swarmd's exit.
+# The agent waits between these times for the managers to react. The minimum allows for an election.
+# The maximum limits how long swarmd needs to exit without a quorum.
 _REACTION_MIN_S, _REACTION_MAX_S = 2.0, 10.0
 
 

@@ -1,1 +1,1 @@
-"""What `run`, `start`, `kill` and `network connect` need beyond a service."""
+"""Start, stop, connect and expire single containers, such as those of `swarmctl run`."""

@@ -1,1 +1,1 @@
-"""What a service and its sites are judged by."""
+"""Decide when a service or one of its sites counts as working."""

@@ -1,1 +1,1 @@
-"""Which nodes keep which images."""
+"""Choose the nodes that keep each image."""

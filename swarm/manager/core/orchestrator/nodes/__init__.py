@@ -1,1 +1,1 @@
-"""What happens to tasks when their node goes down, is drained or returns."""
+"""Move tasks when their node goes down, is drained or returns."""
