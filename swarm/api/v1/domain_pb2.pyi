@@ -74,6 +74,8 @@ class Domain(_message.Message):
     PASSWORDS_FIELD_NUMBER: _builtins.int
     ALLOW_FIELD_NUMBER: _builtins.int
     MIDDLEWARES_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    STRIP_PATH_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """A name in lowercase, or a wildcard such as "*.example.com". It is unique in the cluster."""
     port: _builtins.int
@@ -81,6 +83,12 @@ class Domain(_message.Message):
     redirect: _builtins.str
     """Another domain of the same service, to which visitors are sent."""
     protocol: Global___DomainProtocol.ValueType
+    path: _builtins.str
+    """If set, the service gets only this path and those below it, such as "/api". It doesn't end
+    with a slash. The longest path wins.
+    """
+    strip_path: _builtins.bool
+    """If true, the service gets "/users" for a visitor's "/api/users"."""
     @_builtins.property
     def passwords(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Maps a user's name to the hash of a password, as `htpasswd` writes it. If it has entries,
@@ -105,10 +113,12 @@ class Domain(_message.Message):
         passwords: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         allow: _abc.Iterable[_builtins.str] | None = ...,
         middlewares: _abc.Iterable[_builtins.str] | None = ...,
+        path: _builtins.str = ...,
+        strip_path: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "middlewares", b"middlewares", "name", b"name", "passwords", b"passwords", "port", b"port", "protocol", b"protocol", "redirect", b"redirect"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "middlewares", b"middlewares", "name", b"name", "passwords", b"passwords", "path", b"path", "port", b"port", "protocol", b"protocol", "redirect", b"redirect", "strip_path", b"strip_path"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

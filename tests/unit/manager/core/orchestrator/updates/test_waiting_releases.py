@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.controlapi.networks import domains
+from swarm.manager.core.controlapi.networks.served_domains import list_served
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.messages import copy_with
@@ -20,7 +20,7 @@ class Shop(CanaryCluster):
         return [(port.published_port, port.target_port) for port in self.row(name).ports]
 
     def proxy_ports(self) -> list[int]:
-        return [one.domain.port for one in domains.list_served(self.store, self.row())]
+        return [one.domain.port for one in list_served(self.store, self.row())]
 
     def scale(self, replicas: int, name="web") -> None:
         self.update(with_replicas(self.store.current_spec(self.row(name).id), replicas))
