@@ -7,6 +7,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.networks import domains, networks
+from swarm.manager.core.controlapi.networks.served_domains import list_served
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.controlapi.warnings.services import find_warnings
