@@ -10,7 +10,7 @@ import pytest
 
 from swarm.gateways.certificates import orders
 from swarm.gateways.certificates.lease import LeaseObserver
-from swarm.gateways.certificates.orders import Plan, Progress
+from swarm.gateways.certificates.orders import Limit, Plan, Progress
 from swarm.gateways.certificates.served import Certificate
 from tests.support.simulation.certificates import InvariantError, Simulation, require
 from tests.support.sweeps import sample
@@ -117,6 +117,38 @@ def test_outage_pauses_all_of_many_domains() -> None:
         world.authority.is_down = True
         world.run(600)
         assert 0 < len(world.authority.request_times) <= 8
+
+
+def simulate_limited_zone() -> None:
+    renewed, names = "old.full.example", {f"{n}.full.example" for n in range(20)}
+    with closing(Simulation(0, {renewed}, lifetime_s=600)) as world:
+        world.run(20)
+        world.authority.limited_until_by_zone["full.example"] = world.now + 1000
+        world.store.domains |= names
+        world.run(100)
+        shown = [world.store.progress_by_domain[name] for name in names]
+        assert sum("limits new certificates for full.example" in one.note for one in shown) == 19
+        world.store.domains.add("notfull.example")
+        world.run(15)
+        require(world.store.find_served("notfull.example"), "a limit delays no other zone")
+        for name in names:
+            world.store.deploy(name)
+        run_without_expiry(world, 1000, {renewed})
+        run_without_expiry(world, 1, names)
+        assert not any(one.note or one.limit for one in world.store.progress_by_domain.values())
+
+
+def test_limit_delays_only_the_new_names_of_its_zone() -> None:
+    simulate_limited_zone()
+
+
+@pytest.mark.parametrize(
+    ("covers", "invariant"), [(False, "isn't asked again"), (True, "delays no other zone")]
+)
+def test_limit_with_wrong_scope_is_found(monkeypatch, covers: bool, invariant: str) -> None:
+    monkeypatch.setattr(Limit, "covers", lambda *_: covers)
+    with pytest.raises(InvariantError, match=invariant):
+        simulate_limited_zone()
 
 
 def test_unused_domain_is_forgotten_after_its_certificate_ends() -> None:

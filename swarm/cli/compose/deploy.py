@@ -195,6 +195,8 @@ class DeploymentDisplay(Observer):
                     domains=domains,
                     timeout_s=wait_limit_s(timeout_ns),
                     forgives_broken_checks=forgives_broken_checks,
+                    # A hundred certificates take longer than a script's default timeout.
+                    limits_certificates=timeout_ns is not None,
                 )
             canaries = [one.canary for one in progress_by_name.values() if one.canary]
             answer = self._read_verdict()

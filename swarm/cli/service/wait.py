@@ -95,10 +95,10 @@ def show_certificates(
         if not quiet:
             click.echo(text)
 
+    # This wait ends by itself when nothing moves, so a script needs no default timeout.
+    timeout_s = None if timeout_ns is None else wait_limit_s(timeout_ns)
     with explain_interrupt(f"service logs {CERTIFICATE_SERVICE}"):
-        for domain, end in wait_for_certificates(
-            client, domains, wait_limit_s(timeout_ns), print_line
-        ):
+        for domain, end in wait_for_certificates(client, domains, timeout_s, print_line):
             print_line(f"https://{domain} has a certificate, valid until {end:%Y-%m-%d}.")
 
 

@@ -115,7 +115,8 @@ async def _work(
 
 
 async def _serve(keys: Keys, docker_host: str, directory: str, email: str) -> None:
-    authority = AcmeAuthority(directory, email, keys.account)
+    verify = _trust_only(os.environ.get("ACME_ROOT", ""))
+    authority = AcmeAuthority(directory, email, keys.account, verify=verify)
     own, zones = _read_own_certificates(), _open_zones()
     async with aiodocker.Docker(
         docker_host, timeout=_DOCKER_TIMEOUT, api_version="v1.41"
@@ -136,11 +137,14 @@ async def _serve(keys: Keys, docker_host: str, directory: str, email: str) -> No
         await runner.cleanup()
 
 
-def _trust_only(root: str) -> None:
-    """Make `requests` trust these PEM certificates. It needs a file, but our disk is read-only."""
+def _trust_only(root: str) -> str | bool:
+    """Return the `verify` with which `requests` trusts only these PEM certificates, if any."""
+    if not root:
+        return True
+    # The library needs a file, but our disk is read-only.
     file = Path(f"/proc/self/fd/{os.memfd_create('root')}")
     file.write_text(root)
-    os.environ["REQUESTS_CA_BUNDLE"] = str(file)
+    return str(file)
 
 
 def main() -> None:
@@ -155,8 +159,6 @@ def main() -> None:
             f"Can't use the secret {_SECRET.name}: {error}. Create it with "
             f"`openssl rand -hex 32 | swarmctl secret create {_SECRET.name} -`."
         )
-    if root := os.environ.get("ACME_ROOT"):
-        _trust_only(root)
     asyncio.run(_serve(keys, docker_host, directory, os.environ.get("DOMAIN_EMAIL", "")))
 
 

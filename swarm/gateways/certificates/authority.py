@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable
 from datetime import datetime
+from http import HTTPStatus
 from typing import Any, TypeVar
 
 import requests
@@ -13,7 +15,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from josepy import json_util, jwa, jwk
 
-from swarm.gateways.certificates.orders import AuthorityUnavailableError, Order, OrderError
+from swarm.gateways.certificates.orders import AuthorityUnavailableError, Order, OrderError, Scope
 from swarm.gateways.certificates.pem import read_chain
 from swarm.gateways.certificates.served import Certificate
 
@@ -23,19 +25,42 @@ _REQUEST_TIMEOUT_S = 10
 _CHAIN_LENGTH_MAX = 32 << 10
 _URL_LENGTH_MAX = 2 << 10
 _TEMPORARY_ERRORS = ("badNonce", "rateLimited", "serverInternal")
+# ACME has no field for the scope of a limit, so these are Let's Encrypt's texts. Source: Boulder's
+# ratelimits/limiter.go, and NewOrder in wfe2/wfe.go.
+_SCOPE_BY_TEXT = {
+    r'already issued for "(?P<zone>[-.a-z0-9]{1,253})"': Scope.NEW_DOMAINS,
+    "too many new orders": Scope.NEW_DOMAINS,
+    "too many new registrations": Scope.ALL,
+    "for this exact set of": Scope.DOMAIN,
+    "too many failed authorizations": Scope.DOMAIN,
+    "temporarily prevented from requesting": Scope.DOMAIN,
+}
 
 _T = TypeVar("_T")
 
 
 class AcmeAuthority:
-    """Implements replica.Authority. `url` is the ACME directory, and `email` may be empty."""
+    """Implements replica.Authority. `url` is the ACME directory, and `email` may be empty.
 
-    def __init__(self, url: str, email: str, account_key: ec.EllipticCurvePrivateKey) -> None:
+    `verify` is the path of the root certificates to trust, or True for the public ones.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        email: str,
+        account_key: ec.EllipticCurvePrivateKey,
+        *,
+        verify: str | bool = True,
+    ) -> None:
         self.url = url
         self._email = email
+        # The library passes this value on to `requests`, although its type says bool.
+        self._verify: Any = verify
         self._account_key = jwk.JWKEC(key=account_key)
         self._client: client.ClientV2 | None = None
-        self._retry_after_s = 0.0
+        # These two describe the last response.
+        self._retry_after_s, self._status = 0.0, 0
 
     @property
     def thumbprint(self) -> str:
@@ -54,26 +79,39 @@ class AcmeAuthority:
 
     async def _call(self, step: Callable[[client.ClientV2], _T]) -> _T:
         """Run a step on a thread, because the library blocks. Raise only OrderError."""
-        self._retry_after_s = 0.0
+        self._retry_after_s, self._status = 0.0, 0
         try:
             return await asyncio.to_thread(lambda: step(self._client or self._log_in()))
         except OrderError:
             raise
         # The library raises all kinds of exceptions if a response is malformed.
         except Exception as error:
-            # The authority may have forgotten the account and its nonces.
-            self._client = None
-            if isinstance(error, messages.Error) and error.code not in _TEMPORARY_ERRORS:
-                raise OrderError(_describe(error)) from error
-            message = f"The request to {self.url} failed: {_find_cause(error)}."
-            raise AuthorityUnavailableError(message, self._retry_after_s) from error
+            raise self._to_order_error(error) from error
+
+    def _to_order_error(self, error: Exception) -> OrderError:
+        if isinstance(error, messages.Error) and error.code == "rateLimited":
+            for text, scope in _SCOPE_BY_TEXT.items():
+                if found := re.search(text, error.detail or ""):
+                    message, zone = _describe(error), found.groupdict().get("zone", "")
+                    return AuthorityUnavailableError(message, self._retry_after_s, scope, zone)
+        # The authority may have forgotten the account and its nonces.
+        self._client = None
+        if isinstance(error, messages.Error) and error.code not in _TEMPORARY_ERRORS:
+            return OrderError(_describe(error))
+        scope = Scope.ALL if self._status == HTTPStatus.SERVICE_UNAVAILABLE else Scope.UNKNOWN
+        message = f"The request to {self.url} failed: {_find_cause(error)}."
+        return AuthorityUnavailableError(message, self._retry_after_s, scope)
 
     def _log_in(self) -> client.ClientV2:
         """Create the account, or find it by its key. This accepts the terms of service."""
         network = client.ClientNetwork(
-            self._account_key, alg=jwa.ES256, user_agent="swarm", timeout=_REQUEST_TIMEOUT_S
+            self._account_key,
+            alg=jwa.ES256,
+            verify_ssl=self._verify,
+            user_agent="swarm",
+            timeout=_REQUEST_TIMEOUT_S,
         )
-        network.session.hooks["response"].append(self._record_retry_after)
+        network.session.hooks["response"].append(self._record_response)
         acme = client.ClientV2(client.ClientV2.get_directory(self.url, network), network)
         account = messages.NewRegistration.from_data(
             email=self._email or None, terms_of_service_agreed=True
@@ -85,10 +123,11 @@ class AcmeAuthority:
         self._client = acme
         return acme
 
-    def _record_retry_after(self, response: requests.Response, **_: object) -> None:
-        """Keep the header Retry-After, which the library's exceptions don't have."""
+    def _record_response(self, response: requests.Response, **_: object) -> None:
+        """Keep the status and the header Retry-After, which the library's exceptions don't have."""
         retry_at = client.ClientV2.retry_after(response, default=0)
-        self._retry_after_s = (retry_at - datetime.now()).total_seconds()  # noqa: DTZ005
+        self._retry_after_s = max((retry_at - datetime.now()).total_seconds(), 0)  # noqa: DTZ005
+        self._status = response.status_code
 
 
 def _place_order(acme: client.ClientV2, domain: str, by_dns: bool) -> Order:

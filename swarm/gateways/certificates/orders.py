@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 
 from swarm.gateways.certificates.served import Certificate, Served, age_of, is_wildcard, to_wildcard
 
@@ -47,12 +48,28 @@ class OrderError(Exception):
     """The authority has rejected an order. The next attempt needs a new one."""
 
 
+class Scope(Enum):
+    """The orders that have to wait, according to the authority."""
+
+    UNKNOWN = auto()
+    DOMAIN = auto()
+    # Renewals are exempt. The error's `zone` can narrow this to one registered domain.
+    NEW_DOMAINS = auto()
+    ALL = auto()
+
+
 class AuthorityUnavailableError(OrderError):
     """The authority is down, slow or limiting requests. The order can be continued later."""
 
-    def __init__(self, message: str, retry_after_s: float = 0.0) -> None:
+    def __init__(
+        self, message: str, retry_after_s: float = 0.0, scope: Scope = Scope.UNKNOWN, zone: str = ""
+    ) -> None:
         super().__init__(message)
-        self.retry_after_s = retry_after_s
+        self.retry_after_s = min(retry_after_s, RETRY_MAX_S)
+        self.zone = zone
+        # A long wait comes from a limit, and we don't guess which other domains share it.
+        is_limit = scope is Scope.UNKNOWN and retry_after_s > PAUSE_MAX_S
+        self.scope = Scope.DOMAIN if is_limit else scope
 
 
 class DnsError(OrderError):
@@ -88,6 +105,25 @@ class Record:
 
 
 @dataclass(frozen=True)
+class Limit:
+    """The authority refuses new domains in `zone` until this time. "" stands for all zones."""
+
+    zone: str
+    until: float
+
+    def covers(self, domain: str) -> bool:
+        return not self.zone or f".{domain}".endswith(f".{self.zone}")
+
+    def describe(self) -> str:
+        if not self.zone:
+            return "The authority limits this cluster's new orders, so this one waits for its turn."
+        return (
+            f"The authority limits new certificates for {self.zone}, so this one waits for its "
+            "turn. That can take days. A wildcard needs only one certificate for many names."
+        )
+
+
+@dataclass(frozen=True)
 class Progress:
     """The stored state of the attempts to get a domain's next certificate from one authority."""
 
@@ -104,6 +140,8 @@ class Progress:
     is_requested: bool = False
     # No domain is ordered before this time. It is 0 unless the authority was unavailable.
     pause_until: float = 0.0
+    # The limit that the last attempt has run into, if it applies to other domains too.
+    limit: Limit | None = None
     error: str = ""
     order: Order | None = None
     record: Record | None = None
@@ -163,12 +201,16 @@ class Progress:
         return replace(kept, record=self.record, version=self.version)
 
     def failed(self, error: OrderError, now: float, pause_s: float) -> Progress:
-        """Record an error. If the authority is unavailable, all domains pause for `pause_s`."""
+        """Record an error. If it concerns all domains, they pause for at least `pause_s`."""
         least_s, refilled_at, order, pause_until = RETRY_FIRST_S, self.refilled_at, None, 0.0
+        limit = None
         if isinstance(error, AuthorityUnavailableError):
-            least_s = max(least_s, min(error.retry_after_s, RETRY_MAX_S))
+            least_s = max(least_s, error.retry_after_s)
             order = self.order if self.attempts < OPEN_ORDER_ATTEMPTS_MAX else None
-            pause_until = now + pause_s
+            if error.scope is Scope.NEW_DOMAINS:
+                limit = Limit(error.zone, now + (least_s if error.retry_after_s else PAUSE_MAX_S))
+            elif error.scope is not Scope.DOMAIN:
+                pause_until = now + max(pause_s, error.retry_after_s)
         elif not isinstance(error, DnsError):
             refilled_at = max(refilled_at, now) + FAILURE_REFILL_S
         allowed_at = max(now + least_s, refilled_at - (FAILURES_MAX - 1) * FAILURE_REFILL_S)
@@ -179,6 +221,7 @@ class Progress:
             allowed_at=allowed_at,
             refilled_at=refilled_at,
             pause_until=pause_until,
+            limit=limit,
             error="".join(c if c.isprintable() else " " for c in text[:ERROR_LENGTH_MAX]),
             order=order,
         )
@@ -203,11 +246,10 @@ class Plan:
         self._progress_by_domain = progress_by_domain
         self._has_provider = has_provider
         self._served = Served(authority, certificates, own)
-        self._paused_until = [
-            progress.pause_until
-            for progress in progress_by_domain.values()
-            if progress.pause_until and progress.authority == authority
-        ]
+        current = [each for each in progress_by_domain.values() if each.authority == authority]
+        self._paused_until = [each.pause_until for each in current if each.pause_until]
+        limits = sorted(filter(None, (each.limit for each in current)), key=lambda one: one.until)
+        self._limits = {limit.zone: limit for limit in limits}.values()
 
     @property
     def is_crowded(self) -> bool:
@@ -291,6 +333,9 @@ class Plan:
         if not note and domain in self._domains and not self._can_order(domain):
             note = NO_PROVIDER
         if served is None:
+            if not (note or progress.attempts or progress.order) and domain in self._domains:
+                limit = self._find_limit(domain)
+                note = limit.describe() if limit else ""
             return replace(progress, valid_until=0.0, warn_at=0.0, note=note)
         # Each certificate warns once, however many domains it covers.
         is_watched = domain in (self._served.own_names if served.is_own else self._domains)
@@ -299,6 +344,14 @@ class Plan:
 
     def _can_order(self, domain: str) -> bool:
         return self._has_provider or not is_wildcard(domain)
+
+    def _find_limit(self, domain: str) -> Limit | None:
+        """Return the limit that ends last for a domain. It may be over."""
+        earlier = self._served.ordered_by_domain.get(domain)
+        if earlier and earlier.authority == self._authority:
+            return None
+        covering = (limit for limit in self._limits if limit.covers(domain))
+        return max(covering, key=lambda limit: limit.until, default=None)
 
     def _progress_of(self, domain: str) -> Progress:
         stored = self._progress_by_domain.get(domain)
@@ -312,6 +365,8 @@ class Plan:
             return False
         if progress.order:
             return progress.retry_at <= now
+        if (limit := self._find_limit(domain)) and now < limit.until:
+            return False
         wildcard = self._progress_of(to_wildcard(domain))
         has_wildcard = wildcard.domain != domain and wildcard.domain in self._domains
         if has_wildcard and self._has_provider and wildcard.order and not wildcard.error:

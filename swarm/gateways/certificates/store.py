@@ -30,7 +30,7 @@ from cryptography.fernet import Fernet, InvalidToken
 from swarm.gateways.certificates.domains import Domain, Wanted, find_domains
 from swarm.gateways.certificates.failover import AddressRecord, NodeState, Withdrawn
 from swarm.gateways.certificates.lease import Lease
-from swarm.gateways.certificates.orders import NO_PROVIDER, Order, Progress, Record
+from swarm.gateways.certificates.orders import NO_PROVIDER, Limit, Order, Progress, Record
 from swarm.gateways.certificates.replica import Stored, StoreError
 from swarm.gateways.certificates.served import Certificate
 
@@ -135,6 +135,8 @@ class ConfigStore:
 
     async def write_progress(self, progress: Progress) -> Progress:
         labels = to_labels(progress) | {"progress": self._encrypt(progress)}
+        if progress.limit:
+            labels["limit"] = json.dumps(asdict(progress.limit))
         name = _progress_name(progress.domain)
         return replace(progress, version=await self._write_labels(name, labels, progress.version))
 
@@ -168,7 +170,10 @@ class ConfigStore:
             await self._configs.delete(name)
 
     def _encrypt(self, value: Certificate | Progress) -> str:
-        return self._cipher.encrypt(json.dumps(asdict(value)).encode()).decode()
+        # An earlier release runs during an update and after a rollback. It ignores a new label, but
+        # fails on a new field.
+        fields = {key: one for key, one in asdict(value).items() if key != "limit"}
+        return self._cipher.encrypt(json.dumps(fields).encode()).decode()
 
     def _to_progress(self, config: _Config) -> Progress:
         """Decrypt a domain's progress. If the secret has changed, the domain starts again."""
@@ -178,7 +183,8 @@ class ConfigStore:
             order = Order(**fields["order"]) if fields["order"] else None
             record = Record(**fields["record"]) if fields["record"] else None
             progress = replace(Progress(**fields), order=order, record=record, version=version)
-            return replace(progress, is_requested=labels.get("retry") == "requested")
+            limit = Limit(**json.loads(labels["limit"])) if "limit" in labels else None
+            return replace(progress, limit=limit, is_requested=labels.get("retry") == "requested")
         return Progress(labels[_LABEL], authority="", version=version)
 
     async def _to_certificate(self, config: _Config) -> Certificate | None:

@@ -22,6 +22,7 @@ from swarm.gateways.certificates.domains import Domain
 from swarm.gateways.certificates.failover import AddressRecord, NodeState, Withdrawn
 from swarm.gateways.certificates.keys import Keys
 from swarm.gateways.certificates.lease import Lease
+from swarm.gateways.certificates.orders import Limit, Progress
 from swarm.gateways.certificates.replica import StoreError
 from swarm.gateways.certificates.store import ConfigStore
 from swarm.gateways.engine_api.server import ROUTES
@@ -255,6 +256,12 @@ async def test_withdrawn_records_need_the_stored_lease(manager: Manager, store) 
     assert await store.read_withdrawn() == second
     assert not (await store.read()).certificates
     assert manager.call(Access.CERTIFICATES, "DELETE", "/configs/certificates.addresses")[0] == 204
+
+
+async def test_limit_of_the_authority_is_stored(store: ConfigStore) -> None:
+    written = await store.write_progress(Progress("x.a.org", "ca", limit=Limit("a.org", 9.0)))
+    assert (await store.read()).progress_by_domain["x.a.org"] == written
+    await store.remove_progress(written)
 
 
 def test_other_configs_appear_to_be_missing(manager: Manager) -> None:

@@ -2,6 +2,8 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import contextmanager, nullcontext
+from unittest.mock import Mock
 
 import pytest
 
@@ -9,6 +11,7 @@ from swarm import api
 from swarm.cli.main import main
 from swarm.client import Client, SwarmError
 from swarm.client.operations.stacks import domains
+from swarm.client.operations.waiting import health
 from swarm.gateways.certificates.orders import NO_PROVIDER, Progress
 from swarm.gateways.certificates.store import to_labels
 from tests.support.loopback.one_manager import OneManager
@@ -103,6 +106,60 @@ async def test_lowest_role_sees_certificates_arrive(swarmctl) -> None:
 
     with Client.from_env() as client:
         await asyncio.to_thread(run)
+
+
+@pytest.mark.parametrize(
+    ("awaited", "timeout_s", "arrived", "waited_s"),
+    [
+        (range(100), None, 100, 500),
+        # The last domain waits behind the others, which belong to another stack.
+        ([99], None, 1, 500),
+        ([*range(10), "typo"], None, 10, 170),
+        (["typo"], None, 0, 120),
+        (["unknown"], None, 0, 620),
+        (range(100), 300, 60, 300),
+    ],
+)
+def test_wait_lasts_while_certificates_arrive(
+    monkeypatch, awaited, timeout_s: int | None, arrived: int, waited_s: int
+) -> None:
+    def report(domain: str, **progress) -> api.WatchResponse:
+        answer = api.WatchResponse()
+        annotations = answer.events.add().object.config.spec.annotations
+        annotations.name = f"certificates.{domain}"
+        annotations.labels.update(to_labels(Progress(domain, "", **progress)))
+        return answer
+
+    @contextmanager
+    def limit_time(_client, seconds: float):
+        def watch(_request):
+            yield report("typo.org", **FAILED)
+            for _ in range(round(seconds / 5)):
+                clock.now += 5
+                # After the first hundred, these are renewals.
+                yield report(f"{(clock.now // 5 - 1) % 100}.org", valid_until=YEAR_2100_S)
+
+        yield Mock(cluster=Mock(watch=watch))
+
+    clock = Mock(now=0, time=lambda: 1e9, monotonic=lambda: clock.now)
+    monkeypatch.setattr(domains, "time", clock)
+    monkeypatch.setattr(domains, "limit_time", limit_time)
+    client, names = Mock(configs=Mock(list_certificates=list)), [f"{one}.org" for one in awaited]
+    found: list[object] = []
+    with nullcontext() if arrived == len(names) else pytest.raises(SwarmError, match="no certif"):
+        found.extend(domains.wait_for_certificates(client, names, timeout_s))
+    assert (len(found), clock.now) == (arrived, waited_s)
+
+
+def test_site_gets_a_second_visit_after_a_long_round(monkeypatch) -> None:
+    def visit_sites(_client):
+        yield api.SiteAnswer(url="a", status=200 if clock.now else 502)
+        clock.now += 60
+
+    clock = Mock(now=0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(health, "time", clock)
+    monkeypatch.setattr(health, "visit_sites", visit_sites)
+    assert health.wait_for_sites(Mock(), {"a": 200}) == []
 
 
 async def test_deployer_asks_only_for_its_own_certificates(swarmctl, monkeypatch) -> None:

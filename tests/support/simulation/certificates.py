@@ -23,6 +23,7 @@ from swarm.gateways.certificates.orders import (
     OrderError,
     Progress,
     Record,
+    Scope,
 )
 from swarm.gateways.certificates.replica import Replica, Stored, StoreError
 from swarm.gateways.certificates.served import Certificate, Served
@@ -288,6 +289,9 @@ class Authority:
         self.failures = 0
         self.rejected_at_by_order: dict[str, float] = {}
         self.request_times: list[float] = []
+        # Maps a registered domain to the time until which its new names are refused.
+        self.limited_until_by_zone: dict[str, float] = {}
+        self._refused_zones: set[str] = set()
         self._world = world
         self._lifetime_s = lifetime_s
         # The service may give up an order after many attempts. Its certificate is then lost.
@@ -295,6 +299,7 @@ class Authority:
 
     async def place_order(self, domain: str, *, by_dns: bool) -> Order:
         async with self._call(domain):
+            self._check_limit(domain)
             self.orders.append(OpenOrder(domain))
             explained = len(self.issued) + self.failures + self._world.store.interruptions
             open_max = len(self._world.store.domains)
@@ -321,6 +326,15 @@ class Authority:
                 raise OrderError("connection refused")
             placed.certificate = placed.certificate or self._issue(domain, order)
             return placed.certificate
+
+    def _check_limit(self, domain: str) -> None:
+        zone = domain.partition(".")[2]
+        wait_s = self.limited_until_by_zone.get(zone, 0) - self._world.now
+        if wait_s > 0 and all(each.domain != domain for each in self.issued):
+            is_early = zone in self._refused_zones and wait_s > 2 * SKEW_S
+            require(not is_early, "a limited zone isn't asked again before its time")
+            self._refused_zones.add(zone)
+            raise AuthorityUnavailableError("too many", wait_s, Scope.NEW_DOMAINS, zone)
 
     def _issue(self, domain: str, order: Order) -> Certificate:
         now = self._world.now

@@ -224,12 +224,14 @@ def wait_for_deployment(
     domains: Collection[str] = (),
     timeout_s: float | None = None,
     forgives_broken_checks: bool = True,
+    limits_certificates: bool = True,
 ) -> dict[str, Convergence]:
     """Wait until a deployment or a rollback works, and return the progress of its services.
 
     `names` are the services that it was asked for, and `changes` its answer. Raise SwarmError as
     soon as one of the stack's services or sites fails, or after `timeout_s`. The certificates for
-    `domains` get two more minutes. `Criteria` describes `forgives_broken_checks`.
+    `domains` are awaited while they keep arriving. With `limits_certificates`, that takes at most
+    another `timeout_s`. `Criteria` describes `forgives_broken_checks`.
     """
     deadline = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
     changed = [change for change in changes if change.table == api.TABLE_SERVICE]
@@ -250,7 +252,8 @@ def wait_for_deployment(
     if views and not any(has_canary(view.service) for view in views):
         request, left_s = api.CheckHealthRequest(stack=stack), deadline - time.monotonic()
         wait_until_working(client, request, left_s, observer.on_waiting)
-    list(wait_for_certificates(client, domains, timeout_s, observer.on_step))
+    limit_s = timeout_s if limits_certificates else None
+    list(wait_for_certificates(client, domains, limit_s, observer.on_step))
     return progress_by_name
 
 

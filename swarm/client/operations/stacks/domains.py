@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from contextlib import closing
@@ -19,10 +20,34 @@ from swarm.model.networks.proxy import CERTIFICATE_SERVICE, NEEDS_ADDON, PROXY_N
 from swarm.model.text import blank_unprintable, join_names
 from swarm.model.time.durations import NS_PER_SECOND
 
-# The certificate service makes three attempts in this time.
+# A wait ends after this time without a new certificate. A domain gets three attempts in it.
 _CERTIFICATE_TIMEOUT_S = 120.0
 # The certificate service reuses its list for two seconds, and Traefik asks for it every second.
 _TRAEFIK_DELAY_S = 3.5
+
+
+class _Deadline:
+    """The end of a wait for certificates. It moves while they keep arriving."""
+
+    def __init__(self, domains: Collection[str], timeout_s: float) -> None:
+        self._domains = set(domains)
+        # Certificates are ordered one by one, so these domains may wait behind other stacks'.
+        self._queued = set(domains)
+        self._certified: set[str] = set()
+        self._moved_at = time.monotonic()
+        self._latest = self._moved_at + timeout_s
+
+    def record_certificate(self, domain: str) -> None:
+        if domain not in self._certified and (domain in self._domains or self._queued):
+            self._moved_at = time.monotonic()
+        self._certified.add(domain)
+        self._queued.discard(domain)
+
+    def record_failure(self, domain: str) -> None:
+        self._queued.discard(domain)
+
+    def left_s(self) -> float:
+        return min(self._moved_at + _CERTIFICATE_TIMEOUT_S, self._latest) - time.monotonic()
 
 
 def require_https(client: Client, subject: str, created: Iterable[api.NetworkSpec] = ()) -> None:
@@ -40,25 +65,31 @@ def wait_for_certificates(
 ) -> Iterator[tuple[str, datetime]]:
     """Yield each domain with the end of its certificate, as soon as it has a valid one.
 
-    `on_wait` gets a line if a certificate is missing at first. After two minutes or a shorter
-    `timeout_s`, raise SwarmError with the authority's last errors. Raise it immediately if a
-    domain can't get a certificate with the add-on's settings.
+    `on_wait` gets a line if a certificate is missing at first. Raise SwarmError with the
+    authority's last errors after two minutes without progress, or after `timeout_s`. Raise it
+    immediately if a domain can't get a certificate with the add-on's settings.
     """
     if not domains:
         return
     remark_by_missing = dict.fromkeys(domains, "The certificate service has reported nothing.")
-    newest_s, timeout_s = 0.0, min(timeout_s or _CERTIFICATE_TIMEOUT_S, _CERTIFICATE_TIMEOUT_S)
+    newest_s, deadline = 0.0, _Deadline(domains, timeout_s or math.inf)
 
     def announce() -> None:
-        missing = join_names([*remark_by_missing])
-        on_wait(f"Waiting up to {timeout_s:g}s for the certificate of {missing}")
+        on_wait(f"Waiting for the certificate of {join_names([*remark_by_missing])}")
 
-    with closing(_watch_certificate_configs(client, timeout_s, announce)) as configs:
+    with closing(_watch_certificate_configs(client, deadline.left_s, announce)) as configs:
         for config in configs:
-            status = describe_certificate(config.spec.annotations)
-            if status is None or (domain := status["domain"]) not in remark_by_missing:
+            if (status := describe_certificate(config.spec.annotations)) is None:
                 continue
-            if (until_s := status["validUntil"] / 1000) <= time.time():
+            domain, until_s = status["domain"], status["validUntil"] / 1000
+            is_valid = until_s > time.time()
+            if is_valid:
+                deadline.record_certificate(domain)
+            if domain not in remark_by_missing:
+                continue
+            if not is_valid:
+                if status["remark"] and status["state"] != "ordering":
+                    deadline.record_failure(domain)
                 remark_by_missing[domain] = status["remark"] or "The last one has expired."
                 if config.spec.annotations.labels.get(RETRY_LABEL) == "never":
                     remark_by_missing = {domain: status["remark"]}
@@ -85,18 +116,19 @@ def wait_for_certificates(
 
 
 def _watch_certificate_configs(
-    client: Client, timeout_s: float, on_current: Callable[[], object]
+    client: Client, left_s: Callable[[], float], on_current: Callable[[], object]
 ) -> Generator[api.Config]:
     """Yield the certificate service's configs, now and on each change. All roles see the labels.
 
-    Call `on_current` once, after those that exist now.
+    Call `on_current` once, after those that exist now. End when no time is left.
     """
     # The watch needs a connection of its own, and most deployments already have their certificates.
     listed = client.configs.list_certificates()
     yield from (config for config in listed if is_of_certificates(config.spec.annotations))
     on_current()
-    with limit_time(client, timeout_s) as watching:
-        for answer in watching.cluster.watch(api.WatchRequest(tables=[api.TABLE_CONFIG])):
-            for event in answer.events:
-                if not event.deleted and is_of_certificates(event.object.config.spec.annotations):
-                    yield event.object.config
+    request = api.WatchRequest(tables=[api.TABLE_CONFIG])
+    while (timeout_s := left_s()) > 0:
+        with limit_time(client, timeout_s) as watching:
+            for answer in watching.cluster.watch(request):
+                configs = (event.object.config for event in answer.events if not event.deleted)
+                yield from (one for one in configs if is_of_certificates(one.spec.annotations))

@@ -95,9 +95,11 @@ def wait_for_sites(client: Client, before: Mapping[str, int]) -> list[api.SiteAn
     """Give these URLs a moment to answer as well as `before`, and return the worse answers."""
     deadline = time.monotonic() + ERRORS_TOLERATED_NS / NS_PER_SECOND
     while True:
+        # With many sites, one round can outlast the deadline, and the first site needs its chance.
+        is_last = time.monotonic() >= deadline
         known = (one for one in visit_sites(client) if one.url in before)
         failed = [one for one in known if is_worse(one.status, before[one.url])]
-        if not failed or time.monotonic() >= deadline:
+        if not failed or is_last:
             return failed
         time.sleep(_PAUSE_MAX_S)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from swarm.gateways.certificates.orders import (
     ERROR_LENGTH_MAX,
     NO_PROVIDER,
@@ -11,6 +13,7 @@ from swarm.gateways.certificates.orders import (
     OrderError,
     Plan,
     Progress,
+    Scope,
 )
 from swarm.gateways.certificates.served import Certificate, Served
 
@@ -69,6 +72,34 @@ def test_error_text_is_short_and_printable() -> None:
 def test_deployment_does_not_shorten_retry_after() -> None:
     failed = Progress("a", "real", attempts=9).failed(AuthorityUnavailableError("", 900), 0, 0)
     assert failed.hurried(1).retry_at == 900
+
+
+@pytest.mark.parametrize(
+    ("refusal", "wait_s", "free"),
+    [
+        ((9000, Scope.NEW_DOMAINS, "a.io"), 9000, "open.a.io renewed.a.io ba.io"),
+        ((36, Scope.NEW_DOMAINS), 36, "open.a.io renewed.a.io"),
+        ((0, Scope.NEW_DOMAINS), 600, "open.a.io renewed.a.io"),
+        ((90, Scope.DOMAIN), 90, "open.a.io renewed.a.io a.io y.a.io ba.io"),
+        ((9000,), 9000, "open.a.io renewed.a.io a.io y.a.io ba.io"),
+        ((90,), 90, ""),
+        ((9000, Scope.ALL), 9000, ""),
+    ],
+)
+def test_refusal_delays_only_the_domains_in_its_scope(refusal, wait_s: int, free: str) -> None:
+    now, error = 70 * DAY_S, AuthorityUnavailableError("", *refusal)
+    certificates = [certificate("renewed.a.io", 0), certificate("y.a.io", 0, "staging")]
+    stored = {
+        "x.a.io": Progress("x.a.io", "real").started(now).failed(error, now, 5),
+        "open.a.io": Progress("open.a.io", "real", order=Order("url", "key")),
+    }
+    names = {"open.a.io", "renewed.a.io", "a.io", "y.a.io", "ba.io"}
+
+    def list_due(at: float) -> set[str]:
+        return {n for n in names if Plan("real", {n}, certificates, stored).next_attempt(at)}
+
+    assert list_due(now) == list_due(now + wait_s - 1) == set(free.split())
+    assert list_due(now + wait_s) == names
 
 
 def list_updates(domains: set[str], stored: dict[str, Progress], *own: Certificate) -> dict:
