@@ -12,6 +12,7 @@ from simulator.invariants.walk import (
     Outcome,
     RouterFacts,
     Routers,
+    is_detour_refused,
     walk_from_outside,
     walk_from_task,
 )
@@ -229,6 +230,7 @@ def _walk_to_tasks(
 ) -> Iterator[str]:
     """Check that a task can reach exactly the destinations that it is allowed to reach."""
     network = store.get(api.Network, source.network_id) or facts.LOCAL_NETWORK
+    router = routers[source.node_id]
     is_closed = network.spec.ingress or network.spec.annotations.name == PROXY_NETWORK
     for target in links:
         is_allowed = target.network_id == network.id and not is_closed
@@ -237,11 +239,19 @@ def _walk_to_tasks(
         outcomes = walk_from_task(routers, source.node_id, source.address, target.address)
         if (outcomes == [target.arrival]) != is_allowed:
             yield f"a packet from {source} to {target} ends as {outcomes}"
+        if target.network_id == network.id and not is_detour_refused(router, target.address):
+            yield f"{source} could reach the outside around its gateway, {target}"
+    if is_detour_refused(router, network.gateway):
+        yield f"the router of {source} takes the gateway {network.gateway} for a task"
+    task = store.task(source.task_id) or api.Task()
+    asked = (store.spec(task.service_id, task.revision) or api.ServiceSpec()).task.networks
+    rows = [store.get(api.Network, one.network_id) or api.Network() for one in asked]
+    is_internal = network.spec.internal or (bool(rows) and all(row.spec.internal for row in rows))
     # An outside host may have an address that is also in the subnet of another network.
     others = [row.gateway for row in store.rows(api.Network) if row.id != network.id]
     for address in (OUTSIDE_ADDRESS, *others):
         (outcome,) = walk_from_task(routers, source.node_id, source.address, address)
-        if (outcome.device == facts.UPLINK) == network.spec.internal:
+        if (outcome.device == facts.UPLINK) == is_internal:
             yield f"a packet from {source} to the outside ends as {outcome}"
 
 

@@ -106,6 +106,12 @@ def walk_from_task(
     return [_deliver_packet(routers, router, source, destination)]
 
 
+def is_detour_refused(router: RouterFacts, next_hop: str) -> bool:
+    """Return True if the router refuses a task's packets for the outside with this next hop."""
+    is_on_link = router.find_by_subnet("on_link", next_hop) is not None
+    return is_on_link and router.find_value("gateways", next_hop) is None
+
+
 def walk_from_outside(
     routers: Routers, node_id: str, protocol: str, port: int, address: str = ""
 ) -> list[Outcome]:
@@ -178,6 +184,9 @@ def _filter_packet(
         return f"the link {device} is missing"
     if source == OUTSIDE_ADDRESS:
         return ""
+    is_sealed = router.find_value("sealed", router.find_route(source).device) is not None
+    if is_sealed and device == facts.UPLINK:
+        return f"the task at {source} has only internal networks"
     verdict = router.find_by_subnet("nets", source)
     if verdict is None:
         return f"{source} is on no known network"

@@ -6,9 +6,11 @@ from __future__ import annotations
 from collections.abc import Set
 
 from simulator.patching import Real, mutant, stub
+from swarm import api
 from swarm.manager.core.allocator import subnets
 from swarm.manager.core.orchestrator.containers import connections
-from swarm.worker.core.network import facts
+from swarm.model.networks import networks
+from swarm.worker.core.network import facts, topology
 from swarm.worker.core.network.facts import Element, Fact, Step
 from swarm.worker.core.network.plan import Plan
 from swarm.worker.core.network.router_sync import RouterSync
@@ -19,6 +21,14 @@ stub("pool-ignores-routes", subnets._select_routes, returns=[])
 stub("machine-port-taken", Plan.set_machine_ports, returns=None)
 # With this planted bug, the leader gives no task the networks of `network connect`.
 stub("connections-forgotten", connections._list_wanted, returns=[])
+# With this planted bug, a published port gives a task on internal networks a way out.
+stub("port-unseals-task", networks.is_internal_only, returns=False)
+
+
+@mutant(topology._plan_subnet)
+def detour_unnoticed(real: Real, network: api.Network) -> list[Fact]:
+    """Plant a bug that sends packets to the outside although their next hop is another task."""
+    return [one for one in real(network) if not (isinstance(one, Element) and one.map == "on_link")]
 
 
 @mutant(facts.steps)

@@ -115,13 +115,12 @@ def can_connect_live(
 
     A fixed address must be reserved, and the first network with a way out needs the default route.
     """
-    is_isolated = bool(task.networks) and all(one.internal for one in task.networks)
     return not (
         network.id in PREDEFINED
         or predefined_network_of(task)
         or joined.fixed_address
         or joined.links
-        or (is_isolated and not network.spec.internal)
+        or (is_internal_only(task) and not network.spec.internal)
     )
 
 
@@ -133,6 +132,16 @@ def split_link(link: str) -> tuple[str, str]:
     """Return the name and the alias of "name:alias". Without an alias, both are the name."""
     name, _, alias = link.partition(":")
     return name, alias or name
+
+
+def is_internal_only(task: api.TaskSpec) -> bool:
+    """Return True if the task has only internal networks. No other link then leads outside."""
+    return bool(task.networks) and all(one.internal for one in task.networks)
+
+
+def gateway_of(network: api.Network, subnet: str) -> str:
+    """Return the network's gateway, or the subnet's first host if the row has none."""
+    return network.gateway or str(ipaddress.IPv4Network(subnet, strict=False)[1])
 
 
 def leads_outside(network: api.Network) -> bool:

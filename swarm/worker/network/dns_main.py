@@ -21,7 +21,7 @@ import dns.rdata
 from swarm.host.priority import prefer_this_process, prefer_this_session
 from swarm.host.signals import handle_signal
 from swarm.worker.core.network.names import NameTable
-from swarm.worker.network.dns_server import DnsServer
+from swarm.worker.network.dns_server import DnsServer, SenderBudgets
 from swarm.worker.network.dns_upstreams import UPSTREAM_TIMEOUT_S, Upstreams
 from swarm.worker.network.task_sockets import TaskSockets
 from swarm.worker.runtime import jail
@@ -78,18 +78,23 @@ def main(namespace_prefix: str, *descriptors: str) -> None:
     # The user `nobody` may not be able to read the modules that dnspython loads on demand.
     dns.rdata.load_all_types()
     jail.become_nobody()
-    asyncio.run(_serve(Upstreams(task_sockets.create_socket), *map(int, descriptors)))
+    asyncio.run(_serve(task_sockets, *map(int, descriptors)))
 
 
-async def _serve(upstreams: Upstreams, udp: int, tcp: int, marker: int) -> None:
+async def _serve(task_sockets: TaskSockets, marker: int, *descriptors: int) -> None:
     stop = asyncio.Event()
     feed = _Feed(socket.socket(fileno=sys.stdin.fileno()))
     handle_signal(signal.SIGTERM, stop.set)
-    server = DnsServer(_adopt_socket(udp), _adopt_socket(tcp), feed.read_table, upstreams)
+    udp, tcp, detoured_udp, detoured_tcp = map(_adopt_socket, descriptors)
+    budgets = SenderBudgets()
+    server = DnsServer(udp, tcp, feed.read_table, Upstreams(task_sockets.create_socket), budgets)
+    # A task that routes its queries through another task doesn't want the node to send them out.
+    own_servers = Upstreams(task_sockets.create_socket, read_node_servers=list)
+    detoured = DnsServer(detoured_udp, detoured_tcp, feed.read_table, own_servers, budgets)
     while os.fstat(marker).st_nlink and not stop.is_set():
         with suppress(TimeoutError):
             await asyncio.wait_for(stop.wait(), _DELETION_POLL_S)
-    await server.close(UPSTREAM_TIMEOUT_S)
+    await asyncio.gather(server.close(UPSTREAM_TIMEOUT_S), detoured.close(UPSTREAM_TIMEOUT_S))
 
 
 def _adopt_socket(descriptor: int) -> socket.socket:

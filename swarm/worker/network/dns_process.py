@@ -25,7 +25,7 @@ from pathlib import Path
 from swarm.host.background import cancel_and_wait
 from swarm.host.sockets.listener import BACKLOG, enlarge_receive_buffer
 from swarm.model.limits import HANG_TIMEOUT_S
-from swarm.worker.core.network.facts import DNS_ADDRESS
+from swarm.worker.core.network.facts import DETOURED_DNS_PORT, DNS_ADDRESS
 from swarm.worker.core.network.names import Asker
 from swarm.worker.core.network.routes import RouteChanges, RouteRows
 from swarm.worker.network.kernel.names import RouterNames
@@ -154,22 +154,27 @@ class DnsProcess:
             self._pid_file.write_text(json.dumps(process))
         self._has_tried.set()
 
+    def _bind_port(self, port: int, opened: ExitStack) -> tuple[socket.socket, socket.socket]:
+        """Return a UDP socket and a listening TCP socket, which `opened` closes."""
+        # Linux gives all datagrams to the socket that was bound last. They wait there until the
+        # new server is ready, while the previous server finishes its own queries.
+        udp = opened.enter_context(self._create_socket(socket.SOCK_DGRAM))
+        udp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        enlarge_receive_buffer(udp)
+        tcp = opened.enter_context(self._create_socket(socket.SOCK_STREAM))
+        tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        for each in (tcp, udp):
+            each.bind((DNS_ADDRESS, port))
+        tcp.listen(BACKLOG)
+        return udp, tcp
+
     def _start_child(self, channel: socket.socket) -> subprocess.Popen[bytes]:
         with ExitStack() as opened:
-            # Linux gives all datagrams to the socket that was bound last. They wait there until the
-            # new server is ready, while the previous server finishes its own queries.
-            udp = opened.enter_context(self._create_socket(socket.SOCK_DGRAM))
-            udp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            enlarge_receive_buffer(udp)
-            tcp = opened.enter_context(self._create_socket(socket.SOCK_STREAM))
-            tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            for each in (tcp, udp):
-                each.bind((DNS_ADDRESS, 53))
-            tcp.listen(BACKLOG)
+            sockets = [*self._bind_port(53, opened), *self._bind_port(DETOURED_DNS_PORT, opened)]
             # O_PATH gives no access to the file, and closing it doesn't release our locks on it.
             marker = os.open(self._marker, os.O_PATH)
             opened.callback(os.close, marker)
-            descriptors = udp.fileno(), tcp.fileno(), marker
+            descriptors = marker, *(each.fileno() for each in sockets)
             command = sys.executable, "-P", "-m", "swarm.worker.network.dns_main"
             return subprocess.Popen(
                 [*command, self._namespace_prefix, *map(str, descriptors)],

@@ -36,6 +36,14 @@ _DATAGRAMS_PER_TURN = 256
 _CHARGE_S_MAX = 0.1  # A longer query means that the machine was paused.
 
 
+class SenderBudgets:
+    """Counts each sender's open queries and used time. Several servers can share one."""
+
+    def __init__(self) -> None:
+        self.open_by_sender: Counter[str] = Counter()
+        self.allowance_of = functools.lru_cache(limits.TASKS_PER_NODE_MAX)(_create_bucket)
+
+
 class DnsServer:
     """A DNS server for the tasks of this node. It serves two bound, non-blocking sockets.
 
@@ -48,13 +56,15 @@ class DnsServer:
         tcp: socket.socket,
         read_table: Callable[[], NameTable],
         upstreams: Upstreams,
+        budgets: SenderBudgets | None = None,
     ) -> None:
         self._udp = udp
         self._read_table = read_table
         self._upstreams = upstreams
         self._answering = Background()
-        self._open_by_sender: Counter[str] = Counter()
-        self._allowance_of = functools.lru_cache(limits.TASKS_PER_NODE_MAX)(_create_bucket)
+        budgets = budgets or SenderBudgets()
+        self._open_by_sender = budgets.open_by_sender
+        self._allowance_of = budgets.allowance_of
         self._listener = Listener(tcp, self._accept_client)
         asyncio.get_running_loop().add_reader(udp, self._read_datagrams)
 

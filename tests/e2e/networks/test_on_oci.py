@@ -7,7 +7,9 @@ from tests.support.conformance.networks import (  # noqa: F401
     test_only_tasks_that_share_a_network_reach_each_other,
     test_own_name_servers_are_asked_from_the_task,
     test_program_on_its_hostname_is_reached_on_all_networks,
+    test_published_port_gives_internal_service_no_way_out,
     test_published_ports_balance_and_keep_client_address,
+    test_route_through_a_task_never_leads_around_it,
     test_stack_gets_its_own_service_on_a_shared_network,
 )
 from tests.support.networks.settings import runs_on

@@ -97,6 +97,44 @@ def test_internal_network_reaches_nothing_outside(lab: Lab) -> None:
             task.resolve(OUTSIDE_NAME)
 
 
+def test_published_port_gives_internal_service_no_way_out(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay --internal back")
+    lab.create_service("db", "--network back -p 8080:80")
+    lab.create_service("web", "-p 8081:80")
+    (db,), (web,) = lab.wait_for_tasks("db", 1), lab.wait_for_tasks("web", 1)
+
+    wait_until_balanced(list_published(lab), [db])
+    assert web.ask(OUTSIDE_NAME).task_id == "outside"
+    assert_refused(db, lab.outside.address)
+    assert db.try_asking(lab.outside.address, udp=True) is None
+    assert db.try_resolving(OUTSIDE_NAME) == []
+
+
+def test_route_through_a_task_never_leads_around_it(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay front")
+    lab.create_service("vpn", "--network front")
+    lab.create_service("app", "--network front -p 8080:80")
+    (vpn,), (app,) = lab.wait_for_tasks("vpn", 1), lab.wait_for_tasks("app", 1)
+    own, virtual = vpn.address_by_network["front"], lab.find_virtual_address("vpn", "front")
+    wait_until_balanced([Target(app, "vpn")], [vpn])
+    assert app.ask(OUTSIDE_NAME).task_id == "outside"
+
+    def assert_stays_inside(next_hop: str) -> None:
+        app.run(f"ip neigh flush to {next_hop} && ip route replace default via {next_hop}")
+        assert_refused(app, lab.outside.address)
+        assert app.try_asking(lab.outside.address, udp=True) is None
+        assert app.try_resolving(OUTSIDE_NAME) == []
+        assert app.resolve("app") == [lab.find_virtual_address("app", "front")]
+        wait_until_balanced(list_published(lab), [app])
+
+    assert_stays_inside(own)
+    assert_stays_inside(virtual)
+    assert vpn.ask(OUTSIDE_NAME).task_id == "outside"
+    lab.scale_service("vpn", 0)
+    lab.wait_for_tasks("vpn", 0)
+    assert_stays_inside(own)
+
+
 def describe_server(**settings: object) -> dict[str, object]:
     """Return a Compose service of the test server that runs on the node n1."""
     return {

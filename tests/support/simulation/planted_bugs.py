@@ -128,6 +128,8 @@ BUGS = {
     ),
     "outdated-read-not-repeated": Bug(CONVERGES, recipe="networks"),
     "connections-forgotten": Bug(CONVERGES, recipe="networks"),
+    "port-unseals-task": Bug(CONVERGES, recipe="networks ports"),
+    "detour-unnoticed": Bug(CONVERGES, recipe="networks"),
     "pool-ignores-routes": Bug("subnets avoid the nodes' routes", recipe="networks"),
     "pre-vote-clears-vote": Bug(
         "a vote stands for its term", "core does not fail", *LOST, recipe="partition resign"

@@ -25,6 +25,8 @@ LINK_PREFIX = "t-"  # The router's end of each task's veth pair is named with th
 _INNER_PREFIX = "198.19"
 INNER_SUBNET = f"{_INNER_PREFIX}.0.0/16"
 DNS_ADDRESS = "198.18.0.1"  # Every router's DNS server has the same address.
+# The router sends a query here if its task has routed it through another task.
+DETOURED_DNS_PORT = 54
 # Docker's DNS server has this address, and many configurations of nginx and HAProxy contain it.
 DOCKER_DNS_ADDRESS = "127.0.0.11"
 MAIN_TABLE = 254  # The ID of the main routing table in Linux.
@@ -142,6 +144,8 @@ _SHARED_FIELDS_BY_MAP = {"vips": 1, "domain_ports": 1, "slots": 1, "ports": 2, "
 HOST_SETS = frozenset(
     {"published", "published_at", "machines", "machines6", "subnets", "grpc_ports"}
 )
+# These sets live in the router's table for ARP.
+ARP_SETS = frozenset({"on_link", "gateways"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,10 +214,13 @@ def _rank_fact(fact: Fact) -> tuple[int, str]:
 def _change_elements(changed: list[Element], want: Set[Fact]) -> Iterator[Step]:
     """Yield transactions that add the elements found in `want` and delete the others."""
     on_host = [element for element in changed if element.map in HOST_SETS]
-    in_router = [element for element in changed if element.map not in HOST_SETS]
+    for_arp = [element for element in changed if element.map in ARP_SETS]
+    elsewhere = HOST_SETS | ARP_SETS
+    in_router = [element for element in changed if element.map not in elsewhere]
     # Order the changes so that the host never forwards a port that has no backends in the router.
     for elements in (
         [element for element in on_host if element not in want],
+        for_arp,
         in_router,
         [element for element in on_host if element in want],
     ):

@@ -12,7 +12,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.networks.networks import ip_of, leads_outside, split_link
+from swarm.model.networks.networks import ip_of, is_internal_only, leads_outside, split_link
 from swarm.model.services.containers import compose_container_name, resolves_to_itself
 from swarm.model.stacks.stacks import project_of, stack_of
 from swarm.worker.core.network.facts import DNS_ADDRESS, DOCKER_DNS_ADDRESS, LOCAL_NETWORK
@@ -33,6 +33,8 @@ class Asker:
     addresses: Sequence[api.NetworkAddress]
     service_id: str = ""
     stack: str = ""
+    # The task's networks are all internal, apart from the one for its published ports.
+    is_sealed: bool = False
     # The task's own DNS servers for external names.
     nameservers: Sequence[str] = ()
     # Maps the alias of each of the task's links to the names that it stands for.
@@ -58,6 +60,7 @@ class Asker:
             addresses=addresses,
             service_id=task.service_id,
             stack=project_of(spec),
+            is_sealed=is_internal_only(spec.task),
             nameservers=[each for each in servers if each not in _OWN_SERVER_ADDRESSES],
             names_by_alias=_index_links(spec.task.networks),
             own_address_by_name=own_address_by_name,
@@ -157,6 +160,8 @@ class NameTable:
 
         A task with only internal networks could use such queries to leak data (CVE-2024-29018).
         """
+        if asker.is_sealed:
+            return False
         is_local = any(each.network_id == LOCAL_NETWORK.id for each in asker.addresses)
         return is_local or any(map(leads_outside, self._list_networks(asker)))
 

@@ -100,9 +100,10 @@ class Plan:
         *,
         is_build: bool = False,
         is_leased: bool = False,
+        is_sealed: bool = False,
     ) -> None:
         """Register a local task. Call this before its network interfaces are created."""
-        task = LocalTask(tuple(addresses), tuple(host_ports), is_build, is_leased)
+        task = LocalTask(tuple(addresses), tuple(host_ports), is_build, is_leased, is_sealed)
         self._store_row(self.topology.tasks, task_id, task, self.topology.plan_task)
 
     def remove_task(self, task_id: str) -> None:

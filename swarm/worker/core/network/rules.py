@@ -20,6 +20,8 @@ from swarm.model.limits import (
 from swarm.model.networks.networks import leads_outside
 from swarm.model.networks.proxy import PROXY_NETWORK
 from swarm.worker.core.network.facts import (
+    DETOURED_DNS_PORT,
+    DNS_ADDRESS,
     INNER_SUBNET,
     LINK_PREFIX,
     OUTSIDE_MARK,
@@ -30,6 +32,7 @@ from swarm.worker.core.network.facts import (
     Fields,
     Step,
 )
+from swarm.worker.core.network.neighbours import NEIGHBOUR_MAC
 
 ROUTER_TABLE = "ip swarm"
 TASK_TABLE = "ip swarm_task"
@@ -217,7 +220,33 @@ table ip swarm {
 }
 """
 
-ROUTER_RULES = _ROUTING + _SENDER_LIMITS
+_WAYS_OUT = f"""
+table ip swarm {{
+  # These links belong to tasks whose networks are all internal. One may be for published ports.
+  set sealed {{ type ifname; }}
+  chain refuse {{
+    {"; ".join(_REJECT)}
+  }}
+  # Answers pass, so published ports work.
+  chain guard_way_out {{
+    type filter hook forward priority filter - 10;
+    oifname != "up" accept
+    ct direction reply accept
+    iifname @sealed goto refuse
+    # The task has a route through another task, such as a VPN client.
+    ether daddr {NEIGHBOUR_MAC} goto refuse
+  }}
+  # On this port, the DNS server asks none of the machine's name servers.
+  chain divert_queries {{
+    type nat hook prerouting priority dstnat - 10;
+    ip daddr != {DNS_ADDRESS} accept
+    ether daddr {NEIGHBOUR_MAC} udp dport 53 dnat to {DNS_ADDRESS}:{DETOURED_DNS_PORT}
+    ether daddr {NEIGHBOUR_MAC} tcp dport 53 dnat to {DNS_ADDRESS}:{DETOURED_DNS_PORT}
+  }}
+}}
+"""
+
+ROUTER_RULES = _ROUTING + _SENDER_LIMITS + _WAYS_OUT
 
 
 def format_task_rules(address: str) -> str:

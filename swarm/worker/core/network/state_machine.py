@@ -7,7 +7,6 @@ sending it new connections.
 
 from __future__ import annotations
 
-import ipaddress
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -18,8 +17,10 @@ from swarm.model.messages import copy_with
 from swarm.model.networks.networks import (
     FAULTY_FALLBACKS,
     describe_overlaps,
+    gateway_of,
     has_networks,
     ip_of,
+    is_internal_only,
     predefined_network_of,
 )
 from swarm.model.time.timers import Wakeups
@@ -194,7 +195,10 @@ class NetworkCore:
             is_running = machine.status.state == api.TASK_STATE_RUNNING
             host_ports = links.host_ports if is_running else ()
             is_leased = self.leased.track_task(machine.task, links.addresses)
-            self.plan.set_task(machine.id, links.addresses, host_ports, is_leased=is_leased)
+            is_sealed = is_internal_only(machine.spec.task)
+            self.plan.set_task(
+                machine.id, links.addresses, host_ports, is_leased=is_leased, is_sealed=is_sealed
+            )
 
     def drain_task(self, task: api.Task, timeout_s: float) -> None:
         """Stop routing new connections to a task, and wait until existing ones are idle."""
@@ -342,7 +346,7 @@ class NetworkCore:
             network_id=link.network_id,
             name=network.spec.annotations.name or link.network_id,
             address=link.address,
-            gateway=network.gateway or str(ipaddress.IPv4Interface(link.address).network[1]),
+            gateway=gateway_of(network, link.address),
             mtu=overlay_mtu(self._data_path.mtu),
             primary=link.primary,
         )

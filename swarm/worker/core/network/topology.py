@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.model.networks.networks import has_networks, ip_of, parse_subnet
+from swarm.model.networks.networks import gateway_of, has_networks, ip_of, parse_subnet
 from swarm.model.networks.ports import format_port_range
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import (
@@ -38,6 +38,8 @@ class LocalTask:
     host_ports: Sequence[api.PortConfig] = ()
     is_build: bool = False
     is_leased: bool = False
+    # The task opens no connection to the outside, whatever its links' networks allow.
+    is_sealed: bool = False
 
 
 class Topology:
@@ -122,6 +124,8 @@ class Topology:
             if not task.is_leased:
                 yield Element("own", (device, address))
             yield Element("selves", (address, address))
+            if task.is_sealed:
+                yield Element("sealed", (device,))
             if task.is_build:
                 yield Element("builds", (address,))
             home = name_home_chain(str(parse_subnet(link.address)))
@@ -284,6 +288,8 @@ def _plan_subnet(network: api.Network) -> Iterator[Fact]:
     yield Route(network.subnet, "", facts.VOID)
     yield Element("nets", (network.subnet,), (f"jump {chain}",))
     yield Element("subnets", (network.subnet,))
+    yield Element("on_link", (network.subnet,))
+    yield Element("gateways", (gateway_of(network, network.subnet),))
 
 
 def _plan_tunnel(node: api.PeerNode, device: str) -> Iterator[Fact]:

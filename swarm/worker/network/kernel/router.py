@@ -14,13 +14,14 @@ from pathlib import Path
 
 from swarm import api
 from swarm.host.routes import read_routes
-from swarm.worker.core.network import facts, rules
+from swarm.worker.core.network import facts, neighbours, rules
 from swarm.worker.core.network.facts import Chain, Element, Fact, Peer, Route, Rule, Step
 from swarm.worker.network.kernel import conntrack, firewall, host, routing, watch
 from swarm.worker.network.kernel.forwarding import Forwarding, revoke_forwarding
 from swarm.worker.network.kernel.lan import leave_lan
 from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import CURRENT, NAMESPACES, Namespace, remove_namespace
+from swarm.worker.network.kernel.neighbours import NeighbourTables
 from swarm.worker.network.kernel.netlink import EXISTING, Netlink
 from swarm.worker.network.kernel.nftables import Table, has_nftables
 from swarm.worker.network.kernel.tunnels import TUNNELS, Tunnels
@@ -85,6 +86,7 @@ class KernelRouter:
             self.namespace = stack.enter_context(closing(Namespace.ensure(names.namespace)))
             self._router = stack.enter_context(closing(Netlink(self.namespace)))
             self._table = stack.enter_context(closing(Table(self.namespace, rules.ROUTER_TABLE)))
+            self._neighbours = stack.enter_context(closing(NeighbourTables(self.namespace)))
             self._router.delete_device(_PLAIN_VXLAN)
             check_wireguard(self._host)
             self._wireguard = WireGuard(self._host, self._router, names, key)
@@ -228,7 +230,7 @@ class KernelRouter:
             watch.watch_nftables(
                 self._host.namespace, host_table, guard_table, "FORWARD", "firewalld"
             ),
-            watch.watch_nftables(self.namespace, table),
+            watch.watch_nftables(self.namespace, table, neighbours.NEIGHBOUR_TABLE_NAME),
             watch.watch_routing(self.namespace, self._router.port_id, is_fixed),
         ]
 
@@ -236,6 +238,7 @@ class KernelRouter:
         """Set up the router's basic devices and rules, and return its current nftables entries."""
         # Load the firewall rules before enabling forwarding, so that no packet goes unfiltered.
         in_router = self._table.ensure_rules(rules.ROUTER_RULES, self._repairs)
+        in_router |= self._neighbours.ensure_rules(self._repairs)
         self._restore_settings()
         self._restore_loopback()
         self._router.request("link", "add", kind="bridge", ifname=facts.VOID, ignore=EXISTING)
@@ -322,6 +325,8 @@ class KernelRouter:
         match fact:
             case Element() if fact.map in facts.HOST_SETS:
                 self._host_table.perform_step(step)
+            case Element() if fact.map in facts.ARP_SETS:
+                self._neighbours.perform_step(step)
             case Element() | Chain():
                 self._table.perform_step(step)
             case Peer() if step.added:

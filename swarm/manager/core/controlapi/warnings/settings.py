@@ -3,7 +3,6 @@
 from swarm import api
 from swarm.manager.core.controlapi.secrets import secret_config_references
 from swarm.manager.core.scheduler.constraint import label_key
-from swarm.model.networks.networks import ingress_ports
 from swarm.model.services import restart, settings
 from swarm.model.services.autoscaling import policy_of
 from swarm.model.time.durations import format_duration
@@ -33,18 +32,7 @@ def warnings_about(spec: api.ServiceSpec) -> list[str]:
         *_canary_warnings(spec),
         *_autoscaling_warnings(spec),
         *_cronjob_warnings(spec),
-        *_isolation_warnings(spec),
     ]
-
-
-def _isolation_warnings(spec: api.ServiceSpec) -> list[str]:
-    networks = spec.task.networks
-    is_internal = networks and all(network.internal for network in networks)
-    text = (
-        "The published port lets the service reach the internet, although its networks are "
-        "internal. To prevent this, remove the port."
-    )
-    return [text] if is_internal and ingress_ports(spec.endpoint.ports) else []
 
 
 def _autoscaling_warnings(spec: api.ServiceSpec) -> list[str]:
