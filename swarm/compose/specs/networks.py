@@ -81,7 +81,7 @@ def _parse_mode(mode: str, fields: Fields, *, has_networks: bool) -> list[api.Ne
     if mode not in (*PREDEFINED, *_BRIDGE_MODES):
         remedy = (
             "Run programs that must share a network in one container. Or use networks: behind a "
-            "VPN, use only internal ones, publish no port, and use a proxy in the VPN's container."
+            "VPN, use only internal ones, and use a proxy in the VPN's container."
         )
         raise fields.unsupported("network_mode", remedy, f"the value {mode}")
     if has_networks:
