@@ -135,6 +135,9 @@ TASKS_PER_NODE_MAX = 2_000
 DOMAINS_PER_SERVICE_MAX = 50
 # A domain has at most this many passwords, allowed subnets and middlewares each.
 DOMAIN_RULES_MAX = 100
+# All services of a domain have at most this many paths together. A change compares them all.
+PATHS_PER_DOMAIN_MAX = 50
+DOMAIN_PATH_LENGTH_MAX = 200
 # One call for the usage history asks at most this many nodes.
 USAGE_NODES_PER_CALL_MAX = 100
 USAGE_SERVICES_PER_CALL_MAX = 100

@@ -43,7 +43,9 @@ Global___DomainProtocol: _TypeAlias = DomainProtocol  # noqa: Y015
 
 @_typing.final
 class Domain(_message.Message):
-    """A domain has either a port or a redirect. Its protections cover all of its paths."""
+    """A domain has either a port or a redirect. Several services can share a name, each with its own
+    path. The protections in any of these entries cover all paths of the name.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -76,8 +78,12 @@ class Domain(_message.Message):
     MIDDLEWARES_FIELD_NUMBER: _builtins.int
     PATH_FIELD_NUMBER: _builtins.int
     STRIP_PATH_FIELD_NUMBER: _builtins.int
+    OPEN_FIELD_NUMBER: _builtins.int
+    SKIPS_CHECKS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """A name in lowercase, or a wildcard such as "*.example.com". It is unique in the cluster."""
+    """A name in lowercase, or a wildcard such as "*.example.com". Together with the path, it is unique
+    in the cluster.
+    """
     port: _builtins.int
     """The container's TCP port that gets the requests."""
     redirect: _builtins.str
@@ -89,6 +95,12 @@ class Domain(_message.Message):
     """
     strip_path: _builtins.bool
     """If true, the service gets "/users" for a visitor's "/api/users"."""
+    open: _builtins.bool
+    """If true, the entry is meant to be open, even if a protected domain leads to the same port."""
+    skips_checks: _builtins.bool
+    """Set by a rollback that has kept this entry. The restored code may not listen on its port, so
+    tasks don't wait for the port, and visits leave the entry out.
+    """
     @_builtins.property
     def passwords(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Maps a user's name to the hash of a password, as `htpasswd` writes it. If it has entries,
@@ -115,10 +127,12 @@ class Domain(_message.Message):
         middlewares: _abc.Iterable[_builtins.str] | None = ...,
         path: _builtins.str = ...,
         strip_path: _builtins.bool = ...,
+        open: _builtins.bool = ...,
+        skips_checks: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "middlewares", b"middlewares", "name", b"name", "passwords", b"passwords", "path", b"path", "port", b"port", "protocol", b"protocol", "redirect", b"redirect", "strip_path", b"strip_path"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "middlewares", b"middlewares", "name", b"name", "open", b"open", "passwords", b"passwords", "path", b"path", "port", b"port", "protocol", b"protocol", "redirect", b"redirect", "skips_checks", b"skips_checks", "strip_path", b"strip_path"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

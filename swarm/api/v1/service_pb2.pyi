@@ -1358,6 +1358,7 @@ class ServiceRevision(_message.Message):
     ADDED_PROXY_NAMES_FIELD_NUMBER: _builtins.int
     CHECKED_AT_VERSION_FIELD_NUMBER: _builtins.int
     UNDOES_UPDATE_FIELD_NUMBER: _builtins.int
+    ROLLBACK_NOTE_FIELD_NUMBER: _builtins.int
     CONTAINER_REVISION_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """The table's key, in the form "<service id>.<revision>"."""
@@ -1370,6 +1371,8 @@ class ServiceRevision(_message.Message):
     checked_at_version: _builtins.int
     undoes_update: _builtins.bool
     """True if the revision undoes an update that has failed, or whose canary was aborted."""
+    rollback_note: _builtins.str
+    """If a rollback has written this revision, this says which routes it has left as they were."""
     container_revision: _builtins.int
     """Set if this revision only restarts the containers of an earlier one, which keep their files. It
     is the number of the revision that created them.
@@ -1395,11 +1398,12 @@ class ServiceRevision(_message.Message):
         added_proxy_names: _abc.Iterable[_builtins.str] | None = ...,
         checked_at_version: _builtins.int = ...,
         undoes_update: _builtins.bool = ...,
+        rollback_note: _builtins.str = ...,
         container_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_proxy_names", b"added_proxy_names", "checked_at_version", b"checked_at_version", "container_revision", b"container_revision", "id", b"id", "image_of_swarm", b"image_of_swarm", "meta", b"meta", "revision", b"revision", "service_id", b"service_id", "spec", b"spec", "undoes_update", b"undoes_update", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_proxy_names", b"added_proxy_names", "checked_at_version", b"checked_at_version", "container_revision", b"container_revision", "id", b"id", "image_of_swarm", b"image_of_swarm", "meta", b"meta", "revision", b"revision", "rollback_note", b"rollback_note", "service_id", b"service_id", "spec", b"spec", "undoes_update", b"undoes_update", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1727,6 +1731,7 @@ class Service(_message.Message):
     QUARANTINE_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
     DOMAIN_NAMES_FIELD_NUMBER: _builtins.int
+    JOINED_DOMAIN_NAMES_FIELD_NUMBER: _builtins.int
     RESERVED_ADDRESSES_FIELD_NUMBER: _builtins.int
     CONNECTIONS_FIELD_NUMBER: _builtins.int
     TRANSITION_FIELD_NUMBER: _builtins.int
@@ -1826,7 +1831,13 @@ class Service(_message.Message):
 
     @_builtins.property
     def domain_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The names of the current spec's domains. The store keeps them unique."""
+        """The names of the current spec's domains, each once and without its paths."""
+
+    @_builtins.property
+    def joined_domain_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names that another stack also had when this spec was checked. Two stacks can share no
+        other name, so a concurrent request can't skip the check of its rights.
+        """
 
     @_builtins.property
     def reserved_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1881,6 +1892,7 @@ class Service(_message.Message):
         quarantine: _types_pb2.Quarantine | None = ...,
         addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
         domain_names: _abc.Iterable[_builtins.str] | None = ...,
+        joined_domain_names: _abc.Iterable[_builtins.str] | None = ...,
         reserved_addresses: _abc.Iterable[_builtins.str] | None = ...,
         connections: _abc.Iterable[_network_pb2.NetworkReference] | None = ...,
         transition: Global___Transition.ValueType = ...,
@@ -1895,7 +1907,7 @@ class Service(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "port_change", b"port_change", "quarantine", b"quarantine", "run", b"run", "schedule", b"schedule", "site_failure", b"site_failure", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "connections", b"connections", "domain_names", b"domain_names", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "image_keeper_ids", b"image_keeper_ids", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "path_holder_ids", b"path_holder_ids", "pending", b"pending", "port_change", b"port_change", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "site_failure", b"site_failure", "stable_replicas", b"stable_replicas", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "connections", b"connections", "domain_names", b"domain_names", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "image_keeper_ids", b"image_keeper_ids", "joined_domain_names", b"joined_domain_names", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "path_holder_ids", b"path_holder_ids", "pending", b"pending", "port_change", b"port_change", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "site_failure", b"site_failure", "stable_replicas", b"stable_replicas", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18swarm/api/v1/types.proto\x12\x0cswarm.api.v1\"[\n\x04Meta\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x15\n\rcreated_at_ns\x18\x02 \x01(\x03\x12\x15\n\rupdated_at_ns\x18\x03 \x01(\x03\x12\x14\n\x0cspec_version\x18\x04 \x01(\x04\".\n\nQuarantine\x12\x0e\n\x06reason\x18\x01 \x01(\t\x12\x10\n\x08since_ns\x18\x02 \x01(\x03\"\x81\x01\n\x0b\x41nnotations\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x35\n\x06labels\x18\x02 \x03(\x0b\x32%.swarm.api.v1.Annotations.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\",\n\x08Platform\x12\x14\n\x0c\x61rchitecture\x18\x01 \x01(\t\x12\n\n\x02os\x18\x02 \x01(\t\"=\n\x0fGenericResource\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\r\n\x05\x63ount\x18\x02 \x01(\x03\x12\r\n\x05names\x18\x03 \x03(\t\"d\n\tResources\x12\x11\n\tnano_cpus\x18\x01 \x01(\x03\x12\x14\n\x0cmemory_bytes\x18\x02 \x01(\x03\x12.\n\x07generic\x18\x03 \x03(\x0b\x32\x1d.swarm.api.v1.GenericResource\"\xc6\x01\n\nPortConfig\x12\x0c\n\x04name\x18\x01 \x01(\t\x12(\n\x08protocol\x18\x02 \x01(\x0e\x32\x16.swarm.api.v1.Protocol\x12\x13\n\x0btarget_port\x18\x03 \x01(\r\x12\x16\n\x0epublished_port\x18\x04 \x01(\r\x12/\n\x0cpublish_mode\x18\x05 \x01(\x0e\x32\x19.swarm.api.v1.PublishMode\x12\x0f\n\x07host_ip\x18\x06 \x01(\t\x12\x11\n\tipv4_only\x18\x07 \x01(\x08*A\n\x08Protocol\x12\x10\n\x0cPROTOCOL_TCP\x10\x00\x12\x10\n\x0cPROTOCOL_UDP\x10\x01\x12\x11\n\rPROTOCOL_SCTP\x10\x02*>\n\x0bPublishMode\x12\x18\n\x14PUBLISH_MODE_INGRESS\x10\x00\x12\x15\n\x11PUBLISH_MODE_HOST\x10\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18swarm/api/v1/types.proto\x12\x0cswarm.api.v1\"[\n\x04Meta\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x15\n\rcreated_at_ns\x18\x02 \x01(\x03\x12\x15\n\rupdated_at_ns\x18\x03 \x01(\x03\x12\x14\n\x0cspec_version\x18\x04 \x01(\x04\".\n\nQuarantine\x12\x0e\n\x06reason\x18\x01 \x01(\t\x12\x10\n\x08since_ns\x18\x02 \x01(\x03\"\x81\x01\n\x0b\x41nnotations\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x35\n\x06labels\x18\x02 \x03(\x0b\x32%.swarm.api.v1.Annotations.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\",\n\x08Platform\x12\x14\n\x0c\x61rchitecture\x18\x01 \x01(\t\x12\n\n\x02os\x18\x02 \x01(\t\"=\n\x0fGenericResource\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\r\n\x05\x63ount\x18\x02 \x01(\x03\x12\r\n\x05names\x18\x03 \x03(\t\"d\n\tResources\x12\x11\n\tnano_cpus\x18\x01 \x01(\x03\x12\x14\n\x0cmemory_bytes\x18\x02 \x01(\x03\x12.\n\x07generic\x18\x03 \x03(\x0b\x32\x1d.swarm.api.v1.GenericResource\"\xd4\x01\n\nPortConfig\x12\x0c\n\x04name\x18\x01 \x01(\t\x12(\n\x08protocol\x18\x02 \x01(\x0e\x32\x16.swarm.api.v1.Protocol\x12\x13\n\x0btarget_port\x18\x03 \x01(\r\x12\x16\n\x0epublished_port\x18\x04 \x01(\r\x12/\n\x0cpublish_mode\x18\x05 \x01(\x0e\x32\x19.swarm.api.v1.PublishMode\x12\x0f\n\x07host_ip\x18\x06 \x01(\t\x12\x11\n\tipv4_only\x18\x07 \x01(\x08\x12\x0c\n\x04open\x18\x08 \x01(\x08*A\n\x08Protocol\x12\x10\n\x0cPROTOCOL_TCP\x10\x00\x12\x10\n\x0cPROTOCOL_UDP\x10\x01\x12\x11\n\rPROTOCOL_SCTP\x10\x02*>\n\x0bPublishMode\x12\x18\n\x14PUBLISH_MODE_INGRESS\x10\x00\x12\x15\n\x11PUBLISH_MODE_HOST\x10\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,10 +33,10 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_ANNOTATIONS_LABELSENTRY']._loaded_options = None
   _globals['_ANNOTATIONS_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_PROTOCOL']._serialized_start=727
-  _globals['_PROTOCOL']._serialized_end=792
-  _globals['_PUBLISHMODE']._serialized_start=794
-  _globals['_PUBLISHMODE']._serialized_end=856
+  _globals['_PROTOCOL']._serialized_start=741
+  _globals['_PROTOCOL']._serialized_end=806
+  _globals['_PUBLISHMODE']._serialized_start=808
+  _globals['_PUBLISHMODE']._serialized_end=870
   _globals['_META']._serialized_start=42
   _globals['_META']._serialized_end=133
   _globals['_QUARANTINE']._serialized_start=135
@@ -52,5 +52,5 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RESOURCES']._serialized_start=424
   _globals['_RESOURCES']._serialized_end=524
   _globals['_PORTCONFIG']._serialized_start=527
-  _globals['_PORTCONFIG']._serialized_end=725
+  _globals['_PORTCONFIG']._serialized_end=739
 # @@protoc_insertion_point(module_scope)

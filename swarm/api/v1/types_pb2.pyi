@@ -245,6 +245,7 @@ class PortConfig(_message.Message):
     PUBLISH_MODE_FIELD_NUMBER: _builtins.int
     HOST_IP_FIELD_NUMBER: _builtins.int
     IPV4_ONLY_FIELD_NUMBER: _builtins.int
+    OPEN_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     protocol: Global___Protocol.ValueType
     target_port: _builtins.int
@@ -255,6 +256,8 @@ class PortConfig(_message.Message):
     """The port is published only on this IP address, in canonical form. Empty means every address."""
     ipv4_only: _builtins.bool
     """The user wrote 0.0.0.0, so an empty `host_ip` leaves out the IPv6 addresses."""
+    open: _builtins.bool
+    """If true, the port is meant to be open, even if a protected domain leads to the same target."""
     def __init__(
         self,
         *,
@@ -265,10 +268,11 @@ class PortConfig(_message.Message):
         publish_mode: Global___PublishMode.ValueType = ...,
         host_ip: _builtins.str = ...,
         ipv4_only: _builtins.bool = ...,
+        open: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["host_ip", b"host_ip", "ipv4_only", b"ipv4_only", "name", b"name", "protocol", b"protocol", "publish_mode", b"publish_mode", "published_port", b"published_port", "target_port", b"target_port"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["host_ip", b"host_ip", "ipv4_only", b"ipv4_only", "name", b"name", "open", b"open", "protocol", b"protocol", "publish_mode", b"publish_mode", "published_port", b"published_port", "target_port", b"target_port"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -36,7 +36,6 @@ from swarm.model.containers.devices import parse_device
 from swarm.model.docker import enum_names
 from swarm.model.docker.mounts import parse_tmpfs
 from swarm.model.docker.restart import parse_restart
-from swarm.model.networks.domains import parse_domain
 from swarm.model.nodes.generic_resources import parse_reservation
 from swarm.model.services import defaults
 from swarm.model.time.durations import NS_PER_SECOND, format_duration
@@ -110,7 +109,7 @@ CAPABILITY = Value("list", values.parse_capability)
 _CHECK_TIME = Value("duration", values.parse_positive_duration)
 _COMMAND = Value("command", values.parse_command)
 _COUNT = values.int_between(0, 2**32 - 1)
-_DOMAIN = Value("domain", parse_domain)
+_DOMAIN = Value("domain", values.parse_domain_entry)
 _HOST = Value("list", values.parse_host)
 _LABEL = Value("list", values.parse_label)
 _NAMESPACE = Value("string", values.parse_namespace_mode)
@@ -238,10 +237,10 @@ FLAGS: tuple[Flag, ...] = (
              item="a published port", rm_by="target port (80 for 8080:80)", rm_parser=PORT,
              convert=join_ports, update=merge.ports),
     ListFlag("--domain", "", _DOMAIN, CREATE,
-             "Serve a domain with HTTPS (DOMAIN[:PORT]), or redirect it (DOMAIN=DOMAIN)"),
+             "Serve a domain with HTTPS (DOMAIN[/PATH][:PORT]), or redirect it (DOMAIN=DOMAIN)"),
     ListFlag("--domain-add", "", _DOMAIN, UPDATE,
-             "Add or update a domain (DOMAIN[:PORT]), or a redirect (DOMAIN=DOMAIN)"),
-    ListFlag("--domain-rm", "", _DOMAIN, UPDATE, "Remove a domain"),
+             "Add or update a domain (DOMAIN[/PATH][:PORT]), or a redirect (DOMAIN=DOMAIN)"),
+    ListFlag("--domain-rm", "", _DOMAIN, UPDATE, "Remove a domain (DOMAIN[/PATH])"),
     Flag("--endpoint-mode", "endpoint.mode", STRING, SERVICE, "Endpoint mode (vip or dnsrr)",
          default='"vip"', convert=lambda text: enum_names.ENDPOINT_MODE.value_of(text.lower())),
     Flag("--hostname", "task.container.hostname", STRING, SERVICE, "Container hostname"),

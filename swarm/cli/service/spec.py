@@ -21,7 +21,12 @@ from swarm.client.operations.services import scale_to
 from swarm.model.containers.security_options import parse_security_options
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import ApiError
-from swarm.model.networks.domains import check_domains, choose_port
+from swarm.model.networks.domains import (
+    check_domains,
+    choose_port,
+    hand_down_protections,
+    location_of,
+)
 from swarm.model.networks.ports import format_port_range, group_ports
 from swarm.model.services import defaults
 
@@ -86,7 +91,7 @@ def apply_flags(spec: api.ServiceSpec, flags: Flags, command: int) -> None:
 
 def removals_without_effect(spec: api.ServiceSpec, flags: Flags) -> list[str]:
     """Return the removal flags that match nothing in `spec`, such as "--env-rm A"."""
-    absent = {one.name for one in flags["domain_rm"]} - {one.name for one in spec.domains}
+    absent = set(map(location_of, flags["domain_rm"])) - set(map(location_of, spec.domains))
     unmatched = [f"--domain-rm {name}" for name in sorted(absent)]
     for flag in FLAGS:
         # Skip generic resources, because removing an unknown one already raises an error.
@@ -123,22 +128,28 @@ def suggest_port_removals(spec: api.ServiceSpec, flags: Flags) -> Iterator[str]:
 def _change_domains(
     spec: api.ServiceSpec, added: Sequence[api.Domain], removed: Sequence[api.Domain]
 ) -> None:
-    """Add and remove domains. A domain keeps its protections if it gets another target."""
+    """Add and remove domains. A name keeps its protections for as long as it has an entry."""
     if not (added or removed):
         return
-    old_by_name = {one.name: copy.deepcopy(one) for one in spec.domains}
+    old = {location_of(one): copy.deepcopy(one) for one in spec.domains}
     ports = [one.port for one in spec.domains if one.port]
-    domain_by_name = {k: v for k, v in old_by_name.items() if all(k != r.name for r in removed)}
+    gone = set(map(location_of, removed))
+    domain_by_location = {key: one for key, one in old.items() if key not in gone}
     try:
         for new in added:
-            domain = domain_by_name[new.name] = old_by_name.get(new.name, api.Domain(name=new.name))
-            domain.redirect = new.redirect
+            key, empty = location_of(new), api.Domain(name=new.name, path=new.path)
+            domain = domain_by_location[key] = old.get(key, empty)
+            domain.redirect, domain.skips_checks = new.redirect, False
+            # Only an entry that is also removed loses these options.
+            domain.strip_path = new.strip_path or (domain.strip_path and key not in gone)
+            domain.open = new.open or (domain.open and key not in gone)
             if new.redirect or new.port:
                 domain.port = new.port
             elif not domain.port:
-                domain.port = choose_port(spec, new.name, ports)
+                domain.port = choose_port(spec, key, ports)
         del spec.domains[:]
-        spec.domains.extend(domain_by_name[name] for name in sorted(domain_by_name))
+        spec.domains.extend(domain_by_location[key] for key in sorted(domain_by_location))
+        hand_down_protections(old.values(), spec.domains)
         check_domains(spec)
     except ValueError as error:
         raise CliError(str(error)) from None

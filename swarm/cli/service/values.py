@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 from swarm import api
 from swarm.cli.framework.flags import INT, UINT, Value
 from swarm.model.containers.devices import parse_gpus
+from swarm.model.networks import domains
 from swarm.model.networks.networks import HOST_GATEWAY, is_ip_address
 from swarm.model.quantities import parse_bytes
 from swarm.model.time.durations import parse_duration
@@ -154,6 +155,17 @@ def parse_address(text: str) -> str:
     if not is_ip_address(text.strip()):
         raise ValueError(f"IP address is not correctly formatted: {text}")
     return text.strip()
+
+
+def parse_domain_entry(text: str) -> api.Domain:
+    """Parse a value such as "shop.example.com/api:3000,strip_path=true,open=true"."""
+    entry, *options = text.split(",")
+    domain = domains.parse_domain(entry)
+    for option in options:
+        if (key := option.removesuffix("=true")) not in ("strip_path", "open"):
+            raise ValueError(f"'{option}' is unknown. Add ,strip_path=true or ,open=true.")
+        setattr(domain, key, True)
+    return domain
 
 
 def parse_domain(text: str) -> str:

@@ -18,6 +18,7 @@ from swarm.model.docker.service import readable_spec_to_json
 from swarm.model.docker.template_types import DURATION_KEYS
 from swarm.model.images.reference import UNBUILT_ID, image_key
 from swarm.model.messages import copy_with
+from swarm.model.networks.domains import location_of
 from swarm.model.quantities import bytes_size, format_cpus
 from swarm.model.stacks.project_files import list_sent_files, map_sent_images, sent_file_version
 from swarm.model.text import truncate_id
@@ -145,7 +146,8 @@ def comparable_json(spec: api.ServiceSpec, *, shows_values: bool = False) -> Jso
     if entries := [entry.partition("=") for entry in spec.task.container.env]:
         shown["TaskTemplate"]["ContainerSpec"]["Env"] = {name: value for name, _, value in entries}
     for domain in (one for one in spec.domains if one.passwords):
-        shown["Domains"][domain.name] |= {"Users": None, "Passwords": dict(domain.passwords)}
+        passwords = {"Users": None, "Passwords": dict(domain.passwords)}
+        shown["Domains"][location_of(domain)] |= passwords
     files = {f"File {path}": _describe_file(secret) for path, secret in sent}
     for path, image in image_by_path.items():
         is_new = image.endswith(UNBUILT_ID)

@@ -19,7 +19,11 @@ from swarm.model.networks.ports import parse_port_range
 
 DOMAINS_KEY = "x-domains"
 
-_KEYS = ("name", "port", "redirect", "protocol", "passwords", "allow", "middlewares")
+_KEYS = (
+    "name", "path", "strip_path", "port", "redirect", "protocol", "passwords", "allow",
+    "middlewares", "open",
+)  # fmt: skip
+_SWITCHES = ("strip_path", "open")
 # Other tools have keys such as x-dockge and x-domain-name, which must stay below this similarity.
 _MISSPELLING_SIMILARITY_MIN = 0.82
 # The proxy checks the password of every request. This is the default of `htpasswd`, and takes 2 ms.
@@ -29,22 +33,24 @@ _HASH_PREFIXES = ("$2a$", "$2b$", "$2y$", "$apr1$", "{SHA}")
 
 
 def apply_domains(spec: api.ServiceSpec, fields: Fields) -> dict[str, Place]:
-    """Add `x-domains` to a finished spec, and return each domain's place. Raise ComposeError.
+    """Add `x-domains` to a finished spec, and return each entry's place. Raise ComposeError.
 
-    A later entry changes only the keys that it has, so an override file drops no password.
+    A later entry for a name and a path changes only the keys that it has, so an override file drops
+    no password.
     """
     _check_spelling(fields)
     path, domain_by_name = fields.path_of(DOMAINS_KEY), dict[str, api.Domain]()
     place_by_name: dict[str, Place] = {}
     for item in tree.as_listing(fields.node.get(DOMAINS_KEY), path):
         entry = _read_entry(item, path)
-        domain = domain_by_name.setdefault(entry.name, api.Domain())
+        domain = domain_by_name.setdefault(domains.location_of(entry), api.Domain())
         if entry.port or entry.redirect:
             domain.port, domain.redirect = 0, ""
-        for field, _ in entry.ListFields():
-            domain.ClearField(field.name)  # type: ignore[arg-type]
+        switches = item.entries.keys() & _SWITCHES if isinstance(item, tree.Mapping) else ()
+        for key in (*(field.name for field, _ in entry.ListFields()), *switches):
+            domain.ClearField(key)  # type: ignore[arg-type]
         domain.MergeFrom(entry)
-        place_by_name[entry.name] = item.place
+        place_by_name[domains.location_of(entry)] = item.place
     for name, domain in sorted(domain_by_name.items()):
         try:
             if not (domain.port or domain.redirect):
@@ -99,11 +105,15 @@ def _check_keys(fields: Fields) -> None:
                 advice = "Remove the space after its colon."
             raise fields.error(key, f"is unknown. {advice}")
         # An unset variable must not lift a protection.
-        if not tree.to_plain(node):
+        if not (value := tree.to_plain(node)) and not (value is False and key in _SWITCHES):
             raise fields.error(key, "is empty. Give it a value, or remove it.")
 
 
 def _read_options(fields: Fields, domain: api.Domain) -> None:
+    if (path := domains.parse_path(fields.text("path"))) and domain.path:
+        raise ValueError("Write the path either in `name` or in `path`.")
+    domain.path = domain.path or path
+    domain.strip_path, domain.open = (bool(fields.boolean(key)) for key in _SWITCHES)
     domain.port = fields.integer("port", 1, 65535) or domain.port
     domain.redirect = domains.normalize_name(fields.text("redirect")) or domain.redirect
     domain.protocol = fields.enum_value("protocol", DOMAIN_PROTOCOL)
@@ -157,14 +167,17 @@ def check_unique_domains(places_by_service: Mapping[str, Mapping[str, Place]]) -
 def write_domain(domain: api.Domain) -> str | dict[str, Any]:
     """Return the entry of `x-domains` that gives this domain. Passwords stay hashed."""
     options = {
+        "strip_path": domain.strip_path,
         "protocol": domain.protocol and DOMAIN_PROTOCOL.name_of(domain.protocol),
         "passwords": dict(sorted(domain.passwords.items())),
         "allow": list(domain.allow),
         "middlewares": list(domain.middlewares),
+        "open": domain.open,
     }
     if not any(options.values()):
         return domains.format_domain(domain)
-    keys = {"name": domain.name, "port": domain.port, "redirect": domain.redirect} | options
+    target = {"port": domain.port, "redirect": domain.redirect}
+    keys = {"name": domain.name, "path": domain.path} | target | options
     return {key: value for key, value in keys.items() if value}
 
 

@@ -27,9 +27,8 @@ from swarm.model.docker.enum_names import (
 from swarm.model.docker.image import size_of
 from swarm.model.docker.json_values import Json
 from swarm.model.images.reference import display_image
-from swarm.model.networks.domains import is_domain
+from swarm.model.networks.domains import list_urls
 from swarm.model.networks.ports import group_ports
-from swarm.model.networks.proxy import list_hosts
 from swarm.model.nodes.conditions import conditions_of, describe_condition, is_blocked, list_kinds
 from swarm.model.services.autoscaling import describe_autoscaling
 from swarm.model.services.containers import is_container
@@ -383,7 +382,7 @@ def _revision_row(revision: api.ServiceRevision) -> Json:
         "stack": stack_of(spec.annotations.labels),
         "image": display_image(container.image),
         "digest": container.image.partition("@")[2],
-        "urls": [f"https://{host}" for host in list_hosts(spec) if is_domain(host)][:_URLS_MAX],
+        "urls": list_urls(spec)[:_URLS_MAX],
         "awaits": sorted(awaited_to_complete([spec])),
         # The ids of its networks, secrets and configs, and the names of its volumes.
         "uses": [

@@ -18,6 +18,7 @@ FEATURE_LEVEL_MIN = 4  # The promise of upgrades begins with this level, so it n
 # This is the last release's level. Nodes and clients below it must not run next to this swarmd.
 PEER_LEVEL_MIN = 5
 ISOLATED_COPY_LEVEL = 6
+DOMAIN_PATH_LEVEL = 6
 # A client names its level in this gRPC header.
 LEVEL_HEADER = "swarm-feature-level"
 

@@ -17,6 +17,7 @@ from swarm.model.docker.json_values import (
     rfc3339_nano,
     without_empty,
 )
+from swarm.model.networks.domains import location_of
 from swarm.model.services import defaults
 from swarm.model.services.modes import is_job
 from swarm.model.services.schedules import is_scheduled
@@ -105,7 +106,7 @@ def service_spec_to_json(spec: api.ServiceSpec) -> Json:
         if key in shown and not config.HasField("order") and spec.domains:
             del shown[key]["Order"]  # A client would send Docker's default back as its own choice.
     if spec.domains:
-        shown["Domains"] = {domain.name: _domain_to_json(domain) for domain in spec.domains}
+        shown["Domains"] = {location_of(one): _domain_to_json(one) for one in spec.domains}
     return shown
 
 
@@ -114,6 +115,8 @@ def _domain_to_json(domain: api.Domain) -> Json:
     return without_empty(
         {
             "Port": domain.port,
+            "StripPath": domain.strip_path,
+            "Open": domain.open,
             "Redirect": domain.redirect,
             "Protocol": DOMAIN_PROTOCOL.name_of(domain.protocol) if domain.protocol else "",
             "Users": sorted(domain.passwords),

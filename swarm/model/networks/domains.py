@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from ipaddress import ip_network
 
 from swarm import api
-from swarm.model.limits import DOMAIN_RULES_MAX, DOMAINS_PER_SERVICE_MAX, PORT_MAX
+from swarm.model.limits import (
+    DOMAIN_PATH_LENGTH_MAX,
+    DOMAIN_RULES_MAX,
+    DOMAINS_PER_SERVICE_MAX,
+    PATHS_PER_DOMAIN_MAX,
+    PORT_MAX,
+)
 from swarm.model.networks.networks import predefined_network_of
 from swarm.model.networks.ports import parse_port_range
+from swarm.model.networks.proxy import list_labelled_hosts
 from swarm.model.services.modes import is_job
 from swarm.model.services.settings import NO_SITE_CHECK, SITE_CHECK
 from swarm.model.services.sites import GRPC_CHECK_PATH, Page
@@ -30,6 +37,8 @@ _DOMAIN = re.compile(rf"(?=.{{,253}}\Z)(?:{_DNS_LABEL}\.)+(?=[a-z]){_DNS_LABEL}"
 # Names are ASCII, because some other letters make the proxy reject its whole configuration.
 _USER = re.compile(r"[\w.@+-]{1,100}", re.ASCII)
 _MIDDLEWARE = re.compile(r"[\w-]{1,100}(@[a-z]{1,20})?", re.ASCII)
+# These are the unreserved characters of RFC 3986, which no proxy and no rule has to escape.
+_PATH = re.compile(r"(/(?!\.+(/|\Z))[\w.~-]+)*", re.ASCII)
 
 
 def is_domain(name: str) -> bool:
@@ -46,30 +55,54 @@ def normalize_name(name: str) -> str:
     return name.lower().removesuffix(".")
 
 
+def wildcard_of(name: str) -> str:
+    """Return the wildcard that covers a name. A wildcard covers itself."""
+    return f"*.{name.partition('.')[2]}"
+
+
 def parse_domain(text: str) -> api.Domain:
-    """Parse DOMAIN[:PORT] or DOMAIN=DOMAIN, or raise ValueError. A missing port is 0."""
+    """Parse DOMAIN[/PATH][:PORT] or DOMAIN=DOMAIN, or raise ValueError. A missing port is 0."""
     if not text.isascii():
         raise ValueError("Write the domain in its ASCII form, such as xn--bcher-kva.example.")
     source, equals, target = map(normalize_name, text.partition("="))
     if equals:
         if not (is_domain_or_wildcard(source) and is_domain(target)):
-            raise ValueError("Write a redirect without ports, as in www.example.com=example.com.")
+            raise ValueError(
+                "Write a redirect without ports and paths, as in www.example.com=example.com."
+            )
         return api.Domain(name=source, redirect=target)
-    name, colon, port = map(normalize_name, source.partition(":"))
-    if "/" in text or not is_domain_or_wildcard(name):
+    location, colon, port = text.partition(":")
+    host, slash, path = location.partition("/")
+    if "/" in port or not is_domain_or_wildcard(name := normalize_name(host)):
         raise ValueError(
-            "Write a full domain name, such as shop.example.com:8000 or *.example.com:8000. URLs, "
-            "paths and IP addresses don't work."
+            "Write a full domain name, such as shop.example.com:8000, shop.example.com/api:3000 or "
+            "*.example.com:8000. URLs and IP addresses don't work."
         )
     ports = parse_port_range(port)
     if colon and (len(ports) != 1 or not ports[0]):
         raise ValueError("Write a port from 1 to 65535 after the colon.")
-    return api.Domain(name=name, port=ports[0] if colon else 0)
+    return api.Domain(name=name, path=parse_path(slash + path), port=ports[0] if colon else 0)
+
+
+def parse_path(text: str) -> str:
+    """Return a path without the slash at its end, or raise ValueError."""
+    path = text.removesuffix("/")
+    if len(path) > DOMAIN_PATH_LENGTH_MAX or not _PATH.fullmatch(path):
+        raise ValueError(
+            f"Write the path like /api/v1, with at most {DOMAIN_PATH_LENGTH_MAX} letters, digits "
+            "and '-._~'. It includes all paths below it, and can't have '..' or '//'."
+        )
+    return path
+
+
+def location_of(domain: api.Domain) -> str:
+    """Return a text such as "shop.example.com/api", which identifies the entry in the cluster."""
+    return domain.name + domain.path
 
 
 def format_domain(domain: api.Domain) -> str:
     """Return the text that `parse_domain` reads."""
-    return domain.name + (f"={domain.redirect}" if domain.redirect else f":{domain.port}")
+    return location_of(domain) + (f"={domain.redirect}" if domain.redirect else f":{domain.port}")
 
 
 def choose_port(spec: api.ServiceSpec, name: str, others: Collection[int]) -> int:
@@ -96,12 +129,44 @@ def check_domains(spec: api.ServiceSpec) -> None:
         raise ValueError(
             f"The proxy can't reach a service on the network {network}. Use an ordinary network."
         )
-    if len({domain.name for domain in spec.domains}) < len(spec.domains):
+    if len(set(map(location_of, spec.domains))) < len(spec.domains):
         raise ValueError("The service has a domain twice. Remove one of the entries.")
     served = {domain.name for domain in spec.domains if domain.port and is_domain(domain.name)}
     for domain in spec.domains:
         _check_target(domain, served)
+        _check_path(domain)
         _check_protections(domain)
+    for name in sorted({domain.name for domain in spec.domains}):
+        check_shared_name([domain for domain in spec.domains if domain.name == name])
+
+
+def check_shared_name(entries: Sequence[api.Domain]) -> None:
+    """Raise ValueError if these entries of one name contradict each other, or are too many."""
+    if len(entries) > PATHS_PER_DOMAIN_MAX:
+        raise ValueError(f"{entries[0].name} can have at most {PATHS_PER_DOMAIN_MAX} paths.")
+    declaring = list(filter(has_protections, entries))
+    for first, other in ((declaring[0], one) for one in declaring[1:]):
+        if protections_of(first) != protections_of(other):
+            raise ValueError(
+                f"{location_of(first)} and {location_of(other)} have different passwords, allowed "
+                "addresses or middlewares. These cover all paths of a domain, so write them in "
+                "only one entry, or use a second domain."
+            )
+    for one in entries if any(map(is_closed, declaring)) else ():
+        if one.open:
+            raise ValueError(
+                f"{location_of(one)} can't be open, because the passwords and allowed addresses "
+                f"of {one.name} cover all its paths. Remove `open`, or use a second domain."
+            )
+
+
+def _check_path(domain: api.Domain) -> None:
+    if parse_path(domain.path) != domain.path:
+        raise ValueError(f"Write the path of {domain.name} without a slash at its end.")
+    if domain.path and domain.redirect:
+        raise ValueError(f"{location_of(domain)} can't redirect. Only a whole domain can.")
+    if domain.strip_path and not domain.path:
+        raise ValueError(f"{domain.name} has no path to strip. Add one, or remove strip_path.")
 
 
 def _check_target(domain: api.Domain, served: Collection[str]) -> None:
@@ -147,6 +212,30 @@ def normalize_subnet(text: str) -> str:
         ) from None
 
 
+def is_closed(domain: api.Domain) -> bool:
+    """Return True if the entry keeps strangers out. We can't tell whether a middleware does."""
+    return bool(domain.passwords or domain.allow)
+
+
+def has_protections(domain: api.Domain) -> bool:
+    return is_closed(domain) or bool(domain.middlewares)
+
+
+def protections_of(domain: api.Domain) -> api.Domain:
+    """Return an entry that has only this one's passwords, allowed addresses and middlewares."""
+    return api.Domain(
+        passwords=domain.passwords, allow=sorted(domain.allow), middlewares=domain.middlewares
+    )
+
+
+def hand_down_protections(old: Iterable[api.Domain], new: Sequence[api.Domain]) -> None:
+    """Copy a name's protections from `old` to its first entry in `new`, if none there has any."""
+    for before in filter(has_protections, old):
+        entries = [one for one in new if one.name == before.name]
+        if entries and not any(map(has_protections, entries)):
+            entries[0].MergeFrom(protections_of(before))
+
+
 def list_lost_protections(
     old: Iterable[api.Domain], new: Iterable[api.Domain]
 ) -> Iterator[tuple[str, str]]:
@@ -179,20 +268,44 @@ def find_awaited_pages(spec: api.ServiceSpec) -> dict[int, Page | None]:
 
     A port has no page unless it speaks plain HTTP.
     """
-    path = SITE_CHECK.value_in(spec) if spec.domains else NO_SITE_CHECK
+    # The last entry of a port wins, which is the one with the shortest path.
+    entries = sorted(_list_checked(spec), key=lambda one: (one.port, -len(one.path), one.name))
     return {
-        domain.port: None if domain.protocol else Page(domain.name.replace("*", "www"), path)
-        for domain in sorted(spec.domains, key=lambda one: (one.port, one.name))
-        if domain.port and path != NO_SITE_CHECK
+        one.port: None if one.protocol else Page(one.name.replace("*", "www"), _page_of(spec, one))
+        for one in entries
+        if one.port
     }
+
+
+def list_urls(spec: api.ServiceSpec) -> list[str]:
+    """Return the links to the service's domains, and to the hosts of its hand-written routers."""
+    entries = [*spec.domains, *(api.Domain(name=host) for host in list_labelled_hosts(spec))]
+    urls = (f"https://{location_of(one)}" for one in entries if is_domain(one.name))
+    return list(dict.fromkeys(urls))
 
 
 def list_sites(spec: api.ServiceSpec) -> list[str]:
     """Return the URL with which a visit tries each domain. A wildcard has none."""
-    path = SITE_CHECK.value_in(spec) if spec.domains else NO_SITE_CHECK
-    return sorted(
-        f"https://{domain.name}"
-        + (GRPC_CHECK_PATH if domain.protocol == api.DOMAIN_PROTOCOL_GRPC else path)
-        for domain in spec.domains
-        if is_domain(domain.name) and path != NO_SITE_CHECK
-    )
+    entries = (one for one in _list_checked(spec) if is_domain(one.name))
+    return sorted(f"https://{one.name}{_visited_path_of(spec, one)}" for one in entries)
+
+
+def _list_checked(spec: api.ServiceSpec) -> list[api.Domain]:
+    is_on = spec.domains and SITE_CHECK.value_in(spec) != NO_SITE_CHECK
+    return [domain for domain in spec.domains if is_on and not domain.skips_checks]
+
+
+def _page_of(spec: api.ServiceSpec, domain: api.Domain) -> str:
+    """Return the page that tests an entry, as the program sees it."""
+    page = SITE_CHECK.value_in(spec)
+    return domain.path if page == "/" and domain.path and not domain.strip_path else page
+
+
+def _visited_path_of(spec: api.ServiceSpec, domain: api.Domain) -> str:
+    """Return a path that the proxy sends to the entry's service. It is the tested page, if any."""
+    if domain.protocol == api.DOMAIN_PROTOCOL_GRPC:
+        return domain.path + GRPC_CHECK_PATH
+    page = _page_of(spec, domain)
+    if domain.strip_path:
+        return domain.path + page
+    return page if f"{page.partition('?')[0]}/".startswith(f"{domain.path}/") else domain.path

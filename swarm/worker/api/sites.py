@@ -49,7 +49,7 @@ async def _send_request(url: str, address: str) -> api.SiteAnswer:
     target = parts._replace(scheme="https", netloc=join_host_port(address, 443))
     headers = {"Host": parts.netloc, "User-Agent": VISIT_USER_AGENT}
     method, body = "GET", None
-    if parts.path == GRPC_CHECK_PATH:
+    if parts.path.endswith(GRPC_CHECK_PATH):
         method, body, headers = "POST", _EMPTY_GRPC_MESSAGE, headers | _GRPC_HEADERS
     # Users choose a port's address. Binding to it keeps the request on this machine.
     # The certificate isn't checked, because it may be private or not yet issued.

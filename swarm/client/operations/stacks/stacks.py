@@ -51,7 +51,7 @@ def check_domains(client: Client, stack: Stack) -> None:
 
 def list_awaited_domains(stack: Stack) -> list[str]:
     """Return the domains whose certificates a deployment waits for."""
-    return sorted(domain for _, domain, _ in stack.list_domains())
+    return sorted({location.partition("/")[0] for _, location, _ in stack.list_domains()})
 
 
 def deploy_request(

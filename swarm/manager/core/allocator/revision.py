@@ -8,6 +8,7 @@ from swarm.manager.core.allocator.addresses import pick_service_addresses, reser
 from swarm.manager.core.allocator.entry_order import keep_entry_order
 from swarm.manager.core.allocator.port_changes import record_port_change
 from swarm.manager.core.store import View, revision_id
+from swarm.manager.core.store.domains import list_joined_names
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.retention import prunable_revisions
 from swarm.model.messages import copy_with
@@ -250,7 +251,8 @@ def with_endpoints(view: View, current: api.Service, spec: api.ServiceSpec) -> a
     filled = ports.allocate_ports(view, wanted, start, current)
     del service.ports[:]
     service.ports.extend(filled)
-    service.domain_names[:] = sorted(domain.name for domain in spec.domains)
+    service.domain_names[:] = sorted({domain.name for domain in spec.domains})
+    service.joined_domain_names[:] = list_joined_names(view, spec)
     service.ClearField("addresses")
     service.ClearField("reserved_addresses")
     if may_run:

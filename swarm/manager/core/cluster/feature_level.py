@@ -100,6 +100,6 @@ def _with_domains(view: View, service: api.Service, spec: api.ServiceSpec) -> ap
     changed.domain_names[:] = allocated.domain_names
     del changed.addresses[:]
     changed.addresses.extend(allocated.addresses)
-    if conflict := find_domain_conflict(view, changed):
+    if conflict := find_domain_conflict(view, changed, spec):
         raise FailedPrecondition(str(conflict))
     return changed

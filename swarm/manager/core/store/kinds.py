@@ -16,6 +16,7 @@ from swarm.model.calls.rejections import IMAGE_CONFLICT
 from swarm.model.docker.certificate_configs import LABEL, RETRY_LABEL, is_certificate_config
 from swarm.model.images.reference import image_key
 from swarm.model.limits import REPORTED_IMAGES_MAX
+from swarm.model.networks.domains import wildcard_of
 from swarm.model.networks.names import list_public_names
 from swarm.model.networks.networks import overlay_networks_of, parse_subnet
 from swarm.model.networks.proxy import list_hosts, list_labelled_hosts
@@ -184,6 +185,11 @@ def by_domain(service: api.Service) -> list[str]:
     return [*service.domain_names, ""] if service.domain_names else []
 
 
+def by_covering_wildcard(service: api.Service) -> list[str]:
+    """Index a service under the wildcards that cover the names of its domains."""
+    return sorted(set(map(wildcard_of, service.domain_names)))
+
+
 def by_image_keeper(service: api.Service) -> Sequence[str]:
     return service.image_keeper_ids
 
@@ -230,7 +236,7 @@ def by_host(revision: api.ServiceRevision) -> list[str]:
 def by_labelled_host(revision: api.ServiceRevision) -> list[str]:
     """Index a revision under the hosts in its labels for the proxy, and under their wildcards."""
     hosts = list_labelled_hosts(revision.spec)
-    return sorted({*hosts, *(f"*.{host.partition('.')[2]}" for host in hosts)})
+    return sorted({*hosts, *map(wildcard_of, hosts)})
 
 
 def by_stack(release: api.Release) -> tuple[str]:
@@ -327,7 +333,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.Service,
         api.TABLE_SERVICE,
-        indexes=[by_port, by_domain, by_image_keeper],
+        indexes=[by_port, by_domain, by_covering_wildcard, by_image_keeper],
         names=lambda service: [service.name],
         name_taken="service {name} already exists. Choose another name, or update that service.",
     ),

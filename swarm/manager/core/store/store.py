@@ -219,7 +219,10 @@ class Store(Tables):
                 continue
             if conflict := find_port_conflict(self, reserved_ports(row), row.id):
                 raise _Rejected(api.RESULT_PORT_TAKEN, conflict)
-            if conflict := find_domain_conflict(self, row):
+            old = change.old if isinstance(change.old, api.Service) else api.Service()
+            if (old.revision, old.domain_names) == (row.revision, row.domain_names):
+                continue
+            if conflict := find_domain_conflict(self, row, self.current_spec(row.id)):
                 raise _Rejected(api.RESULT_PORT_TAKEN, str(conflict), conflict.subject)
 
     def _commit_changes(self, done: list[StoreChange], changes: list[StoreChange]) -> None:

@@ -9,6 +9,7 @@ from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, apply_
 from swarm.manager.core.store import View
 from swarm.manager.core.store.domains import list_services_with_domains
 from swarm.manager.core.store.kinds import by_host
+from swarm.model.cluster.features import DOMAIN_PATH_LEVEL, advise_upgrade, level_of_cluster
 from swarm.model.networks import proxy, routers
 from swarm.model.networks.domains import (
     check_domains,
@@ -21,6 +22,10 @@ from swarm.model.text import join_names
 def check_spec(view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | None) -> None:
     """Raise InvalidRequest if the cluster can't serve the spec's domains, or protect them."""
     apply_rule(check_domains, spec)
+    has_path = any(domain.path for domain in spec.domains)
+    if has_path and level_of_cluster(view.cluster()) < DOMAIN_PATH_LEVEL:
+        advice = advise_upgrade(view.nodes(), view.cluster())
+        raise FailedPrecondition(f"A domain's path needs this version's features. {advice}")
     old = old_spec or api.ServiceSpec()
     is_moved = (spec.domains, spec.task.networks) != (old.domains, old.task.networks)
     is_relabelled = proxy.list_proxy_labels(spec) != proxy.list_proxy_labels(old)

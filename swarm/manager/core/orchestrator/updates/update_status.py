@@ -221,7 +221,7 @@ def _roll_back(
         restored, row = next_revision(ctx.draft, service, previous, "reconciler", is_rollback=True)
     except (PortUnavailable, AddressUnavailable) as error:
         return f". It can't be rolled back: {error}"
-    if conflict := find_domain_conflict(ctx.draft, restored):
+    if conflict := find_domain_conflict(ctx.draft, restored, previous):
         return f". It can't be rolled back: {conflict}"
     restored.previous_revision, row.undoes_update = 0, True
     status.state = api.UPDATE_STATE_ROLLBACK_STARTED

@@ -6,11 +6,12 @@ A service keeps the domains, middlewares and labels that it has, even if they co
 from collections.abc import Iterator
 
 from swarm import api
-from swarm.manager.core.controlapi.ownership import stack_of_row
+from swarm.manager.core.controlapi.ownership import stack_of_row, stack_of_service
 from swarm.manager.core.requests.rights.refusals import Violation, ask_for
 from swarm.manager.core.store import View
+from swarm.manager.core.store.domains import Domains
 from swarm.manager.core.store.kinds import by_granted_domain, by_host
-from swarm.model.networks.domains import ANY_DOMAIN, is_domain
+from swarm.model.networks.domains import ANY_DOMAIN, is_domain, location_of, protections_of
 from swarm.model.networks.proxy import list_proxy_labels
 from swarm.model.stacks.stacks import owns_stack, stack_of_annotations
 
@@ -31,7 +32,7 @@ def find_domain_violations(
     # Another stack's middleware may add that stack's credentials to a request.
     kept = {name for domain in old.domains for name in domain.middlewares}
     for domain in new.domains:
-        subject = f"domain {domain.name}"
+        subject = f"domain {location_of(domain)}"
         for name in (name for name in domain.middlewares if name not in kept):
             yield Violation(
                 f"use the middleware {name} {place}", f"Remove it, or {_ONCE}.", subject
@@ -39,6 +40,24 @@ def find_domain_violations(
         if not _may_have_domain(view, user, stack, domain.name):
             remedy = f"Use one of your domains, or {ask_for(user, f'--domain-add {domain.name}')}"
             yield Violation(f"use the {subject} {place}", remedy, subject)
+        elif _is_guest(view, stack, domain.name) and not _is_kept(old, domain):
+            remedy = f"Another stack has {domain.name}. Use a domain of your own, or {_ONCE}."
+            yield Violation(f"use the {subject} {place}", remedy, subject)
+
+
+def _is_guest(view: View, stack: str, name: str) -> bool:
+    """Return True if another stack has a path of the name, unless this one has the whole name."""
+    entries = [(stack_of_service(view, key), one) for key, one in Domains(view).list_entries(name)]
+    is_owner = any(holder == stack and not one.path for holder, one in entries)
+    return not is_owner and any(holder != stack for holder, _ in entries)
+
+
+def _is_kept(old: api.ServiceSpec, domain: api.Domain) -> bool:
+    """Return True if the service had this entry, with the same effect on the name's other paths."""
+    before = (one for one in old.domains if location_of(one) == location_of(domain))
+    return any(
+        (protections_of(one), one.open) == (protections_of(domain), domain.open) for one in before
+    )
 
 
 def _may_have_domain(view: View, user: api.User, stack: str, name: str) -> bool:

@@ -300,7 +300,10 @@ FIELDS: Mapping[type[Message], _Fields] = {
         _check_service,
     ),
     # `domains.py` checks these, because a service may keep those that an admin gave it.
-    api.Domain: _Fields("port redirect protocol passwords allow", "name middlewares"),
+    api.Domain: _Fields(
+        "port redirect protocol passwords allow strip_path open skips_checks",
+        "name path middlewares",
+    ),
     # `transactions.py` checks the name, because an object may keep the one that an admin gave it.
     api.Annotations: _Fields("", "name labels", _check_annotations),
     api.TaskSpec: _Fields(
@@ -338,7 +341,9 @@ FIELDS: Mapping[type[Message], _Fields] = {
     api.ConfigReference: _Fields("config_name file", "config_id", _check_config),
     api.ServiceDependency: _Fields("condition restart", "service_name", _check_dependency),
     api.PortConfig: _Fields(
-        "name protocol target_port publish_mode host_ip ipv4_only", "published_port", _check_port
+        "name protocol target_port publish_mode host_ip ipv4_only open",
+        "published_port",
+        _check_port,
     ),
     api.FileTarget: _Fields("name uid gid mode"),
     api.HealthCheck: _Fields(

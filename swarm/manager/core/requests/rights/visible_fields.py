@@ -63,7 +63,7 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.Annotations: "name labels",
     api.ServiceSpec: "annotations task replicated global_service replicated_job global_job update "
     "rollback endpoint domains depends_on remove_after_ns unstarted confined",
-    api.Domain: "name port redirect protocol",
+    api.Domain: "name path strip_path port redirect protocol",
     api.TaskSpec: "container resources restart placement force_update networks",
     api.ContainerSpec: "image labels",
     api.NetworkReference: "network_id network_name aliases implicit encrypted internal",
