@@ -30,6 +30,7 @@ from simulator.invariants.outages import OutageInvariants
 from simulator.invariants.overlap import OverlapInvariants
 from simulator.invariants.placement import KeepInPlaceInvariants, PlacementInvariants
 from simulator.invariants.ports import PortInvariants
+from simulator.invariants.protections import ProtectionInvariants
 from simulator.invariants.quarantine import check_quarantine
 from simulator.invariants.raft import RaftInvariants
 from simulator.invariants.rebalancing import MoveInvariants
@@ -88,6 +89,7 @@ class Invariants:
         self.networks = NetworkInvariants()
         self.ports = PortInvariants(mirror)
         self.access = AccessInvariants(mirror)
+        self.protections = ProtectionInvariants(mirror)
         self.files = FileInvariants()
         self.updates = UpdateInvariants(mirror)
         self.canaries = CanaryInvariants(mirror)
@@ -176,6 +178,7 @@ class Invariants:
             self.transfers.check_transaction(made, is_requested=is_requested)
             self.backups.check_transaction(made)
             self.rollbacks.check_transaction(made)
+            self.protections.check_transaction(made, is_requested=is_requested)
         check_quarantine(self._scenario, changes)
         for check in (self.tasks, self.placement, self.carried, self.volumes):
             check.check_entry(changes)

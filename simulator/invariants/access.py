@@ -77,7 +77,9 @@ class AccessInvariants:
     def _check_domains(self) -> None:
         owner_by_domain: dict[str, str] = {}
         for service in self._mirror.services.values():
-            for name in (domain.name for domain in self._mirror.spec_of(service).domains):
+            for name in (
+                domain.name + domain.path for domain in self._mirror.spec_of(service).domains
+            ):
                 if (owner := owner_by_domain.setdefault(name, service.name)) != service.name:
                     detail = f"{owner} and {service.name} have {name}"
                     raise Violation("a domain belongs to one service", detail)

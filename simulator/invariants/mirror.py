@@ -9,6 +9,7 @@ from itertools import groupby
 from swarm import api
 from swarm.manager.core.store import StoreChange
 from swarm.model.services.tasks import SlotKey, is_desired_running, slot_key
+from swarm.model.stacks.stacks import stack_of
 
 # The final states of a task that ended without being told to stop.
 EXITED_STATES = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
@@ -33,6 +34,12 @@ class Mirror:
     def spec_of(self, row: api.Task | api.Service) -> api.ServiceSpec:
         service_id = row.service_id if isinstance(row, api.Task) else row.id
         return self.revisions[service_id, row.revision].spec
+
+    def has_passwords(self, stack: str) -> bool:
+        """Return True if a domain of the stack has ever had a password."""
+        specs = (row.spec for row in self.revisions.values())
+        own = (spec for spec in specs if stack_of(spec.annotations.labels) == stack)
+        return any(domain.passwords for spec in own for domain in spec.domains)
 
     def desired_in_slot(self, task: api.Task) -> dict[str, api.Task]:
         """Return the tasks that should be running for the same replica as `task`, keyed by ID."""

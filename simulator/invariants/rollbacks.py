@@ -62,7 +62,7 @@ class RollbackInvariants:
             if isinstance(change.old, api.ServiceRevision) and change.new is None:
                 self._check_unneeded(change.old)
 
-    def _list_specs(self, release: api.Release) -> list[api.ServiceSpec]:
+    def _list_specs(self, release: api.Release, *, has_passwords: bool) -> list[api.ServiceSpec]:
         """Return the release's specs, without the parts that a rollback doesn't restore."""
         rows = (self._mirror.revisions[one.service_id, one.revision] for one in release.services)
         specs = [copy_with(row.spec, confined=False) for row in rows]
@@ -70,7 +70,7 @@ class RollbackInvariants:
             spec.task.force_update = 0
             for network in spec.task.networks:
                 network.network_id = ""
-        return specs
+        return [terms.without_routes(spec, is_protected=has_passwords) for spec in specs]
 
     def _check_new(self, release: api.Release, changes: Sequence[StoreChange]) -> None:
         written = [c.new for c in changes if isinstance(c.new, api.ServiceRevision)]
@@ -80,7 +80,9 @@ class RollbackInvariants:
         if not release.rollback_to:
             return
         target = self._releases_by_stack[release.stack][release.rollback_to]
-        if self._list_specs(release) != self._list_specs(target):
+        has_passwords = self._mirror.has_passwords(release.stack)
+        new, old = (self._list_specs(one, has_passwords=has_passwords) for one in (release, target))
+        if new != old:
             raise Violation(_RESTORED, release.id)
         if target.was_up or target.result.state == api.RELEASE_STATE_SUCCEEDED:
             self._restored_jobs |= {

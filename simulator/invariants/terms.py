@@ -90,9 +90,18 @@ def run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
     if one is other:
         return True
     # If a domain's port is replaced, new tasks must show that they listen on it.
-    first, second = ({domain.port for domain in spec.domains} for spec in (one, other))
+    first, second = ({d.port for d in spec.domains if not d.skips_checks} for spec in (one, other))
     keeps_ports = first <= second or second <= first
     return keeps_ports and _describe_container(one) == _describe_container(other)
+
+
+def without_routes(spec: api.ServiceSpec, *, is_protected: bool) -> api.ServiceSpec:
+    """Return a copy without the domains, and without the ports that a rollback may withhold."""
+    copy = copy_with(spec)
+    copy.ClearField("domains")
+    if is_protected:
+        copy.endpoint.CopyFrom(api.EndpointSpec(mode=spec.endpoint.mode))
+    return copy
 
 
 def _describe_container(spec: api.ServiceSpec) -> object:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from simulator.invariants.mirror import EXITED_STATES, Mirror, created_tasks, task_updates
-from simulator.invariants.terms import config_of, is_excused, monitor_ns
+from simulator.invariants.terms import config_of, is_excused, monitor_ns, without_routes
 from simulator.trace import short_id
 from simulator.violation import Violation
 from swarm import api
@@ -14,6 +14,7 @@ from swarm.model.messages import copy_with
 from swarm.model.services.modes import replicas_of
 from swarm.model.services.tasks import SlotKey, is_desired_running, slot_key
 from swarm.model.services.updates import awaited_to_complete, in_progress, is_paused
+from swarm.model.stacks.stacks import stack_of
 
 
 class UpdateInvariants:
@@ -151,7 +152,10 @@ class UpdateInvariants:
         row = self._mirror.revisions[new.id, new.revision]
         earlier = self._mirror.revisions[new.id, old.previous_revision].spec
         # A deployer's rollback confines the spec that it restores.
-        if row.spec != copy_with(earlier, confined=earlier.confined or row.spec.confined):
+        earlier = copy_with(earlier, confined=earlier.confined or row.spec.confined)
+        is_protected = self._mirror.has_passwords(stack_of(earlier.annotations.labels))
+        got, wanted = (without_routes(s, is_protected=is_protected) for s in (row.spec, earlier))
+        if got != wanted:
             raise Violation(
                 "a rollback ends at the old spec",
                 f"{new.name} r{new.revision} is not as r{old.previous_revision} was",

@@ -12,10 +12,19 @@ from simulator.world.cluster import Cluster
 from simulator.world.containers import BROKEN_IMAGE
 from simulator.world.loop import Running, Wait, spawn
 from swarm import api
+from swarm.manager.core.controlapi import objects, resolve
+from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.stacks import releases, stack_rollback
+from swarm.manager.core.store import Ids, View
 from swarm.model.networks.proxy import PROXY_NETWORK
 
 STACK = "domains"
 SERVICES = (f"{STACK}_web", f"{STACK}_api")
+_PATHS_BY_NAME = {
+    "a.domains.test": ("", "/api"),
+    "b.domains.test": ("/api",),
+    "*.domains.test": ("",),
+}
 _NETWORKS = [
     api.NetworkSpec(
         annotations=api.Annotations(name=f"{STACK}_{kind}"), internal=kind == "internal"
@@ -52,7 +61,7 @@ class ProxyAdmin(StackUser):
 
 
 class DomainUser(StackUser):
-    """Moves domains between two services, and changes their ports and networks."""
+    """Moves domains and paths between two services, changes their ports, and rolls back."""
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster, STACK)
@@ -62,12 +71,30 @@ class DomainUser(StackUser):
             yield from self._deploy_version(may_fail=not step)
             if not step:
                 yield self._rng.expovariate(0.5)
+                if self._rng.random() < 0.5:
+                    yield from self._write(self._draw_undoing(), "undoes")
             elif (yield from wait_for(self._cluster, lambda v: running_tasks(v, SERVICES[0]))):
                 self._cluster.goals.reach(STACK, "ran")
         while self._caller.has_open_write:
             yield 0.2
         while not isinstance((yield from self._deploy_version(may_fail=False)), control.Done):
             yield 0.5
+
+    def _draw_undoing(self) -> control.Build:
+        """Return a rollback of the stack or of a service, or a service's removal."""
+        name, kind = self._rng.choice(SERVICES), self._rng.randrange(4)
+
+        def build(view: View, ids: Ids, now_ns: int) -> api.Transaction:
+            if kind < 2:
+                to = max(0, releases.require_releases(view, STACK)[-1].number - 1)
+                request = api.RollbackStackRequest(name=STACK, to=to)
+                return stack_rollback.rollback(view, request, ids, now_ns, STACK)[0]
+            key = resolve.service(view, name).id
+            if kind == 2:
+                return service.rollback(view, key, 0, now_ns, STACK)
+            return objects.remove(view, api.Service, key, STACK)
+
+        return build
 
     def _deploy_version(self, *, may_fail: bool) -> control.Steps:
         rng, services = self._rng, [specs.new_spec(name) for name in SERVICES]
@@ -78,7 +105,7 @@ class DomainUser(StackUser):
             for network in rng.sample(_NETWORKS, rng.randint(0, 2)):
                 spec.task.networks.add(network_id=network.annotations.name)
             if rng.random() < 0.3:
-                spec.endpoint.ports.add(target_port=82)
+                spec.endpoint.ports.add(target_port=rng.choice((80, 82)), open=rng.random() < 0.8)
             elif rng.random() < 0.3:
                 spec.endpoint.mode = api.ENDPOINT_MODE_DNSRR
             if not may_fail:
@@ -86,8 +113,18 @@ class DomainUser(StackUser):
                 spec.update.failure_action = api.UPDATE_FAILURE_ACTION_CONTINUE
             elif rng.random() < 0.3:
                 spec.task.container.image = BROKEN_IMAGE
-        for name in ("a.domains.test", "b.domains.test", "*.domains.test"):
-            domain = rng.choice(services).domains.add(name=name, port=rng.choice((80, 80, 81)))
+        for name, paths in _PATHS_BY_NAME.items():
+            entries = [
+                rng.choice(services).domains.add(
+                    name=name, path=path, port=rng.choice((80, 80, 81))
+                )
+                for path in paths
+            ]
             if rng.random() < 0.5:
-                domain.passwords["anna"] = PASSWORD_HASH
+                rng.choice(entries).passwords["anna"] = PASSWORD_HASH
+            elif not may_fail or rng.random() < 0.8:
+                for entry in entries:
+                    entry.open = True
+        for port in (one for spec in services for one in spec.endpoint.ports if not may_fail):
+            port.open = True
         return self._deploy(services, networks=_NETWORKS)

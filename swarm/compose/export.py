@@ -225,7 +225,8 @@ def _write_health_check(check: api.HealthCheck) -> _Section:
 
 def _write_port(port: api.PortConfig) -> str | _Section:
     protocol = enum_names.PROTOCOL.name_of(port.protocol)
-    if port.name or port.publish_mode == api.PUBLISH_MODE_HOST or not port.published_port:
+    is_of_host = port.publish_mode == api.PUBLISH_MODE_HOST
+    if port.name or port.open or is_of_host or not port.published_port:
         return _section(
             name=port.name,
             target=port.target_port,
@@ -233,6 +234,7 @@ def _write_port(port: api.PortConfig) -> str | _Section:
             host_ip=address_of(port),
             protocol=protocol,
             mode=enum_names.PUBLISH_MODE.name_of(port.publish_mode),
+            **{"x-open": port.open},
         )
     source = format_host_port(address_of(port), port.published_port)
     return f"{source}:{port.target_port}/{protocol}".removesuffix("/tcp")

@@ -9,7 +9,8 @@ from collections.abc import Iterable
 
 from swarm import api
 from swarm.migrations.from_0_4 import routes
-from swarm.model.networks.routers import gather_labels, list_bypasses
+from swarm.model.networks.proxy import gather_labels
+from swarm.model.networks.routers import list_bypasses
 
 
 def spelled_out(spec: api.ServiceSpec, others: Iterable[api.ServiceSpec]) -> bool:

@@ -134,7 +134,8 @@ def ports(current: _Ports, added: Iterable[_Ports], removed: Iterable[_Ports]) -
     kept = (p for p in current if gone.isdisjoint({(_target(p), ""), (_target(p), p.host_ip)}))
     by_text = {_port_text(port): port for port in kept}
     for port in merge_duplicates(chain(*added)):
-        by_text.setdefault(_port_text(port), port).ipv4_only = port.ipv4_only
+        known = by_text.setdefault(_port_text(port), port)
+        known.ipv4_only, known.open = port.ipv4_only, port.open
     return [by_text[text] for text in sorted(by_text)]
 
 

@@ -55,6 +55,8 @@ def _parse_long(text: str) -> list[api.PortConfig]:
                 published = _parse_long_range("published", value)
             case "host_ip":
                 set_address(port, value)
+            case "open" if value in ("true", "false"):
+                port.open = value == "true"
             case _:
                 raise ValueError(f"invalid field key: {key}")
     if not any(targets):

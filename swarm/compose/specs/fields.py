@@ -50,6 +50,11 @@ class Fields:
         node = self._left.pop(key, None)
         return None if isinstance(node, Scalar) and node.value in (None, "") else node
 
+    def use_extension(self, key: str) -> None:
+        """Let the other methods read a key that begins with x-. They ignore all other such keys."""
+        if key in self.node.entries:
+            self._left[key] = self.node.entries[key]
+
     def text(self, key: str) -> str:
         """Return the string at `key`, or "" if it is not set."""
         node = self.pop_node(key)

@@ -40,6 +40,8 @@ def _parse_port(port: Fields) -> api.PortConfig:
     config = api.PortConfig(name=port.text("name"), target_port=target)
     config.protocol = port.enum_value("protocol", enum_names.PROTOCOL)
     config.publish_mode = port.enum_value("mode", enum_names.PUBLISH_MODE)
+    port.use_extension("x-open")
+    config.open = bool(port.boolean("x-open"))
     try:
         set_address(config, port.text("host_ip"))
     except ValueError:

@@ -17,7 +17,7 @@ from swarm.model.docker.preserve_fields import preserve_service_fields
 from swarm.model.docker.service import service_spec_from_json, service_to_json
 from swarm.model.docker.service_defaults import find_explicit_defaults, hide_defaults
 from swarm.model.images.reference import short_name
-from swarm.model.networks.routers import gather_labels
+from swarm.model.networks.proxy import gather_labels
 from swarm.model.services.autoscaling import warn_of_ignored_count
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import drop_inapplicable_settings

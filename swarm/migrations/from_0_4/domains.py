@@ -45,10 +45,10 @@ def _undo_ranking(old: api.ServiceSpec) -> api.ServiceSpec:
 
     A domain needs no such change, because it ranks below each hand-written rule for its name.
     """
-    if not routers.is_small(routers.gather_labels(old)):
+    if not routers.is_small(proxy.gather_labels(old)):
         raise ValueError("It has too many routers.")
     ranked = routes.spell_out(old)
-    ranked.annotations.labels.update(routers.gather_labels(ranked))
+    ranked.annotations.labels.update(proxy.gather_labels(ranked))
     labels = (spec := copy_with(ranked)).annotations.labels
     for router in routes.list_generated_routers(spec):
         key = routes.find_key(labels, f"{router}.rule")

@@ -13,7 +13,7 @@ from itertools import product
 from swarm import api
 from swarm.model.messages import copy_with
 from swarm.model.networks import routers
-from swarm.model.networks.proxy import ROUTERS, is_enabled
+from swarm.model.networks.proxy import ROUTERS, gather_labels, is_enabled
 from swarm.model.networks.routers import EXCEPT, HOST, MIDDLEWARES, Labels
 
 HOST_LIST = re.compile(rf"{HOST.pattern}(?:\s*\|\|\s*{HOST.pattern})*", re.IGNORECASE)
@@ -43,18 +43,18 @@ def move_container_middlewares(old: api.ServiceSpec) -> api.ServiceSpec:
 
     A service with a domain is refused for such a label. Its domains or its own labels have them.
     """
-    spec, given = copy_with(old), routers.gather_labels(old)
+    spec, given = copy_with(old), gather_labels(old)
     labels, name = spec.task.container.labels, rf"{_name_routers(spec)}-[0-9]{{1,5}}\.middlewares"
     if spec.domains or (list_generated_routers(spec) and is_enabled(given)):
         for key in [key for key in labels if re.fullmatch(name, key, re.IGNORECASE)]:
             del labels[key]
-    spec.annotations.labels.update(dict(given.items() - routers.gather_labels(spec).items()))
+    spec.annotations.labels.update(dict(given.items() - gather_labels(spec).items()))
     return spec
 
 
 def spell_out(spec: api.ServiceSpec) -> api.ServiceSpec:
     """Return a copy whose labels keep their protections. A second call changes nothing."""
-    given, generated = routers.gather_labels(spec), list_generated_routers(spec)
+    given, generated = gather_labels(spec), list_generated_routers(spec)
     labels = given | _add_www_names(given, generated)
     rule_by_router, protected = routers.list_rules(labels), routers.list_protected(labels)
     written = _drop_exclusions(rule_by_router, protected)

@@ -114,7 +114,7 @@ def _without_newer_options(mount: api.Mount) -> api.Mount:
 def _preserve_port_addresses(
     ports: Sequence[api.PortConfig], before: Sequence[api.PortConfig]
 ) -> None:
-    """Restore each port's address, which Docker's clients drop.
+    """Restore each port's address and its mark `open`, which Docker's clients drop.
 
     Otherwise an update would publish the port on all of the node's addresses.
     """
@@ -125,6 +125,7 @@ def _preserve_port_addresses(
         if not port.host_ip and (same := unmatched.get(_identify_port(port))):
             old = same.pop(0)
             port.host_ip, port.ipv4_only = old.host_ip, old.ipv4_only
+            port.open = old.open
 
 
 def _identify_port(port: api.PortConfig) -> tuple[int, int, int]:

@@ -27,7 +27,7 @@ LABEL_PREFIXES = ("traefik.", "caddy")
 ROUTERS, SERVICES = "traefik.http.routers.", "traefik.http.services."
 _PORT = "loadbalancer.server.port"
 _HOST = re.compile(r"host(?:sni)?\(\s*[`\"]([-*.a-z0-9]{1,253})[`\"]")
-# A wildcard's rule can rank below a domain's, and Traefik 3 refuses several names in one Host.
+# A wildcard's rule ranks below a domain's, and Traefik 3 refuses several names in one Host.
 _WILDCARD_OR_LIST = re.compile(r"host\([^()]*[*,]")
 # These labels may ask for a password or check an address, in Traefik 3, Traefik 1 or Caddy.
 _PROTECTION = re.compile(
@@ -56,11 +56,26 @@ def is_enabled(labels: Mapping[str, str]) -> bool:
     return _lower_labels(labels).get("traefik.enable") in ("1", "t", "true")
 
 
+def gather_labels(spec: api.ServiceSpec) -> dict[str, str]:
+    """Return the labels that Traefik gets. Without a domain, the container's routes count too."""
+    own, of_container = spec.annotations.labels, spec.task.container.labels
+    if spec.domains or not is_enabled(own):
+        return dict(own)
+    taken, prefixes = {key.lower() for key in own}, ("traefik.http", "traefik.tcp")
+    keys = (key for key in sorted(of_container) if key.lower().startswith(prefixes))
+    return {**own, **{key: of_container[key] for key in keys if key.lower() not in taken}}
+
+
+def list_hosts_in_rule(rule: str) -> list[str]:
+    hosts = {host.removesuffix(".") for host in _HOST.findall(rule.lower())}
+    return sorted(hosts - {"*"})
+
+
 def list_labelled_hosts(spec: api.ServiceSpec) -> list[str]:
     """Return the hosts in the rules of the service's hand-written routers."""
-    labels = _lower_labels(spec.annotations.labels) if is_enabled(spec.annotations.labels) else {}
+    labels = _lower_labels(gather_labels(spec)) if is_enabled(spec.annotations.labels) else {}
     rules = (value for key, value in labels.items() if key.endswith(".rule"))
-    return sorted({host.removesuffix(".") for rule in rules for host in _HOST.findall(rule)})
+    return sorted({host for rule in rules for host in list_hosts_in_rule(rule)})
 
 
 def list_hosts(spec: api.ServiceSpec) -> list[str]:
@@ -99,10 +114,7 @@ def list_protections(spec: api.ServiceSpec) -> set[str]:
 
 
 def check_labels(spec: api.ServiceSpec) -> None:
-    """Raise ValueError if a label seems to protect or change a domain, but wouldn't.
-
-    Traefik drops a router with a mistake. The domain's own route would then serve everybody.
-    """
+    """Raise ValueError if a label seems to protect or change a domain, but wouldn't."""
     own, of_container = map(_lower_labels, list_proxy_labels(spec))
     name = re.escape(spec.annotations.name.lower().replace(".", "-"))
     of_domain = re.compile(rf"traefik\.http\.(routers|services)\.{name}(-redirect)?-[0-9]+\.")
@@ -126,24 +138,20 @@ def check_labels(spec: api.ServiceSpec) -> None:
 
 
 def _has_whole_router(labels: Mapping[str, str], key: str) -> bool:
-    """Return True if the router that a label names beats a domain, and has all that it uses."""
+    """Return True if the router that a label names has its own host and its own service."""
     if not key.startswith((ROUTERS, SERVICES)):
         return False
     router = ROUTERS + key.split(".")[3]
-    services = _list_names(labels, SERVICES)
-    service = labels.get(f"{router}.service", min(services) if len(services) == 1 else "")
-    defined = {*_list_names(labels, "traefik.http.middlewares."), "https-redirect"}
-    middlewares = split_list(labels.get(f"{router}.middlewares", ""))
-    rule, priority = labels.get(f"{router}.rule", ""), labels.get(f"{router}.priority", "")
-    return (
-        # Only a rule with a full name is sure to be longer than a domain's, and to rank above it.
-        bool(_HOST.search(rule) and not _WILDCARD_OR_LIST.search(rule))
-        and (not priority or (priority.isdecimal() and float(priority) >= len(rule)))
-        and "https" in split_list(labels.get(f"{router}.entrypoints", "https"))
-        and (service.removesuffix("@swarm") in services or service.endswith("@internal"))
-        # We can't see another service's definitions, so its middleware needs the provider's name.
-        and all(one in defined or one.endswith("@swarm") for one in middlewares)
-    )
+    service, rule = find_service(labels, router), labels.get(f"{router}.rule", "")
+    has_service = service in _list_names(labels, SERVICES) or service.endswith("@internal")
+    return has_service and bool(_HOST.search(rule) and not _WILDCARD_OR_LIST.search(rule))
+
+
+def find_service(lowered: Mapping[str, str], router: str) -> str:
+    """Return the name of a router's service. Traefik takes the only one if none is named."""
+    services = _list_names(lowered, f"traefik.{router.split('.')[1]}.services.")
+    only = min(services) if len(services) == 1 else ""
+    return lowered.get(f"{router}.service", only).lower().removesuffix("@swarm")
 
 
 def _list_names(labels: Mapping[str, str], prefix: str) -> set[str]:

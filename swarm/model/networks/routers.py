@@ -1,4 +1,4 @@
-"""Compare the hand-written routers of one service, to find a page that skips its protection.
+"""Read the hand-written routers of a service, and find a page that skips its router's protection.
 
 Traefik prefers the longer rule, so a list of hosts takes /admin from the router with the password.
 Source: Traefik's reference, "Rules & Priority". A router is named by the beginning of its labels.
@@ -8,10 +8,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 from itertools import product
 
 from swarm import api
-from swarm.model.networks.proxy import ROUTERS, is_enabled, split_list
+from swarm.model.limits import DOMAIN_PATH_LENGTH_MAX
+from swarm.model.networks import proxy
+from swarm.model.networks.proxy import ROUTERS, split_list
+from swarm.model.networks.router_rules import can_match_unnamed_host
+from swarm.model.services.containers import is_container
 
 MIDDLEWARES = "traefik.http.middlewares."
 HOST = re.compile(r"host\(\s*[`\"]([^`\"]{0,252}[^`\".])\.?[`\"]\s*\)", re.IGNORECASE)
@@ -19,7 +24,12 @@ HOST = re.compile(r"host\(\s*[`\"]([^`\"]{0,252}[^`\".])\.?[`\"]\s*\)", re.IGNOR
 EXCEPT = ") && !("
 _PATH = re.compile(r"(?<!!)path(?:prefix)?\(\s*[`\"]([^`\"]*)", re.IGNORECASE)
 _WILDCARD = re.compile(r"hostregexp\(|host\(\s*[`\"]\*", re.IGNORECASE)
-_PROTECTING_TYPE = re.compile(r"\w+auth|ip(allow|white)list|chain|plugin")
+_CLOSING_TYPE = re.compile(r"\w+auth|ip(allow|white)list")
+_PROTECTING_TYPE = re.compile(rf"{_CLOSING_TYPE.pattern}|chain|plugin")
+_ANY_TYPE = re.compile(r".*")
+_ALL_MIDDLEWARES = (MIDDLEWARES, "traefik.tcp.middlewares.")
+_RULE_KEY = re.compile(r"(traefik\.(http|tcp)\.routers\.([^.]{1,200}))\.rule")
+_PORT = re.compile(r"(?:^|:)([0-9]{1,5})/?$")
 # The work grows with the square of both.
 _ROUTERS_MAX, _RULES_LENGTH_MAX = 20, 16 << 10
 _PRIORITY_DIGITS_MAX = 19  # Traefik reads it as a 64-bit number.
@@ -27,14 +37,86 @@ _PRIORITY_DIGITS_MAX = 19  # Traefik reads it as a 64-bit number.
 Labels = Mapping[str, str]
 
 
-def gather_labels(spec: api.ServiceSpec) -> dict[str, str]:
-    """Return the labels that Traefik gets. Without a domain, the container's routes count too."""
-    own, of_container = spec.annotations.labels, spec.task.container.labels
-    if spec.domains or not is_enabled(own):
-        return dict(own)
-    taken, prefixes = lower_keys(own), ("traefik.http", "traefik.tcp")
-    keys = (key for key in sorted(of_container) if key.lower().startswith(prefixes))
-    return {**own, **{key: of_container[key] for key in keys if key.lower() not in taken}}
+@dataclass(frozen=True, slots=True)
+class Router:
+    """A hand-written router. All texts except `path` are in lowercase."""
+
+    name: str
+    prefix: str
+    is_tcp: bool
+    rule: str
+    priority: int
+    hosts: tuple[str, ...]
+    # True if it can get HTTPS requests for a host that its rule doesn't name in full.
+    takes_unnamed_hosts: bool
+    path: str
+    # This is 0 if the service's own labels don't say which port the router leads to.
+    port: int
+    # These may refuse a visitor. With `is_closed`, we see that one of them does.
+    middlewares: frozenset[str]
+    is_closed: bool
+
+
+def list_routers(spec: api.ServiceSpec) -> list[Router]:
+    """Return the HTTP and TCP routers that Traefik reads from a service."""
+    if not proxy.is_enabled(spec.annotations.labels) or is_container(spec):
+        return []
+    lowered = lower_keys(proxy.gather_labels(spec))
+    harmless, closing = _list_harmless(lowered), _list_middlewares(lowered, _CLOSING_TYPE)
+    found: list[Router] = []
+    for prefix, kind, name in (m.groups() for m in map(_RULE_KEY.fullmatch, sorted(lowered)) if m):
+        rule, used = lowered[f"{prefix}.rule"], _list_used(lowered, prefix)
+        server = (
+            f"traefik.{kind}.services.{proxy.find_service(lowered, prefix)}.loadbalancer.server"
+        )
+        port = _PORT.search(lowered.get(f"{server}.port") or lowered.get(f"{server}.url", ""))
+        points = split_list(lowered.get(f"{prefix}.entrypoints", "").lower()) or ["https"]
+        router = Router(
+            name=name,
+            prefix=prefix,
+            is_tcp=kind == "tcp",
+            rule=rule.lower(),
+            priority=_read_priority(lowered, prefix),
+            hosts=tuple(proxy.list_hosts_in_rule(rule)),
+            takes_unnamed_hosts="https" in points and can_match_unnamed_host(rule),
+            path=_find_path(rule).rstrip("/")[:DOMAIN_PATH_LENGTH_MAX],
+            port=int(port[1]) if port else 0,
+            middlewares=frozenset(used - harmless),
+            is_closed=not used.isdisjoint(closing),
+        )
+        found.append(router)
+    return found
+
+
+def may_protect(spec: api.ServiceSpec) -> bool:
+    """Return True if the service's labels for a proxy may keep a visitor out, here or elsewhere."""
+    own, of_container = proxy.list_proxy_labels(spec)
+    lowered = lower_keys(of_container | own)
+    harmless = _list_harmless(lowered)
+    return bool(_list_middlewares(lowered, _PROTECTING_TYPE)) or any(
+        not key.endswith(".middlewares") or _list_used(lowered, key.rpartition(".")[0]) - harmless
+        for key in proxy.list_protections(spec)
+    )
+
+
+def _list_middlewares(lowered: Labels, types: re.Pattern[str]) -> set[str]:
+    """Return the names of the middlewares of these types that the labels define."""
+    keys = (key.split(".") for key in lowered if key.startswith(_ALL_MIDDLEWARES))
+    return {parts[3] for parts in keys if types.fullmatch(parts[3:5][-1])}
+
+
+def _list_harmless(lowered: Labels) -> set[str]:
+    defined = _list_middlewares(lowered, _ANY_TYPE)
+    return {"https-redirect", *defined} - _list_middlewares(lowered, _PROTECTING_TYPE)
+
+
+def _list_used(lowered: Labels, router: str) -> set[str]:
+    names = split_list(lowered.get(f"{router}.middlewares".lower(), "").lower())
+    return {name.removesuffix("@swarm") for name in names}
+
+
+def _find_path(rule: str) -> str:
+    return min(_PATH.findall(rule.partition(EXCEPT)[0]), default="/")
 
 
 def list_bypasses(labels: Labels) -> Iterator[tuple[str, str]]:
@@ -55,9 +137,13 @@ def list_bypasses(labels: Labels) -> Iterator[tuple[str, str]]:
 
 def rank(labels: Labels, router: str) -> int:
     """Return a router's priority. Without a label, that is the length of its rule."""
-    lowered = lower_keys(labels)
+    return _read_priority(lower_keys(labels), router)
+
+
+def _read_priority(lowered: Labels, router: str) -> int:
     priority = lowered.get(f"{router}.priority".lower(), "")[:_PRIORITY_DIGITS_MAX]
-    return int(priority) if priority.isdecimal() else len(lowered[f"{router}.rule".lower()])
+    is_number = priority.removeprefix("-").isdecimal()
+    return (int(priority) if is_number else 0) or len(lowered[f"{router}.rule".lower()])
 
 
 def list_raised_wildcards(old: Labels, new: Labels) -> Iterator[str]:
@@ -87,23 +173,15 @@ def is_small(labels: Labels) -> bool:
 def list_protected(labels: Labels) -> list[str]:
     """Return the routers with a middleware that may refuse a visitor, or that we can't see."""
     lowered = lower_keys(labels)
-    defined = [key.split(".")[3:5] for key in lowered if key.startswith(MIDDLEWARES)]
-    protecting = {one[0] for one in defined if _PROTECTING_TYPE.fullmatch(one[-1])}
-    harmless = {"https-redirect", *(one[0] for one in defined)} - protecting
-
-    def is_protected(router: str) -> bool:
-        names = split_list(lowered.get(f"{router}.middlewares".lower(), "").lower())
-        return any(name.removesuffix("@swarm") not in harmless for name in names)
-
-    return list(filter(is_protected, list_rules(labels))) if is_small(labels) else []
+    harmless = _list_harmless(lowered)
+    compared = list_rules(labels) if is_small(labels) else ()
+    return [router for router in compared if _list_used(lowered, router) - harmless]
 
 
 def is_wider(lowered: Labels, router: str, other: str, *, is_protected: bool) -> bool:
     """Return True if a router could take requests that are meant for the protected `other`."""
     rule, other_rule = (lowered[f"{one}.rule".lower()] for one in (router, other))
-    path, other_path = (
-        min(_PATH.findall(one.partition(EXCEPT)[0]), default="/") for one in (rule, other_rule)
-    )
+    path, other_path = _find_path(rule), _find_path(other_rule)
     points, other_points = (lowered.get(f"{one}.entrypoints".lower()) for one in (router, other))
     if (points == "http") != (other_points == "http") or not other_path.startswith(path):
         return False

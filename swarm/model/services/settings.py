@@ -186,6 +186,8 @@ PORTS_PROXY_PROTOCOL = Setting("swarm.ports.proxy-protocol", "false", _parse_swi
 # The path that is asked for on each of the service's domains, or NO_SITE_CHECK.
 SITE_CHECK = Setting("swarm.site.check", "/", _parse_site_path, "/healthz")
 NO_SITE_CHECK = "off"
+# These hand-written routers are meant to be open, even if a protected domain has the same port.
+OPEN_ROUTERS = Setting("swarm.site.open-routers", "", _parse_names, "webhooks")
 # Without this label, the cluster's setting says whether the service's data fails over.
 FAILOVER = Setting("swarm.failover", MANUAL, parse_failover, "10m")
 # The target that gets the service's local volumes in place of the default target, or NO_BACKUP.
@@ -223,6 +225,7 @@ _SETTINGS: tuple[Setting[Any], ...] = (
     PORTS_PREFER_SAME_NODE,
     PORTS_PROXY_PROTOCOL,
     SITE_CHECK,
+    OPEN_ROUTERS,
     FAILOVER,
     BACKUP,
     BACKUP_EXCLUDE,

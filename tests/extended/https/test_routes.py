@@ -35,10 +35,11 @@ FORGED = "-H 'X-Forwarded-For: 203.0.113.9'"
 ENCRYPTED = "-H 'X-Forwarded-Proto: https'"
 LONG_S = 70  # Traefik's own readTimeout is 60 s.
 HASH = "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ="  # The password is "secret".
+BY_HAND = "hand.example.com"
 ADMIN_ROUTER = [
     "traefik.enable=true",
     "traefik.swarm.lbswarm=true",
-    f"traefik.http.routers.shop-admin.rule=Host(`{DOMAIN}`) && PathPrefix(`/admin`)",
+    f"traefik.http.routers.shop-admin.rule=Host(`{BY_HAND}`) && PathPrefix(`/admin`)",
     "traefik.http.routers.shop-admin.middlewares=shop-login",
     f"traefik.http.middlewares.shop-login.basicauth.users=anna:{HASH}",
     "traefik.http.services.shop-admin.loadbalancer.server.port=3000",
@@ -84,11 +85,12 @@ def site() -> Iterator[HttpsSite]:
         site.deploy_traefik(TRUSTED)
         staff = {"name": "staff.example.com:3000", "passwords": {"anna": "secret", "ben": HASH}}
         office = {"name": "office.example.com:3000", "allow": [OFFICE, VISITOR_6, "203.0.113.0/24"]}
-        marked = {"name": "marked.example.com:3000", "middlewares": ["mark"]}
+        marked = {"name": "marked.example.com:3000", "middlewares": ["mark"], "open": True}
         names = (f"{DOMAIN}:3000", f"old.example.com={DOMAIN}")
         services = {
-            "web": describe_service(
-                "web", *names, networks=["traefik-public"], deploy={"labels": ADMIN_ROUTER}
+            "web": describe_service("web", *names),
+            "admin": describe_service(
+                "admin", networks=["traefik-public"], deploy={"labels": ADMIN_ROUTER}
             ),
             "staff": describe_service(
                 "staff", staff, office, marked, deploy={"labels": MIDDLEWARE}
@@ -102,7 +104,7 @@ def site() -> Iterator[HttpsSite]:
             lab.outside.shell(f"ip address add dev eth0 {address}")
         for name, service in (("shop", "web"), ("a", "tenants"), ("marked", "staff")):
             wait_for_page(site, f"{name}.example.com", service)
-        until(lambda: visit(site, f"{DOMAIN}/admin").endswith("401"), WAIT_S, "labels are read")
+        until(lambda: visit(site, f"{BY_HAND}/admin").endswith("401"), WAIT_S, "labels are read")
         yield site
 
 
@@ -178,22 +180,24 @@ def test_named_middleware_opens_no_other_route(site: HttpsSite) -> None:
 
 def test_missing_middleware_closes_its_domain(site: HttpsSite) -> None:
     broken = {"name": "broken.example.com:3000", "middlewares": ["typo"]}
-    services = {"web": describe_service("broken", broken, "control.example.com:3000")}
+    control = {"name": "control.example.com:3000", "open": True}
+    services = {"web": describe_service("broken", broken, control)}
     site.lab.swarmctl(f"stack deploy -d -c {site.write_compose_file('a', services=services)} a")
     wait_for_page(site, "control.example.com", "broken")
     for host in ("broken.example.com", "BROKEN.example.com."):
         assert visit(site, "broken.example.com", f"-H 'Host: {host}'").endswith("404")
 
 
-def test_whole_router_protects_a_path_of_a_domain(site: HttpsSite) -> None:
-    site.lab.swarmctl(f"service update -d --domain-add www.{DOMAIN}:3000 shop_web")
-    wait_for_page(site, f"www.{DOMAIN}", "web")
+def test_hand_written_router_has_its_whole_host(site: HttpsSite) -> None:
+    add = f"service update -d --domain-add {BY_HAND}:3000 shop_web 2>&1; [ $? = 1 ]"
+    assert "If its middleware were missing" in site.lab.swarmctl(add)
     for method in ("GET", "PUT -d a"):
-        assert visit(site, f"{DOMAIN}/admin", f"-X {method}").endswith("401")
-        assert visit(site, f"{DOMAIN}/admin", f"-X {method} -u anna:secret").endswith("200")
-        # The router has only port 443, so its host must have no route on port 80.
+        assert visit(site, f"{BY_HAND}/admin", f"-X {method}").endswith("401")
+        assert visit(site, f"{BY_HAND}/admin", f"-X {method} -u anna:secret").endswith("200")
+        # The wildcard gets no request that the router leaves, also on port 80.
+        assert visit(site, BY_HAND, f"-X {method}").endswith("404")
         behind_balancer = f"-X {method} --interface {CDN} {ENCRYPTED}"
-        assert visit(site, f"http://{DOMAIN}/admin", behind_balancer).endswith("404")
+        assert visit(site, f"http://{BY_HAND}/admin", behind_balancer).endswith("404")
 
 
 def test_password_in_labels_without_a_router_is_refused(site: HttpsSite) -> None:
@@ -252,7 +256,7 @@ def test_deployer_cannot_disturb_other_sites(site: HttpsSite) -> None:
     deploy_blog(0, deploy=nowhere, environment={f"V{n}": "x" * 60_000 for n in range(10)})
     lab.swarmctl(f"service update -d --label-add {MIDDLEWARE[1]}-again shop_staff")
     until(lambda: "-again" in visit(site, "marked.example.com", "-i"), WAIT_S, "labels are read")
-    assert visit(site, f"{DOMAIN}/admin").endswith("401")
+    assert visit(site, f"{BY_HAND}/admin").endswith("401")
     lab.client.services.remove("blog_web")
 
 

@@ -222,8 +222,10 @@ def test_upgrade_from_0_4_loses_nothing(site: SshSite, tmp_path: Path) -> None:
     site.run(DEPLOY)
     await_passwords(site, [f"https://admin.{DOMAIN}/health"])
     assert find_database(site) == before[3]
+    # The new file has dropped the name www and the router of /health, and a rollback keeps that.
     site.run("swarmctl stack rollback --to 1 shop")
-    await_passwords(site, PROTECTED)
+    await_passwords(site, [f"https://{name}.{DOMAIN}/health" for name in ("admin", "wiki")])
+    assert set(visit(site, f"https://www.{DOMAIN}/")) == {"404"}
     assert (list_images(site), read_files(site)) == (before[0], before[2])
     for node in site.nodes.values():
         assert "Traceback" not in node.path(LOG).read_text()

@@ -98,7 +98,8 @@ def test_conversion_survives_a_power_cut_and_a_rollback(machines: Machines) -> N
 
     run_script(n1, "swarmctl stack rollback --detach --to 1 site")
     await_web(n1, 1)
-    assert has_protected_domains(n1)
+    # The new file has removed the domains, and only a deployment brings them back.
+    assert "Domains:" not in run_script(n1, "swarmctl service inspect --pretty site_web")
     check_chat(n1)
 
 

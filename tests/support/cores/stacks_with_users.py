@@ -104,6 +104,11 @@ class StacksWithUsers(SmallCluster):
             caller, lambda: stack.deploy(self.store, request, self.ids, self.now_ns, caller.who)[0]
         )
 
+    def deploy_as_older_version(self, name: str, *specs: api.ServiceSpec) -> None:
+        """Deploy without the checks of a whole transaction, some of which older versions lacked."""
+        request = stack_request(name, *map(copy_with, specs))
+        self.request(stack.deploy(self.store, request, self.ids, self.now_ns, "root")[0])
+
     def load_image(self, caller: api.Caller, *names: str) -> str:
         image = api.Image(id=f"sha256:{next(self._numbers):064x}", names=names)
         self.write(caller, lambda: images.register(self.store, [image], caller.who, caller.user_id))

@@ -9,8 +9,8 @@ from swarm.migrations import from_0_5
 from swarm.migrations.from_0_4.domains import convert_domains, list_used_services
 from swarm.migrations.from_0_4.routes import move_container_middlewares, spell_out
 from swarm.model.networks.domains import format_domain
-from swarm.model.networks.proxy import list_proxy_labels
-from swarm.model.networks.routers import HOST, gather_labels, list_bypasses
+from swarm.model.networks.proxy import gather_labels, list_proxy_labels
+from swarm.model.networks.routers import HOST, list_bypasses
 from tests.support.cores.stacks_with_users import site_of
 from tests.support.upgrades.old_labels import (
     BY_HAND,

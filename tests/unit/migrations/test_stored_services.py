@@ -15,7 +15,8 @@ from swarm.migrations.from_0_4.domains import convert_domains
 from swarm.migrations.from_0_4.routes import move_container_middlewares
 from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.messages import copy_with
-from swarm.model.networks.routers import EXCEPT, gather_labels
+from swarm.model.networks.proxy import gather_labels
+from swarm.model.networks.routers import EXCEPT
 from swarm.model.services.updates import is_paused
 from tests.support.cores.routed_cluster import create_network
 from tests.support.cores.stacks_with_users import StacksWithDomains, site_of
@@ -53,7 +54,10 @@ class OldCluster(StacksWithDomains):
         self.change_node("n1", lambda row: row.description.engine.MergeFrom(engine))
 
     def release(self, spec: api.ServiceSpec, stack: str = "shop") -> None:
-        self.deploy(ROOT, stack, spec)
+        if self.level < FEATURE_LEVEL:
+            self.deploy_as_older_version(stack, spec)
+        else:
+            self.deploy(ROOT, stack, spec)
         self.pass_time(30)
 
     @property
@@ -94,17 +98,30 @@ def test_password_of_a_site_stays_without_new_tasks(cluster, is_on_container: bo
 
 def test_rollback_reaches_a_release_from_before_the_upgrade(cluster) -> None:
     cluster.release(old_site(GENERATED, WHOLE_SITE))
-    cluster.release(site_of("shop_web", "c.test:80"))
+    cluster.release(site_of("shop_web", "a.test:81", middlewares=["sso"]))
     cluster.restart()
     cluster.upgrade()
     request = api.RollbackStackRequest(name="shop")
     cluster.request(rollback(cluster.store, request, cluster.ids, cluster.now_ns, "")[0])
-    assert list_middlewares(cluster.site) == [["auth"], ["auth"]]
+    assert list(cluster.site.domains) == [api.Domain(name="a.test", port=80, middlewares=["sso"])]
+
+
+def test_converted_site_with_a_router_survives_a_rollback(cluster) -> None:
+    cluster.release(old_site(GENERATED | ONE_PATH))
+    cluster.restart()
+    cluster.upgrade()
+    converted, newer = cluster.site, copy_with(cluster.site)
+    newer.task.container.image = "newer"
+    cluster.release(newer)
+    request = api.RollbackStackRequest(name="shop")
+    cluster.write(ROOT, lambda: rollback(cluster.store, request, cluster.ids, 0, "")[0])
+    assert converted.domains
+    assert cluster.site == converted
 
 
 def test_rollback_reaches_routers_that_no_domain_can_replace(cluster) -> None:
     cluster.release(old_site(GENERATED | STICKY, WHOLE_SITE))
-    cluster.release(site_of("shop_web", "c.test:80"))
+    cluster.release(site_of("shop_web", ""))
     cluster.restart()
     cluster.upgrade()
     request = api.RollbackStackRequest(name="shop")

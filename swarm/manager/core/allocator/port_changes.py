@@ -8,12 +8,17 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.manager.core.store import View
+from swarm.manager.core.store.domains import Domains
 from swarm.model.messages import copy_with
+from swarm.model.networks.domains import has_protections
+from swarm.model.networks.entrances import describe_port, is_exposed
 from swarm.model.services.updates import is_paused
 
 
-def record_port_change(view: View, current: api.Service, service: api.Service) -> None:
-    """Remember the stable revision's ports in `service`, which has just got its new ports."""
+def record_port_change(
+    view: View, current: api.Service, service: api.Service, spec: api.ServiceSpec
+) -> None:
+    """Remember the stable revision's ports in `service`, which has just got the spec's ports."""
     old = current.ports
     if current.HasField("port_change"):
         is_same = service.stable_revision == current.stable_revision
@@ -22,7 +27,17 @@ def record_port_change(view: View, current: api.Service, service: api.Service) -
     stable = view.spec(service.id, service.stable_revision)
     # The old ports are incomplete if a deployment has given one of them to another service.
     if stable is not None and old != service.ports and len(old) == len(stable.endpoint.ports):
-        service.port_change.CopyFrom(api.PortChange(old_ports=old, new_ports=service.ports))
+        change = api.PortChange(old_ports=old, new_ports=service.ports)
+        if not _would_skip_protection(Domains(view, {service.id: spec}), spec, change):
+            service.port_change.CopyFrom(change)
+
+
+def _would_skip_protection(domains: Domains, spec: api.ServiceSpec, change: api.PortChange) -> bool:
+    """Return True if a protected site drops a port, which must close even if the update fails."""
+    kept = {describe_port(port).title for port in filter(is_exposed, change.new_ports)}
+    gone = {describe_port(port).title for port in filter(is_exposed, change.old_ports)} - kept
+    protections = (domains.find_protections(one.name) for one in spec.domains)
+    return bool(gone) and any(map(has_protections, protections))
 
 
 def with_serving_ports(view: View, service: api.Service) -> api.Service:

@@ -113,7 +113,7 @@ def _keep_stable_state(
 
     Scaling takes effect immediately.
     """
-    record_port_change(view, current, service)
+    record_port_change(view, current, service, spec)
     if service.HasField("port_change") and current.ports != service.ports:
         del service.ports[:]
         service.ports.extend(service.port_change.old_ports)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 from swarm import api
 from swarm.manager.core.alerts import problems as kinds
+from swarm.manager.core.allocator.protections import list_bypasses
 from swarm.manager.core.controlapi.networks.certificates import list_uncertified
 from swarm.manager.core.controlapi.networks.isolation import is_isolated
 from swarm.manager.core.controlapi.stacks.release_result import result_of
@@ -31,10 +32,11 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.dns_records import find_strays
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import View
+from swarm.manager.core.store.domains import find_protections
 from swarm.model.cluster.problems import describe_problem, drop_effects
 from swarm.model.failover import COPY_PERIOD_S, OFF, describe_seconds
 from swarm.model.messages import copy_with
-from swarm.model.networks.domains import is_domain
+from swarm.model.networks.domains import is_closed, is_domain
 from swarm.model.networks.networks import HOST
 from swarm.model.networks.proxy import list_hosts
 from swarm.model.services.sites import describe_answers, list_failed, name_site
@@ -291,7 +293,10 @@ def _judge_exposure(view: View, stack: str) -> api.VerdictLine:
         return _line(
             _GOOD, "nothing. It is an isolated copy, which can't reach the outside either."
         )
-    closed = {one.name for spec in specs for one in spec.domains if one.passwords or one.allow}
+    served = {one.name for spec in specs for one in spec.domains}
+    closed = {name for name in served if is_closed(find_protections(view, name))}
+    bypasses = list_bypasses(view, closed)
+    closed -= {fault.name for fault in bypasses}
     hosts = sorted({name for spec in specs for name in list_hosts(spec)})
     names = [f"{name} (protected)" if name in closed else name for name in hosts]
     parts = [join_names(names, _NAMES_SHOWN)] if names else []
@@ -300,8 +305,10 @@ def _judge_exposure(view: View, stack: str) -> api.VerdictLine:
     joined = ((spec, one.network_id) for spec in specs for one in spec.task.networks)
     if unconfined := [spec.annotations.name for spec, network in joined if network == HOST]:
         parts.append(f"each port of {join_names(sorted(unconfined))} that your firewall allows")
-    level = _WEAK if unconfined or warn_of_open_ports(services) else _GOOD
-    return _line(level, f"{', and '.join(parts) or 'nothing'}.")
+    text = f"{', and '.join(parts) or 'nothing'}."
+    for fault in bypasses[:1]:
+        return _line(_WEAK, text, fault.problem, remedy=fault.remedy)
+    return _line(_WEAK if unconfined or warn_of_open_ports(services) else _GOOD, text)
 
 
 def _sum_up_problems(

@@ -1,10 +1,11 @@
 """Find the services and the protections of a domain, and keep each path with one service."""
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from swarm import api
-from swarm.manager.core.store.kinds import by_covering_wildcard, by_domain
+from swarm.manager.core.store.kinds import Index, by_covering_wildcard, by_domain
 from swarm.manager.core.store.view import View
 from swarm.model.calls.rejections import Rejection
 from swarm.model.networks.domains import (
@@ -18,7 +19,7 @@ from swarm.model.networks.proxy import PROXY_NETWORK
 from swarm.model.stacks.stacks import stack_of_annotations
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Domains:
     """The cluster's domains, as they are after a change.
 
@@ -31,26 +32,30 @@ class Domains:
     def spec_of(self, service_id: str) -> api.ServiceSpec:
         return self.changed.get(service_id) or self.view.current_spec(service_id)
 
-    def list_ids(self, stored: Iterable[api.Service]) -> list[str]:
-        """Return the ids of the services that an index has found, and of the changed ones."""
-        return sorted({*(row.id for row in stored), *self.changed})
+    @cached_property
+    def _changed_ids_by_name(self) -> dict[str, set[str]]:
+        """Map each name in the changed specs, and its wildcard, to the services' ids."""
+        ids_by_name: dict[str, set[str]] = {}
+        for key, spec in self.changed.items():
+            for name in (n for one in spec.domains for n in (one.name, wildcard_of(one.name))):
+                ids_by_name.setdefault(name, set()).add(key)
+        return ids_by_name
 
     def list_entries(self, name: str) -> list[tuple[str, api.Domain]]:
         """Return each entry of a name, with its service's id."""
-        return self._select(self.view.find(api.Service, by_domain, name), name.__eq__)
+        return [(key, one) for key, one in self._find(by_domain, name) if one.name == name]
 
     def list_covered(self, name: str) -> list[tuple[str, api.Domain]]:
         """Return the entries that a name's protections may cover. A wildcard has other names'."""
         if name != wildcard_of(name):
             return self.list_entries(name)
-        stored = self.view.find(api.Service, by_covering_wildcard, name)
-        return self._select(stored, lambda other: wildcard_of(other) == name)
+        found = self._find(by_covering_wildcard, name)
+        return [(key, one) for key, one in found if wildcard_of(one.name) == name]
 
-    def _select(
-        self, stored: Collection[api.Service], is_wanted: Callable[[str], bool]
-    ) -> list[tuple[str, api.Domain]]:
-        found = ((key, one) for key in self.list_ids(stored) for one in self.spec_of(key).domains)
-        return [(key, one) for key, one in found if is_wanted(one.name)]
+    def _find(self, index: Index[api.Service], name: str) -> Iterator[tuple[str, api.Domain]]:
+        stored = (row.id for row in self.view.find(api.Service, index, name))
+        for key in sorted({*stored, *self._changed_ids_by_name.get(name, ())}):
+            yield from ((key, one) for one in self.spec_of(key).domains)
 
     def list_declaring(self, name: str) -> list[api.Domain]:
         """Return the entries whose protections cover a name. They all have the same.

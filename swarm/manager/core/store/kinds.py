@@ -20,6 +20,7 @@ from swarm.model.networks.domains import wildcard_of
 from swarm.model.networks.names import list_public_names
 from swarm.model.networks.networks import overlay_networks_of, parse_subnet
 from swarm.model.networks.proxy import list_hosts, list_labelled_hosts
+from swarm.model.networks.routers import list_routers
 from swarm.model.services.tasks import slot_key_of
 from swarm.model.services.updates import awaited_to_complete, reserved_ports
 from swarm.model.stacks.project_files import list_files_images
@@ -239,6 +240,11 @@ def by_labelled_host(revision: api.ServiceRevision) -> list[str]:
     return sorted({*hosts, *map(wildcard_of, hosts)})
 
 
+def by_unnamed_host(revision: api.ServiceRevision) -> list[bool]:
+    """Index the revisions with a router for a pattern of hosts, or for all hosts."""
+    return [True] if any(one.takes_unnamed_hosts for one in list_routers(revision.spec)) else []
+
+
 def by_stack(release: api.Release) -> tuple[str]:
     return (release.stack,)
 
@@ -348,6 +354,7 @@ KINDS: Sequence[Kind[Any]] = (
             by_public_name,
             by_host,
             by_labelled_host,
+            by_unnamed_host,
             by_stack_label,
         ],
     ),

@@ -567,6 +567,24 @@ def test_domains_are_added_moved_and_removed() -> None:
     assert removals_without_effect(spec, flags_of(update, *words, "web")) == ["--domain-rm c.org"]
 
 
+def test_remaining_path_keeps_the_protections() -> None:
+    spec = updated(with_domain(), "--domain-add", "a.org/api:81,strip_path=true")
+    spec.domains[0].allow.append("::1/128")
+    [path] = updated(spec, "--domain-rm", "a.org", "--domain-add", "a.org/api:82").domains
+    assert path == api.Domain(
+        name="a.org", path="/api", port=82, strip_path=True, allow=["::1/128"]
+    )
+    assert list_domains(updated(spec, "--domain-rm", "a.org/api")) == "a.org:80"
+
+
+def test_domain_and_port_are_declared_open() -> None:
+    words = "--domain-add", "a.org,open=true", "--publish-add", "published=1,target=80,open=true"
+    spec = updated(with_domain(), *words)
+    assert (spec.domains[0].open, spec.endpoint.ports[0].open) == (True, True)
+    spec = updated(spec, "--domain-rm", "a.org", "--domain-add", "a.org", "--publish-add", "1:80")
+    assert (spec.domains[0].open, spec.endpoint.ports[0].open) == (False, False)
+
+
 def test_redirect_is_added_kept_and_removed() -> None:
     spec = updated(with_domain("--domain=www.a.org:80"), "--domain-add", "www.a.org=a.org")
     spec = updated(spec, "--domain-add", "*.a.org")

@@ -60,6 +60,37 @@ def test_hash_is_kept(files, hashed):
     assert spec.domains[0].passwords == {"ann": hashed}
 
 
+def test_name_has_an_entry_for_each_path(files):
+    text = web("A.org/Api/:81, {name: a.org, path: /v2, port: 82, strip_path: true}")
+    stack = files.stack(text + "  front: {image: a, x-domains: [a.org:80]}")
+    spec = next(one for one in stack.services if one.annotations.name == "s_web")
+    assert list_domains(spec) == "a.org/Api:81 a.org/v2:82"
+    assert [one.strip_path for one in spec.domains] == [False, True]
+    assert list_awaited_domains(stack) == ["a.org"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "check", "page", "visited"),
+    [
+        ("", "/", "/api", "/api"),
+        ("", "/api/up", "/api/up", "/api/up"),
+        ("", "/apix", "/apix", "/api"),
+        ("strip_path: true", "/", "/", "/api/"),
+        ("strip_path: true", "/up", "/up", "/api/up"),
+    ],
+)
+def test_checks_of_a_path_reach_its_service(files, keys, check, page, visited):
+    labels = f"deploy: {{labels: [swarm.site.check={check}]}}"
+    spec = files.spec(web(f"{{name: 'a.org/api:80', {keys}}}", labels))
+    assert domains.find_awaited_pages(spec)[80].path == page
+    assert domains.list_sites(spec) == [f"https://a.org{visited}"]
+
+
+def test_override_can_turn_a_switch_off(files):
+    spec = files.spec(web("{name: 'a.org:80', open: true}, {name: a.org, open: false}"))
+    assert not spec.domains[0].open
+
+
 def test_certificate_service_accepts_the_same_names():
     assert domains._DOMAIN == certificates._DOMAIN
 
@@ -84,6 +115,16 @@ def test_only_tcp_port_is_the_default(files, more):
                 "",
             )
         ),
+        *(
+            (web(f"'a.org{path}:80'"), "Write the path like")
+            for path in ("/..", "/a/./b", "//a", "/a%2f", "/a`", "/*", "/a b", "/" + "a" * 200)
+        ),
+        (web_with("path: api"), "Write the path like"),
+        (web("{name: a.org/a, path: /b}"), "either in"),
+        (web_with("strip_path: true"), "no path to strip"),
+        (web("a.org:80, {name: b.org/a, redirect: a.org}"), "can't redirect"),
+        (web(f"{ALL_KEYS}, {{name: 'a.org/a:80', allow: ['::1']}}"), "different passwords"),
+        (web_with("allow: ['::1'], open: true"), "can't be open"),
         (web("bücher.org:80"), "ASCII"),
         (web("a.org:80, www.a.org=a.org:80"), "without ports"),
         (web("a.org:80, www.a.org=b.org"), "Add b.org:PORT"),
@@ -165,12 +206,15 @@ def test_override_keeps_passwords_and_reset_drops_domains(files):
 
 
 def test_export_gives_the_same_domains(files):
-    spec = files.spec(web(f"{ALL_KEYS}, b.org=a.org, '*.a.org:80'"))
+    paths = "a.org/a:81, {name: 'c.org/a:80', strip_path: true, open: true}"
+    port = "ports: [{target: 80-81, published: 8080-8081, x-open: true}]"
+    spec = files.spec(web(f"{ALL_KEYS}, b.org=a.org, '*.a.org:80', {paths}", port))
     for network in spec.task.networks:
         network.network_name = network.network_id
     text = export_stack("s", [spec])
     assert "b.org=a.org" in text
     assert files.spec(text).domains == spec.domains
+    assert [port.open for port in files.spec(text).endpoint.ports] == [True, True]
 
 
 def test_one_off_container_gets_no_routes(files):

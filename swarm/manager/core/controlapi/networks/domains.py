@@ -4,16 +4,18 @@ from collections.abc import Iterator
 from itertools import islice
 
 from swarm import api
+from swarm.manager.core.allocator.protections import find_new_fault, list_changed_names
 from swarm.manager.core.controlapi.data.visible_data import new_revisions
-from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, apply_rule
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest, apply_rule
 from swarm.manager.core.store import View
-from swarm.manager.core.store.domains import list_services_with_domains
-from swarm.manager.core.store.kinds import by_host
+from swarm.manager.core.store.domains import Domains, list_services_with_domains
 from swarm.model.cluster.features import DOMAIN_PATH_LEVEL, advise_upgrade, level_of_cluster
 from swarm.model.networks import proxy, routers
 from swarm.model.networks.domains import (
     check_domains,
+    is_closed,
     list_lost_protections,
+    location_of,
     needs_ingress,
 )
 from swarm.model.text import join_names
@@ -31,7 +33,7 @@ def check_spec(view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | No
     is_relabelled = proxy.list_proxy_labels(spec) != proxy.list_proxy_labels(old)
     if is_relabelled or (spec.domains and is_moved):
         apply_rule(proxy.check_labels, spec)
-        _check_ranks(routers.gather_labels(old), routers.gather_labels(spec))
+        _check_ranks(proxy.gather_labels(old), proxy.gather_labels(spec))
     if spec.domains and _is_proxy(spec):
         raise InvalidRequest(
             f"A service on the network {proxy.PROXY_NETWORK} is a proxy, and can't have a domain. "
@@ -57,7 +59,25 @@ def _check_ranks(old: routers.Labels, new: routers.Labels) -> None:
 
 
 def check_transaction(view: View, transaction: api.Transaction) -> None:
-    """Raise FailedPrecondition if the transaction takes the proxy's network from a domain."""
+    """Raise InvalidRequest if the transaction leaves a domain without its proxy or protection."""
+    if fault := find_new_fault(view, _map_new_specs(view, transaction)):
+        raise InvalidRequest(
+            f"{fault.problem} {fault.remedy}",
+            ErrorCode.FAILED_PRECONDITION,
+            subject=f"domain {fault.name}",
+            summary=fault.problem,
+        )
+    _check_keeps_proxy(view, transaction)
+
+
+def _map_new_specs(view: View, transaction: api.Transaction) -> dict[str, api.ServiceSpec]:
+    """Map the id of each changed service to its new spec. A removed service has an empty one."""
+    deleted = (c.delete.id for c in transaction.changes if c.delete.table == api.TABLE_SERVICE)
+    removed = dict.fromkeys(filter(view.service, deleted), api.ServiceSpec())
+    return {row.service_id: row.spec for row in new_revisions(transaction)} | removed
+
+
+def _check_keeps_proxy(view: View, transaction: api.Transaction) -> None:
     network = view.get_by_name(api.Network, proxy.PROXY_NETWORK)
     deleted = {change.delete.id for change in transaction.changes if change.HasField("delete")}
     is_left = any(
@@ -79,50 +99,32 @@ def _is_proxy(spec: api.ServiceSpec) -> bool:
 
 
 def warn_of_changes(view: View, transaction: api.Transaction) -> Iterator[str]:
-    """Describe the domains and protections that a transaction is about to remove."""
+    """Describe the domains and protections that a transaction removes, or a rollback keeps."""
     rows = list(new_revisions(transaction))
-    deleted = [c.delete.id for c in transaction.changes if c.delete.table == api.TABLE_SERVICE]
-    changed = filter(view.service, (*deleted, *(row.service_id for row in rows)))
-    old_by_name = {one.name: one for key in changed for one in view.current_spec(key).domains}
-    new_by_name = {one.name: one for row in rows for one in row.spec.domains}
-    if gone := sorted(old_by_name.keys() - new_by_name.keys()):
+    yield from (row.rollback_note for row in rows if row.rollback_note)
+    before, after = Domains(view), Domains(view, _map_new_specs(view, transaction))
+    old = {location_of(one) for key in after.changed for one in before.spec_of(key).domains}
+    new = {location_of(one) for spec in after.changed.values() for one in spec.domains}
+    if gone := sorted(old - new):
         yield f"The cluster no longer serves {join_names(gone)}."
-    for name, lost in list_lost_protections(old_by_name.values(), new_by_name.values()):
-        yield f"{name} no longer has {lost}."
+    covered = (one for name in list_changed_names(after) for _, one in before.list_covered(name))
+    for name in filter(after.list_entries, sorted({one.name for one in covered})):
+        pair = [before.find_protections(name)], [after.find_protections(name)]
+        yield from (f"{name} no longer has {lost}." for _, lost in list_lost_protections(*pair))
     for row in (row for row in rows if row.spec.domains):
         spec = row.spec
-        if any(old_by_name.get(one.name) != one for one in spec.domains):
-            yield from _warn_of_open_domains(spec)
-        old = view.current_spec(row.service_id) if view.service(row.service_id) else spec
-        lost = proxy.list_protections(old) - proxy.list_protections(spec)
-        if lost and any(one.port and not (one.passwords or one.allow) for one in spec.domains):
+        lost = proxy.list_protections(before.spec_of(row.service_id)) - proxy.list_protections(spec)
+        served = (one.name for one in spec.domains if one.port)
+        if lost and not all(is_closed(after.find_protections(name)) for name in served):
             yield (
                 f"{spec.annotations.name} no longer has the label {min(lost)[:200]}. If that kept "
                 "strangers out, give its domains `passwords` or `allow` in x-domains."
             )
 
 
-def _warn_of_open_domains(spec: api.ServiceSpec) -> Iterator[str]:
-    closed_by_port = {one.port: one.name for one in spec.domains if one.passwords or one.allow}
-    labelled = proxy.list_labelled_hosts(spec) if proxy.list_protections(spec) else ()
-    closed_by_port |= {one.port: one.name for one in spec.domains if one.name in labelled}
-    for one in (one for one in spec.domains if one.port and one.name not in labelled):
-        if one.port in closed_by_port and not (one.passwords or one.allow):
-            yield (
-                f"{one.name} is open to everybody, and leads to the same port as the protected "
-                f"{closed_by_port[one.port]}. If that is a mistake, protect or redirect it too."
-            )
-
-
 def warn_of_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
-    """Describe hand-written routers that get around a domain's protection, or that won't work."""
-    for name in sorted(proxy.list_hosts(spec)):
-        specs = [spec, *(row.spec for _, row in view.find_current(by_host, name))]
-        named = (one for each in specs for one in each.domains if one.name == name)
-        is_labelled = any(name in proxy.list_labelled_hosts(each) for each in specs)
-        if is_labelled and any(one.passwords or one.allow for one in named):
-            yield f"A router in hand-written labels also serves {name}, without its protections."
-    labels = routers.gather_labels(spec)
+    """Describe hand-written routers that get around each other's protection, or that won't work."""
+    labels = proxy.gather_labels(spec)
     for wider, protected in islice(routers.list_bypasses(labels), 1):
         yield _describe_bypass(wider, protected, labels)
     steps = list(proxy.list_missing_steps(spec))

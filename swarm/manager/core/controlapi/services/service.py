@@ -2,6 +2,7 @@
 
 from swarm import api
 from swarm.manager.core.allocator.entry_order import keep_entry_order
+from swarm.manager.core.allocator.kept_routes import keep_routes_of_service
 from swarm.manager.core.allocator.port_changes import with_serving_ports
 from swarm.manager.core.allocator.revision import (
     keep_count,
@@ -125,8 +126,8 @@ def rollback(
     """Build a transaction that restores the spec of revision `to` as a new revision.
 
     If `to` is 0, the previous revision is restored, so a second rollback undoes the first. This
-    also aborts a canary, which can't be undone. Raise InvalidRequest if `check_version` fails or
-    the revision can't be restored.
+    also aborts a canary, which can't be undone. The service keeps its domains. Raise InvalidRequest
+    if `check_version` fails or the revision can't be restored.
     """
     current = check_version(view, service_id, version, check_index)
     earlier = _spec_of(view, current, to) if to else _previous_spec(view, current)
@@ -136,7 +137,9 @@ def rollback(
     images.check_exists(view, current, revision)
     volumes.check_external(view, earlier)
     is_abort = has_canary(current) and revision == current.previous_revision
+    earlier, note = keep_routes_of_service(view, current, earlier)
     service, row = next_revision(view, current, earlier, who, is_rollback=True)
+    row.rollback_note = note
     service.previous_revision, row.undoes_update = 0 if is_abort else current.revision, is_abort
     # A rollback is an emergency exit, so it never begins a wait for dependencies.
     service.held &= must_wait(view, current, service, earlier)

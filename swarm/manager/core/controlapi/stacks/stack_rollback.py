@@ -1,7 +1,8 @@
 """Return a stack to an earlier release in one atomic transaction.
 
-A rollback is a deployment of the release's specs, with one difference. If the release succeeded,
-its jobs don't run again, because an old migration can damage a newer schema.
+A rollback is a deployment of the release's specs, with two differences. The stack keeps its domains
+and their protections. If the release succeeded, its jobs don't run again, because an old migration
+can damage a newer schema.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from swarm import api
+from swarm.manager.core.allocator.kept_routes import keep_present_routes
 from swarm.manager.core.controlapi.data import volumes
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import releases, stack
@@ -38,14 +40,14 @@ def rollback(
     """
     stack.check_name(request.name)
     target = _find_target(view, request)
-    specs = _restorable_specs(view, target)
+    deployed = view.services_of_stack(request.name)
+    specs, note = keep_present_routes(view, deployed, _restorable_specs(view, target))
     state = result_of(view, target, now_ns).state
     has_succeeded = target.was_up or state == api.RELEASE_STATE_SUCCEEDED
     one_shots = one_shot_names(specs)
     work = stack.Deployment(view, request.name, ids, who)
     if request.HasField("check_index"):
         work.check_index(request.check_index)
-    deployed = view.services_of_stack(request.name)
     work.remove_services([old for old in deployed if _must_go(view, old, specs.get(old.name))])
     work.prepare_endpoints(list(specs.values()))
     for name, spec in specs.items():
@@ -56,6 +58,7 @@ def rollback(
     answer = api.RollbackStackResponse(
         rollback_to=target.number, changes=work.done, services=specs.values()
     )
+    answer.notes.extend([note] if note else [])
     answer.notes.extend(_notes(work.done, target, one_shots, has_succeeded, has_release))
     return work.to_transaction(), answer
 

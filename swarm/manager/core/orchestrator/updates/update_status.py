@@ -10,14 +10,13 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable
-from swarm.manager.core.allocator.ports import PortUnavailable
+from swarm.manager.core.allocator.kept_routes import keep_routes_of_service
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.datasets.departures import find_switched_path
+from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.updates.depends_on import is_migration
-from swarm.manager.core.store.domains import find_domain_conflict
 from swarm.model.messages import copy_with
-from swarm.model.networks.domains import list_lost_protections
 from swarm.model.services import defaults
 from swarm.model.services.tasks import (
     has_ended_by_itself,
@@ -214,18 +213,14 @@ def _roll_back(
         return ". It can't be rolled back, because the service has no previous version"
     if path := find_switched_path(ctx.draft, service, previous):
         return f". It isn't rolled back, because a replica has written to its new volume at {path}"
-    current = ctx.draft.current_spec(service.id)
-    for name, lost in list_lost_protections(current.domains, previous.domains):
-        return f". It isn't rolled back, because {name} would lose {lost}"
     try:
-        restored, row = next_revision(ctx.draft, service, previous, "reconciler", is_rollback=True)
-    except (PortUnavailable, AddressUnavailable) as error:
+        spec, note = keep_routes_of_service(ctx.draft, service, previous)
+        restored, row = next_revision(ctx.draft, service, spec, "reconciler", is_rollback=True)
+    except (FailedPrecondition, AddressUnavailable) as error:
         return f". It can't be rolled back: {error}"
-    if conflict := find_domain_conflict(ctx.draft, restored, previous):
-        return f". It can't be rolled back: {conflict}"
-    restored.previous_revision, row.undoes_update = 0, True
+    restored.previous_revision, row.undoes_update, row.rollback_note = 0, True, note
     status.state = api.UPDATE_STATE_ROLLBACK_STARTED
-    status.message = message
+    status.message = f"{message}. {note.removesuffix('.')}" if note else message
     status.slots = status.failures = 0
     ctx.create_revision(row)
     _write_status(ctx, restored, status)

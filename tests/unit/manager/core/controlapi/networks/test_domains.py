@@ -13,6 +13,9 @@ from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.controlapi.warnings.services import find_warnings
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.store.domains import list_services_with_domains
+from swarm.manager.core.store.objects import replacement_of
+from swarm.model.messages import copy_with
+from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.routed_cluster import create_network
 from tests.support.cores.stacks_with_users import (
     PASSWORD_HASH,
@@ -92,11 +95,28 @@ def test_no_rollback_takes_back_a_domain(cluster) -> None:
     cluster.deploy(ROOT, "bank", spec_of("bank_web", text))
     cluster.deploy(ROOT, "shop", site_of("shop_web", "bank.test:80"))
     key = cluster.id_of("bank_web")
-    [result] = cluster.apply([service.rollback(cluster.store, key, 0, cluster.now_ns, "")]).results
-    assert "because shop_web has it" in result.message
+    change = service.rollback(cluster.store, key, 0, cluster.now_ns, "")
+    assert "doesn't bring back bank.test" in next(domains.warn_of_changes(cluster.store, change))
     cluster.report(cluster.task_of("bank_web"), api.TASK_STATE_FAILED)
     cluster.run()
-    assert "because shop_web has it" in cluster.store.service(key).update.message
+    assert "doesn't bring back bank.test" in cluster.store.service(key).update.message
+    assert list_owners(cluster) == {"bank.test": "shop_web"}
+
+
+def test_two_stacks_cannot_take_paths_of_a_name_at_once(cluster) -> None:
+    specs = [site_of(f"{x}_web", f"a.test/{x}:80", {STACK_LABEL: x}) for x in "ab"]
+    for spec in specs:
+        spec.task.ClearField("networks")
+    changes = [service.create(cluster.store, spec, cluster.ids, "") for spec in specs]
+    results = cluster.apply(changes).results
+    assert "because a_web has it" in results[1].message
+
+
+def test_path_waits_until_all_nodes_are_upgraded(cluster) -> None:
+    row = copy_with(cluster.store.cluster(), feature_level=5)
+    cluster.apply([api.Transaction(changes=[replacement_of(row)])])
+    with pytest.raises(InvalidRequest, match="cluster upgrade"):
+        build(cluster, "shop", site_of("shop_web", "a.test/api:80"))
 
 
 @pytest.mark.parametrize(
@@ -107,7 +127,6 @@ def test_no_rollback_takes_back_a_domain(cluster) -> None:
         (LOGIN, "a.test:80", {}, "a.test no longer has a password."),
         ({"allow": ["::1/128"]}, "a.test:80", LOGIN, "a.test no longer has a list of allowed"),
         ({"middlewares": ["sso"]}, "a.test:80", {}, "a.test no longer has the middleware sso."),
-        (LOGIN, "a.test:80 b.test:80", LOGIN, "b.test is open to everybody"),
         (LOGIN, "a.test:81 b.test:80 c.test=a.test", LOGIN, ""),
         ({}, "a.test:80", LOGIN, ""),
     ],
@@ -140,12 +159,7 @@ def test_removed_service_warns_and_moved_domain_does_not(cluster) -> None:
         WHOLE | {f"{ROUTERS}.admin.rule": "PathPrefix(`/admin`)"},
         WHOLE | {f"{ROUTERS}.admin.rule": "Host(`*.test`)"},
         WHOLE | {f"{ROUTERS}.admin.rule": "Host(`a.test`, `b.test`)"},
-        WHOLE | {f"{ROUTERS}.admin.priority": "1"},
-        WHOLE | {f"{ROUTERS}.admin.entrypoints": "http"},
-        WHOLE | {f"{ROUTERS}.admin.middlewares": "auth@file"},
         WHOLE | {"traefik.docker.network": "a", "traefik.swarm.lbswarm": "true"},
-        WHOLE | {f"{ROUTERS}.admin.middlewares": "auht"},
-        WHOLE | {f"{ROUTERS}.admin.middlewares": "auth@docker"},
         WHOLE | {f"{ROUTERS}.admin.entrypoints": "websecure"},
         WHOLE | {"traefik.enable": "false"},
         {"traefik.frontend.auth.basic.users": "a:b"},
@@ -168,10 +182,9 @@ def test_protecting_router_needs_the_public_network(cluster) -> None:
 @pytest.mark.parametrize(
     ("entries", "labels"),
     [
-        ("a.test:80", WHOLE),
-        ("a.test:80", WHOLE | {f"{ROUTERS}.admin.middlewares": "sso@swarm, auth"}),
+        ("b.test:81", WHOLE),
+        ("b.test:81", WHOLE | {f"{ROUTERS}.admin.middlewares": "sso@swarm, auth"}),
         ("", WHOLE | {f"{ROUTERS}.admin.middlewares": "elsewhere"}),
-        ("", WHOLE | {f"{ROUTERS}.admin.rule": "Host(`bank.test`)"}),
     ],
 )
 def test_whole_router_is_stored_unchanged(cluster, entries: str, labels) -> None:
@@ -182,25 +195,10 @@ def test_whole_router_is_stored_unchanged(cluster, entries: str, labels) -> None
 
 
 def test_removed_protecting_label_gets_a_warning(cluster) -> None:
-    cluster.deploy(ROOT, "shop", public_site(WHOLE))
+    cluster.deploy(ROOT, "shop", public_site(WHOLE, ""))
     change = build(cluster, "shop", site_of("shop_web", "a.test:80"))
     [warning] = domains.warn_of_changes(cluster.store, change)
     assert f"no longer has the label {ROUTERS}.admin.middlewares" in warning
-
-
-def test_domain_outside_a_protecting_rule_gets_a_warning(cluster) -> None:
-    change = build(cluster, "shop", public_site(WHOLE, "a.test:80 www.a.test:80"))
-    [warning] = domains.warn_of_changes(cluster.store, change)
-    assert warning.startswith("www.a.test is open to everybody")
-
-
-def test_router_beside_a_protected_domain_gets_a_warning(cluster) -> None:
-    site, other = site_of("shop_web", "a.test:80", **LOGIN), public_site(WHOLE, "")
-    other.annotations.name = "shop_api"
-    cluster.deploy(ROOT, "shop", site, other)
-    for spec in (site, other):
-        [warning] = domains.warn_of_labels(cluster.store, spec)
-        assert "also serves a.test, without its protections" in warning
 
 
 def test_proxy_learns_which_domains_have_labels(cluster) -> None:
@@ -208,7 +206,7 @@ def test_proxy_learns_which_domains_have_labels(cluster) -> None:
     site = site_of("shop_web", "*.a.test:80 a.test:80 x.a.test:80")
     other = public_site(labels, "")
     other.annotations.name = "shop_api"
-    cluster.deploy(ROOT, "shop", site, other)
+    cluster.deploy_as_older_version("shop", site, other)
     served = list_served(cluster.store, cluster.store.service_by_name("shop_web"))
     assert [one.has_labels for one in served] == [True, False, True]
 

@@ -118,7 +118,8 @@ def test_automatic_rollback_removes_no_protection(shop):
     made.task.container.image = "bad"
     made.domains[0].allow.append("192.0.2.7/32")
     shop.deploy(made)
-    assert "0.org would lose a list of allowed addresses" in shop.row().update.message
+    assert shop.row().update.state == api.UPDATE_STATE_ROLLBACK_COMPLETED
+    assert shop.store.current_spec(shop.row().id).domains == made.domains
     assert shop.versions() == ["v1"]
 
 

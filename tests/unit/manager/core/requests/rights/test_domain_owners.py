@@ -54,6 +54,24 @@ def test_colleague_with_a_narrower_domain_is_no_conflict(cluster) -> None:
     cluster.deploy(add_deployer(cluster, "shop", "*"), "shop", site_of("shop_web", "a.test:80"))
 
 
+@pytest.mark.parametrize("grant", ["*", "bank.test"])
+def test_deployer_joins_no_domain_of_another_stack(cluster, grant: str) -> None:
+    shop, spec = add_deployer(cluster, "shop", grant), site_of("shop_web", "bank.test/shop:80")
+    with pytest.raises(Refused, match=r"use the domain bank\.test/shop"):
+        cluster.deploy(shop, "shop", spec)
+    cluster.deploy(ROOT, "shop", spec)
+    cluster.deploy(shop, "shop", site_of("shop_web", "bank.test/shop:81"))
+    for entry, fields in (
+        ("login", {}),
+        ("shop", {"allow": ["::1/128"]}),
+        ("shop", {"open": True}),
+    ):
+        with pytest.raises(Refused, match=r"Another stack has bank\.test"):
+            cluster.deploy(shop, "shop", site_of("shop_web", f"bank.test/{entry}:80", **fields))
+    owner = add_deployer(cluster, "bank")
+    cluster.deploy(owner, "bank", site_of("bank_web", "bank.test:80 bank.test/new:80"))
+
+
 def test_redirect_needs_a_grant_too(cluster) -> None:
     spec = site_of("shop_web", "a.test:80 b.test=a.test")
     with pytest.raises(Refused, match=r"use the domain b\.test"):

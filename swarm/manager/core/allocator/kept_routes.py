@@ -1,0 +1,206 @@
+"""Give the specs that a rollback restores today's domains and protections.
+
+Only a deployment lifts a protection. So a domain stays as it is, and only its target goes back with
+the code. See docs/design/domains.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+from swarm import api
+from swarm.manager.core.allocator.protections import find_new_fault
+from swarm.manager.core.errors import FailedPrecondition
+from swarm.manager.core.store import View
+from swarm.manager.core.store.domains import Domains
+from swarm.model.messages import copy_with
+from swarm.model.networks import domains, proxy, routers
+from swarm.model.networks.domains import location_of
+from swarm.model.networks.entrances import describe_port, is_exposed, list_exposed_ports
+from swarm.model.services.settings import OPEN_ROUTERS
+from swarm.model.text import join_names
+
+# Maps a service's name to its spec.
+_Specs = Mapping[str, api.ServiceSpec]
+_TARGET_OPTIONS = (".loadbalancer.server.port", ".loadbalancer.server.scheme")
+_NO_SPEC = api.ServiceSpec()
+
+
+def keep_present_routes(
+    view: View, services: Collection[api.Service], earlier: _Specs
+) -> tuple[dict[str, api.ServiceSpec], str]:
+    """Return the specs that replace `services`, and sentences on how they differ from `earlier`.
+
+    Raise FailedPrecondition if the old code can't run without a way around a protection.
+    """
+    present = {row.name: view.current_spec(row.id) for row in services}
+    restored = {name: copy_with(spec) for name, spec in earlier.items()}
+    _place_domains(present, earlier, restored)
+    for name, spec in restored.items():
+        if _must_keep_labels(view, present.get(name, _NO_SPEC), earlier[name], spec):
+            _keep_labels(present.get(name, _NO_SPEC), spec)
+    withheld = [
+        title
+        for name, spec in restored.items()
+        for title in _withhold_ports(view, present, restored, name, spec)
+    ]
+    id_by_name = {row.name: row.id for row in services}
+    _check_safe(view, {id_by_name.get(n, n): restored.get(n, _NO_SPEC) for n in present | restored})
+    return restored, " ".join(_describe_differences(earlier, restored, withheld))
+
+
+def keep_routes_of_service(
+    view: View, service: api.Service, earlier: api.ServiceSpec
+) -> tuple[api.ServiceSpec, str]:
+    """Do what `keep_present_routes` does, for the rollback of one service."""
+    restored, note = keep_present_routes(view, [service], {service.name: earlier})
+    return restored[service.name], note
+
+
+def _list_entries(specs: _Specs) -> list[tuple[str, api.Domain]]:
+    return [(name, one) for name, spec in specs.items() for one in spec.domains]
+
+
+def _place_domains(present: _Specs, earlier: _Specs, restored: _Specs) -> None:
+    """Give each present entry to the service and the port that served it earlier.
+
+    A newer entry follows another one for the same port. Otherwise it stays with its service.
+    """
+    target_by_location = {location_of(e): (name, e) for name, e in _list_entries(earlier) if e.port}
+    entries = _list_entries(present)
+    target_by_port = {
+        (name, one.port): target_by_location[location_of(one)]
+        for name, one in entries
+        if location_of(one) in target_by_location
+    }
+    placed: list[tuple[str, api.Domain]] = []
+    for name, one in (pair for pair in entries if pair[1].port):
+        if found := target_by_location.get(location_of(one), target_by_port.get((name, one.port))):
+            holder, old = found
+            target = {"port": old.port, "protocol": old.protocol, "skips_checks": old.skips_checks}
+            placed.append((holder, copy_with(one, **target)))
+        elif name in earlier:
+            known = {old.port for old in earlier[name].domains if not old.skips_checks}
+            placed.append((name, copy_with(one, skips_checks=one.port not in known)))
+    for name, one in (pair for pair in entries if pair[1].redirect):
+        holders = [holder for holder, other in placed if other.port and other.name == one.redirect]
+        placed += [(name if name in holders else holders[0], copy_with(one))] if holders else []
+    domains.hand_down_protections((one for _, one in entries), [one for _, one in placed])
+    order = {location_of(one): number for number, (_, one) in enumerate(entries)}
+    for spec in restored.values():
+        spec.ClearField("domains")
+    for holder, one in sorted(placed, key=lambda pair: order[location_of(pair[1])]):
+        restored[holder].domains.append(one)
+
+
+def _must_keep_labels(
+    view: View, present: api.ServiceSpec, earlier: api.ServiceSpec, restored: api.ServiceSpec
+) -> bool:
+    """Return True if the old labels for a proxy could lift a protection, or meet a domain.
+
+    Other labels go back, as in Docker.
+    """
+    if present.domains or earlier.domains or restored.domains or routers.may_protect(present):
+        return True
+    stored = Domains(view)
+    return any(stored.list_entries(host) for host in proxy.list_labelled_hosts(earlier))
+
+
+def _keep_labels(present: api.ServiceSpec, spec: api.ServiceSpec) -> None:
+    """Give a spec the present labels for proxies. Only their ports stay as they were."""
+    owners = (spec.annotations, spec.task.container)
+    pairs = zip(proxy.list_proxy_labels(spec), proxy.list_proxy_labels(present), strict=True)
+    for owner, (old, kept) in zip(owners, pairs, strict=True):
+        for key in old.keys() - kept.keys():
+            del owner.labels[key]
+        for key, value in kept.items():
+            is_target = key.lower().endswith(_TARGET_OPTIONS)
+            owner.labels[key] = old.get(key, value) if is_target else value
+    spec.annotations.labels.pop(OPEN_ROUTERS.label, None)
+    if (open_routers := present.annotations.labels.get(OPEN_ROUTERS.label)) is not None:
+        spec.annotations.labels[OPEN_ROUTERS.label] = open_routers
+    joined = {one.network_name or one.network_id for one in spec.task.networks}
+    if routers.list_routers(spec) and proxy.PUBLIC_NETWORK not in joined:
+        networks = present.task.networks
+        spec.task.networks.extend(n for n in networks if n.network_name == proxy.PUBLIC_NETWORK)
+
+
+def _withhold_ports(
+    view: View, present: _Specs, restored: _Specs, name: str, spec: api.ServiceSpec
+) -> list[str]:
+    """Remove the old ports that could lead past a protection, and return their titles."""
+    if not list_exposed_ports(spec):
+        return []
+    stored, old = Domains(view), present.get(name, _NO_SPEC)
+
+    def list_protected(entries: Iterable[api.Domain]) -> list[api.Domain]:
+        return [
+            e
+            for e in entries
+            if e.port and domains.has_protections(stored.find_protections(e.name))
+        ]
+
+    protected = list_protected(spec.domains)
+    kept = {location_of(one) for _, one in _list_entries(restored)}
+    gone = list_protected(e for _, e in _list_entries(present) if location_of(e) not in kept)
+    # If the old code had no such domain, any of its ports may serve the protected pages.
+    is_unknown = gone or any(one.skips_checks for one in protected)
+    targets, old_targets = (
+        {e.port for e in one} for one in (protected, list_protected(old.domains))
+    )
+    port_by_title = {describe_port(port).title: port for port in list_exposed_ports(old)}
+    ports, withheld = list[api.PortConfig](), list[str]()
+    for port in spec.endpoint.ports:
+        now = port_by_title.get(title := describe_port(port).title)
+        if is_exposed(port) and port.target_port in targets:
+            is_safe = now is not None and now.target_port in old_targets
+            port.open = now is not None and now.open
+        else:
+            is_safe = now is not None or not (is_unknown and is_exposed(port))
+        if is_safe:
+            ports.append(copy_with(port))
+        else:
+            withheld.append(title)
+    del spec.endpoint.ports[:]
+    spec.endpoint.ports.extend(ports)
+    return withheld
+
+
+def _check_safe(view: View, spec_by_id: Mapping[str, api.ServiceSpec]) -> None:
+    problem = ""
+    try:
+        for spec in spec_by_id.values():
+            domains.check_domains(spec)
+    except ValueError as error:
+        problem = str(error)
+    if not problem and (fault := find_new_fault(view, spec_by_id)):
+        problem = fault.problem
+    if problem:
+        raise FailedPrecondition(
+            f"The old version doesn't fit today's domains, which a rollback keeps. {problem} "
+            "Deploy the old version with the domains that it should have."
+        )
+
+
+def _describe_differences(
+    earlier: _Specs, restored: _Specs, withheld: Sequence[str]
+) -> Iterator[str]:
+    old, new = ({location_of(e): e for _, e in _list_entries(one)} for one in (earlier, restored))
+    kept = [key for key in sorted(old | new) if key in new and old.get(key) != new[key]]
+    kept += (
+        f"the proxy's labels of {name}"
+        for name, spec in restored.items()
+        if proxy.list_proxy_labels(spec) != proxy.list_proxy_labels(earlier[name])
+    )
+    absent = [*sorted(old.keys() - new.keys()), *withheld]
+    if not (kept or absent):
+        return
+    yield "Only a deployment changes domains and their protections."
+    if kept:
+        yield f"The rollback keeps today's settings for {join_names(kept)}."
+    if absent:
+        yield f"The rollback doesn't bring back {join_names(absent)}."
+    for key in sorted(old.keys() & new.keys()):
+        for _, lost in domains.list_lost_protections([old[key]], [new[key]]):
+            yield f"The old version had {lost} for {key}."
+            return
