@@ -150,7 +150,11 @@ def _list_faults(
 def _list_shared_hosts(domains: Domains, names: Collection[str]) -> Iterator[Fault]:
     """Yield a fault for each hand-written router that can take a domain's visitors."""
     view = domains.view
-    routers_of = cache(lambda key: list_routers(domains.spec_of(key)))
+
+    @cache
+    def routers_of(service_id: str) -> list[Router]:
+        return list_routers(domains.spec_of(service_id))
+
     everywhere = [row.id for row, _ in view.find_current(by_unnamed_host, True)]
     everywhere += filter(routers_of, domains.changed)
     for name in (name for name in names if domains.list_entries(name)):
