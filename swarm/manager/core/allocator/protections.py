@@ -24,8 +24,7 @@ from swarm.model.networks.domains import (
     wildcard_of,
 )
 from swarm.model.networks.proxy import list_proxy_labels
-from swarm.model.networks.router_rules import can_match
-from swarm.model.networks.routers import Router, list_routers
+from swarm.model.networks.routers import Router, can_match, list_routers
 from swarm.model.services.settings import OPEN_ROUTERS
 from swarm.model.text import capitalize, join_names
 

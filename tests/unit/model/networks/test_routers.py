@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarm.model.networks.router_rules import can_match, can_match_unnamed_host
+from swarm.model.networks.routers import can_match, can_match_unnamed_host
 
 
 @pytest.mark.parametrize(
