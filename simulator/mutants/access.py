@@ -5,10 +5,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from simulator.patching import Real, mutant
+from simulator.patching import Real, mutant, stub
 from swarm import api
-from swarm.manager.core.requests.rights import transactions
+from swarm.manager.core.requests.rights import labels, sent_files, transactions
 from swarm.manager.core.store import Store, View
+
+# With these planted bugs, a deployer reads another stack's labels or sent files.
+stub("labels-shown", labels.hide_labels, returns=None)
+stub("sent-files-shared", sent_files.check_request, returns=None)
 
 
 @mutant(transactions.check_transaction)

@@ -30,6 +30,7 @@ from swarm.manager.core.store import Store
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import NONE
 from swarm.model.nodes.runtimes import PROCESS_RUNTIME
+from swarm.model.stacks.project_files import files_image_name
 from swarm.model.stacks.stacks import PROJECT_LABEL, STACK_LABEL
 
 ADMIN = api.User(spec=api.UserSpec(role=api.USER_ROLE_ADMIN))
@@ -193,6 +194,8 @@ class Probes:
             yield "RecordAdvice", api.RecordAdviceRequest(name=stack), is_own
             yield "EndCanaries", api.EndCanariesRequest(stack=stack), is_own
             yield "TagImage", api.TagImageRequest(target=f"{stack}/web"), is_own
+            files = api.SaveImageRequest(references=[files_image_name(stack, "./site")])
+            yield "SaveImage", files, is_own
             yield "PushImage", api.PushImageRequest(reference=f"{stack}.example/web"), False
             yield (
                 "RemoveVolumes",

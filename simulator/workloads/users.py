@@ -131,6 +131,7 @@ class Team:
         spec.task.container.image = f"image:{rng.randrange(3)}"
         spec.task.networks.add(network_id=NONE)
         spec.task.container.env.append(f"PASSWORD={PRIVATE_TEXT}")
+        spec.task.container.labels["password"] = spec.annotations.labels["password"] = PRIVATE_TEXT
         if not verb and rng.random() < 0.2:
             spec.task.container.secrets.add(secret_name=f"{rng.choice(STACKS)}_key")
         if rng.random() < 0.3:

@@ -527,9 +527,12 @@ class Registry(_Calls):
     def update(self, request: api.UpdateRegistryRequest) -> None:
         self._connection.call(lambda s: s.control.UpdateRegistry, request)
 
-    def check_access(self, push_name: str = "") -> str:
-        """Return the user's id. Raise RefusedError unless it may pull, or push as `push_name`."""
-        request = api.CheckRegistryAccessRequest(push_name=push_name)
+    def check_access(self, push_name: str = "", blob_digest: str = "") -> str:
+        """Return the user's id. Raise RefusedError unless it may pull, or push as `push_name`.
+
+        With `blob_digest`, the user must also be allowed to read that blob.
+        """
+        request = api.CheckRegistryAccessRequest(push_name=push_name, blob_digest=blob_digest)
         return self._connection.call(lambda s: s.control.CheckRegistryAccess, request).user_id
 
     def create_certificate(self, csr_pem: bytes) -> bytes:

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from swarm.api.v1 import types_pb2 as swarm_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bswarm/api/v1/registry.proto\x12\x0cswarm.api.v1\x1a\x18swarm/api/v1/types.proto\"\x96\x01\n\rRegistryLogin\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\x0f\n\x05stack\x18\x03 \x01(\tH\x00\x12\x14\n\nservice_id\x18\x04 \x01(\tH\x00\x12\x10\n\x08registry\x18\x05 \x01(\t\x12\x15\n\rregistry_auth\x18\x06 \x01(\tB\x07\n\x05owner\"!\n\x10RegistrySettings\x12\r\n\x05hosts\x18\x01 \x03(\t\"\x14\n\x12GetRegistryRequest\"F\n\x13GetRegistryResponse\x12\x11\n\taddresses\x18\x01 \x03(\t\x12\x1c\n\x14root_certificate_pem\x18\x03 \x01(\x0c\"T\n\x15UpdateRegistryRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x11\n\tadd_hosts\x18\x02 \x03(\t\x12\x14\n\x0cremove_hosts\x18\x03 \x03(\t\"\x18\n\x16UpdateRegistryResponse\"B\n\x1a\x43heckRegistryAccessRequest\x12\x11\n\tpush_name\x18\x01 \x01(\tJ\x04\x08\x02\x10\x03R\x0bread_digest\".\n\x1b\x43heckRegistryAccessResponse\x12\x0f\n\x07user_id\x18\x01 \x01(\t\"3\n CreateRegistryCertificateRequest\x12\x0f\n\x07\x63sr_pem\x18\x01 \x01(\x0c\"<\n!CreateRegistryCertificateResponse\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bswarm/api/v1/registry.proto\x12\x0cswarm.api.v1\x1a\x18swarm/api/v1/types.proto\"\x96\x01\n\rRegistryLogin\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\x0f\n\x05stack\x18\x03 \x01(\tH\x00\x12\x14\n\nservice_id\x18\x04 \x01(\tH\x00\x12\x10\n\x08registry\x18\x05 \x01(\t\x12\x15\n\rregistry_auth\x18\x06 \x01(\tB\x07\n\x05owner\"!\n\x10RegistrySettings\x12\r\n\x05hosts\x18\x01 \x03(\t\"\x14\n\x12GetRegistryRequest\"F\n\x13GetRegistryResponse\x12\x11\n\taddresses\x18\x01 \x03(\t\x12\x1c\n\x14root_certificate_pem\x18\x03 \x01(\x0c\"T\n\x15UpdateRegistryRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x11\n\tadd_hosts\x18\x02 \x03(\t\x12\x14\n\x0cremove_hosts\x18\x03 \x03(\t\"\x18\n\x16UpdateRegistryResponse\"W\n\x1a\x43heckRegistryAccessRequest\x12\x11\n\tpush_name\x18\x01 \x01(\t\x12\x13\n\x0b\x62lob_digest\x18\x03 \x01(\tJ\x04\x08\x02\x10\x03R\x0bread_digest\".\n\x1b\x43heckRegistryAccessResponse\x12\x0f\n\x07user_id\x18\x01 \x01(\t\"3\n CreateRegistryCertificateRequest\x12\x0f\n\x07\x63sr_pem\x18\x01 \x01(\x0c\"<\n!CreateRegistryCertificateResponse\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x01 \x01(\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -45,11 +45,11 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_UPDATEREGISTRYRESPONSE']._serialized_start=439
   _globals['_UPDATEREGISTRYRESPONSE']._serialized_end=463
   _globals['_CHECKREGISTRYACCESSREQUEST']._serialized_start=465
-  _globals['_CHECKREGISTRYACCESSREQUEST']._serialized_end=531
-  _globals['_CHECKREGISTRYACCESSRESPONSE']._serialized_start=533
-  _globals['_CHECKREGISTRYACCESSRESPONSE']._serialized_end=579
-  _globals['_CREATEREGISTRYCERTIFICATEREQUEST']._serialized_start=581
-  _globals['_CREATEREGISTRYCERTIFICATEREQUEST']._serialized_end=632
-  _globals['_CREATEREGISTRYCERTIFICATERESPONSE']._serialized_start=634
-  _globals['_CREATEREGISTRYCERTIFICATERESPONSE']._serialized_end=694
+  _globals['_CHECKREGISTRYACCESSREQUEST']._serialized_end=552
+  _globals['_CHECKREGISTRYACCESSRESPONSE']._serialized_start=554
+  _globals['_CHECKREGISTRYACCESSRESPONSE']._serialized_end=600
+  _globals['_CREATEREGISTRYCERTIFICATEREQUEST']._serialized_start=602
+  _globals['_CREATEREGISTRYCERTIFICATEREQUEST']._serialized_end=653
+  _globals['_CREATEREGISTRYCERTIFICATERESPONSE']._serialized_start=655
+  _globals['_CREATEREGISTRYCERTIFICATERESPONSE']._serialized_end=715
 # @@protoc_insertion_point(module_scope)

@@ -177,16 +177,20 @@ class CheckRegistryAccessRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PUSH_NAME_FIELD_NUMBER: _builtins.int
+    BLOB_DIGEST_FIELD_NUMBER: _builtins.int
     push_name: _builtins.str
     """A name such as "shop/web:1". It has no tag while only the layers are uploaded."""
+    blob_digest: _builtins.str
+    """The blob that the request downloads, if there is one."""
     def __init__(
         self,
         *,
         push_name: _builtins.str = ...,
+        blob_digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["push_name", b"push_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blob_digest", b"blob_digest", "push_name", b"push_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

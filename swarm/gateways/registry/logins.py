@@ -40,15 +40,17 @@ class Logins:
     async def admit_user(self, request: web.Request, push_name: str) -> AsyncGenerator[User]:
         """Yield the sender if it may pull, and also push under `push_name` unless that is empty.
 
+        The sender must also be allowed to read the blob that the URL names.
         Raise RequestError if the token is missing or damaged, and SwarmError if it is refused.
         """
         password = password_of(request)
         digest = hashlib.sha256(password.encode(errors="replace")).digest()
         token_id = self._token_id_by_digest.get(digest) or await self._read_token(request, password)
+        blob = request.match_info.get("digest", "")
         visitor = Visitor(token_id, address=request.remote or "")
         with self._client.clone(acts_as=visitor) as client:
             try:
-                user_id = await asyncio.to_thread(client.registry.check_access, push_name)
+                user_id = await asyncio.to_thread(client.registry.check_access, push_name, blob)
             except InvalidTokenError:
                 self._token_id_by_digest.pop(digest, None)
                 raise

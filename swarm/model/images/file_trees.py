@@ -23,7 +23,7 @@ TOP = "."
 # On the image, this label identifies the set of its entries, however they are split into layers.
 TREE_LABEL = "swarm.tree"
 # The image's first name gives each stack its own image.
-_NAME_LABEL = "swarm.tree.name"
+FIRST_NAME_LABEL = "swarm.tree.name"
 # This content means that the task has a secret for the file.
 IN_SECRET = "secret"  # noqa: S105
 _IDS_KEY = "swarm.entry_ids"
@@ -80,7 +80,7 @@ def build_config(name: str, entries_by_layer: Mapping[str, Sequence[Entry]]) -> 
     tree_hash = hash_tree(one for entries in layers for one in entries)
     return {
         "os": "linux",
-        "config": {"Labels": {_NAME_LABEL: name, TREE_LABEL: tree_hash}},
+        "config": {"Labels": {FIRST_NAME_LABEL: name, TREE_LABEL: tree_hash}},
         "rootfs": {"type": "layers", "diff_ids": [*entries_by_layer]},
         _IDS_KEY: [base64.b64encode(joined).decode() for joined in ids],
     }

@@ -46,7 +46,8 @@ services:
     secrets: [key]
     configs: [conf]
     volumes: ["data:/{MARKER}"]
-    deploy: {{labels: {{swarm.snapshot.before: "echo {MARKER}"}}}}
+    labels: {{password: {MARKER}}}
+    deploy: {{labels: {{swarm.snapshot.before: "echo {MARKER}", password: {MARKER}}}}}
   broken:
     image: base
     entrypoint: /{MARKER}

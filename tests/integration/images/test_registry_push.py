@@ -9,13 +9,14 @@ import os
 import socket
 import ssl
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
 
 from swarm import api
 from swarm.model.images.architectures import go_architecture
+from swarm.model.images.file_trees import build_config
 from swarm.model.images.login import Login
 from swarm.model.images.manifests import CONFIG_TYPE, INDEX_TYPES, MANIFEST_TYPE
 from swarm.security.certificates import create_request
@@ -208,6 +209,29 @@ def test_viewer_and_stranger_can_neither_pull_nor_push(registry: Registry) -> No
     for garbage in ("", "Basic \xe4", "Bearer \xe4"):
         assert registry.refusal("GET", "/v2/", Authorization=garbage) == "UNAUTHORIZED"
     assert registry.refusal("DELETE", "/v2/shop/app/manifests/latest") == "UNSUPPORTED"
+
+
+def test_deployer_pulls_no_sent_files_of_another_stack(registry: Registry) -> None:
+    token = create_user(registry.cluster, "boss", role=api.USER_ROLE_ADMIN)
+    admin, layer, path = replace(registry, token=token), b"a password", "/v2/swarm/files"
+    architecture = go_architecture(os.uname().machine)
+    fields = build_config("swarm/files:bank-1a", {digest_of(layer): []})
+    config = json.dumps(fields | {"architecture": architecture}).encode()
+    blobs = {"config": admin.upload(config, CONFIG_TYPE), "layers": [admin.upload(layer)]}
+    manifest = json.dumps({"schemaVersion": 2, **blobs}).encode()
+    assert admin.ask("PUT", f"{path}/manifests/bank-1a", manifest)[0] == 201
+
+    parts = [f"blobs/{digest_of(one)}" for one in (manifest, config, layer)]
+    for part in ("manifests/bank-1a", f"manifests/{digest_of(manifest)}", *parts):
+        assert admin.ask("GET", f"{path}/{part}")[0] == 200
+        status, reason = registry.reason("GET", f"{path}/{part}", registry.token)
+        assert (status, "sent files of stack bank" in reason) == (403, True)
+    platform = {"platform": {"os": "linux", "architecture": architecture}}
+    listed = [describe(manifest, MANIFEST_TYPE) | platform]
+    index = json.dumps({"schemaVersion": 2, "manifests": listed})
+    for content in (manifest, index.encode()):
+        assert registry.ask("PUT", "/v2/shop/copy/manifests/1", content)[0] == 403
+    assert registry.ask("GET", "/v2/shop/copy/manifests/1")[0] == 404
 
 
 def test_upload_is_hidden_from_other_users(registry: Registry) -> None:

@@ -67,6 +67,8 @@ UPDATED = ("an update respects its parallelism", CONVERGES)
 
 # The bugs that seeds rarely find are in tests/simulation/test_scripts.py.
 BUGS = {
+    "labels-shown": Bug("a user sees all names, but only its own stacks' details", recipe="users"),
+    "sent-files-shared": Bug("a forbidden request is refused", recipe="users"),
     "retry-recorded-again": Bug("each change has one audit record", recipe="users"),
     "ack-before-fsync": Bug(*LOST, recipe="all_managers_crash slow_disk"),
     "acknowledged-on-change": Bug(*ACKNOWLEDGED, recipe="delay drop updates"),

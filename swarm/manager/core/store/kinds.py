@@ -14,6 +14,7 @@ from typing import Any, Generic, TypeVar
 from swarm import api
 from swarm.model.calls.rejections import IMAGE_CONFLICT
 from swarm.model.docker.certificate_configs import LABEL, RETRY_LABEL, is_certificate_config
+from swarm.model.images.file_trees import FIRST_NAME_LABEL
 from swarm.model.images.reference import image_key
 from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.model.networks.domains import wildcard_of
@@ -203,6 +204,11 @@ def by_keeper(image: api.Image) -> Sequence[str]:
     return image.keeper_node_ids
 
 
+def by_files_blob(image: api.Image) -> list[str]:
+    """Return the digests of an image that holds sent files. Other images have no keys."""
+    return [blob.digest for blob in image.blobs] if FIRST_NAME_LABEL in image.labels else []
+
+
 def by_used_object(revision: api.ServiceRevision) -> list[RowKey]:
     return objects_used_by(revision.spec)
 
@@ -378,7 +384,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.Image,
         api.TABLE_IMAGE,
-        indexes=[by_keeper, by_dangling],
+        indexes=[by_keeper, by_dangling, by_files_blob],
         names=lambda image: image.names,
         ids_in_spec=lambda spec: _list_image_ids(spec.task.container),
         name_taken="Another image was given the name {name} meanwhile. Run the command again.",

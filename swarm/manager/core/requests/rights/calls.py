@@ -24,6 +24,7 @@ from swarm.manager.core.controlapi.ownership import (
 )
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.requests.rights import sent_files
 from swarm.manager.core.requests.rights.callers import identify_token, is_admin
 from swarm.manager.core.requests.rights.refusals import (
     ask_for,
@@ -143,6 +144,7 @@ def check_call(view: View, user: api.User, method: str, request: Message) -> Non
     _check_options(view, user, request)
     for name in _image_names(view, request):
         check_image_name(view, user, name)
+    sent_files.check_request(view, user, request)
     _pin_references(view, request)
     _confine_request(view, user, request)
 

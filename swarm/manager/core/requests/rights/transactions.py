@@ -20,6 +20,7 @@ from swarm.manager.core.controlapi.ownership import (
 )
 from swarm.manager.core.controlapi.secrets.stack_versions import versions_by_name
 from swarm.manager.core.datasets import rows
+from swarm.manager.core.requests.rights import sent_files
 from swarm.manager.core.requests.rights.callers import is_admin
 from swarm.manager.core.requests.rights.domains import find_domain_violations
 from swarm.manager.core.requests.rights.refusals import (
@@ -165,6 +166,7 @@ def _check_revision(subject: Subject, row: api.ServiceRevision) -> None:
     service = view.service(row.service_id)
     old = view.spec(service.id, service.revision) if service is not None else None
     _check_spec(subject, old.annotations if old is not None else None, row.spec)
+    sent_files.check_container(view, subject.user, row.spec.task.container)
     for violation in find_domain_violations(view, subject.user, old or api.ServiceSpec(), row.spec):
         raise refuse(subject.user, *violation)
     if SNAPSHOT_BEFORE.label in labels or SNAPSHOT_AFTER.label in labels:
@@ -246,6 +248,8 @@ def _check_image(view: View, user: api.User, change: RowChange) -> None:
     names = changed_image_names(change)
     for name in names:
         check_image_name(view, user, name)
+    if isinstance(change.new, api.Image):
+        sent_files.check_new_image(view, user, change.new)
     if change.new is None and change.old is not None:
         action = f"remove the image {truncate_id(change.old.id)}"
         # Each push leaves images without a name, and nothing says whose they are.

@@ -17,18 +17,16 @@ from swarm.manager.core.controlapi.ownership import (
     stack_of_volume,
 )
 from swarm.manager.core.requests.rights.callers import is_admin
+from swarm.manager.core.requests.rights.labels import hide_labels, is_public_label
+from swarm.manager.core.requests.rights.sent_files import hide_digests
 from swarm.manager.core.store import View
-from swarm.model.docker.original_settings import ORIGINAL_SETTINGS_LABEL
 from swarm.model.messages import copy_with
-from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE
-from swarm.model.stacks.stacks import owns_stack, stack_of_annotations
+from swarm.model.stacks.stacks import owns_stack, stack_of, stack_of_annotations
 
 # The work pauses after this many items of a list, which take a few milliseconds.
 _ITEMS_PER_TURN = 100
-# These labels hold commands and the node's paths.
-_HIDDEN_LABELS = (ORIGINAL_SETTINGS_LABEL, SNAPSHOT_BEFORE.label, SNAPSHOT_AFTER.label)
-# These events have labels as their attributes, and no messages.
-_LABELLED_EVENTS = ("container", "image")
+# A container's events have these attributes, and its labels.
+_CONTAINER_ATTRIBUTES = ("name", "oldName", "image", "exitCode")
 _EVENT_ATTRIBUTES = (
     "name", "service", "node", "to", "kind", "container", "driver", "exitCode", "reason", "run",
     "runstate", "revision", "replicas", "image", "updatestate", "availability", "role", "state",
@@ -45,10 +43,9 @@ PUBLIC_TYPES: frozenset[type[Message]] = frozenset({
     api.ReplicatedService, api.GlobalService, api.ReplicatedJob, api.GlobalJob, api.Canary,
     api.ServiceDependency, api.GenericResource, api.TaskUsage, api.PlannedTask,
     api.ClusterSpec, api.NetworkSettings, api.NodeSpec, api.NodeStatus, api.EngineDescription,
-    api.NodeImages, api.NodeCondition, api.DataPath, api.PortFault, api.ResourceUse,
-    api.ManagerView, api.ManagerHealth, api.NetworkFault, api.Disk, api.DiskItem, api.ImageBlob,
+    api.NodeCondition, api.DataPath, api.PortFault, api.ResourceUse,
+    api.ManagerView, api.ManagerHealth, api.NetworkFault, api.Disk, api.ImageBlob,
     api.DatasetOwner, api.TransferProgress, api.FormerRoot, api.Usage, api.PoolSupport,
-    api.KeptImage,
     # The handlers of these answers return only what concerns the caller.
     api.GetCallerResponse, api.AuditResponse, api.ListCoverageResponse, api.GenerationView,
     # `check_call` has made sure that these parts are about the caller's own objects.
@@ -108,6 +105,8 @@ PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.Node: "id meta spec description status role certificate_pem number",
     api.NodeDescription: "hostname platform resources engine images data_path port_faults "
     "routes conditions root_ids pool",
+    api.NodeImages: "address digests",
+    api.DiskItem: "kind id name stacks size_bytes shared_bytes in_use config_digest",
     api.NodeUse: "node resources",
     api.ExplainResponse: "index name running wanted waiting failing placed node note problems",
     api.WaitingTasks: "service_id service_name tasks slots",
@@ -135,6 +134,7 @@ def hide_fields(view: View, user: api.User, answer: Message) -> Iterator[None]:
     reader = _Reader(view, user)
     if type(answer) in PUBLIC_TYPES or reader.is_own(answer):
         return
+    hide_digests(view, user, answer)
     for number, part in enumerate(_clear_fields(answer, is_answer=True), 1):
         part.DiscardUnknownFields()  # A node with another version may have sent them.
         reader.hide_part(part)
@@ -183,9 +183,8 @@ def _hide_foreign(message: Message) -> None:
     """Keep only the public fields of a message, and of all its parts."""
     for part in _clear_fields(message):
         _hide_foreign(part)
-    if isinstance(message, api.Annotations):
-        for key in _HIDDEN_LABELS:
-            message.labels.pop(key, None)
+    if isinstance(message, api.Annotations | api.ContainerSpec | api.Volume):
+        hide_labels(message.labels)
 
 
 class _Reader:
@@ -199,6 +198,7 @@ class _Reader:
         self._public_spec_by_revision: dict[tuple[str, int], api.ServiceSpec] = {}
 
     def hide_part(self, message: Message) -> None:
+        hide_digests(self._view, self._user, message)
         is_own = self.is_own(message)
         if is_own is None:
             for part in _clear_fields(message):
@@ -257,7 +257,7 @@ class _Reader:
                 # `check_call` has checked a service or a task.
                 return None if message.HasField("node") else True
             case api.GetImageResponse() if self._user.spec.role == api.USER_ROLE_DEPLOYER:
-                # A deployer can run or save any image, and so read its config.
+                # A deployer can run or save any image that `check_call` lets it get.
                 return True
             case api.GetImageResponse():
                 stack = stack_of_row(view, message.image)
@@ -279,11 +279,19 @@ class _Reader:
             return self._stack_of_service(event.id, 0)
         if event.kind == "task" and (row := view.service_by_name(event.attributes["service"])):
             return self._stack_of_service(row.id, 0)
+        if event.kind == "container":
+            labels = event.attributes
+            name = labels.get("com.docker.swarm.service.name") or labels.get("name", "")
+            if view.service_by_name(name) is None and stack_of(labels):
+                return stack_of(labels)
+            return stack_of_service_name(view, name)
         transfer = view.get(api.Transfer, event.id) if event.kind == "transfer" else None
         return stack_of_row(view, transfer) if transfer is not None else ""
 
 
 def _is_public(kind: str, attribute: str) -> bool:
-    if kind in _LABELLED_EVENTS:
-        return attribute not in _HIDDEN_LABELS
+    if kind == "container":
+        return attribute in _CONTAINER_ATTRIBUTES or is_public_label(attribute)
+    if kind == "image":
+        return True  # These are the image's own labels, and stacks share images.
     return attribute.partition(".")[0] in _EVENT_ATTRIBUTES

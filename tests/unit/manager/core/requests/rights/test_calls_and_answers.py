@@ -484,11 +484,11 @@ def test_details_are_shown_only_in_own_stacks(cluster: StacksWithUsers) -> None:
 
 def test_viewer_gets_public_answers_unchanged(cluster: StacksWithUsers) -> None:
     spec = api.ServiceSpec(
-        annotations=named("bank_db", team="a"), task={"container": {"image": "a"}}
+        annotations=named("bank_db", **{STACK_LABEL: "bank"}), task={"container": {"image": "a"}}
     )
     for answer in (
         api.ListTasksResponse(tasks=[{"task": {"id": "t"}, "spec": spec}]),
-        event("container", "c", team="a"),
+        event("container", "c", name="a"),
         event("service", "s", **{"replicas.new": "2"}),
         # The calls have been checked, so these answers are about the caller's own objects.
         api.AuditResponse(records=[{"details": "a"}]),
