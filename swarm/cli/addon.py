@@ -130,6 +130,7 @@ def _deploy(
     kept = deployed.values if deployed else dict[str, str]()
     values = merge_values(chosen, kept, given)
     files = merge_secrets(chosen, deployed, values, given)
+    print_warnings(chosen.check_values(values, given))
     chosen.check_before(client, values)
     secrets = generate_missing_secrets(client, chosen)
     display = DeploymentDisplay(client, chosen.stack, quiet=quiet)

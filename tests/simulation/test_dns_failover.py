@@ -7,7 +7,17 @@ from contextlib import closing
 
 import pytest
 
-from swarm.gateways.certificates.failover import KEEP_S, AddressRecord, NodeState, Withdrawn
+from swarm.gateways.certificates import addresses
+from swarm.gateways.certificates.dns_check import NO_NODE, AddressRecord
+from swarm.gateways.certificates.failover import (
+    CHECK_S,
+    GAP_CHECK_S,
+    KEEP_S,
+    UNTESTED_PROVIDER,
+    NodeState,
+    Withdrawn,
+)
+from tests.support.simulation.certificates import InvariantError, wait
 from tests.support.simulation.dns_failover import LATE_S, NODES, ZONE, Simulation, build_records
 from tests.support.sweeps import sample
 
@@ -60,7 +70,10 @@ def simulate(seed: int) -> list[tuple[float, AddressRecord]]:
             world.set_state(READY, *living)
             set_and_run(world, DOWN, *(set(NODES) - set(living)), seconds=SETTLE_S)
             assert zones.records == build_zone(living)
-        assert world.store.withdrawn == Withdrawn(world.store.withdrawn.lease)
+        # A name without any address is a gap.
+        gap = world.store.withdrawn.gap
+        assert f"doesn't protect {alias_of or MOVED}." in gap if not moved else not gap
+        assert world.store.withdrawn == Withdrawn(world.store.withdrawn.lease, error=gap, gap=gap)
         return zones.changes
 
 
@@ -144,3 +157,134 @@ def test_removed_ipv6_records_stay_removed() -> None:
         world.zones.records = build_records(SHOP, (1, 2))
         set_and_run(world, READY, 3)
         assert world.zones.records == build_records(SHOP)
+
+
+def test_planted_bug_without_reading_back_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(addresses, "_read_back", lambda *_: [])
+    with pytest.raises(InvariantError, match="a change that is reported has happened"):
+        list(map(simulate, range(10)))
+
+
+def run_until_error(world: Simulation) -> str:
+    for _ in range(30):
+        world.run(1)
+        if world.store.withdrawn.error:
+            break
+    return world.store.withdrawn.error
+
+
+@pytest.mark.parametrize(
+    ("stored", "error", "after"),
+    [
+        (build_records(SHOP) | build_records(WWW), "still lists 192.0.2.3", None),
+        (build_records(WWW), f"It had {SHOP} 60 A 192.0.2.1, {SHOP} 60 A 192.0.2.2", None),
+        (build_records(SHOP, (1, 2)), f"It had {WWW} 60 A 192.0.2.1", build_records(SHOP)),
+        (
+            build_records(SHOP, (1, 2), ttl=10800) | build_records(WWW),
+            f"It had {SHOP} 60 A",
+            build_records(SHOP, ttl=10800) | build_records(WWW),
+        ),
+    ],
+    ids=["ignores it", "deletes the set", "deletes another name", "changes the TTL"],
+)
+def test_wrong_deletion_is_reported(world: Simulation, stored, error: str, after) -> None:
+    before = world.zones.records = build_records(SHOP) | build_records(WWW)
+    world.zones.defect = lambda _: stored
+    set_and_run(world, DOWN, 3, seconds=0)
+    assert error in run_until_error(world)
+    world.run(60)
+    assert {one.address for one in world.zones.records if one.name == SHOP} == {
+        "192.0.2.1",
+        "192.0.2.2",
+    }
+    set_and_run(world, READY, 3)
+    assert world.zones.records == (after or before)
+
+
+def test_addition_with_another_ttl_is_reported(world: Simulation) -> None:
+    set_and_run(world, DOWN, 3)
+    world.zones.defect = lambda _: build_records(SHOP, (1, 2)) | build_records(SHOP, [3], ttl=600)
+    world.set_state(READY, 3)
+    assert "a TTL of 600 s instead of 60 s" in run_until_error(world)
+
+
+def test_record_returns_with_the_users_new_ttl(world: Simulation) -> None:
+    set_and_run(world, DOWN, 3)
+    world.zones.records = build_records(SHOP, (1, 2), ttl=120)
+    set_and_run(world, READY, 3)
+    assert world.zones.records == build_records(SHOP, ttl=120)
+
+
+def switch_to_untested_provider(world: Simulation) -> None:
+    world.zones.may_change_addresses = False
+    world.restart_replicas(*NODES)
+    world.run(10)
+
+
+def test_reboots_change_nothing_at_an_untested_provider(world: Simulation) -> None:
+    switch_to_untested_provider(world)
+    for node in NODES:
+        set_and_run(world, DOWN, node, seconds=120)
+        set_and_run(world, READY, node, seconds=420)
+        assert (world.zones.changes, world.store.withdrawn.error) == ([], UNTESTED_PROVIDER)
+    world.may_withdraw = False
+    switch_to_untested_provider(world)
+    assert not world.store.withdrawn.error
+
+
+@pytest.mark.parametrize("mended", [build_records(SHOP), {ELSEWHERE._replace(name=SHOP)}])
+def test_user_is_asked_for_a_record_at_an_untested_provider(world: Simulation, mended) -> None:
+    set_and_run(world, DOWN, 3)
+    world.may_withdraw = False
+    switch_to_untested_provider(world)
+    set_and_run(world, READY, 3, seconds=SETTLE_S)
+    assert f"{SHOP} may still lack its address 192.0.2.3. Add" in world.store.withdrawn.error
+    world.zones.records = mended
+    world.run(120)
+    assert world.store.withdrawn == Withdrawn(world.store.withdrawn.lease)
+
+
+def test_domain_without_records_is_reported_while_all_live(world: Simulation) -> None:
+    world.run(30)
+    assert (world.store.withdrawn, world.zones.checks) == (Withdrawn(), 2)
+    world.store.domains |= {MOVED, WWW}
+    world.run(50)
+    gap = world.store.withdrawn.error
+    assert f"doesn't protect {MOVED}. The provider lists no" in gap
+    assert gap.endswith("has 1 more.")
+    set_and_run(world, DOWN, 3)
+    assert (world.zones.records, world.store.withdrawn.error) == (build_records(SHOP, (1, 2)), gap)
+    world.zones.records |= build_records(MOVED, (1, 2)) | build_records(WWW, (1, 2))
+    world.run(GAP_CHECK_S + 40)
+    assert not world.store.withdrawn.error
+
+
+def test_records_of_another_zone_with_that_name_are_a_gap(world: Simulation) -> None:
+    world.run(3)
+    # The resolver still has the nodes' addresses.
+    world.zones.records = {ELSEWHERE._replace(name=SHOP)}
+    world.restart_replicas(*NODES)
+    assert f"doesn't protect {SHOP}" in run_until_error(world)
+
+
+def test_cluster_that_no_domain_leads_to_is_reported(world: Simulation) -> None:
+    world.zones.proxied = {SHOP}
+    assert run_until_error(world) == NO_NODE
+
+
+def test_expired_token_is_reported_but_one_failure_is_not(world: Simulation) -> None:
+    world.zones.is_refusing = True
+    world.run(6)
+    world.zones.is_refusing = False
+    world.run(CHECK_S - 30)
+    assert (world.store.withdrawn, world.zones.checks) == (Withdrawn(), 4)
+    world.zones.is_refusing = True
+    world.run(120)
+    assert "status 500" in world.store.withdrawn.error
+
+
+def test_slow_check_delays_no_withdrawal(world: Simulation, monkeypatch) -> None:
+    monkeypatch.setattr(world.zones, "find_addresses", lambda _: wait(600))
+    world.run(10)
+    set_and_run(world, DOWN, 3)
+    assert world.zones.records == build_records(SHOP, (1, 2))

@@ -10,11 +10,13 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import Enum, auto
-from typing import NamedTuple, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from swarm.gateways.certificates import replica
+from swarm.gateways.certificates.dns_check import AddressRecord, ZoneReader, list_gaps
 from swarm.gateways.certificates.domains import Wanted
 from swarm.gateways.certificates.lease import DURATION_S, Lease, LeaseObserver
 from swarm.gateways.certificates.orders import DnsError
@@ -32,7 +34,20 @@ BACK_S = 14.0
 RECHECK_S = 30.0
 # A record stays stored this long after its node's return, because a deletion may arrive late.
 KEEP_S = 300.0
+# The domains' records are checked at this interval, and sooner while that check has found a gap.
+CHECK_S, GAP_CHECK_S = 3600.0, 300.0
+# A gap is reported only if it is still there after this time, because one request can fail.
+CONFIRM_S = 10.0
 _RENEWAL_S = DURATION_S / 4
+
+UNTESTED_PROVIDER = (
+    "DNS_FAILOVER is off, because we haven't tested it with your DNS provider. Run "
+    "`swarmctl addon enable https DNS_FAILOVER=false`, and see docs/how-to/one-address.md."
+)
+
+
+class _OutageError(Exception):
+    """A node has gone down or returned, which is more urgent than a check."""
 
 
 class NodeState(Enum):
@@ -44,29 +59,18 @@ class NodeState(Enum):
     GONE = auto()
 
 
-class AddressRecord(NamedTuple):
-    """An A or AAAA record. Its names have no dot at the end, and its TTL is in seconds."""
-
-    zone: str
-    name: str
-    address: str
-    ttl: int
-
-    @property
-    def kind(self) -> str:
-        return "AAAA" if ":" in self.address else "A"
-
-
 @dataclass(frozen=True)
 class Withdrawn:
     """The records that we may have deleted. They are stored in one object with their lease."""
 
     lease: Lease = Lease()  # noqa: RUF009 - it is frozen
     records: frozenset[AddressRecord] = frozenset()
-    # This says for users why the last pass has left work undone.
+    # This says for users why the last pass has left work undone. Otherwise it repeats `gap`.
     error: str = ""
     # The provider hasn't confirmed a deletion for these addresses, so it may still happen.
     unconfirmed: frozenset[str] = frozenset()
+    # This says for users why a domain couldn't leave a dead node, according to the last check.
+    gap: str = ""
 
 
 class Store(Protocol):
@@ -81,15 +85,14 @@ class Store(Protocol):
     async def write_withdrawn(self, withdrawn: Withdrawn) -> Withdrawn: ...
 
 
-class Zones(Protocol):
-    """The user's zones at a DNS provider. All methods except `resolve` can raise DnsError."""
+class Zones(ZoneReader, Protocol):
+    """The user's zones at a DNS provider. The methods below can raise DnsError."""
 
-    async def resolve(self, names: Sequence[str]) -> list[tuple[str, set[str]]]:
-        """Return the end of each name's CNAME records, and the addresses that visitors get."""
-        ...
+    # If this is False, only `resolve` may be called.
+    may_change_addresses: bool
 
     async def list_addresses(self, name: str) -> list[AddressRecord]:
-        """Return the provider's records for a name. These may be a wildcard's."""
+        """Return a name's records, after the provider has applied all earlier changes."""
         ...
 
     async def add_address(self, record: AddressRecord) -> None: ...
@@ -114,7 +117,8 @@ class DnsFailover:
         self._store = store
         self._zones = zones
         self._clock = clock
-        self._may_withdraw = may_withdraw
+        self._may_withdraw = may_withdraw and zones.may_change_addresses
+        self._is_refused = may_withdraw and not zones.may_change_addresses
         self._observer = LeaseObserver(name)
         self._stored = Withdrawn()
         # Maps an address to its state, and to the monotonic time since which we have seen that.
@@ -122,6 +126,12 @@ class DnsFailover:
         # Until this monotonic time, we can't have missed another replica's deletion.
         self._informed_at = -math.inf
         self._last_pass: tuple[object, float] = (None, -math.inf)
+        # The domains and addresses of the last check, and its monotonic time.
+        self._last_check: tuple[object, float] = (None, -math.inf)
+        self._compared_at = -math.inf
+        self._is_confirming = False
+        # The last check's gaps, until they are stored.
+        self._gaps: list[str] | None = None
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -136,16 +146,60 @@ class DnsFailover:
     async def _work(self) -> None:
         self._stored = await self._store.read_withdrawn()
         is_free = self._observer.observe(self._stored.lease, self._clock.monotonic())
-        if not (self._may_withdraw or self._stored.records or self._stored.error):
+        if not self._may_withdraw:
+            self._gaps = [UNTESTED_PROVIDER] if self._is_refused else []
+        has_news = self._gaps is not None and _summarize(self._gaps) != self._stored.gap
+        if not (self._may_withdraw or self._stored.records or self._stored.error or has_news):
             return
         await self._observe_nodes()
-        dead = self._list_dead()
-        back = self._list(NodeState.READY, BACK_S) & {one.address for one in self._stored.records}
-        situation, passed_at = self._last_pass
-        is_due = situation != (dead, back) or self._clock.monotonic() >= passed_at + RECHECK_S
-        if is_free and is_due and (dead or self._stored.records or self._stored.error):
+        dead, back = situation = self._describe_situation()
+        earlier, passed_at = self._last_pass
+        is_due = earlier != situation or self._clock.monotonic() >= passed_at + RECHECK_S
+        has_work = dead or self._stored.records or self._stored.error != self._stored.gap
+        if is_free and is_due and has_work:
             await self._mend_zones()
             self._last_pass = (dead, back), self._clock.monotonic()
+        elif is_free and self._gaps is not None and has_news:
+            await self._store_gaps(self._gaps)
+        elif is_free and self._may_withdraw and self._stored.error == self._stored.gap:
+            self._gaps = None
+            with suppress(_OutageError):
+                await self._check_domains()
+
+    def _describe_situation(self) -> tuple[set[str], set[str]]:
+        """Return the addresses to withdraw, and those to bring back."""
+        withdrawn = {one.address for one in self._stored.records}
+        return self._list_dead(), self._list(NodeState.READY, BACK_S) & withdrawn
+
+    async def _check_domains(self) -> None:
+        """Look for gaps, if that is due. This takes no lease, so it delays no other replica."""
+        now, (checked, checked_at) = self._clock.monotonic(), self._last_check
+        if now < self._compared_at + (CONFIRM_S if self._is_confirming else RECHECK_S):
+            return
+        self._compared_at, situation = now, self._describe_situation()
+        inputs = sorted((await self._store.read_wanted()).domains), set(self._seen_by_address)
+        is_due = now >= checked_at + (GAP_CHECK_S if self._stored.gap else CHECK_S)
+        if not (is_due or self._is_confirming or inputs != checked):
+            return
+
+        async def watch_nodes() -> None:
+            await self._observe_nodes()
+            if self._describe_situation() != situation:
+                raise _OutageError
+
+        gaps = await self._clock.tick_during(list_gaps(self._zones, *inputs), POLL_S, watch_nodes)
+        is_new = _summarize(gaps) not in ("", self._stored.gap)
+        self._is_confirming = is_new and not self._is_confirming
+        self._gaps = None if self._is_confirming else gaps
+        self._last_check = inputs, now
+
+    async def _store_gaps(self, gaps: list[str]) -> None:
+        stored, gap = self._stored, _summarize(gaps)
+        error = gap if stored.error == stored.gap else stored.error
+        await self._write(replace(stored, error=error, gap=gap), holder="")
+        self._gaps = None
+        for text in gaps:
+            log.warning("%s", text)
 
     async def _observe_nodes(self) -> None:
         gone = dict.fromkeys((one.address for one in self._stored.records), NodeState.GONE)
@@ -183,10 +237,11 @@ class DnsFailover:
                 await self._withdraw(name)
             except DnsError as error:
                 errors.insert(0, f"{name} still leads to a node that is down. {error}")
-        if self._stored.lease.holder or self._stored.error != "".join(errors[:1]):
-            for error in errors:
-                log.warning("%s", error)
-            await self._write(replace(self._stored, error="".join(errors[:1])), holder="")
+        summary = _summarize(errors) or self._stored.gap
+        if self._stored.lease.holder or self._stored.error != summary:
+            for text in errors:
+                log.warning("%s", text)
+            await self._write(replace(self._stored, error=summary), holder="")
 
     async def _withdraw(self, name: str) -> None:
         await self._write(self._stored)
@@ -212,6 +267,9 @@ class DnsFailover:
             await self._forget(record, "no node has this address")
         if record.address not in self._list(NodeState.READY, BACK_S):
             return
+        if not self._zones.may_change_addresses:
+            await self._await_user(record)
+            return
         is_final = record.address in self._list(NodeState.READY, KEEP_S)
         await self._write(self._stored)
         [(target, public)] = await self._wait(self._zones.resolve([record.name]))
@@ -227,6 +285,20 @@ class DnsFailover:
             log.info("%s: brought %s back", record.name, record.address)
         elif is_final:
             await self._forget(record, "it is back")
+
+    async def _await_user(self, record: AddressRecord) -> None:
+        """Ask the user for the record. At an untested provider, adding it could delete others."""
+        await self._write(self._stored)
+        [(target, public)] = await self._wait(self._zones.resolve([record.name]))
+        if target != record.name or (public and public.isdisjoint(self._seen_by_address)):
+            await self._forget(record, "the name no longer leads to the cluster's nodes")
+        elif record.address in public and record.address in self._list(NodeState.READY, KEEP_S):
+            await self._forget(record, "it is back")
+        elif record.address not in public:
+            raise DnsError(
+                f"Add this {record.kind} record yourself, because the cluster has no DNS provider "
+                "that we have tested."
+            )
 
     async def _forget(self, record: AddressRecord, reason: str) -> None:
         records = self._stored.records - {record}
@@ -244,3 +316,10 @@ class DnsFailover:
         sent_at = self._clock.monotonic()
         self._stored = await self._store.write_withdrawn(replace(withdrawn, lease=lease))
         self._informed_at = sent_at
+
+
+def _summarize(errors: Sequence[str]) -> str:
+    """Return the first error, and say how many follow."""
+    if len(errors) <= 1:
+        return "".join(errors)
+    return f"{errors[0]} `swarmctl service logs traefik_certificates` has {len(errors) - 1} more."

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import Any
@@ -16,28 +18,39 @@ import dns.asyncresolver
 import dns.message
 from dns.exception import DNSException
 
-from swarm.gateways.certificates.failover import AddressRecord
+from swarm.gateways.certificates.addresses import ALIASES_MAX, FAILOVER_PROVIDERS, ChangeError
+from swarm.gateways.certificates.dns_check import AddressRecord
 from swarm.gateways.certificates.orders import DnsError, Record
 from swarm.gateways.certificates.served import is_wildcard, to_wildcard
 
 # Some providers answer only after they have applied the change.
 _CHANGE_TIMEOUT_S = 60
 _QUERY_TIMEOUT_S = 3
-# This ends a loop of CNAME records.
-_ALIASES_MAX = 8
 _NAME_SERVERS_MAX = 13
 _REASON_LENGTH_MAX = 150
+# This leaves room for the records that a change has hit.
+_FINDING_LENGTH_MAX = 800
+# A provider that needs several requests for each name must still finish a list in time.
+_NAMES_PER_CALL = 20
+# The folder that has the package swarm.
+_ROOT = Path(__file__).parents[3]
 
 
 class ProviderZones:
     """Implements replica.Zones and failover.Zones. The default resolver is the container's."""
 
     def __init__(self, provider: str, options: Mapping[str, str], resolvers: Sequence[str]) -> None:
+        self.may_change_addresses = provider in FAILOVER_PROVIDERS
         self._provider = provider
         self._settings = {"provider": provider, "options": options, "resolvers": resolvers}
-        self._resolver = dns.asyncresolver.Resolver(configure=not resolvers)
-        if resolvers:
-            self._resolver.nameservers = resolvers
+        self._resolvers = resolvers
+
+    @cached_property
+    def _resolver(self) -> dns.asyncresolver.Resolver:
+        resolver = dns.asyncresolver.Resolver(configure=not self._resolvers)
+        if self._resolvers:
+            resolver.nameservers = self._resolvers
+        return resolver
 
     async def would_hide(self, domain: str) -> bool:
         # A record below a name makes that name exist, and a wildcard then skips it (RFC 4592).
@@ -45,7 +58,7 @@ class ProviderZones:
 
     async def place_record(self, domain: str, value: str) -> Record:
         name = target = f"_acme-challenge.{domain.removeprefix('*.')}."
-        for _ in range(_ALIASES_MAX):
+        for _ in range(ALIASES_MAX):
             if not (aliases := await self._look_up(target, "CNAME")):
                 break
             target = aliases[0]
@@ -73,11 +86,35 @@ class ProviderZones:
         return target, set(answers.addresses())
 
     async def list_addresses(self, name: str) -> list[AddressRecord]:
-        zone, parts = await self._find_zone(f"{name}."), name.split(".")
-        parents = (parts[start:] for start in range(1, len(parts) - zone.count(".")))
-        names = dict.fromkeys([name, *(".".join(["*", *parent]) for parent in parents)])
-        listed = await self._call("list", zone, names=[f"{one}." for one in names])
-        return [AddressRecord(zone, one.removesuffix("."), *rest) for one, *rest in listed]
+        found = await self._list(await self._find_zone(f"{name}."), [name], publishes=True)
+        return found[name]
+
+    async def find_addresses(
+        self, names: Sequence[str]
+    ) -> Mapping[str, list[AddressRecord] | DnsError]:
+        found: dict[str, list[AddressRecord] | DnsError] = {}
+        names_by_zone: dict[str, list[str]] = {}
+        for name in names:
+            try:
+                names_by_zone.setdefault(await self._find_zone(f"{name}."), []).append(name)
+            except DnsError as error:
+                found[name] = error
+        for zone, members in names_by_zone.items():
+            try:
+                for start in range(0, len(members), _NAMES_PER_CALL):
+                    found |= await self._list(zone, members[start : start + _NAMES_PER_CALL])
+            except DnsError as error:
+                found |= {name: error for name in members if name not in found}
+        return found
+
+    async def _list(
+        self, zone: str, names: list[str], *, publishes: bool = False
+    ) -> dict[str, list[AddressRecord]]:
+        listed = await self._call("list", zone, names=names, publishes=publishes)
+        return {
+            name: [AddressRecord(zone, owner, address, ttl) for owner, _, address, ttl in rows]
+            for name, rows in zip(names, listed, strict=True)
+        }
 
     async def add_address(self, record: AddressRecord) -> None:
         await self._change_address("add", record)
@@ -132,9 +169,10 @@ class ProviderZones:
     async def _call(self, action: str, zone: str, **arguments: object) -> Any:
         """Run dns_change.py, and return its answer."""
         request = {"action": action, "zone": zone, **arguments}
-        program = Path(__file__).with_name("dns_change.py")
+        command = sys.executable, "-P", "-m", "swarm.gateways.certificates.dns_change"
+        path = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(_ROOT)]))
         process = await asyncio.create_subprocess_exec(
-            sys.executable, "-P", program, stdin=PIPE, stdout=PIPE, stderr=DEVNULL
+            *command, stdin=PIPE, stdout=PIPE, stderr=DEVNULL, env=os.environ | {"PYTHONPATH": path}
         )
         try:
             async with asyncio.timeout(_CHANGE_TIMEOUT_S):
@@ -144,7 +182,10 @@ class ProviderZones:
         finally:
             with suppress(ProcessLookupError):
                 process.kill()
-        if code := await process.wait():
+        if (code := await process.wait()) == ChangeError.EXIT_CODE:
+            finding = output.decode(errors="replace")[:_FINDING_LENGTH_MAX]
+            raise DnsError(f"The change at {self._provider} has gone wrong, because {finding}.")
+        if code:
             reason = output.decode(errors="replace")[:_REASON_LENGTH_MAX] or f"exit code {code}"
             raise DnsError(
                 f"The provider {self._provider} can't change the zone {zone}: "

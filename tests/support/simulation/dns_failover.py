@@ -1,15 +1,19 @@
 """Two real replicas of failover.py in virtual time, with a fake store, zone and resolver.
 
-The zone checks the invariants at each change. Unlike dns_change.py, it deletes a last address too.
+The zone checks the invariants at each change. Changes pass the real addresses.py, except that the
+deletion of a last address skips it, because failover.py must never ask for one.
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
+from swarm.gateways.certificates import addresses
+from swarm.gateways.certificates.addresses import ChangeError, Row
 from swarm.gateways.certificates.domains import Wanted
 from swarm.gateways.certificates.failover import (
     KEEP_S,
@@ -167,10 +171,10 @@ class Store:
     def __init__(self, world: Simulation, domains: set[str]) -> None:
         self.withdrawn = Withdrawn()
         self._world = world
-        self._domains = domains
+        self.domains = domains
 
     async def read_wanted(self) -> Wanted:
-        return await self._call(lambda: Wanted(set(self._domains)))
+        return await self._call(lambda: Wanted(set(self.domains)))
 
     async def read_node_states(self) -> dict[str, NodeState]:
         states = self._world.state_by_node.items()
@@ -214,6 +218,11 @@ class Zones:
         self.changes: list[tuple[float, AddressRecord]] = []
         # The replica that deletes next freezes for this long in the middle of its call.
         self.freeze_s = 0.0
+        self.may_change_addresses = True
+        self.is_refusing = False
+        self.checks = 0
+        # This turns the records that a change should give into those that the provider stores.
+        self.defect: Callable[[set[AddressRecord]], set[AddressRecord]] | None = None
         self._world = world
         self._cache: dict[str, tuple[float, str, set[str]]] = {}
 
@@ -244,28 +253,65 @@ class Zones:
     async def list_addresses(self, name: str) -> list[AddressRecord]:
         return await self._call(lambda: self._find(name))
 
+    async def find_addresses(self, names: Sequence[str]) -> dict[str, Any]:
+        self.checks += 1
+        try:
+            return await self._call(lambda: {name: self._find(name) for name in names})
+        except DnsError as error:
+            return dict.fromkeys(names, error)
+
     async def add_address(self, record: AddressRecord) -> None:
-        await self._call(lambda: self._change(record, self.records | {record}))
+        await self._call(lambda: self._perform(addresses.add_address, record))
 
     async def remove_address(self, record: AddressRecord) -> None:
         world = self._world
         require(record in world.store.withdrawn.records, "a record is stored before it is deleted")
         require(record.address in world.once_down, "a living node keeps its records")
         freeze_s, self.freeze_s = self.freeze_s, 0.0
-        await self._call(lambda: self._change(record, self.records - {record}), freeze_s)
+        await self._call(lambda: self._perform(addresses.remove_address, record), freeze_s)
+
+    def _perform(self, change: Callable[[Zones, Row], None], record: AddressRecord) -> None:
+        adds, before = change is addresses.add_address, self.records
+        alike = {
+            one.address for one in before if (one.name, one.kind) == (record.name, record.kind)
+        }
+        require(adds or alike != {record.address}, "a name always has an address")
+        try:
+            change(self, _to_row(record))
+        except ChangeError as error:
+            raise DnsError(str(error)) from error
+        is_listed = any(one[:3] == record[:3] for one in self.records)
+        require(is_listed == adds, "a change that is reported has happened")
+        lost = {one[:3] for one in before - self.records}
+        require(lost <= {record[:3]}, "a change that hits other records is reported")
+
+    def read(self, name: str) -> list[Row]:
+        return list(map(_to_row, self.records))
+
+    def add(self, row: Row) -> None:
+        record = AddressRecord(ZONE, row.name, row.value, row.ttl)
+        self._change(record, self.records | {record})
+
+    def remove(self, row: Row) -> None:
+        record = AddressRecord(ZONE, row.name, row.value, row.ttl)
+        self._change(record, self.records - {record})
 
     def _change(self, record: AddressRecord, records: set[AddressRecord]) -> None:
+        # A provider may refuse a change, and report success.
+        if self._world.fails():
+            return
+        if self.defect:
+            records, self.defect = self.defect(records), None
         if records == self.records:
             return
         require(record.name not in self.proxied, "a proxied name is left alone")
         require(record.name not in self.moved, "a moved name is left alone")
-        kinds = {(one.name, one.kind) for one in records}
-        require((record.name, record.kind) in kinds, "a name always has an address")
         self.records = records
         self.changes.append((self._world.now, record))
 
     async def _call(self, apply: Callable[[], Any], freeze_s: float = 0.0) -> Any:
         world, rng = self._world, self._world.random
+        require(self.may_change_addresses, "an untested provider is never called")
         # The replica's ticks stop too, because only its next step is moved.
         world.current.wakes_at += rng.uniform(0, LATE_S) if world.fails() else freeze_s
         await wait(rng.uniform(0, 1))
@@ -274,12 +320,17 @@ class Zones:
             world.late_changes.append(Process(0, _run_once(apply), at))
             await wait(_PROVIDER_TIMEOUT_S)
             raise DnsError("It didn't answer.")
-        if world.fails():
+        if world.fails() or self.is_refusing:
             raise DnsError("It answered with the status 500.")
         result = apply()
         await wait(rng.uniform(0, 1))
         return result
 
 
+def _to_row(record: AddressRecord) -> Row:
+    return Row(record.name, record.kind, record.address, record.ttl)
+
+
 async def _run_once(apply: Callable[[], object]) -> None:
-    apply()
+    with suppress(DnsError):
+        apply()

@@ -22,6 +22,7 @@ from swarm.manager.core.controlapi.secrets import secrets_configs
 from swarm.manager.core.controlapi.stacks import stack_rollback
 from swarm.manager.core.controlapi.stacks.stack_images import StackImages
 from swarm.manager.core.errors import InvalidRequest
+from swarm.model.networks import dns_providers
 from tests.support.fakes.builder import Builder
 from tests.support.https.own_certificates import INTERMEDIATE, ROOT, issue
 
@@ -325,6 +326,29 @@ def test_failover_stays_on_and_keeps_its_provider(managers):
     managers.run(*HTTPS, "DOMAIN_EMAIL=a@example.com")
     assert withdraws_addresses(managers.cluster.store)
     assert "needs your DNS provider" in managers.refuse(*HTTPS, "DNS_PROVIDER=")
+
+
+def test_failover_is_refused_at_an_untested_provider(managers):
+    Path("token").write_text("t0ken")
+    namecheap = ("DNS_PROVIDER=namecheap", "DNS_CREDENTIALS=token")
+    managers.run(*HTTPS, "--yes", *namecheap)
+    assert "Move the zone to one of cloudflare" in managers.refuse(*HTTPS, "DNS_FAILOVER=true")
+    managers.run(*HTTPS, "DNS_FAILOVER=true", "DNS_PROVIDER=hetzner", "DNS_CREDENTIALS=token")
+    assert "doesn't work with namecheap" in managers.refuse(*HTTPS, *namecheap)
+
+
+def test_upgrade_warns_of_failover_at_an_untested_provider(serving, swarmctl, monkeypatch):
+    Path("token").write_text("t0ken")
+    with monkeypatch.context() as earlier:
+        earlier.setattr(dns_providers, "FAILOVER_PROVIDERS", ["namecheap"])
+        serving.run(*HTTPS, "DNS_FAILOVER=true", "DNS_PROVIDER=namecheap", "DNS_CREDENTIALS=token")
+    serving.digest_by_tag[TRAEFIK] = GOOD
+    done = swarmctl(*UPGRADE)
+    assert (done.code, serving.find_image()) == (0, f"{TRAEFIK}@{GOOD}")
+    assert "doesn't work with namecheap" in done.err
+    assert "DNS_CREDENTIALS" in serving.read_mounted()
+    assert not withdraws_addresses(serving.cluster.store)
+    assert "namecheap" not in swarmctl(*HTTPS, "DNS_FAILOVER=false").err
 
 
 def test_credentials_are_kept_only_for_their_provider(managers, swarmctl):

@@ -1,6 +1,6 @@
 """Check the credentials of a DNS provider. No error quotes them.
 
-The names are those of dns-lexicon, except for rfc2136 (swarm/gateways/certificates/dns_change.py).
+The names are those of dns-lexicon, except for rfc2136 (swarm/gateways/certificates/providers.py).
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ _REQUIRED_BY_PROVIDER = {
     "powerdns": ("pdns_server", "auth_token"),
     "rfc2136": ("server", "key_name", "key_secret"),
     "route53": ("auth_access_key", "auth_access_secret"),
+    "vultr": ("auth_token",),
 }
 # A token in base64 can end with "=", so an option's value doesn't start with one.
 _OPTION = re.compile(r"([\w-]+)\s*=\s*([^=\s].*)")

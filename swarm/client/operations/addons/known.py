@@ -5,12 +5,13 @@ from __future__ import annotations
 import re
 from ipaddress import IPv4Address, ip_network
 
-from swarm.client import Client, SwarmError
+from swarm.client import SwarmError
 from swarm.client.operations.addons import floating_ip
 from swarm.client.operations.addons.addon import Addon, SecretFile, Values, Variable
 from swarm.client.operations.addons.dns_credentials import PROVIDERS, read_credentials
 from swarm.client.operations.addons.own_certificate import read_certificate
 from swarm.model.limits import PORT_MAX
+from swarm.model.networks.dns_providers import FAILOVER_PROVIDERS, has_dns_failover
 from swarm.model.networks.proxy import CERTIFICATE_SERVICE
 
 # deploy/traefik.yml has the same default.
@@ -25,11 +26,22 @@ def _describe_authority(values: Values) -> str:
     return f"To get certificates, you must accept the terms of {authority}."
 
 
-def _check_failover(_client: Client, values: Values) -> None:
-    if values.get("DNS_FAILOVER") == "true" and "DNS_PROVIDER" not in values:
+def _check_failover(values: Values, given: Values) -> list[str]:
+    if values.get("DNS_FAILOVER") != "true" or has_dns_failover(values):
+        return []
+    if "DNS_PROVIDER" not in values:
         raise SwarmError(
             "DNS_FAILOVER needs your DNS provider. Add DNS_PROVIDER=NAME DNS_CREDENTIALS=FILE."
         )
+    reason = (
+        f"DNS_FAILOVER doesn't work with {values['DNS_PROVIDER']}, because it could damage your "
+        f"other records. Move the zone to one of {', '.join(FAILOVER_PROVIDERS)}, or set "
+        "DNS_FAILOVER=false and use one address for all nodes (docs/how-to/one-address.md)."
+    )
+    if given.keys() & {"DNS_FAILOVER", "DNS_PROVIDER"}:
+        raise SwarmError(reason)
+    # The deployed values must not stop an upgrade. The new service changes no address with them.
+    return [f"{reason} Until then, a dead node keeps its records."]
 
 
 def _are_networks(text: str) -> bool:
@@ -87,7 +99,7 @@ HTTPS = Addon(
     ),
     secret="certificates-key",  # noqa: S106
     describe_terms=_describe_authority,
-    check_before=_check_failover,
+    check_values=_check_failover,
     next_step="Give a service a domain with `x-domains: [shop.example.com:8000]`.",
 )
 FLOATING_IP = Addon(
