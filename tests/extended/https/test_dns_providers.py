@@ -10,7 +10,7 @@ import pytest
 from lexicon._private.discovery import find_providers
 
 from swarm.client.operations.addons.dns_credentials import PROVIDERS
-from swarm.gateways.certificates.failover import AddressRecord
+from swarm.gateways.certificates.dns_check import AddressRecord
 from swarm.gateways.certificates.orders import DnsError
 from swarm.gateways.certificates.zones import ProviderZones
 from tests.support.https.name_server import NameServer

@@ -18,8 +18,9 @@ import pytest
 
 from swarm import api
 from swarm.client import Client
+from swarm.gateways.certificates.dns_check import AddressRecord
 from swarm.gateways.certificates.domains import Domain
-from swarm.gateways.certificates.failover import AddressRecord, NodeState, Withdrawn
+from swarm.gateways.certificates.failover import NodeState, Withdrawn
 from swarm.gateways.certificates.keys import Keys
 from swarm.gateways.certificates.lease import Lease
 from swarm.gateways.certificates.orders import Limit, Progress
@@ -249,7 +250,7 @@ async def test_withdrawn_records_need_the_stored_lease(manager: Manager, store) 
     assert await store.read_withdrawn() == Withdrawn()
     first = await store.write_withdrawn(Withdrawn(Lease("a"), error="No answer."))
     records = frozenset([AddressRecord("a.org", "www.a.org", "203.0.113.1", 60)])
-    second = await store.write_withdrawn(Withdrawn(first.lease, records))
+    second = await store.write_withdrawn(Withdrawn(first.lease, records, "a", gap="b"))
     for stale in (first, Withdrawn(Lease("b"))):
         with pytest.raises(StoreError):
             await store.write_withdrawn(stale)

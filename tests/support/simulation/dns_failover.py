@@ -14,10 +14,10 @@ from typing import Any
 
 from swarm.gateways.certificates import addresses
 from swarm.gateways.certificates.addresses import ChangeError, Row
+from swarm.gateways.certificates.dns_check import AddressRecord
 from swarm.gateways.certificates.domains import Wanted
 from swarm.gateways.certificates.failover import (
     KEEP_S,
-    AddressRecord,
     DnsFailover,
     NodeState,
     Withdrawn,

@@ -8,11 +8,11 @@ from swarm.manager.core.store.kinds import by_certificate, by_retriable_domain
 from swarm.manager.core.store.objects import replacement_of
 from swarm.model.docker import certificate_configs
 from swarm.model.messages import copy_with
+from swarm.model.networks.dns_providers import has_dns_failover
 from swarm.model.networks.proxy import CERTIFICATE_SERVICE, list_hosts
 from swarm.model.time.durations import NS_PER_MS
 
 _WILDCARD_SECRETS = ("DNS_CREDENTIALS", "CERTIFICATE")
-_DNS_FAILOVER = "DNS_FAILOVER=true"
 
 
 def request_retries(view: View, specs: Iterable[api.ServiceSpec]) -> api.Transaction:
@@ -53,4 +53,5 @@ def list_uncertified(view: View, domains: Collection[str], now_ns: int) -> list[
 def withdraws_addresses(view: View) -> bool:
     """Return True if the certificate service is set to take dead nodes' addresses out of DNS."""
     service = view.service_by_name(CERTIFICATE_SERVICE)
-    return bool(service) and _DNS_FAILOVER in view.current_spec(service.id).task.container.env
+    env = view.current_spec(service.id).task.container.env if service else ()
+    return has_dns_failover(dict(entry.partition("=")[::2] for entry in env))

@@ -364,7 +364,7 @@ def test_domain_that_leads_to_the_lost_node_is_found(cluster, public, records, w
     site.annotations.name = "web"
     site.domains.add(name="a.org", port=80)
     commit(cluster, services.create(cluster.store, site, cluster.ids, ""))
-    addon.task.container.env.append(f"DNS_FAILOVER={str(withdraws).lower()}")
+    addon.task.container.env.extend([f"DNS_FAILOVER={str(withdraws).lower()}", "DNS_PROVIDER=ovh"])
     cluster.create_service(CERTIFICATE_SERVICE, addon)
     cluster.obey()
     started = start_drill(cluster, {"a.org": {f"203.0.113.{host}" for host in records.split()}})
