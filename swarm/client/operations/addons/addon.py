@@ -96,7 +96,7 @@ class Addon:
     # This returns what the user must agree to. They are asked again only if the text changes.
     describe_terms: Callable[[Values], str] = lambda _: ""
     # This gets all values, and those of this command. It returns warnings, or raises SwarmError.
-    check_values: Callable[[Values, Values], list[str]] = lambda *_: []
+    check_values: Callable[[Values, Values], list[str]] = lambda _all, _given: []
     # These checks raise SwarmError. --plan runs only the first. The second runs when the images are
     # built, and also gets the deployed values. The third runs last, and can replace `next_step`.
     check_before: Callable[[Client, Values], None] = _check_nothing

@@ -54,4 +54,5 @@ def withdraws_addresses(view: View) -> bool:
     """Return True if the certificate service is set to take dead nodes' addresses out of DNS."""
     service = view.service_by_name(CERTIFICATE_SERVICE)
     env = view.current_spec(service.id).task.container.env if service else ()
-    return has_dns_failover(dict(entry.partition("=")[::2] for entry in env))
+    entries = (entry.partition("=") for entry in env)
+    return has_dns_failover({key: value for key, _, value in entries})
