@@ -272,6 +272,11 @@ def test_cluster_that_no_domain_leads_to_is_reported(world: Simulation) -> None:
     assert run_until_error(world) == NO_NODE
 
 
+def test_cluster_without_domains_has_no_gap(world: Simulation) -> None:
+    world.store.domains = set()
+    assert not run_until_error(world)
+
+
 def test_expired_token_is_reported_but_one_failure_is_not(world: Simulation) -> None:
     world.zones.is_refusing = True
     world.run(6)

@@ -113,8 +113,11 @@ async def test_change_without_effect_is_reported(start, provider: str) -> None:
 async def test_loss_of_any_other_record_is_reported(start, provider: str) -> None:
     api, zones = start(provider)
     api.after_write = lambda: api.drop(MAIL.__eq__)
-    with pytest.raises(DnsError, match=f"It had {ZONE} 900 MX mail"):
+    with pytest.raises(DnsError, match=f"It had {ZONE} 900 MX {MAIL.value}$"):
         await zones.remove_address(FIRST)
+    api.after_write = lambda: api.drop(lambda row: row.name != SHOP)
+    with pytest.raises(DnsError, match=r"and 11 more$"):
+        await zones.add_address(FIRST)
 
 
 async def test_serial_challenge_and_new_record_are_no_loss(start) -> None:

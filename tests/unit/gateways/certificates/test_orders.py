@@ -102,6 +102,12 @@ def test_refusal_delays_only_the_domains_in_its_scope(refusal, wait_s: int, free
     assert list_due(now + wait_s) == names
 
 
+def test_limit_of_another_authority_delays_nothing() -> None:
+    error = AuthorityUnavailableError("", 9000, Scope.NEW_DOMAINS)
+    stored = {"a": Progress("a", "staging").started(0).failed(error, 0, 0)}
+    assert Plan("real", {"b"}, [], stored).next_attempt(1)
+
+
 def list_updates(domains: set[str], stored: dict[str, Progress], *own: Certificate) -> dict:
     while update := Plan("real", domains, [], stored, own).next_update(0):
         stored[update.domain] = update
