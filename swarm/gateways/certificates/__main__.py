@@ -108,8 +108,10 @@ async def _work(
             # The user may have just added the provider, or corrected its credentials.
             await retry_failed(store)
             tasks.create_task(watch_records(store, zones))
-            failover = DnsFailover(name, store, zones, _SystemClock(), may_withdraw=_may_withdraw())
-            tasks.create_task(failover.run())
+        # The user may have removed the provider while a record was withdrawn, and must be told.
+        zones = zones or ProviderZones("", {}, _read_list("DNS_RESOLVERS"))
+        failover = DnsFailover(name, store, zones, _SystemClock(), may_withdraw=_may_withdraw())
+        tasks.create_task(failover.run())
         tasks.create_task(DomainWatcher(store, thumbprint).run())
         tasks.create_task(replica.run())
 

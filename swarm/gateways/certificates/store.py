@@ -27,8 +27,9 @@ import aiodocker
 import aiohttp
 from cryptography.fernet import Fernet, InvalidToken
 
+from swarm.gateways.certificates.dns_check import AddressRecord
 from swarm.gateways.certificates.domains import Domain, Wanted, find_domains
-from swarm.gateways.certificates.failover import AddressRecord, NodeState, Withdrawn
+from swarm.gateways.certificates.failover import NodeState, Withdrawn
 from swarm.gateways.certificates.lease import Lease
 from swarm.gateways.certificates.orders import NO_PROVIDER, Limit, Order, Progress, Record
 from swarm.gateways.certificates.replica import Stored, StoreError
@@ -97,7 +98,8 @@ class ConfigStore:
             records = frozenset(AddressRecord(*one) for one in json.loads(labels["records"]))
             lease = Lease(labels["holder"], config["Version"]["Index"])
             unconfirmed = frozenset(labels.get("unconfirmed", "").split())
-            return Withdrawn(lease, records, labels.get("error", ""), unconfirmed)
+            error, gap = labels.get("error", ""), labels.get("gap", "")
+            return Withdrawn(lease, records, error, unconfirmed, gap)
         return Withdrawn()
 
     async def write_withdrawn(self, withdrawn: Withdrawn) -> Withdrawn:
@@ -105,6 +107,7 @@ class ConfigStore:
         labels = {_LABEL: "addresses", "holder": lease.holder, "records": records}
         optional = {
             "error": withdrawn.error,
+            "gap": withdrawn.gap,
             "unconfirmed": " ".join(sorted(withdrawn.unconfirmed)),
         }
         labels |= {key: value for key, value in optional.items() if value}
