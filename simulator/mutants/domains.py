@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from simulator.patching import Real, mutant, stub
 from swarm import api
+from swarm.manager.core.allocator import kept_routes, protections
 from swarm.manager.core.cluster import feature_level
 from swarm.manager.core.dispatcher import sessions
 from swarm.manager.core.store import domains
@@ -15,6 +16,16 @@ from swarm.worker.core.network import topology
 stub("domain-taken-twice", domains.find_domain_conflict, returns=None)
 # With this planted bug, a task has no address that the proxy can reach, unless it has a network.
 stub("domain-without-ingress", needs_ingress, returns=False)
+# With this planted bug, a published port or a second domain may lead past a password.
+stub("way-past-password", protections.find_new_fault, returns=None)
+
+
+@mutant(kept_routes.keep_present_routes)
+def rollback_lifts_password(
+    real: Real, _view: object, _services: object, earlier: dict[str, api.ServiceSpec]
+) -> object:
+    """Plant a bug that restores the old domains together with the old code."""
+    return earlier, ""
 
 
 @mutant(topology._plan_virtual_address)

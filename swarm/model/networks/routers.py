@@ -100,10 +100,13 @@ def may_protect(spec: api.ServiceSpec) -> bool:
     own, of_container = proxy.list_proxy_labels(spec)
     lowered = lower_keys(of_container | own)
     harmless = _list_harmless(lowered)
-    return bool(_list_middlewares(lowered, _PROTECTING_TYPE)) or any(
-        not key.endswith(".middlewares") or _list_used(lowered, key.rpartition(".")[0]) - harmless
-        for key in proxy.list_protections(spec)
-    )
+    for key in proxy.list_protections(spec):
+        router, _, option = key.rpartition(".")
+        # The add-on's health check has a middleware, and its labels must go back with its version.
+        is_ping = lowered.get(f"{router}.service") == "ping@internal"
+        if option != "middlewares" or (_list_used(lowered, router) - harmless and not is_ping):
+            return True
+    return bool(_list_middlewares(lowered, _PROTECTING_TYPE))
 
 
 def _list_middlewares(lowered: Labels, types: re.Pattern[str]) -> set[str]:

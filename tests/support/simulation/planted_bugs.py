@@ -93,6 +93,16 @@ BUGS = {
     "domain-opens-all-ports": Bug(
         "a domain opens only its port, and only to the proxy", recipe="domains"
     ),
+    "rollback-lifts-password": Bug(
+        "no protection is lost except by a deployment",
+        "only a declared entrance leads past a password",
+        recipe="domains",
+    ),
+    "way-past-password": Bug(
+        "only a declared entrance leads past a password",
+        "no protection is lost except by a deployment",
+        recipe="domains",
+    ),
     "domain-taken-twice": Bug("a domain belongs to one service", recipe="users"),
     "domain-without-ingress": Bug(
         "the proxy reaches the tasks that serve a domain", recipe="domains"

@@ -58,6 +58,14 @@ def test_removed_password_stays_removed_and_is_named(cluster, undo) -> None:
     assert not cluster.asks_for_password()
 
 
+def test_old_version_on_the_host_network_does_not_return(cluster) -> None:
+    (old := web("")).task.networks[0].network_id = "host"
+    cluster.release(old)
+    cluster.release(web("a.test:80", **LOGIN))
+    with pytest.raises(InvalidRequest, match="can't reach a service on the network host"):
+        cluster.roll_back_web()
+
+
 def test_unchanged_domains_need_no_note(undo) -> None:
     assert "domains" not in undo(web("a.test:80", **LOGIN), web("a.test:81", **LOGIN))
 
@@ -103,6 +111,23 @@ def test_kept_router_keeps_its_network(cluster, undo) -> None:
 def test_labels_without_a_protection_go_back(cluster, undo) -> None:
     undo(*(routed("shop_web", "", f"Host(`{name}.test`)") for name in ("a", "typo")))
     assert [one.hosts for one in list_routers(cluster.spec_of())] == [("a.test",)]
+
+
+@pytest.mark.parametrize(("service", "is_kept"), [("own", True), ("ping@internal", False)])
+def test_unknown_middleware_stays_except_on_a_health_check(cluster, undo, service, is_kept) -> None:
+    rule = "Host(`a.test`)"
+    undo(web(""), routed("shop_web", "", rule, middlewares="other@http", service=service))
+    assert bool(list_routers(cluster.spec_of())) == is_kept
+
+
+def test_checks_stay_off_until_the_port_is_known(cluster) -> None:
+    first = cluster.release(web("a.test:80"))
+    second = cluster.release(web("a.test:80 b.test:81"))
+    cluster.roll_back_stack(first)
+    cluster.release(web("a.test:80 c.test:81"))
+    for number, ports in ((second + 1, (80,)), (second, (80, 81))):
+        assert "bring back b.test" in cluster.roll_back_stack(number)
+        assert list_awaited_ports(cluster.spec_of()) == ports
 
 
 def test_domain_returns_to_its_old_service_with_its_password(cluster) -> None:
