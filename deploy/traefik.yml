@@ -48,7 +48,7 @@ services:
             transport: *timeouts
             http: {middlewares: [traefik-retry@swarm], tls: {}}
           traefik: {address: ":8080"} # This port isn't published. It serves /ping and /metrics.
-        # A virtual address chooses a task for each connection, so Traefik must not reuse connections.
+        # This is for hand-written routers. A kept connection would stay with a task that stops.
         serversTransport: {maxIdleConnsPerHost: -1, forwardingTimeouts: {dialTimeout: 2s}}
         ping: {manualRouting: true}
         metrics: {prometheus: {}}
@@ -86,7 +86,8 @@ services:
         - traefik.http.routers.traefik-ping.middlewares=certificates-loaded@http
         - traefik.http.services.traefik.loadbalancer.server.port=8080 # Traefik ignores a service without a port.
 
-  # This service renders the routes, orders the certificates, and withdraws dead nodes from DNS.
+  # This service renders the routes, holds requests for a site that restarts, orders the
+  # certificates, and withdraws dead nodes from DNS.
   certificates:
     image: swarm-certificates
     build: {context: .., dockerfile: deploy/certificates/Dockerfile}
@@ -100,9 +101,9 @@ services:
       DNS_RESOLVERS: ${DNS_RESOLVERS:-}
       DNS_FAILOVER: ${DNS_FAILOVER:-false}
       DOCKER_HOST: unix:///var/run/docker.sock
-    # `addon enable` adds DNS_CREDENTIALS, with the provider's options as JSON, and CERTIFICATE, in PEM format.
+    # `addon enable` adds DNS_CREDENTIALS (JSON), CERTIFICATE (PEM) and OUTAGE_PAGE (HTML).
     secrets: [certificates-key]
-    networks: {certificates: {aliases: [traefik-certificates]}}
+    networks: {certificates: {aliases: [traefik-certificates]}, domains: {}}
     volumes: [/var/run/swarm/docker-certificates.sock:/var/run/docker.sock]
     user: "65534:65534"
     read_only: true

@@ -373,6 +373,7 @@ class IngressService(_message.Message):
     USES_PROXY_PROTOCOL_FIELD_NUMBER: _builtins.int
     DOMAIN_ADDRESS_FIELD_NUMBER: _builtins.int
     DOMAIN_PORTS_FIELD_NUMBER: _builtins.int
+    DOMAIN_PREFERS_SAME_NODE_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service_name: _builtins.str
     each_task: _builtins.bool
@@ -385,6 +386,8 @@ class IngressService(_message.Message):
     """If set, a node that has a ready task sends all clients of the ingress ports to its own tasks."""
     uses_proxy_protocol: _builtins.bool
     """If set, the node's proxy begins each TCP connection to a task with the client's address."""
+    domain_prefers_same_node: _builtins.bool
+    """If set, the first few connections to `domain_address` stay on their node."""
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.PortConfig]:
         """The ingress ports."""
@@ -425,10 +428,11 @@ class IngressService(_message.Message):
         uses_proxy_protocol: _builtins.bool = ...,
         domain_address: _network_pb2.NetworkAddress | None = ...,
         domain_ports: _abc.Iterable[_builtins.int] | None = ...,
+        domain_prefers_same_node: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["domain_address", b"domain_address"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "confined", b"confined", "domain_address", b"domain_address", "domain_ports", b"domain_ports", "each_task", b"each_task", "networks", b"networks", "ports", b"ports", "prefers_same_node", b"prefers_same_node", "public_aliases", b"public_aliases", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack", "uses_proxy_protocol", b"uses_proxy_protocol"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "confined", b"confined", "domain_address", b"domain_address", "domain_ports", b"domain_ports", "domain_prefers_same_node", b"domain_prefers_same_node", "each_task", b"each_task", "networks", b"networks", "ports", b"ports", "prefers_same_node", b"prefers_same_node", "public_aliases", b"public_aliases", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack", "uses_proxy_protocol", b"uses_proxy_protocol"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19swarm/api/v1/domain.proto\x12\x0cswarm.api.v1\"\xba\x02\n\x06\x44omain\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\r\x12\x10\n\x08redirect\x18\x03 \x01(\t\x12.\n\x08protocol\x18\x04 \x01(\x0e\x32\x1c.swarm.api.v1.DomainProtocol\x12\x36\n\tpasswords\x18\x05 \x03(\x0b\x32#.swarm.api.v1.Domain.PasswordsEntry\x12\r\n\x05\x61llow\x18\x06 \x03(\t\x12\x13\n\x0bmiddlewares\x18\x07 \x03(\t\x12\x0c\n\x04path\x18\x08 \x01(\t\x12\x12\n\nstrip_path\x18\t \x01(\x08\x12\x0c\n\x04open\x18\n \x01(\x08\x12\x14\n\x0cskips_checks\x18\x0b \x01(\x08\x1a\x30\n\x0ePasswordsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"Y\n\x0cServedDomain\x12$\n\x06\x64omain\x18\x01 \x01(\x0b\x32\x14.swarm.api.v1.Domain\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x12\n\nhas_labels\x18\x03 \x01(\x08\"\x14\n\x12ListDomainsRequest\"B\n\x13ListDomainsResponse\x12+\n\x07\x64omains\x18\x01 \x03(\x0b\x32\x1a.swarm.api.v1.ServedDomain*_\n\x0e\x44omainProtocol\x12\x18\n\x14\x44OMAIN_PROTOCOL_HTTP\x10\x00\x12\x19\n\x15\x44OMAIN_PROTOCOL_HTTPS\x10\x01\x12\x18\n\x14\x44OMAIN_PROTOCOL_GRPC\x10\x02\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19swarm/api/v1/domain.proto\x12\x0cswarm.api.v1\"\xba\x02\n\x06\x44omain\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\r\x12\x10\n\x08redirect\x18\x03 \x01(\t\x12.\n\x08protocol\x18\x04 \x01(\x0e\x32\x1c.swarm.api.v1.DomainProtocol\x12\x36\n\tpasswords\x18\x05 \x03(\x0b\x32#.swarm.api.v1.Domain.PasswordsEntry\x12\r\n\x05\x61llow\x18\x06 \x03(\t\x12\x13\n\x0bmiddlewares\x18\x07 \x03(\t\x12\x0c\n\x04path\x18\x08 \x01(\t\x12\x12\n\nstrip_path\x18\t \x01(\x08\x12\x0c\n\x04open\x18\n \x01(\x08\x12\x14\n\x0cskips_checks\x18\x0b \x01(\x08\x1a\x30\n\x0ePasswordsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xa7\x01\n\x0cServedDomain\x12$\n\x06\x64omain\x18\x01 \x01(\x0b\x32\x14.swarm.api.v1.Domain\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x12\n\nhas_labels\x18\x03 \x01(\x08\x12\x16\n\x0elabelled_rules\x18\x04 \x03(\t\x12&\n\x05state\x18\x05 \x01(\x0e\x32\x17.swarm.api.v1.SiteState\x12\x0c\n\x04pool\x18\x06 \x01(\x03\"\x14\n\x12ListDomainsRequest\"B\n\x13ListDomainsResponse\x12+\n\x07\x64omains\x18\x01 \x03(\x0b\x32\x1a.swarm.api.v1.ServedDomain*_\n\x0e\x44omainProtocol\x12\x18\n\x14\x44OMAIN_PROTOCOL_HTTP\x10\x00\x12\x19\n\x15\x44OMAIN_PROTOCOL_HTTPS\x10\x01\x12\x18\n\x14\x44OMAIN_PROTOCOL_GRPC\x10\x02*S\n\tSiteState\x12\x16\n\x12SITE_STATE_SERVING\x10\x00\x12\x19\n\x15SITE_STATE_RESTARTING\x10\x01\x12\x13\n\x0fSITE_STATE_DOWN\x10\x02\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,16 +33,18 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_DOMAIN_PASSWORDSENTRY']._loaded_options = None
   _globals['_DOMAIN_PASSWORDSENTRY']._serialized_options = b'8\001'
-  _globals['_DOMAINPROTOCOL']._serialized_start=541
-  _globals['_DOMAINPROTOCOL']._serialized_end=636
+  _globals['_DOMAINPROTOCOL']._serialized_start=620
+  _globals['_DOMAINPROTOCOL']._serialized_end=715
+  _globals['_SITESTATE']._serialized_start=717
+  _globals['_SITESTATE']._serialized_end=800
   _globals['_DOMAIN']._serialized_start=44
   _globals['_DOMAIN']._serialized_end=358
   _globals['_DOMAIN_PASSWORDSENTRY']._serialized_start=310
   _globals['_DOMAIN_PASSWORDSENTRY']._serialized_end=358
-  _globals['_SERVEDDOMAIN']._serialized_start=360
-  _globals['_SERVEDDOMAIN']._serialized_end=449
-  _globals['_LISTDOMAINSREQUEST']._serialized_start=451
-  _globals['_LISTDOMAINSREQUEST']._serialized_end=471
-  _globals['_LISTDOMAINSRESPONSE']._serialized_start=473
-  _globals['_LISTDOMAINSRESPONSE']._serialized_end=539
+  _globals['_SERVEDDOMAIN']._serialized_start=361
+  _globals['_SERVEDDOMAIN']._serialized_end=528
+  _globals['_LISTDOMAINSREQUEST']._serialized_start=530
+  _globals['_LISTDOMAINSREQUEST']._serialized_end=550
+  _globals['_LISTDOMAINSRESPONSE']._serialized_start=552
+  _globals['_LISTDOMAINSRESPONSE']._serialized_end=618
 # @@protoc_insertion_point(module_scope)

@@ -41,6 +41,27 @@ DOMAIN_PROTOCOL_GRPC: DomainProtocol.ValueType  # 2
 """gRPC without TLS."""
 Global___DomainProtocol: _TypeAlias = DomainProtocol  # noqa: Y015
 
+class _SiteState:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _SiteStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_SiteState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    SITE_STATE_SERVING: _SiteState.ValueType  # 0
+    """The service has a task that gets connections."""
+    SITE_STATE_RESTARTING: _SiteState.ValueType  # 1
+    """It has none, but an update or a rollback is starting one."""
+    SITE_STATE_DOWN: _SiteState.ValueType  # 2
+
+class SiteState(_SiteState, metaclass=_SiteStateEnumTypeWrapper): ...
+
+SITE_STATE_SERVING: SiteState.ValueType  # 0
+"""The service has a task that gets connections."""
+SITE_STATE_RESTARTING: SiteState.ValueType  # 1
+"""It has none, but an update or a rollback is starting one."""
+SITE_STATE_DOWN: SiteState.ValueType  # 2
+Global___SiteState: _TypeAlias = SiteState  # noqa: Y015
+
 @_typing.final
 class Domain(_message.Message):
     """A domain has either a port or a redirect. Several services can share a name, each with its own
@@ -147,22 +168,39 @@ class ServedDomain(_message.Message):
     DOMAIN_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
     HAS_LABELS_FIELD_NUMBER: _builtins.int
+    LABELLED_RULES_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    POOL_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """The service's virtual address on the proxy's network."""
     has_labels: _builtins.bool
     """True if a hand-written rule for the proxy names this domain, or a name below this wildcard."""
+    state: Global___SiteState.ValueType
+    pool: _builtins.int
+    """The proxy may reuse a connection while this number stays the same, unless it is 0."""
     @_builtins.property
-    def domain(self) -> Global___Domain: ...
+    def domain(self) -> Global___Domain:
+        """This has the protections of its whole name."""
+
+    @_builtins.property
+    def labelled_rules(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The domain doesn't get the requests that match these hand-written rules, even while the proxy
+        lacks their routers.
+        """
+
     def __init__(
         self,
         *,
         domain: Global___Domain | None = ...,
         address: _builtins.str = ...,
         has_labels: _builtins.bool = ...,
+        labelled_rules: _abc.Iterable[_builtins.str] | None = ...,
+        state: Global___SiteState.ValueType = ...,
+        pool: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["domain", b"domain"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "domain", b"domain", "has_labels", b"has_labels"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "domain", b"domain", "has_labels", b"has_labels", "labelled_rules", b"labelled_rules", "pool", b"pool", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

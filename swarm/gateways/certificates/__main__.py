@@ -22,6 +22,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from swarm.gateways.certificates.authority import AcmeAuthority
+from swarm.gateways.certificates.backends import PORT
 from swarm.gateways.certificates.failover import DnsFailover
 from swarm.gateways.certificates.keys import Keys
 from swarm.gateways.certificates.pem import read_own
@@ -29,7 +30,6 @@ from swarm.gateways.certificates.replica import Replica
 from swarm.gateways.certificates.served import Certificate
 from swarm.gateways.certificates.server import create_app
 from swarm.gateways.certificates.store import ConfigStore
-from swarm.gateways.certificates.traefik import PORT
 from swarm.gateways.certificates.watcher import DomainWatcher, retry_failed, watch_records
 from swarm.gateways.certificates.zones import ProviderZones
 
@@ -37,6 +37,7 @@ _T = TypeVar("_T")
 
 _SECRETS = Path("/run/secrets")
 _SECRET = _SECRETS / "certificates-key"
+_OUTAGE_PAGE = _SECRETS / "OUTAGE_PAGE"
 # Traefik waits 5 s for its configuration, and should get our error before that.
 _DOCKER_TIMEOUT = aiohttp.ClientTimeout(total=4)
 
@@ -125,7 +126,8 @@ async def _serve(keys: Keys, docker_host: str, directory: str, email: str) -> No
     ) as docker:
         store = ConfigStore(docker, keys.cipher)
         trusted = _read_list("TRUSTED_PROXIES")
-        app = create_app(store, directory, keys.token, authority.thumbprint, own, trusted)
+        page = _OUTAGE_PAGE if _OUTAGE_PAGE.exists() else None
+        app = create_app(store, directory, keys.token, authority.thumbprint, own, trusted, page)
         logging.getLogger("aiohttp.server").addFilter(_is_our_fault)
         runner = web.AppRunner(app, access_log=None, auto_decompress=False)
         await runner.setup()

@@ -17,6 +17,9 @@ DOMAINS_MAX = 300
 LABEL_LENGTH_MAX = 16 << 10
 WARNINGS_MAX = 100
 
+# This is a service's virtual address, and one of its ports.
+Target = tuple[str, int]
+
 _TRUE = ("1", "t", "true")
 _ROUTER_LABEL = re.compile(r"traefik\.((?:http|tcp)\.routers\.[^.]+)\.(.+)")
 _LISTED_DOMAINS = re.compile(r"tls\.domains\[\d+\]\.(main|sans)")
@@ -39,7 +42,16 @@ class Domain:
     passwords: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
     allow: Sequence[str] = ()
     middlewares: Sequence[str] = ()
+    path: str = ""
+    strip_path: bool = False
     has_labels: bool = False
+    labelled_rules: Sequence[str] = ()
+    state: str = "serving"
+    pool: int = 0
+
+    @property
+    def target(self) -> Target:
+        return self.address, self.port
 
 
 @dataclass

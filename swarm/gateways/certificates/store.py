@@ -221,10 +221,11 @@ def _store_errors(action: str, ignored: HTTPStatus | None = None) -> Generator[N
 
 
 def _to_domain(fields: _Config) -> Domain:
-    """Read a domain from the JSON of protobuf. A newer cluster may send more fields."""
+    """Read a domain from the JSON of protobuf. Another version may have other fields."""
     known = {key: value for key, value in fields.items() if key in Domain.__dataclass_fields__}
     protocol = fields["protocol"].removeprefix("DOMAIN_PROTOCOL_").lower()
-    return replace(Domain(**known), protocol=protocol)
+    state = fields.get("state", "serving").removeprefix("SITE_STATE_").lower()
+    return replace(Domain(**known), protocol=protocol, state=state, pool=int(fields.get("pool", 0)))
 
 
 def _list_addresses(node: _Config) -> Generator[str]:

@@ -84,11 +84,11 @@ def _check_patterns(patterns: Iterable[str]) -> None:
 
 def _list_domains(request: Request) -> list[Json]:
     """Return all domains, with their passwords' hashes. Docker has no such route."""
-    return [
-        MessageToDict(one.domain, always_print_fields_with_no_presence=True)
-        | {"address": one.address, "has_labels": one.has_labels}
-        for one in request.client.services.list_domains()
-    ]
+    to_json = partial(
+        MessageToDict, always_print_fields_with_no_presence=True, preserving_proto_field_name=True
+    )
+    entries = map(to_json, request.client.services.list_domains())
+    return [entry.pop("domain") | entry for entry in entries]
 
 
 def _list_configs(request: Request) -> list[Json]:

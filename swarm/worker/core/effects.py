@@ -329,6 +329,8 @@ class WaitUntilQuiet:
     pid: int
     addresses: Sequence[str]
     timeout_s: float
+    # The cluster's proxy may be about to reuse an idle connection to these ports.
+    domain_ports: Sequence[int] = ()
 
 
 @dataclass(frozen=True, slots=True)

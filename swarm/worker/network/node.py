@@ -263,7 +263,7 @@ async def _change_router(router: Router, effect: effects.ChangeRouter) -> events
 async def _wait_for_clients(router: Router, effect: effects.WaitUntilQuiet) -> None:
     previous = None
     while True:
-        is_working = await asyncio.to_thread(has_open_requests, effect.pid)
+        is_working = await asyncio.to_thread(has_open_requests, effect.pid, effect.domain_ports)
         counts = [await router.count_packets(address) for address in effect.addresses]
         if counts == previous and not is_working:
             return

@@ -12,7 +12,7 @@ from swarm.manager.api.calls.views import service_view
 from swarm.manager.api.services.service_changes import ServiceChanges
 from swarm.manager.core.controlapi import objects, resolve
 from swarm.manager.core.controlapi.images.logins import attach_login
-from swarm.manager.core.controlapi.networks import served_domains
+from swarm.manager.core.controlapi.networks.served_domains import list_served
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.services.node_support import why_no_network
 from swarm.manager.core.controlapi.stacks import stack_images
@@ -108,8 +108,8 @@ class ServiceMethods(ServiceChanges):
     ) -> api.ListDomainsResponse:
         await self.read(context)
         # The loop doesn't yield, so that it misses no domain that moves to another service.
-        rows = list_services_with_domains(self.store)
-        served = (one for row in rows for one in served_domains.list_served(self.store, row))
+        rows, now_ns = list_services_with_domains(self.store), time.time_ns()
+        served = (one for row in rows for one in list_served(self.store, row, now_ns))
         return api.ListDomainsResponse(domains=served)
 
     async def _find_services(self, references: Sequence[str]) -> list[api.ServiceView]:

@@ -35,6 +35,7 @@ from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.containers import compose_container_name, has_virtual_addresses
 from swarm.model.services.settings import PORTS_PREFER_SAME_NODE, PORTS_PROXY_PROTOCOL
 from swarm.model.services.tasks import is_desired_running, runs_as_desired
+from swarm.model.services.updates import has_canary
 from swarm.model.stacks.stacks import PROJECT_LABEL, STACK_LABEL, project_of, stack_of
 
 _TO_EVERYONE = (EVERYONE,)
@@ -199,6 +200,8 @@ class RouteTable:
             ports = {domain.port for domain in (*spec.domains, *stable.domains)}
             row.domain_ports.extend(sorted(ports - {0}))
             row.domain_address.CopyFrom(address)
+            # A canary would get all visitors of its node, and none of the others.
+            row.domain_prefers_same_node = not has_canary(service)
             topics.append(address.network_id)
         self._put_row(key, api.Routes(services=[row]), _TO_EVERYONE if row.ports else (*topics,))
 

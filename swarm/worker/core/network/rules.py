@@ -47,6 +47,8 @@ VXLAN_PORT = 4789
 # The kernel forgets a connection that one side has closed after a minute of silence, and a later
 # answer is lost (moby#29655). This is the kernel's timeout for a connection that is fully open.
 HALF_CLOSED_TIMEOUT_S = 5 * 24 * 3600
+# A domain's task on the proxy's own node gets this many connections, before the others get any.
+NEAR_CONNECTIONS_MAX = 4
 
 _UDP_HEADER_BYTES = 8
 # TCP gets a reset, because the kernel limits the rate of ICMP errors.
@@ -109,6 +111,8 @@ table ip swarm {
   set builds { type ipv4_addr; }
   # The tasks with these addresses are stopping or have just ended.
   set leaving { type ipv4_addr; counter; }
+  # A task on this node has recently refused a connection to these virtual addresses.
+  set refusing { type ipv4_addr; flags dynamic, timeout; timeout 10s; size 65535; }
 
   # A client that uses one source port towards two nodes can reach the same task twice. The two
   # connections look alike, so each node gets its own zone in connection tracking. The kernel then
@@ -199,6 +203,10 @@ table ip swarm {
   chain count_answers {
     type filter hook prerouting priority filter;
     ct direction reply ip saddr @leaving
+    tcp flags & rst == rst iifname "t-*" ct direction reply goto note_refusal
+  }
+  chain note_refusal {
+    ct status & (dnat | assured) == dnat update @refusing { ct original ip daddr }
   }
   # The proxy connects from inside the router. A refusal lets it try another task immediately.
   chain proxy {
@@ -246,7 +254,25 @@ table ip swarm {{
 }}
 """
 
-ROUTER_RULES = _ROUTING + _SENDER_LIMITS + _WAYS_OUT
+_ROUTER_RULES = _ROUTING + _SENDER_LIMITS + _WAYS_OUT
+# A kernel that lacks this match prefers no task.
+CONNECTION_COUNT = f"ct count {NEAR_CONNECTIONS_MAX}"
+
+
+def format_router_rules(*, can_count_connections: bool) -> str:
+    """Return the router's static rules."""
+    is_calm = f"add @site_connections {{ ip daddr {CONNECTION_COUNT} }}"
+    return f"""
+{_ROUTER_RULES}
+table {ROUTER_TABLE} {{
+  # The kernel counts the open connections to each domain's virtual address here.
+  set site_connections {{ type ipv4_addr; flags dynamic; size 65535; }}
+  # The mark 1 says that a task on this node should get the connection.
+  chain mark_near {{
+    {f"ip daddr != @refusing {is_calm} meta mark set 1" if can_count_connections else ""}
+  }}
+}}
+"""
 
 
 def format_task_rules(address: str) -> str:
@@ -452,6 +478,12 @@ def chain_rules(name: str) -> list[str]:
     match name.split("_"):
         case ["of", count]:
             return [f"{choose} {count}", "dnat to ip daddr . meta mark map @slots"]
+        case ["site", _, near, "of", count]:
+            # The proxy keeps its few connections, so chance would spread them unevenly.
+            # This chain belongs to one service, whose first `near` slots are on this node.
+            take, send = "meta mark set numgen inc mod", "dnat to ip daddr . meta mark map @slots"
+            preferring = ["jump mark_near", f"meta mark 1 {take} {near} {send}"]
+            return [*(preferring if near != "0" else ()), f"{take} {count} {send}"]
         case ["port", "of", count]:
             slot = "meta l4proto . th dport . meta mark"
             return [f"{choose} {count}", f"dnat ip to {slot} map @port_slots"]

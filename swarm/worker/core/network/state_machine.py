@@ -40,6 +40,10 @@ from swarm.worker.runtime.driver import TaskNetwork
 # After a task ends, the router drops new connections to it for this long. Otherwise clients would
 # get TCP resets until the task's interface is deleted, which can be slow on a busy node.
 LEAVING_AFTER_END_S = 10.0
+# The cluster's proxy learns of a stopping task within about a second, and then closes its kept
+# connections after another. A short grace period must not cut them.
+PROXY_RELEASE_S = 4.0
+_NO_SERVICE = api.IngressService()
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,7 +211,10 @@ class NetworkCore:
         self._leaving_addresses.update(addresses)
         self._trust_stored_rows()
         pid = task.status.container.pid
-        self.defer_effect(effects.WaitUntilQuiet(task.id, pid, addresses, timeout_s))
+        ports = tuple(self._stored.services.rows.get(task.service_id, _NO_SERVICE).domain_ports)
+        if ports and timeout_s:
+            timeout_s = max(timeout_s, PROXY_RELEASE_S)
+        self.defer_effect(effects.WaitUntilQuiet(task.id, pid, addresses, timeout_s, ports))
 
     def take_outputs(self, now: float) -> list[effects.Effect | Connected]:
         """Return pending effects, plus a `Connected` for each task whose network is ready."""

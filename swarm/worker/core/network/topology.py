@@ -160,9 +160,7 @@ class Topology:
             yield from _plan_virtual_address(ip_of(virtual), targets)
         ready = self.ready_by_service.list_tasks(service_id)
         if service.domain_ports:
-            reachable = self._choose_backends(one for one in ready if self._list_entrances([one]))
-            address, targets = ip_of(service.domain_address), self._list_entrances(reachable)
-            yield from _plan_virtual_address(address, targets, service.domain_ports)
+            yield from self._plan_domain_address(service, ready)
         if not service.ports:
             return
         preferred = list_preferred_tasks(service, ready, self.node_id)
@@ -178,6 +176,24 @@ class Topology:
         ready = self.ready_by_service.list_tasks(backend.service_id)
         is_usable = backend.ready and not (self._has_left(backend) or self._is_silent(backend))
         return is_usable and len(ready) > self.balanced_tasks_max
+
+    def _plan_domain_address(
+        self, service: api.IngressService, ready: Sequence[TaskRoute]
+    ) -> Iterator[Fact]:
+        """Yield the entries that lead from the proxy to a service's tasks, first to near ones."""
+        chosen = self._choose_backends(one for one in ready if self._list_entrances([one]))
+        if not (targets := sorted(self._list_entrances(chosen))):
+            return
+        near = self._list_entrances(one for one in chosen if one.node_id == self.node_id)
+        if not service.domain_prefers_same_node or len(near) == len(targets):
+            near = []
+        address = ip_of(service.domain_address)
+        chain = f"site_{address}_{len(near)}_of_{len(targets)}"
+        yield Chain(chain)
+        for port in service.domain_ports:
+            yield Element("domain_ports", (address, port), (f"goto {chain}",))
+        for slot, target in enumerate(sorted(targets, key=lambda one: one not in near)):
+            yield Element("slots", (address, slot), (target,))
 
     def _plan_ports(self, ports: Iterable[api.PortConfig], targets: list[str]) -> Iterator[Fact]:
         """Yield the entries for published ports. A range lists its tasks only once."""
@@ -338,17 +354,12 @@ def _plan_range(run: list[api.PortConfig], targets: list[str]) -> Iterator[Fact]
         yield Element("range_slots", (protocol, slot), (target,))
 
 
-def _plan_virtual_address(
-    address: str, targets: list[str], ports: Sequence[int] = ()
-) -> Iterator[Fact]:
-    """Yield the entries that balance an address. With `ports`, only these TCP ports are open."""
+def _plan_virtual_address(address: str, targets: list[str]) -> Iterator[Fact]:
     if not targets:
         return
     chain = f"of_{len(targets)}"
     yield Chain(chain)
-    yield from (Element("domain_ports", (address, port), (f"goto {chain}",)) for port in ports)
-    if not ports:
-        yield Element("vips", (address,), (f"goto {chain}",))
+    yield Element("vips", (address,), (f"goto {chain}",))
     # Sort the backends so that their indexes are stable across agent restarts and leader changes.
     for slot, target in enumerate(sorted(targets)):
         yield Element("slots", (address, slot), (target,))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import closing, suppress
 from itertools import islice
 from pathlib import Path
@@ -31,6 +31,8 @@ _TCP_INFO = struct.Struct("=44xI4xII68xQ")  # Unpacks idle times and bytes recei
 # When we can't tell whether a client is waiting for a response, treat the connection as busy for
 # this long.
 _BENEFIT_OF_DOUBT_MS = 5000
+# Traefik reuses a connection for up to a second (swarm/gateways/certificates/backends.py).
+_REUSE_MS = 1300
 # A task can open millions of sockets. If it has more than these, it counts as busy.
 SOCKETS_MAX = 50_000
 _LISTENERS_MAX = 100  # These are only named in an error.
@@ -63,14 +65,22 @@ class _Socket(NamedTuple):
         is_unclear = self.ms_since_sent == self.ms_since_received == self.ms_since_acknowledged
         return is_unclear and self.ms_since_sent < _BENEFIT_OF_DOUBT_MS
 
+    def may_be_reused(self, domain_ports: Collection[int]) -> bool:
+        return self.ms_since_sent < _REUSE_MS and int.from_bytes(self.local_port) in domain_ports
 
-def has_open_requests(pid: int) -> bool:
-    """Return True if a TCP server in the process's network namespace has a request in progress."""
+
+def has_open_requests(pid: int, domain_ports: Collection[int] = ()) -> bool:
+    """Return True if a TCP server in the process's network namespace has a request in progress.
+
+    On `domain_ports`, a connection that was just used counts too.
+    """
     try:
         with closing(Namespace(Path(f"/proc/{pid}/ns/net"))) as namespace, namespace.entered():
             server_ports = {each.local_port for each in islice(_list_sockets(_LISTEN), SOCKETS_MAX)}
             return bool(server_ports) and any(
-                count > SOCKETS_MAX or (each.local_port in server_ports and each.owes_answer)
+                count > SOCKETS_MAX
+                or (each.local_port in server_ports and each.owes_answer)
+                or each.may_be_reused(domain_ports)
                 for count, each in enumerate(_list_sockets(_ESTABLISHED, _CLOSE_WAIT), 1)
             )
     except OSError:

@@ -94,6 +94,8 @@ class KernelRouter:
             self._can_match_sockets = self._table.supports_rules(
                 f"chain probe {{ {rules.MACHINE_SOCKET_RULE}; {rules.OPEN_CONNECTION}; }}"
             )
+            can_count = self._table.supports_rules(f"chain probe {{ {rules.CONNECTION_COUNT}; }}")
+            self._rules = rules.format_router_rules(can_count_connections=can_count)
             self._can_set_timeouts = self._host_table.supports_rules(
                 rules.format_timeout_rules("lo")
             )
@@ -237,7 +239,7 @@ class KernelRouter:
     def _restore_base(self) -> set[Fact]:
         """Set up the router's basic devices and rules, and return its current nftables entries."""
         # Load the firewall rules before enabling forwarding, so that no packet goes unfiltered.
-        in_router = self._table.ensure_rules(rules.ROUTER_RULES, self._repairs)
+        in_router = self._table.ensure_rules(self._rules, self._repairs)
         in_router |= self._neighbours.ensure_rules(self._repairs)
         self._restore_settings()
         self._restore_loopback()

@@ -1,24 +1,46 @@
 """List the domains as the proxy must serve them now. See docs/design/domains.md."""
 
+from collections.abc import Collection, Iterator
 from itertools import product
 
 from swarm import api
-from swarm.manager.core.store import View
-from swarm.manager.core.store.domains import find_domain_address
+from swarm.manager.core.store import View, is_down
+from swarm.manager.core.store.domains import find_domain_address, find_protections
 from swarm.manager.core.store.kinds import by_labelled_host
-from swarm.model.networks.domains import list_awaited_ports, list_lost_protections
+from swarm.model.cluster.features import is_upgrading
+from swarm.model.networks import proxy, routers
+from swarm.model.networks.domains import (
+    has_protections,
+    is_domain,
+    list_awaited_ports,
+    list_lost_protections,
+    location_of,
+)
 from swarm.model.networks.networks import ip_of
-from swarm.model.services.tasks import runs_as_desired
-from swarm.model.services.updates import is_paused, writes_data
+from swarm.model.services.tasks import is_desired_running, runs_as_desired
+from swarm.model.services.updates import has_canary, in_progress, is_paused, writes_data
+from swarm.model.time.durations import NS_PER_SECOND
+
+# After this time, the routers know of a task's change, and the proxy's idle connections have ended.
+SETTLING_NS = 3 * NS_PER_SECOND
 
 
-def list_served(view: View, service: api.Service) -> list[api.ServedDomain]:
+def list_served(view: View, service: api.Service, now_ns: int) -> list[api.ServedDomain]:
     """Return a service's domains as the proxy must serve them now."""
-    address = ip_of(find_domain_address(view, service) or api.NetworkAddress())
+    tasks = [one for one in view.tasks_of_service(service.id) if _is_alive(view, one)]
+    shared = api.ServedDomain(
+        address=ip_of(find_domain_address(view, service) or api.NetworkAddress()),
+        state=_find_state(service, tasks),
+        pool=_choose_pool(view, service, tasks, now_ns),
+    )
     spec = view.current_spec(service.id)
-    served = [api.ServedDomain(domain=one, address=address) for one in spec.domains]
+    served = [api.ServedDomain(domain=one) for one in spec.domains]
     for one in served:
+        one.MergeFrom(shared)
+        if not has_protections(one.domain):
+            one.domain.MergeFrom(find_protections(view, one.domain.name))
         one.has_labels = any(view.find_current(by_labelled_host, one.domain.name))
+        one.labelled_rules.extend(sorted(_list_labelled_rules(view, one.domain.name)))
     stable = view.spec(service.id, service.stable_revision)
     if stable is not None and _serves_old_version(view, service):
         old, new = set(list_awaited_ports(stable)), set(list_awaited_ports(spec))
@@ -26,9 +48,50 @@ def list_served(view: View, service: api.Service) -> list[api.ServedDomain]:
             is_moved = domain.port in new - old and before.port in old - new
             # The old port may have pages that the new domain isn't meant to show.
             is_opened = any(list_lost_protections([before], [domain]))
-            if domain.name == before.name and is_moved and not is_opened:
+            if location_of(domain) == location_of(before) and is_moved and not is_opened:
                 domain.port, domain.protocol = before.port, before.protocol
     return served
+
+
+def _is_alive(view: View, task: api.Task) -> bool:
+    return task.status.state <= api.TASK_STATE_RUNNING and not is_down(view.node(task.node_id))
+
+
+def _find_state(service: api.Service, tasks: Collection[api.Task]) -> api.SiteState.ValueType:
+    if any(map(runs_as_desired, tasks)):
+        return api.SITE_STATE_SERVING
+    is_restarting = in_progress(service) and any(map(is_desired_running, tasks))
+    return api.SITE_STATE_RESTARTING if is_restarting else api.SITE_STATE_DOWN
+
+
+def _choose_pool(view: View, service: api.Service, tasks: Collection[api.Task], now_ns: int) -> int:
+    """Return a number for the service's present tasks, or 0 if no connection may be kept.
+
+    A kept connection stays with its task. It would outlast a drain, and distort a canary's share.
+    """
+    running = [task for task in tasks if task.status.state == api.TASK_STATE_RUNNING]
+    changed_at_ns = max((task.meta.updated_at_ns for task in running), default=now_ns)
+    is_settled = now_ns - changed_at_ns >= SETTLING_NS and all(map(runs_as_desired, running))
+    # An older agent would stop a task that still has kept connections.
+    may_keep = is_settled and not has_canary(service) and not is_upgrading(view.cluster())
+    return changed_at_ns if may_keep else 0
+
+
+def _list_labelled_rules(view: View, name: str) -> Iterator[str]:
+    """Yield the hand-written rules whose requests a domain must not get if their router is missing.
+
+    A name keeps the requests of a router without a middleware, because that may never have worked.
+    """
+    for _, row in view.find_current(by_labelled_host, name):
+        if any(proxy.list_missing_steps(row.spec)):
+            continue
+        labels = routers.lower_keys(routers.gather_labels(row.spec))
+        for router, rule in routers.list_rules(labels).items():
+            is_protected = f"{router}.middlewares" in labels or not is_domain(name)
+            points = proxy.split_list(labels.get(f"{router}.entrypoints", "https"))
+            outranks = routers.rank(labels, router) >= len(f"Host(`{name}`)")
+            if is_protected and outranks and "https" in points:
+                yield rule
 
 
 def _serves_old_version(view: View, service: api.Service) -> bool:
