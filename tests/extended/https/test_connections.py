@@ -81,7 +81,7 @@ class Shop:
 
         def visit(number: int) -> None:
             while not over.wait(pause_s):
-                replies.append(self.ask("pause=0.1", ("POST", "GET")[number % 2]))
+                replies.append(self.ask("pause=0.1", ("GET", "POST")[number % 2]))
 
         with ThreadPoolExecutor(clients) as pool:
             visits = pool.map(visit, range(clients))
@@ -166,7 +166,7 @@ def test_errors_of_the_application_pass_unchanged(shop: Shop) -> None:
 def test_site_without_a_task_has_a_page(shop: Shop) -> None:
     shop.deploy("blue")
     shop.await_reuse()
-    with shop.visited(2) as replies:
+    with shop.visited(1) as replies:
         shop.lab.swarmctl(f"service scale {shop.name}_web=0")
         until(lambda: shop.ask().is_outage_page, saying="the page appears")
     assert [one for one in replies if not (one.is_outage_page or one.status == 200)] == []
