@@ -33,12 +33,14 @@ from swarm.model.networks.networks import (
 from swarm.model.networks.proxy import PROXY_NETWORK
 from swarm.model.services.settings import PORTS_PREFER_SAME_NODE
 from swarm.model.services.tasks import is_terminal
+from swarm.model.services.updates import has_canary
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Element, Route, link_device, strip_prefix
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.runtime.driver import TaskRun
 
 PROXY_REACHES = "the proxy reaches the tasks that serve a domain"
+NEAR_FIRST = "the proxy prefers the tasks on its node, unless the service has a canary"
 ONE_PORT = "a domain opens only its port, and only to the proxy"
 # Simulated users give some of these ports to domains. The walk takes 0 for all other packets.
 _TRIED_PORTS = (0, 80, 81, 82)
@@ -163,6 +165,11 @@ def check_domains(cluster: Cluster) -> None:
                     raise Violation(ONE_PORT, detail)
             elif not _is_balanced(found, tasks, cluster.scenario.scale.balanced_tasks_max):
                 raise Violation(PROXY_REACHES, detail)
+            else:
+                near = [one for one in found if one.node_id == source.node_id]
+                preferred = found[: routers[source.node_id].count_preferred(address, port)]
+                if preferred != ([] if has_canary(service) or near == found else near):
+                    raise Violation(NEAR_FIRST, detail)
 
 
 def _is_entrance(link: _Link, store: Store) -> bool:

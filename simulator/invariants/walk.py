@@ -73,6 +73,11 @@ class RouterFacts:
         values = (self.find_value(name, prefix) for prefix in _list_prefixes(address))
         return next((value for value in values if value is not None), None)
 
+    def count_preferred(self, address: str, port: int) -> int:
+        """Return how many of a domain's first slots get its first few connections."""
+        (verdict,) = self.find_value("domain_ports", address, port) or ()
+        return int(str(verdict).split("_")[2])  # Such as "goto site_10.0.2.7_1_of_3".
+
     def stop_packet(self, address: str, fault: str) -> Outcome:
         return Outcome(self.node.node_id, "", address, fault)
 

@@ -56,6 +56,19 @@ def test_request_is_open_until_the_server_answers(pid: int, family: int) -> None
             until(lambda: not has_open_requests(pid), saying="the connection is idle")
 
 
+def test_kept_connection_to_a_domains_port_counts_as_busy(pid: int) -> None:
+    with enter_network(pid), socket.create_server(("", 80)) as listener:
+        client, (server, _) = socket.create_connection(("127.0.0.1", 80)), listener.accept()
+
+        def is_busy_after_an_answer() -> bool:
+            server.sendall(b"answer")
+            return has_open_requests(pid, [80]) and not has_open_requests(pid, [81])
+
+        with client, server:
+            until(is_busy_after_an_answer, saying="only a domain's port counts")
+            until(lambda: not has_open_requests(pid, [80]), saying="the proxy won't reuse it")
+
+
 def test_new_connection_gets_time_for_its_first_request(pid: int) -> None:
     with enter_network(pid), socket.create_server(("", 80)):
         assert not has_open_requests(pid)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from aiohttp import test_utils
 from swarm.gateways.certificates.keys import Keys
 from swarm.gateways.certificates.server import create_app
 from swarm.gateways.certificates.store import ConfigStore
+from swarm.model.services.sites import VISIT_USER_AGENT
 
 KEYS = Keys(b"k" * 32)
 
@@ -39,6 +41,16 @@ async def test_only_well_formed_challenges_are_answered(client: test_utils.TestC
     assert await (await client.get(path + "a-B_1")).text() == "a-B_1.thumbprint"
     for token in ("<script>", "a" * 257):
         assert (await client.get(path + token)).status == 404
+
+
+async def test_closed_port_gets_the_outage_page(client: test_utils.TestClient) -> None:
+    headers = {"User-Agent": VISIT_USER_AGENT}
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        response = await client.get(f"/gate/127.0.0.1:{listener.getsockname()[1]}", headers=headers)
+    assert (response.status, response.headers["Retry-After"]) == (503, "10")
+    assert response.headers["Content-Type"] == "text/html; charset=utf-8"
+    assert "back soon" in await response.text()
 
 
 def test_short_secret_is_rejected() -> None:

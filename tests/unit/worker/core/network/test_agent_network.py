@@ -16,7 +16,7 @@ from swarm.worker.core.network.facts import DNS_ADDRESS, Element, Forward
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.router_sync import REPAIR_PERIOD_S, RETRY_MAX_S
 from swarm.worker.core.network.routes import compute_rank
-from swarm.worker.core.network.state_machine import LEAVING_AFTER_END_S
+from swarm.worker.core.network.state_machine import LEAVING_AFTER_END_S, PROXY_RELEASE_S
 from swarm.worker.runtime.driver import Exit, HealthStatus, TaskNetwork
 
 HERE, THERE = "10.0.1.11", "10.0.1.22"
@@ -211,6 +211,18 @@ def test_host_port_is_redirected_only_once_it_is_bound(node) -> None:
     assert Element("published", ("tcp", 81)) not in node.kernel
     node.release(effects.OpenPorts)
     assert Element("published", ("tcp", 81)) in node.kernel
+
+
+def test_short_grace_period_still_waits_for_the_proxy(node) -> None:
+    node.manager.services[0].domain_ports.append(80)
+    node.send_complete()
+    node.settle()
+    network = node.core.network
+    for drain_s in (0.5, 5.0):
+        network.drain_task(api.Task(id="t1", service_id="web"), drain_s)
+    node.pass_time(1)
+    waits = [(one.timeout_s, one.domain_ports) for one in node.of(effects.WaitUntilQuiet)]
+    assert waits == [(PROXY_RELEASE_S, (80,)), (5.0, (80,))]
 
 
 def test_task_is_stopped_after_leaving_and_going_quiet(node) -> None:

@@ -480,6 +480,25 @@ def test_domain_address_leads_only_its_ports_to_ready_tasks() -> None:
     assert find_balanced(plan) == {1}
 
 
+@pytest.mark.parametrize(
+    ("numbers", "prefers", "near", "order"),
+    [((1, 2, 3), True, 1, [3, 1, 2]), ((1, 3), False, 0, [1, 3]), ((3,), True, 0, [3])],
+)
+def test_domain_address_prefers_a_task_on_its_node(numbers, prefers, near, order) -> None:
+    plan, web = FedPlan("n3"), make_web(*numbers)
+    row = web.services[0]
+    del row.ports[:], row.addresses[:]
+    row.domain_address.CopyFrom(make_link(7, network=2))
+    row.domain_ports[:], row.domain_prefers_same_node = [80], prefers
+    plan.set_task("t3", [make_link(3)])
+    plan.send(web, nodes=map(make_node, (1, 2, 3)), networks=[make_network(1), make_network(2)])
+    chain = f"site_10.0.2.7_{near}_of_{len(order)}"
+    assert Element("domain_ports", ("10.0.2.7", 80), (f"goto {chain}",)) in plan.facts
+    for slot, number in enumerate(order):
+        assert Element("slots", ("10.0.2.7", slot), (f"10.0.1.{number}",)) in plan.facts
+    assert ("jump mark_near" in rules.chain_rules(chain)) == bool(near)
+
+
 def test_proxy_network_opens_neither_its_subnet_nor_the_outside() -> None:
     network = make_network(2)
     network.spec.annotations.name = PROXY_NETWORK
