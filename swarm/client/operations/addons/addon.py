@@ -58,9 +58,8 @@ class Variable:
 
 @dataclass(frozen=True)
 class SecretFile:
-    """A key whose value names files with a password or a private key."""
+    """A key whose value names files that become a secret, such as a private key."""
 
-    # Unless it has a `variable`, users can have several, as in CERTIFICATE and CERTIFICATE_BLOG.
     key: str
     # The full name of the service that gets the secret.
     service: str
@@ -69,9 +68,11 @@ class SecretFile:
     read: Callable[[str, Values], tuple[str, str]]
     # If the secret is for this variable's value, each new value needs a new secret.
     variable: str = ""
+    # If set, users can have several, as in CERTIFICATE and CERTIFICATE_BLOG.
+    has_suffix: bool = False
 
     def has_key(self, key: str) -> bool:
-        suffix = "" if self.variable else r"(_\w{1,30})?"
+        suffix = r"(_\w{1,30})?" if self.has_suffix else ""
         return re.fullmatch(self.key + suffix, key, re.ASCII) is not None
 
 

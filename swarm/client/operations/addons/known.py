@@ -44,6 +44,14 @@ def _check_failover(values: Values, given: Values) -> list[str]:
     return [f"{reason} Until then, a dead node keeps its records."]
 
 
+def _read_page(text: str, _values: Values) -> tuple[str, str]:
+    if "\N{REPLACEMENT CHARACTER}" in text or "\0" in text:
+        raise ValueError("The file isn't text in UTF-8. Save the page with that encoding.")
+    if not text.strip():
+        raise ValueError("The file is empty. To return to our page, write OUTAGE_PAGE=.")
+    return text, ""
+
+
 def _are_networks(text: str) -> bool:
     # Traefik doesn't know netmasks. With /0, every visitor could forge an address.
     return all(
@@ -94,7 +102,8 @@ HTTPS = Addon(
         ),
     },
     secret_files=(
-        SecretFile("CERTIFICATE", CERTIFICATE_SERVICE, read_certificate),
+        SecretFile("CERTIFICATE", CERTIFICATE_SERVICE, read_certificate, has_suffix=True),
+        SecretFile("OUTAGE_PAGE", CERTIFICATE_SERVICE, _read_page),
         SecretFile("DNS_CREDENTIALS", CERTIFICATE_SERVICE, read_credentials, "DNS_PROVIDER"),
     ),
     secret="certificates-key",  # noqa: S106

@@ -85,7 +85,7 @@ def _list_labelled_rules(view: View, name: str) -> Iterator[str]:
     for _, row in view.find_current(by_labelled_host, name):
         if any(proxy.list_missing_steps(row.spec)):
             continue
-        labels = routers.lower_keys(routers.gather_labels(row.spec))
+        labels = routers.lower_keys(proxy.gather_labels(row.spec))
         for router, rule in routers.list_rules(labels).items():
             is_protected = f"{router}.middlewares" in labels or not is_domain(name)
             points = proxy.split_list(labels.get(f"{router}.entrypoints", "https"))
