@@ -155,3 +155,4 @@ bench:  ## compare our speed with Docker Swarm, as root: ROUNDS=N [OUT=folder fo
 	$(BIN)/python -m benchmarks.standby --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/standby.json)
 	$(BIN)/python -m benchmarks.moves --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/moves.json)
 	$(BIN)/python -m benchmarks.networks --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/networks.json)
+	$(BIN)/python -m benchmarks.entrance --rounds $(or $(ROUNDS),5) $(if $(OUT),--json $(OUT)/entrance.json)

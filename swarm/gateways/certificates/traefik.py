@@ -109,6 +109,7 @@ def _list_rules(domains: Sequence[Domain]) -> Iterator[str]:
     Traefik drops a router whose middleware is missing, and a wider one must not take its visitors.
     """
     keys = {(domain.name, domain.path) for domain in domains}
+    locks_by_name = {one.name: (one.passwords, one.allow, one.middlewares) for one in domains}
     narrower_by_key = defaultdict[tuple[str, str], dict[str, None]](dict)
     for domain in domains:
         name, wider = domain.name, domain.path.rpartition("/")[0]
@@ -116,7 +117,9 @@ def _list_rules(domains: Sequence[Domain]) -> Iterator[str]:
             wider = wider.rpartition("/")[0]
         if domain.path:
             narrower_by_key[name, wider][f"({_match_path(domain.path)})"] = None
-        if not is_wildcard(name) and (domain.middlewares or domain.path):
+        # A name's other paths go to its wildcard, unless that would change their protections.
+        is_alike = locks_by_name[name] == locks_by_name.get(to_wildcard(name))
+        if not is_alike and (domain.middlewares or domain.path):
             narrower_by_key[to_wildcard(name), "*"][f"Host(`{name}`)"] = None
     for domain in domains:
         rules = [f"Host(`{domain.name}`)"]

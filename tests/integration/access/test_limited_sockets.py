@@ -232,8 +232,9 @@ def test_certificate_config_is_created_updated_and_removed(manager: Manager) -> 
 async def test_certificate_service_reads_whole_domains(store: ConfigStore) -> None:
     site, redirect = await store.read_domains()
     assert ip_address(site.address).is_private
-    assert site == Domain("a.org", site.address, 80, "", "grpc", {"a": HASH}, [], [])
-    assert redirect == Domain("b.org", site.address, 0, "a.org", "http", {}, ["::1/128"], [])
+    rest = {"middlewares": [], "labelled_rules": [], "state": "down"}
+    assert site == Domain("a.org", site.address, 80, "", "grpc", {"a": HASH}, [], **rest)
+    assert redirect == Domain("b.org", site.address, 0, "a.org", "http", {}, ["::1/128"], **rest)
     assert (await store.read_wanted()).domains == {"a.org", "b.org"}
 
 

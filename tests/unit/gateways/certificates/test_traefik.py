@@ -121,11 +121,16 @@ def test_name_ranks_between_wildcard_and_hand_written_rule() -> None:
     assert max(wildcard) < min(name) <= max(name) < len("Host(`a.b`)")
 
 
-@pytest.mark.parametrize("entry", [LOCKED, replace(SITE, path="/api")])
+@pytest.mark.parametrize("entry", [LOCKED, replace(SITE, path="/api", allow=["::1/128"])])
 def test_wildcard_never_serves_what_a_name_lacks(entry: Domain) -> None:
     wildcard, locked = replace(SITE, name="*.a.org"), replace(entry, name="admin.a.org")
     rules = [router["rule"] for router in render(wildcard, locked)["routers"].values()]
     assert ["!Host(`admin.a.org`)" in rule for rule in rules if "*" in rule] == [True, True]
+
+
+def test_wildcard_serves_the_other_paths_of_a_name() -> None:
+    wildcard, api = replace(LOCKED, name="*.a.org"), replace(LOCKED, name="b.a.org", path="/api")
+    assert render(wildcard, api)["routers"]["_a_org"]["rule"] == "Host(`*.a.org`)"
 
 
 def test_similar_domains_share_no_entry() -> None:

@@ -28,6 +28,10 @@ def check_spec(view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | No
     if has_path and level_of_cluster(view.cluster()) < DOMAIN_PATH_LEVEL:
         advice = advise_upgrade(view.nodes(), view.cluster())
         raise FailedPrecondition(f"A domain's path needs this version's features. {advice}")
+    # A certificate service outside the proxy's network would give the path's service all paths.
+    renderer = view.service_by_name(proxy.CERTIFICATE_SERVICE)
+    if has_path and renderer is not None and not _is_proxy(view.current_spec(renderer.id)):
+        raise FailedPrecondition(f"A domain's path {proxy.NEEDS_ADDON}")
     old = old_spec or api.ServiceSpec()
     is_moved = (spec.domains, spec.task.networks) != (old.domains, old.task.networks)
     is_relabelled = proxy.list_proxy_labels(spec) != proxy.list_proxy_labels(old)

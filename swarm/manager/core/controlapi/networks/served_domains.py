@@ -6,7 +6,7 @@ from itertools import product
 from swarm import api
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.domains import find_domain_address, find_protections
-from swarm.manager.core.store.kinds import by_labelled_host
+from swarm.manager.core.store.kinds import by_labelled_host, by_unnamed_host
 from swarm.model.cluster.features import is_upgrading
 from swarm.model.networks import proxy, routers
 from swarm.model.networks.domains import (
@@ -15,6 +15,7 @@ from swarm.model.networks.domains import (
     list_awaited_ports,
     list_lost_protections,
     location_of,
+    wildcard_of,
 )
 from swarm.model.networks.networks import ip_of
 from swarm.model.services.tasks import is_desired_running, runs_as_desired
@@ -80,18 +81,19 @@ def _choose_pool(view: View, service: api.Service, tasks: Collection[api.Task], 
 def _list_labelled_rules(view: View, name: str) -> Iterator[str]:
     """Yield the hand-written rules whose requests a domain must not get if their router is missing.
 
-    A name keeps the requests of a router without a middleware, because that may never have worked.
+    A name keeps the requests of a router that protects nothing, because that may never have worked.
     """
-    for _, row in view.find_current(by_labelled_host, name):
-        if any(proxy.list_missing_steps(row.spec)):
-            continue
-        labels = routers.lower_keys(proxy.gather_labels(row.spec))
-        for router, rule in routers.list_rules(labels).items():
-            is_protected = f"{router}.middlewares" in labels or not is_domain(name)
-            points = proxy.split_list(labels.get(f"{router}.entrypoints", "https"))
-            outranks = routers.rank(labels, router) >= len(f"Host(`{name}`)")
-            if is_protected and outranks and "https" in points:
-                yield rule
+    found = (*view.find_current(by_labelled_host, name), *view.find_current(by_unnamed_host, True))
+    for spec in {row.id: revision.spec for row, revision in found}.values():
+        labels = routers.lower_keys(proxy.gather_labels(spec))
+        for router in () if any(proxy.list_missing_steps(spec)) else routers.list_routers(spec):
+            points = proxy.split_list(labels.get(f"{router.prefix}.entrypoints", "https"))
+            is_above = "https" in points and router.priority >= len(f"Host(`{name}`)")
+            is_meant = name in (*router.hosts, *map(wildcard_of, router.hosts))
+            is_near = is_meant or routers.can_match(router.rule, name)
+            is_kept = is_domain(name) and not router.middlewares
+            if is_above and is_near and not (is_kept or router.is_tcp):
+                yield labels[f"{router.prefix}.rule"]
 
 
 def _serves_old_version(view: View, service: api.Service) -> bool:
