@@ -3,14 +3,17 @@
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from simulator.patching import Real, mutant, stub
 from swarm import api
 from swarm.manager.core.allocator import kept_routes, protections
 from swarm.manager.core.cluster import feature_level
-from swarm.manager.core.dispatcher import sessions
+from swarm.manager.core.dispatcher import routes, sessions
 from swarm.manager.core.store import domains
 from swarm.model.networks.domains import needs_ingress
 from swarm.worker.core.network import topology
+from swarm.worker.core.network.facts import Element, Fact
 
 # With this planted bug, the store lets two services have one domain.
 stub("domain-taken-twice", domains.find_domain_conflict, returns=None)
@@ -28,10 +31,22 @@ def rollback_lifts_password(
     return earlier, ""
 
 
-@mutant(topology._plan_virtual_address)
-def domain_opens_all_ports(real: Real, address: str, targets: list[str], *_ports: object) -> object:
+@mutant(topology.Topology._plan_domain_address)
+def domain_opens_all_ports(real: Real, *arguments: object) -> Iterator[Fact]:
     """Plant a bug that treats a domain's address like any other virtual address."""
-    return real(address, targets)
+    for fact in real(*arguments):
+        is_port = isinstance(fact, Element) and fact.map == "domain_ports"
+        yield Element("vips", fact.key[:1], fact.value) if is_port else fact
+
+
+@mutant(routes.RouteTable._put_row)
+def proxy_prefers_no_task(
+    real: Real, table: object, key: object, row: api.Routes | None, topics: object
+) -> None:
+    """Plant a bug that sends visitors to other machines although a task is near."""
+    for service in row.services if row else ():
+        service.domain_prefers_same_node = False
+    real(table, key, row, topics)
 
 
 @mutant(sessions._without_passwords)

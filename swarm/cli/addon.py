@@ -61,7 +61,7 @@ addon = DockerGroup("addon", help="Deploy built-in stacks, such as HTTPS and mon
     "enable",
     help="Deploy or upgrade an add-on, and wait until it runs",
     epilog=f"{_NAMES}\n\n{_KEYS}\n\nValues are kept for the next run. KEY= restores the default.\n"
-    "CERTIFICATE and DNS_CREDENTIALS name files, which become secrets. - is stdin.\n"
+    "CERTIFICATE, DNS_CREDENTIALS and OUTAGE_PAGE name files. - is stdin.\n"
     "TRUSTED_PROXIES names your CDN or balancer, so that programs see the visitor.\n"
     "If a change breaks the add-on or a site, the command takes it back.\n"
     "An add-on is a stack, so `swarmctl stack rm` removes it.",

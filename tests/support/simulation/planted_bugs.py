@@ -90,6 +90,9 @@ BUGS = {
     "database-starts-first": Bug("a volume has one writer", recipe="sites"),
     "deleted-then-refused": Bug(*NO_TRACES, recipe="refusals secrets"),
     "agent-gets-passwords": Bug("no agent gets a domain's password", recipe="domains"),
+    "proxy-prefers-no-task": Bug(
+        "the proxy prefers the tasks on its node, unless the service has a canary", recipe="domains"
+    ),
     "domain-opens-all-ports": Bug(
         "a domain opens only its port, and only to the proxy", recipe="domains"
     ),

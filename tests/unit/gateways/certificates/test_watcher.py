@@ -19,6 +19,9 @@ class Store:
         failed = Progress("localhost", "", retry_at=9e12, allowed_at=8e12, error="refused")
         return SimpleNamespace(progress_by_domain={"localhost": failed})
 
+    async def read_domains(self) -> list:
+        return []
+
     async def write_progress(self, progress: Progress) -> None:
         self.written.append(progress)
 

@@ -211,6 +211,36 @@ def test_proxy_learns_which_domains_have_labels(cluster) -> None:
     assert [one.has_labels for one in served] == [True, False, True]
 
 
+@pytest.mark.parametrize(
+    ("rule", "options", "closed"),
+    [
+        ("Host(`x.a.test`) && Path(`/A`)", {}, [True, False, True]),
+        ("Host(`x.a.test`)", {"middlewares": "https-redirect"}, [True, False, False]),
+        ("Host(`x.a.test`)", {"priority": "1"}, [False, False, False]),
+        ("Host(`x.a.test`)", {"entrypoints": "http"}, [False, False, False]),
+        ("PathPrefix(`/admin/pages`)", {}, [True, True, True]),
+    ],
+)
+def test_proxy_learns_which_rules_need_a_stand_in(cluster, rule, options, closed) -> None:
+    keys = {f"{ROUTERS}.admin.{key}": value for key, value in (options | {"rule": rule}).items()}
+    other = public_site(WHOLE | keys, "")
+    other.annotations.name = "shop_api"
+    site = site_of("shop_web", "*.a.test:80 a.test:80 x.a.test:80")
+    cluster.deploy_as_older_version("shop", site, other)
+    served = list_served(cluster.store, cluster.store.service_by_name("shop_web"), 0)
+    assert [one.labelled_rules for one in served] == [[rule] * one for one in closed]
+
+
+def test_path_needs_an_addon_that_knows_paths(cluster) -> None:
+    renderer, site = spec_of("traefik_certificates"), site_of("shop_web", "a.test/api:80")
+    cluster.deploy(ROOT, "traefik", renderer)
+    with pytest.raises(InvalidRequest, match="addon enable https"):
+        cluster.deploy(ROOT, "shop", site)
+    renderer.task.networks.add(network_id=cluster.proxy_network.id)
+    cluster.deploy(ROOT, "traefik", renderer)
+    cluster.deploy(ROOT, "shop", site)
+
+
 def test_labels_that_the_addon_ignores_get_a_warning(cluster) -> None:
     tutorial = spec_of("shop_web")
     tutorial.task.container.labels[f"{ROUTERS}.a.entrypoints"] = "websecure"

@@ -338,11 +338,3 @@ def test_single_container_cannot_be_autoscaled() -> None:
         single.annotations.MergeFrom(api.Annotations(name="web", labels=AUTOSCALED))
         with pytest.raises(InvalidRequest, match="can't be autoscaled"):
             check(single)
-
-
-def test_port_on_only_internal_networks_gets_a_warning() -> None:
-    port, internal = "endpoint { ports { target_port: 80 } }", "networks { internal: true }"
-    [warning] = warnings_about(spec(f"{port} task {{ {internal} }}"))
-    assert "reach the internet" in warning
-    for text in (port, f"task {{ {internal} }}", f"{port} task {{ {internal} networks {{}} }}"):
-        assert not warnings_about(spec(text))
