@@ -97,7 +97,7 @@ class ContainerInvariants:
         is_ready = container.has_answered if task.must_be_ready else container.has_accepted
         if is_terminal(task) or is_ready or not container.run.networks:
             return False
-        return bool(self._mirror.spec_of(task).domains)
+        return any(not domain.skips_checks for domain in self._mirror.spec_of(task).domains)
 
 
 def _is_true(task: api.Task, container: Container) -> bool:

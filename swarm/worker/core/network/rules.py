@@ -255,7 +255,7 @@ table ip swarm {{
 """
 
 _ROUTER_RULES = _ROUTING + _SENDER_LIMITS + _WAYS_OUT
-# A kernel that lacks this match prefers no task.
+# A kernel that lacks this match treats a site as if it were always busy.
 CONNECTION_COUNT = f"ct count {NEAR_CONNECTIONS_MAX}"
 
 
@@ -482,7 +482,13 @@ def chain_rules(name: str) -> list[str]:
             # The proxy keeps its few connections, so chance would spread them unevenly.
             # This chain belongs to one service, whose first `near` slots are on this node.
             take, send = "meta mark set numgen inc mod", "dnat to ip daddr . meta mark map @slots"
-            preferring = ["jump mark_near", f"meta mark 1 {take} {near} {send}"]
+            # Under load, a near task gets twice the connections of a distant one.
+            is_extra = f"numgen inc mod {int(count) + int(near)} < {near}"
+            preferring = [
+                "jump mark_near",
+                f"meta mark 0 ip daddr != @refusing {is_extra} meta mark set 1",
+                f"meta mark 1 {take} {near} {send}",
+            ]
             return [*(preferring if near != "0" else ()), f"{take} {count} {send}"]
         case ["port", "of", count]:
             slot = "meta l4proto . th dport . meta mark"

@@ -31,7 +31,7 @@ _TCP_INFO = struct.Struct("=44xI4xII68xQ")  # Unpacks idle times and bytes recei
 # When we can't tell whether a client is waiting for a response, treat the connection as busy for
 # this long.
 _BENEFIT_OF_DOUBT_MS = 5000
-# Traefik reuses a connection for up to a second (swarm/gateways/certificates/backends.py).
+# The proxy reuses a connection for up to a second (swarm/gateways/certificates/backends.py).
 _REUSE_MS = 1300
 # A task can open millions of sockets. If it has more than these, it counts as busy.
 SOCKETS_MAX = 50_000
