@@ -139,5 +139,7 @@ def _item_key(item: Node, keys: tuple[str, ...]) -> object:
         # A secret or config is identified by its target, which defaults to its source.
         value = item.get("target") or item.get("source")
         return value.text if isinstance(value, Scalar) else id(item)
-    values = (item.get(key) for key in keys)
-    return tuple(value.text if isinstance(value, Scalar) else "" for value in values)
+    text_by_key = {key: one.text for key in keys if isinstance(one := item.get(key), Scalar)}
+    # A port's short form always gets a protocol, but its long form may leave that out.
+    text_by_key.setdefault("protocol", "tcp")
+    return tuple(text_by_key.get(key, "") for key in keys)

@@ -205,6 +205,13 @@ def test_override_keeps_passwords_and_reset_drops_domains(files):
     assert list(spec.domains[0].allow) == ["10.0.0.0/8"]
 
 
+def test_override_declares_a_short_port_open(files):
+    files.write("a.yml", web(more="ports: ['8080:80', '8080:80/udp']"))
+    files.write("b.yml", web(more="ports: [{target: 80, published: 8080, x-open: true}]"))
+    [spec] = stack_of(files.load("a.yml", "b.yml"), "s").services
+    assert [port.open for port in spec.endpoint.ports] == [True, False]
+
+
 def test_export_gives_the_same_domains(files):
     paths = "a.org/a:81, {name: 'c.org/a:80', strip_path: true, open: true}"
     port = "ports: [{target: 80-81, published: 8080-8081, x-open: true}]"
