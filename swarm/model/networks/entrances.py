@@ -13,6 +13,7 @@ from itertools import product
 from swarm import api
 from swarm.model.networks.domains import is_closed, location_of
 from swarm.model.networks.networks import format_host_port
+from swarm.model.networks.ports import address_of
 from swarm.model.networks.routers import Router, list_routers
 from swarm.model.services.settings import OPEN_ROUTERS
 
@@ -91,12 +92,14 @@ def describe_router(spec: api.ServiceSpec, router: Router) -> Entrance:
 def describe_port(port: api.PortConfig) -> Entrance:
     number, target = port.published_port, port.target_port
     source = format_host_port(port.host_ip, number) if number else "with a random number"
-    published = f"published: {number}, " if number else ""
+    keys = f"published: {number}, " if number else ""
+    keys += f'host_ip: "{address_of(port)}", ' if address_of(port) else ""
+    keys += "mode: host, " if port.publish_mode == api.PUBLISH_MODE_HOST else ""
     return Entrance(
         f"the published port {source}",
         target,
         f"Remove the port, or publish it as 127.0.0.1:{number or target}:{target}. If it is meant "
-        f"to be open, write `{{target: {target}, {published}x-open: true}}`, or add open=true to "
+        f"to be open, write `{{target: {target}, {keys}x-open: true}}`, or add open=true to "
         "--publish.",
         is_meant_open=port.open,
     )

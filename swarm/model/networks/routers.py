@@ -54,6 +54,7 @@ class Router:
     rule: str
     priority: int
     hosts: tuple[str, ...]
+    is_on_https: bool
     # True if it can get HTTPS requests for a host that its rule doesn't name in full.
     takes_unnamed_hosts: bool
     path: str
@@ -85,6 +86,7 @@ def list_routers(spec: api.ServiceSpec) -> list[Router]:
             rule=rule.lower(),
             priority=_read_priority(lowered, prefix),
             hosts=tuple(proxy.list_hosts_in_rule(rule)),
+            is_on_https="https" in points,
             takes_unnamed_hosts="https" in points and can_match_unnamed_host(rule),
             path=_find_path(rule).rstrip("/")[:DOMAIN_PATH_LENGTH_MAX],
             port=int(port[1]) if port else 0,
@@ -106,7 +108,9 @@ def may_protect(spec: api.ServiceSpec) -> bool:
         is_ping = lowered.get(f"{router}.service") == "ping@internal"
         if option != "middlewares" or (_list_used(lowered, router) - harmless and not is_ping):
             return True
-    return bool(_list_middlewares(lowered, _PROTECTING_TYPE))
+    return bool(_list_middlewares(lowered, _PROTECTING_TYPE)) or any(
+        "clientip(" in one.rule or (one.is_tcp and one.middlewares) for one in list_routers(spec)
+    )
 
 
 def _list_middlewares(lowered: Labels, types: re.Pattern[str]) -> set[str]:

@@ -107,10 +107,9 @@ class ServiceMethods(ServiceChanges):
         self, request: api.ListDomainsRequest, context: CallContext
     ) -> api.ListDomainsResponse:
         await self.read(context)
-        # The loop doesn't yield, so that it misses no domain that moves to another service.
-        rows, now_ns = list_services_with_domains(self.store), time.time_ns()
-        served = (one for row in rows for one in list_served(self.store, row, now_ns))
-        return api.ListDomainsResponse(domains=served)
+        # This doesn't yield, so that it misses no domain that moves to another service.
+        rows = list_services_with_domains(self.store)
+        return api.ListDomainsResponse(domains=list_served(self.store, rows, time.time_ns()))
 
     async def _find_services(self, references: Sequence[str]) -> list[api.ServiceView]:
         view_by_id: dict[str, api.ServiceView] = {}

@@ -13,9 +13,10 @@ from swarm.manager.core.allocator.protections import find_new_fault
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.manager.core.store.domains import Domains
+from swarm.manager.core.store.kinds import by_labelled_host
 from swarm.model.messages import copy_with
 from swarm.model.networks import domains, proxy, routers
-from swarm.model.networks.domains import location_of
+from swarm.model.networks.domains import has_protections, location_of
 from swarm.model.networks.entrances import describe_port, is_exposed, list_exposed_ports
 from swarm.model.services.settings import OPEN_ROUTERS
 from swarm.model.text import join_names
@@ -42,7 +43,7 @@ def keep_present_routes(
     withheld = [
         title
         for name, spec in restored.items()
-        for title in _withhold_ports(view, present, restored, name, spec)
+        for title in _withhold_ports(view, present, restored, earlier[name], spec)
     ]
     id_by_name = {row.name: row.id for row in services}
     _check_safe(view, {id_by_name.get(n, n): restored.get(n, _NO_SPEC) for n in present | restored})
@@ -64,7 +65,8 @@ def _list_entries(specs: _Specs) -> list[tuple[str, api.Domain]]:
 def _place_domains(present: _Specs, earlier: _Specs, restored: _Specs) -> None:
     """Give each present entry to the service and the port that served it earlier.
 
-    A newer entry follows another one for the same port. Otherwise it stays with its service.
+    A newer entry follows another one for the same port. Otherwise it stays with its service, and
+    gets the port of the entry that it has replaced.
     """
     target_by_location = {location_of(e): (name, e) for name, e in _list_entries(earlier) if e.port}
     entries = _list_entries(present)
@@ -75,8 +77,9 @@ def _place_domains(present: _Specs, earlier: _Specs, restored: _Specs) -> None:
     }
     placed: list[tuple[str, api.Domain]] = []
     for name, one in (pair for pair in entries if pair[1].port):
-        if found := target_by_location.get(location_of(one), target_by_port.get((name, one.port))):
-            holder, old = found
+        found = target_by_location.get(location_of(one), target_by_port.get((name, one.port)))
+        holder, old = found or (name, _find_replaced(present, earlier, name, one))
+        if old is not None:
             target = {"port": old.port, "protocol": old.protocol, "skips_checks": old.skips_checks}
             placed.append((holder, copy_with(one, **target)))
         elif name in earlier:
@@ -93,6 +96,41 @@ def _place_domains(present: _Specs, earlier: _Specs, restored: _Specs) -> None:
         restored[holder].domains.append(one)
 
 
+def _find_replaced(
+    present: _Specs, earlier: _Specs, name: str, entry: api.Domain
+) -> api.Domain | None:
+    """Return the service's old entry that served a newer entry's pages on another port.
+
+    That is a shorter path of the same name. Or the service has one site, which was renamed.
+    """
+    old = [one for one in earlier.get(name, _NO_SPEC).domains if one.port]
+    if entry.strip_path or any(one.port == entry.port for one in old):
+        return None
+    wider = (e for e in old if e.name == entry.name and entry.path.startswith(f"{e.path}/"))
+    if found := max(wider, key=lambda one: len(one.path), default=None):
+        return None if found.strip_path or found.open > entry.open else found
+    now = [one for one in present[name].domains if one.port]
+    has_one_site = all(len({one.port for one in entries}) == 1 for entries in (old, now))
+    names, today = {one.name for one in old}, [one for _, one in _list_entries(present)]
+    if (
+        not has_one_site
+        or any(e.path for e in old)
+        or any(e.port for e in today if e.name in names)
+    ):
+        return None
+    # Pages that were protected must not appear under a name that is open.
+    was_protected = any(has_protections(e) for _, e in _list_entries(earlier) if e.name in names)
+    is_protected = any(has_protections(e) for e in today if e.name == entry.name)
+    return old[0] if is_protected or not was_protected else None
+
+
+def resume_checks(spec: api.ServiceSpec, old_spec: api.ServiceSpec) -> None:
+    """Switch on the checks that a rollback has switched off, if the spec has another image."""
+    old, new = (one.task.container.image.partition("@")[0] for one in (old_spec, spec))
+    for domain in spec.domains if old != new else ():
+        domain.skips_checks = False
+
+
 def _must_keep_labels(
     view: View, present: api.ServiceSpec, earlier: api.ServiceSpec, restored: api.ServiceSpec
 ) -> bool:
@@ -103,7 +141,17 @@ def _must_keep_labels(
     if present.domains or earlier.domains or restored.domains or routers.may_protect(present):
         return True
     stored = Domains(view)
-    return any(stored.list_entries(host) for host in proxy.list_labelled_hosts(earlier))
+    if any(stored.list_entries(host) for host in proxy.list_labelled_hosts(earlier)):
+        return True
+    # A protected router may have moved to another service.
+    return any(
+        host in other.hosts and other.middlewares and f"{old.path}/".startswith(f"{other.path}/")
+        for old in routers.list_routers(earlier)
+        if old.is_on_https and not old.middlewares
+        for host in old.hosts
+        for _, row in view.find_current(by_labelled_host, host)
+        for other in routers.list_routers(row.spec)
+    )
 
 
 def _keep_labels(present: api.ServiceSpec, spec: api.ServiceSpec) -> None:
@@ -126,28 +174,26 @@ def _keep_labels(present: api.ServiceSpec, spec: api.ServiceSpec) -> None:
 
 
 def _withhold_ports(
-    view: View, present: _Specs, restored: _Specs, name: str, spec: api.ServiceSpec
+    view: View, present: _Specs, restored: _Specs, earlier: api.ServiceSpec, spec: api.ServiceSpec
 ) -> list[str]:
     """Remove the old ports that could lead past a protection, and return their titles."""
     if not list_exposed_ports(spec):
         return []
-    stored, old = Domains(view), present.get(name, _NO_SPEC)
+    stored, old = Domains(view), present.get(spec.annotations.name, _NO_SPEC)
 
     def list_protected(entries: Iterable[api.Domain]) -> list[api.Domain]:
-        return [
-            e
-            for e in entries
-            if e.port and domains.has_protections(stored.find_protections(e.name))
-        ]
+        return [e for e in entries if e.port and has_protections(stored.find_protections(e.name))]
 
-    protected = list_protected(spec.domains)
+    def list_targets(one: api.ServiceSpec) -> set[int]:
+        guarded = (router for router in routers.list_routers(one) if router.middlewares)
+        return {e.port for e in (*list_protected(one.domains), *guarded)} - {0}
+
+    targets, old_targets = list_targets(spec), list_targets(old)
     kept = {location_of(one) for _, one in _list_entries(restored)}
     gone = list_protected(e for _, e in _list_entries(present) if location_of(e) not in kept)
-    # If the old code had no such domain, any of its ports may serve the protected pages.
-    is_unknown = gone or any(one.skips_checks for one in protected)
-    targets, old_targets = (
-        {e.port for e in one} for one in (protected, list_protected(old.domains))
-    )
+    # If the old code had no such route, any of its ports may serve the protected pages.
+    known = [*(e for e in earlier.domains if not e.skips_checks), *routers.list_routers(earlier)]
+    is_unknown = not targets <= {one.port for one in known}
     port_by_title = {describe_port(port).title: port for port in list_exposed_ports(old)}
     ports, withheld = list[api.PortConfig](), list[str]()
     for port in spec.endpoint.ports:
@@ -155,8 +201,10 @@ def _withhold_ports(
         if is_exposed(port) and port.target_port in targets:
             is_safe = now is not None and now.target_port in old_targets
             port.open = now is not None and now.open
+        elif is_exposed(port) and is_unknown:
+            is_safe = now is not None and (now.open or now.target_port == port.target_port)
         else:
-            is_safe = now is not None or not (is_unknown and is_exposed(port))
+            is_safe = now is not None or not (gone and is_exposed(port))
         if is_safe:
             ports.append(copy_with(port))
         else:

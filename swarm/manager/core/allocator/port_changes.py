@@ -28,16 +28,27 @@ def record_port_change(
     # The old ports are incomplete if a deployment has given one of them to another service.
     if stable is not None and old != service.ports and len(old) == len(stable.endpoint.ports):
         change = api.PortChange(old_ports=old, new_ports=service.ports)
-        if not _would_skip_protection(Domains(view, {service.id: spec}), spec, change):
+        if not _would_skip_protection(Domains(view, {service.id: spec}), stable, spec, change):
             service.port_change.CopyFrom(change)
 
 
-def _would_skip_protection(domains: Domains, spec: api.ServiceSpec, change: api.PortChange) -> bool:
-    """Return True if a protected site drops a port, which must close even if the update fails."""
-    kept = {describe_port(port).title for port in filter(is_exposed, change.new_ports)}
-    gone = {describe_port(port).title for port in filter(is_exposed, change.old_ports)} - kept
+def _would_skip_protection(
+    domains: Domains, stable: api.ServiceSpec, spec: api.ServiceSpec, change: api.PortChange
+) -> bool:
+    """Return True if a protected site drops a port, which must close even if the update fails.
+
+    A port that no longer leads to the site counts too.
+    """
+    new_by_title = {describe_port(one).title: one for one in filter(is_exposed, change.new_ports)}
+    targets = {one.port for one in (*stable.domains, *spec.domains)}
+
+    def is_dropped(old: api.PortConfig) -> bool:
+        new = new_by_title.get(describe_port(old).title)
+        return new is None or (old.target_port in targets and new.target_port not in targets)
+
     protections = (domains.find_protections(one.name) for one in spec.domains)
-    return bool(gone) and any(map(has_protections, protections))
+    is_any_dropped = any(map(is_dropped, filter(is_exposed, change.old_ports)))
+    return is_any_dropped and any(map(has_protections, protections))
 
 
 def with_serving_ports(view: View, service: api.Service) -> api.Service:

@@ -92,8 +92,8 @@ def _with_ports_of_tasks(view: View, service_id: str) -> api.ServiceSpec:
     spec = copy_with(view.current_spec(service_id))
     for revision in sorted({task.revision for task in view.running_tasks(service_id)}):
         ports = (view.spec(service_id, revision) or spec).endpoint.ports
-        known = {(one.published_port, one.host_ip) for one in spec.endpoint.ports}
-        older = [one for one in ports if (one.published_port, one.host_ip) not in known]
+        known = {(p.published_port, p.host_ip, p.target_port) for p in spec.endpoint.ports}
+        older = [p for p in ports if (p.published_port, p.host_ip, p.target_port) not in known]
         spec.endpoint.ports.extend(p for p in older if p.publish_mode == api.PUBLISH_MODE_HOST)
     return spec
 

@@ -1,6 +1,7 @@
 """List the domains as the proxy must serve them now. See docs/design/domains.md."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from functools import cache
 from itertools import product
 
 from swarm import api
@@ -11,6 +12,7 @@ from swarm.model.cluster.features import is_upgrading
 from swarm.model.networks import proxy, routers
 from swarm.model.networks.domains import (
     has_protections,
+    is_closed,
     is_domain,
     list_awaited_ports,
     list_lost_protections,
@@ -25,9 +27,29 @@ from swarm.model.time.durations import NS_PER_SECOND
 # After this time, the routers know of a task's change, and the proxy's idle connections have ended.
 SETTLING_NS = 3 * NS_PER_SECOND
 
+# These are hand-written routers on port 443, each with its rule as the user has written it.
+_Rules = list[tuple[routers.Router, str]]
 
-def list_served(view: View, service: api.Service, now_ns: int) -> list[api.ServedDomain]:
-    """Return a service's domains as the proxy must serve them now."""
+
+def list_served(view: View, services: Iterable[api.Service], now_ns: int) -> list[api.ServedDomain]:
+    """Return the services' domains as the proxy must serve them now."""
+    everywhere = [row.id for row, _ in view.find_current(by_unnamed_host, True)]
+
+    # Each proxy asks every second, so no service's labels are parsed twice.
+    @cache
+    def read_rules(service_id: str) -> _Rules:
+        return _read_rules(view.current_spec(service_id))
+
+    def find_rules(name: str) -> _Rules:
+        naming = (row.id for row, _ in view.find_current(by_labelled_host, name))
+        return [one for key in {*everywhere, *naming} for one in read_rules(key)]
+
+    return [one for row in services for one in _list_of_service(view, row, now_ns, find_rules)]
+
+
+def _list_of_service(
+    view: View, service: api.Service, now_ns: int, find_rules: Callable[[str], _Rules]
+) -> list[api.ServedDomain]:
     tasks = [one for one in view.tasks_of_service(service.id) if _is_alive(view, one)]
     shared = api.ServedDomain(
         address=ip_of(find_domain_address(view, service) or api.NetworkAddress()),
@@ -37,11 +59,12 @@ def list_served(view: View, service: api.Service, now_ns: int) -> list[api.Serve
     spec = view.current_spec(service.id)
     served = [api.ServedDomain(domain=one) for one in spec.domains]
     for one in served:
+        name = one.domain.name
         one.MergeFrom(shared)
         if not has_protections(one.domain):
-            one.domain.MergeFrom(find_protections(view, one.domain.name))
-        one.has_labels = any(view.find_current(by_labelled_host, one.domain.name))
-        one.labelled_rules.extend(sorted(_list_labelled_rules(view, one.domain.name)))
+            one.domain.MergeFrom(find_protections(view, name))
+        one.has_labels = any(view.find_current(by_labelled_host, name))
+        one.labelled_rules.extend(sorted(_select_rules(find_rules(name), name)))
     stable = view.spec(service.id, service.stable_revision)
     if stable is not None and _serves_old_version(view, service):
         old, new = set(list_awaited_ports(stable)), set(list_awaited_ports(spec))
@@ -51,7 +74,22 @@ def list_served(view: View, service: api.Service, now_ns: int) -> list[api.Serve
             is_opened = any(list_lost_protections([before], [domain]))
             if location_of(domain) == location_of(before) and is_moved and not is_opened:
                 domain.port, domain.protocol = before.port, before.protocol
+    if stable is not None and any(task.revision != service.task_revision for task in tasks):
+        _protect_old_pages(view, stable, spec, [one.domain for one in served])
     return served
+
+
+def _protect_old_pages(
+    view: View, stable: api.ServiceSpec, spec: api.ServiceSpec, served: Iterable[api.Domain]
+) -> None:
+    """Protect a domain that takes over a protected site's port, which old tasks still serve."""
+    old, new = ({(e.name, e.port) for e in one.domains} for one in (stable, spec))
+    moved = [(find_protections(view, name), port) for name, port in sorted(old - new) if port]
+    for domain, (protections, port) in product(served, moved):
+        is_new = domain.port == port and (domain.name, port) not in old
+        if is_new and not (domain.open or is_closed(domain)):
+            domain.passwords.update(protections.passwords)
+            domain.allow.extend(protections.allow)
 
 
 def _is_alive(view: View, task: api.Task) -> bool:
@@ -78,22 +116,23 @@ def _choose_pool(view: View, service: api.Service, tasks: Collection[api.Task], 
     return changed_at_ns if may_keep else 0
 
 
-def _list_labelled_rules(view: View, name: str) -> Iterator[str]:
+def _read_rules(spec: api.ServiceSpec) -> _Rules:
+    labels = routers.lower_keys(proxy.gather_labels(spec))
+    found = () if any(proxy.list_missing_steps(spec)) else routers.list_routers(spec)
+    return [(r, labels[f"{r.prefix}.rule"]) for r in found if r.is_on_https and not r.is_tcp]
+
+
+def _select_rules(rules: _Rules, name: str) -> Iterator[str]:
     """Yield the hand-written rules whose requests a domain must not get if their router is missing.
 
     A name keeps the requests of a router that protects nothing, because that may never have worked.
     """
-    found = (*view.find_current(by_labelled_host, name), *view.find_current(by_unnamed_host, True))
-    for spec in {row.id: revision.spec for row, revision in found}.values():
-        labels = routers.lower_keys(proxy.gather_labels(spec))
-        for router in () if any(proxy.list_missing_steps(spec)) else routers.list_routers(spec):
-            points = proxy.split_list(labels.get(f"{router.prefix}.entrypoints", "https"))
-            is_above = "https" in points and router.priority >= len(f"Host(`{name}`)")
+    for router, rule in rules:
+        is_above = router.priority >= len(f"Host(`{name}`)")
+        if is_above and (router.middlewares or not is_domain(name)):
             is_meant = name in (*router.hosts, *map(wildcard_of, router.hosts))
-            is_near = is_meant or routers.can_match(router.rule, name)
-            is_kept = is_domain(name) and not router.middlewares
-            if is_above and is_near and not (is_kept or router.is_tcp):
-                yield labels[f"{router.prefix}.rule"]
+            if is_meant or routers.can_match(router.rule, name):
+                yield rule
 
 
 def _serves_old_version(view: View, service: api.Service) -> bool:

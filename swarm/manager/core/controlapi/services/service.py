@@ -2,7 +2,7 @@
 
 from swarm import api
 from swarm.manager.core.allocator.entry_order import keep_entry_order
-from swarm.manager.core.allocator.kept_routes import keep_routes_of_service
+from swarm.manager.core.allocator.kept_routes import keep_routes_of_service, resume_checks
 from swarm.manager.core.allocator.port_changes import with_serving_ports
 from swarm.manager.core.allocator.revision import (
     keep_count,
@@ -90,6 +90,7 @@ def update(
     _check_unchangeable(old_spec, spec)
     if not is_rollback:
         _check_fits_canary(current, old_spec, spec)
+        resume_checks(spec, old_spec)
     if spec.annotations.name != current.name:
         objects.check_name_free(view, api.Service, spec.annotations.name)
     if spec != old_spec or (is_job(spec) and not is_scheduled(current)):

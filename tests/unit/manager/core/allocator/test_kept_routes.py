@@ -3,11 +3,14 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.errors import InvalidRequest
+from swarm.model.messages import copy_with
 from swarm.model.networks.domains import list_awaited_ports, list_sites
 from swarm.model.networks.routers import list_routers
 from tests.support.cores.protected_sites import LOGIN, ProtectedSites, routed, with_port
 from tests.support.cores.stacks_with_users import site_of
+from tests.support.users import ROOT
 
 
 @pytest.fixture
@@ -113,10 +116,10 @@ def test_labels_without_a_protection_go_back(cluster, undo) -> None:
     assert [one.hosts for one in list_routers(cluster.spec_of())] == [("a.test",)]
 
 
-@pytest.mark.parametrize(("service", "is_kept"), [("own", True), ("ping@internal", False)])
-def test_unknown_middleware_stays_except_on_a_health_check(cluster, undo, service, is_kept) -> None:
+@pytest.mark.parametrize(("target", "is_kept"), [("own", True), ("ping@internal", False)])
+def test_unknown_middleware_stays_except_on_a_health_check(cluster, undo, target, is_kept) -> None:
     rule = "Host(`a.test`)"
-    undo(web(""), routed("shop_web", "", rule, middlewares="other@http", service=service))
+    undo(web(""), routed("shop_web", "", rule, middlewares="other@http", service=target))
     assert bool(list_routers(cluster.spec_of())) == is_kept
 
 
@@ -164,3 +167,99 @@ def test_rollback_that_would_join_two_sites_is_refused(cluster) -> None:
     cluster.release(web("a.test:81 b.test:80", **LOGIN))
     with pytest.raises(InvalidRequest, match=r"doesn't fit today's domains.*b\.test leads to port"):
         cluster.roll_back_web()
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "restored"),
+    [
+        ("a.test:80", "a.test=b.test b.test:81", "a.test=b.test b.test:80"),
+        ("a.test:80", "b.test:81 c.test:81", "b.test:80 c.test:80"),
+        ("a.test:80", "b.test:81 c.test:82", "b.test:81 c.test:82"),
+        ("a.test:80 b.test:82", "c.test:81", "c.test:81"),
+        ("a.test:80", "a.test:80 a.test/api:81", "a.test:80 a.test/api:80"),
+        ("a.test:80 a.test/a:82", "a.test/a/b:81 a.test/ab:83", "a.test/a/b:82 a.test/ab:80"),
+    ],
+)
+def test_newer_entry_gets_the_port_that_served_its_site(cluster, undo, old, new, restored) -> None:
+    undo(web(old), web(new))
+    assert cluster.list_domains() == restored
+
+
+def test_open_entry_does_not_get_a_port_that_was_protected(cluster, undo) -> None:
+    undo(web("a.test:80", **LOGIN), web("b.test:81"))
+    assert cluster.list_domains() == "b.test:81"
+
+
+def test_stripped_path_does_not_get_the_port_of_the_whole_site(cluster, undo) -> None:
+    undo(web("a.test:80"), web("a.test/api:81 a.test:80", strip_path=True))
+    assert cluster.list_domains() == "a.test/api:81 a.test:80"
+
+
+def test_port_with_a_reused_number_stays_closed(cluster, undo) -> None:
+    undo(with_port(web("")), with_port(web("a.test:81", **LOGIN), 9100))
+    assert not cluster.spec_of().endpoint.ports
+
+
+@pytest.mark.parametrize("has_router", [False, True])
+def test_old_port_to_a_protected_router_stays_closed(cluster, undo, has_router: bool) -> None:
+    old = with_port(routed("shop_web", "", "Host(`a.test`)") if has_router else web(""))
+    new = routed("shop_web", "", "Host(`a.test`)", port=81, middlewares="auth")
+    assert "the published port 8080" in undo(old, new)
+    assert not cluster.spec_of().endpoint.ports
+
+
+def test_present_port_to_a_protected_router_goes_back(cluster, undo) -> None:
+    def site(port: int) -> api.ServiceSpec:
+        spec = routed("shop_web", "", "Host(`a.test`)", port=port, middlewares="auth")
+        return with_port(spec, port)
+
+    undo(site(80), site(81))
+    assert [port.target_port for port in cluster.spec_of().endpoint.ports] == [80]
+
+
+@pytest.mark.parametrize(
+    ("rule", "options"),
+    [
+        ("Host(`a.test`) && ClientIP(`10.0.0.0/8`)", {}),
+        ("HostSNI(`a.test`)", {"kind": "tcp", "middlewares": "office@file"}),
+    ],
+)
+def test_router_keeps_its_allowed_addresses(cluster, undo, rule: str, options) -> None:
+    new = routed("shop_web", "", rule, **options)
+    undo(routed("shop_web", "", "Host(`a.test`)"), new)
+    assert list_routers(cluster.spec_of()) == list_routers(new)
+
+
+@pytest.mark.parametrize(
+    ("old_options", "path", "does_return"),
+    [
+        ({}, "/", False),
+        ({}, "/admin", True),
+        ({"middlewares": "auth"}, "/", True),
+        ({"entrypoints": "http"}, "/", True),
+    ],
+)
+def test_renamed_service_gets_no_open_router_back(cluster, old_options, path, does_return) -> None:
+    first = cluster.release(routed("shop_web", "", "Host(`a.test`)", **old_options))
+    rule = f"Host(`a.test`) && PathPrefix(`{path}`)"
+    cluster.release(routed("shop_new", "", rule, middlewares="auth"))
+    cluster.roll_back_stack(first)
+    assert bool(list_routers(cluster.spec_of())) == does_return
+
+
+def test_domain_that_has_moved_is_not_taken_for_renamed(cluster) -> None:
+    first = cluster.release(web("a.test:80"))
+    cluster.release(web("b.test:81"), site_of("shop_new", "a.test:80", **LOGIN))
+    cluster.roll_back_stack(first)
+    assert sorted(cluster.list_domains().split()) == ["a.test:80", "b.test:81"]
+
+
+@pytest.mark.parametrize(("image", "ports"), [("nginx", (80,)), ("fixed", (80, 81))])
+def test_another_image_is_checked_again(cluster, image: str, ports) -> None:
+    cluster.release(web("a.test:80"))
+    cluster.release(web("a.test:80 b.test:81"))
+    cluster.roll_back_web()
+    spec, key = copy_with(cluster.spec_of()), cluster.id_of("shop_web")
+    spec.task.container.image, spec.replicated.replicas = image, 2
+    cluster.write(ROOT, lambda: service.update(cluster.store, key, 0, spec, ""))
+    assert list_awaited_ports(cluster.spec_of()) == ports

@@ -3,6 +3,7 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi.networks.served_domains import list_served
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.errors import InvalidRequest
@@ -22,6 +23,13 @@ def cluster() -> ProtectedSites:
 
 def closed(entries: str = "a.test:80") -> api.ServiceSpec:
     return site_of("shop_web", entries, **LOGIN)
+
+
+def hold(cluster: ProtectedSites, spec: api.ServiceSpec) -> None:
+    """Deploy a version that waits forever, so the old tasks keep serving."""
+    (waiting := copy_with(spec)).depends_on.add(service_name="shop_never")
+    (never := site_of("shop_never", "")).task.placement.constraints.append("node.id==none")
+    cluster.release(never, waiting)
 
 
 def describe_exposure(cluster: ProtectedSites) -> str:
@@ -181,12 +189,45 @@ def test_old_shared_host_gets_no_password_that_a_router_skips(cluster) -> None:
 @pytest.mark.parametrize("mode", [api.PUBLISH_MODE_INGRESS, api.PUBLISH_MODE_HOST])
 def test_failed_update_keeps_no_port_past_its_new_password(cluster, mode) -> None:
     cluster.release(with_port(site_of("shop_web", "a.test:80"), publish_mode=mode))
-    (spec := closed()).depends_on.add(service_name="shop_never")
-    (never := site_of("shop_never", "")).task.placement.constraints.append("node.id==none")
-    cluster.release(never, spec)
+    hold(cluster, closed())
     assert not cluster.store.service_by_name("shop_web").ports
     # The old task holds a host port until it stops.
     assert ("(protected)" in describe_exposure(cluster)) == (mode == api.PUBLISH_MODE_INGRESS)
+
+
+@pytest.mark.parametrize(("old", "serving"), [(80, 9100), (22, 22)])
+def test_waiting_update_keeps_no_old_target_past_its_password(cluster, old, serving) -> None:
+    cluster.release(with_port(site_of("shop_web", "a.test:80"), old))
+    hold(cluster, with_port(closed(), 9100))
+    assert [p.target_port for p in cluster.store.service_by_name("shop_web").ports] == [serving]
+
+
+def test_old_task_with_a_reused_host_port_is_not_protected(cluster) -> None:
+    host = {"publish_mode": api.PUBLISH_MODE_HOST}
+    cluster.release(with_port(site_of("shop_web", "a.test:80"), **host))
+    hold(cluster, with_port(closed(), 9100, **host))
+    assert "(protected)" not in describe_exposure(cluster)
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+def test_new_domain_shows_no_protected_page_of_old_tasks(cluster, is_open: bool) -> None:
+    def asks_for_password() -> bool:
+        served = list_served(cluster.store, [cluster.store.service_by_name("shop_web")], 0)
+        return bool(served[1].domain.passwords)
+
+    cluster.release(closed())
+    (spec := closed("a.test:9000 b.test:80")).task.container.image = "newer"
+    spec.domains[1].open = is_open
+    hold(cluster, spec)
+    assert asks_for_password() != is_open
+    cluster.release(spec)
+    assert not asks_for_password()
+
+
+def test_remedy_keeps_the_address_and_the_mode_of_a_port(cluster) -> None:
+    spec = with_port(closed(), host_ip="fd00::1", publish_mode=api.PUBLISH_MODE_HOST)
+    with pytest.raises(InvalidRequest, match='8080, host_ip: "fd00::1", mode: host, x-open: true'):
+        cluster.release(spec)
 
 
 def test_removal_opens_no_remaining_path(cluster) -> None:

@@ -207,7 +207,7 @@ def test_proxy_learns_which_domains_have_labels(cluster) -> None:
     other = public_site(labels, "")
     other.annotations.name = "shop_api"
     cluster.deploy_as_older_version("shop", site, other)
-    served = list_served(cluster.store, cluster.store.service_by_name("shop_web"), 0)
+    served = list_served(cluster.store, [cluster.store.service_by_name("shop_web")], 0)
     assert [one.has_labels for one in served] == [True, False, True]
 
 
@@ -227,7 +227,7 @@ def test_proxy_learns_which_rules_need_a_stand_in(cluster, rule, options, closed
     other.annotations.name = "shop_api"
     site = site_of("shop_web", "*.a.test:80 a.test:80 x.a.test:80")
     cluster.deploy_as_older_version("shop", site, other)
-    served = list_served(cluster.store, cluster.store.service_by_name("shop_web"), 0)
+    served = list_served(cluster.store, [cluster.store.service_by_name("shop_web")], 0)
     assert [one.labelled_rules for one in served] == [[rule] * one for one in closed]
 
 
@@ -290,7 +290,7 @@ def test_proxy_gets_an_address_that_survives_updates(cluster, mode) -> None:
     for image in ("v1", "v2"):
         spec.task.container.image = image
         cluster.deploy(ROOT, "shop", spec)
-        served = list_served(cluster.store, cluster.store.service_by_name("shop_web"), 0)
+        served = list_served(cluster.store, [cluster.store.service_by_name("shop_web")], 0)
         assert [one.domain for one in served] == list(spec.domains)
         found |= {one.address for one in served}
     [address] = found

@@ -17,7 +17,7 @@ class Shop(CanaryCluster):
         self.deploy(spec)
 
     def served(self, now_ns: int = 0) -> api.ServedDomain:
-        (served,) = list_served(self.store, self.row(), now_ns or self.now_ns + SETTLING_NS)
+        (served,) = list_served(self.store, [self.row()], now_ns or self.now_ns + SETTLING_NS)
         return served
 
 
@@ -66,7 +66,7 @@ def test_path_gets_the_protections_of_its_name():
     locked = site_of("shop_web", "a.test:80", passwords={"ann": PASSWORD_HASH}, allow=["::1/128"])
     cluster.deploy(ROOT, "shop", locked, site_of("shop_api", "a.test/api:80"))
     for name in ("shop_web", "shop_api"):
-        (served,) = list_served(cluster.store, cluster.store.service_by_name(name), 0)
+        (served,) = list_served(cluster.store, [cluster.store.service_by_name(name)], 0)
         assert (served.domain.passwords, served.domain.allow) == (
             {"ann": PASSWORD_HASH},
             ["::1/128"],

@@ -20,7 +20,7 @@ class Shop(CanaryCluster):
         return [(port.published_port, port.target_port) for port in self.row(name).ports]
 
     def proxy_ports(self) -> list[int]:
-        return [one.domain.port for one in list_served(self.store, self.row(), 0)]
+        return [one.domain.port for one in list_served(self.store, [self.row()], 0)]
 
     def scale(self, replicas: int, name="web") -> None:
         self.update(with_replicas(self.store.current_spec(self.row(name).id), replicas))
