@@ -32,7 +32,7 @@ _WHAT_BY_SITE = {
     "elsewhere": "one replica, on another machine",
     "everywhere": "three replicas on three machines",
 }
-_ROUTES = {
+_ROUTES: dict[str, object] = {
     "routers": {"web": {"rule": "Host(`here.example.com`)", "service": "web", "tls": {}}},
     "services": {"web": {"loadBalancer": {"servers": [{"url": "http://web:8000"}]}}},
 }

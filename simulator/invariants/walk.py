@@ -75,8 +75,9 @@ class RouterFacts:
 
     def count_preferred(self, address: str, port: int) -> int:
         """Return how many of a domain's first slots get its first few connections."""
-        (verdict,) = self.find_value("domain_ports", address, port) or ()
-        return int(str(verdict).split("_")[2])  # Such as "goto site_10.0.2.7_1_of_3".
+        verdict = self.find_value("domain_ports", address, port)
+        assert verdict is not None, "the caller has reached this port"
+        return int(str(verdict[0]).split("_")[2])  # Such as "goto site_10.0.2.7_1_of_3".
 
     def stop_packet(self, address: str, fault: str) -> Outcome:
         return Outcome(self.node.node_id, "", address, fault)
