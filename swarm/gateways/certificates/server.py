@@ -24,7 +24,7 @@ from swarm.gateways.certificates.traefik import (
 # Each Traefik asks every second, and the list of certificates is much longer than that of domains.
 _CERTIFICATES_AGE_MAX_S = 2.0
 _OUTAGE_PAGE = Path(__file__).with_name("outage.html")
-_OUTAGE_HEADERS = {"Retry-After": "10", "Cache-Control": "no-store"}
+_OUTAGE_HEADERS = {"Retry-After": "10", "Cache-Control": "no-store", "Swarm-Outage": "true"}
 
 
 def create_app(

@@ -15,6 +15,8 @@ SILENCE_TOLERATED_NS = 60 * NS_PER_SECOND
 # route, the proxy answers it with this header (swarm/gateways/certificates/traefik.py).
 VISIT_USER_AGENT = "swarm-site-check"
 NO_ROUTE_HEADER = "Swarm-No-Route"
+# This header tells the proxy's page for an outage from an application's 503.
+OUTAGE_HEADER = "Swarm-Outage"
 # Every gRPC server answers this call with the HTTP status 200, even if it lacks the method.
 GRPC_CHECK_PATH = "/grpc.health.v1.Health/Check"
 _FIRST_CLIENT_ERROR, _FIRST_SERVER_ERROR = 400, 500

@@ -10,7 +10,12 @@ from swarm import api
 from swarm.api.v1.site_pb2_grpc import SiteNodeServicer, add_SiteNodeServicer_to_server
 from swarm.model.limits import DOMAINS_PER_SERVICE_MAX, VISIT_TIMEOUT_S
 from swarm.model.networks.networks import join_host_port
-from swarm.model.services.sites import GRPC_CHECK_PATH, NO_ROUTE_HEADER, VISIT_USER_AGENT
+from swarm.model.services.sites import (
+    GRPC_CHECK_PATH,
+    NO_ROUTE_HEADER,
+    OUTAGE_HEADER,
+    VISIT_USER_AGENT,
+)
 from swarm.worker.api.guard import Context
 
 _GRPC_HEADERS = {"Content-Type": "application/grpc", "TE": "trailers"}
@@ -62,4 +67,6 @@ async def _send_request(url: str, address: str) -> api.SiteAnswer:
     ):
         if NO_ROUTE_HEADER in answer.headers:
             return api.SiteAnswer(url=url, error="the proxy lacks its route or a middleware")
+        if OUTAGE_HEADER in answer.headers:
+            return api.SiteAnswer(url=url, error="no container accepts connections on its port")
         return api.SiteAnswer(url=url, status=answer.status)

@@ -15,10 +15,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+from playwright.sync_api import expect
 
+from tests.support.dashboard.browser import run_chromium
 from tests.support.https import kept_app
 from tests.support.https.site import HttpsSite, start_site
 from tests.support.https.visitor import Visitor
+from tests.support.linux.namespaces import enter_network
+from tests.support.needs import needs
 from tests.support.networks.lab import IMAGE, deploy
 from tests.support.waiting import WAIT_S, until
 
@@ -180,6 +184,7 @@ def test_program_that_has_closed_its_port_has_a_page(shop: Shop) -> None:
     shop.ask("close=1&stream=1")
     until(lambda: shop.ask().status != 200, saying="the program has closed its port")
     assert shop.ask().is_outage_page
+    assert "no container accepts" in shop.lab.swarmctl(f"explain stack {shop.name}")
 
 
 def test_site_on_a_lost_machine_has_a_page(shop: Shop) -> None:
@@ -190,6 +195,23 @@ def test_site_on_a_lost_machine_has_a_page(shop: Shop) -> None:
         until(lambda: shop.ask(method="POST").is_outage_page, saying="a POST gets the page")
     shop.lab.wait_for_nodes()
     until(lambda: shop.ask().status == 200, saying="the site is back")
+
+
+@needs("chromium")
+def test_browser_returns_to_the_site_by_itself(shop: Shop, tmp_path: Path) -> None:
+    shop.deploy("blue")
+    shop.lab.swarmctl(f"service scale {shop.name}_web=0")
+    flags = f"--host-resolver-rules=MAP * {shop.lab.nodes[0].address}", "--no-proxy-server"
+    with enter_network(shop.lab.outside.process), run_chromium(*flags) as browser:
+        page = browser.new_page(ignore_https_errors=True)
+        assert page.goto(f"https://{shop.domain}/cart").status == 503
+        expect(page.get_by_role("heading")).to_have_text("We'll be back soon")
+        page.screenshot(path=tmp_path / "light.png")
+        page.emulate_media(color_scheme="dark")
+        page.set_viewport_size({"width": 375, "height": 667})
+        page.screenshot(path=tmp_path / "dark.png")
+        shop.lab.swarmctl(f"service scale {shop.name}_web=1")
+        expect(page.locator("body")).to_contain_text("blue")
 
 
 def test_own_page_replaces_ours(site: HttpsSite, shop: Shop) -> None:

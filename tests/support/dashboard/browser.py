@@ -47,9 +47,9 @@ expect.set_options(timeout=TIMEOUT_MS)
 
 
 @contextmanager
-def run_chromium() -> Generator[Browser]:
+def run_chromium(*flags: str) -> Generator[Browser]:
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags)
         try:
             yield browser
         finally:

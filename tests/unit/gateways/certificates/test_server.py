@@ -13,7 +13,7 @@ from aiohttp import test_utils
 from swarm.gateways.certificates.keys import Keys
 from swarm.gateways.certificates.server import create_app
 from swarm.gateways.certificates.store import ConfigStore
-from swarm.model.services.sites import VISIT_USER_AGENT
+from swarm.model.services.sites import OUTAGE_HEADER, VISIT_USER_AGENT
 
 KEYS = Keys(b"k" * 32)
 
@@ -50,6 +50,7 @@ async def test_closed_port_gets_the_outage_page(client: test_utils.TestClient) -
         response = await client.get(f"/gate/127.0.0.1:{listener.getsockname()[1]}", headers=headers)
     assert (response.status, response.headers["Retry-After"]) == (503, "10")
     assert response.headers["Content-Type"] == "text/html; charset=utf-8"
+    assert OUTAGE_HEADER in response.headers
     assert "back soon" in await response.text()
 
 
