@@ -13,7 +13,7 @@ from tests.support.https.site import DOMAIN, HttpsSite
 from tests.support.https.visitor import Visitor
 from tests.support.needs import find_program
 from tests.support.networks.lab import STATE, start_lab
-from tests.support.networks.traffic import send_traffic, wait_for_more, wait_until_balanced
+from tests.support.networks.traffic import send_traffic, wait_for_more, wait_until_served
 from tests.support.waiting import WAIT_S
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("addon")]
@@ -62,7 +62,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HttpsSite]:
         lab.swarmctl(f"stack deploy -c {files}/deploy/traefik.yml traefik")
         site.deploy_application()
         targets = 6 * site.list_targets(trust_pebble(site))
-        wait_until_balanced(targets, lab.wait_for_tasks("shop_web", 3))
+        wait_until_served(targets, lab.wait_for_tasks("shop_web", 3))
         yield site
 
 

@@ -25,7 +25,7 @@ from tests.support.https.visitor import Visitor
 from tests.support.networks.callers import TIMEOUT_S, Answer
 from tests.support.networks.lab import STATE, Lab, Node
 from tests.support.networks.settings import FULL_SIZE
-from tests.support.networks.traffic import Target, send_traffic, wait_for_more, wait_until_balanced
+from tests.support.networks.traffic import Target, send_traffic, wait_for_more, wait_until_served
 from tests.support.waiting import WAIT_S, until
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("certificates")]
@@ -70,7 +70,7 @@ class SharedSite:
         started = time.monotonic()
         site.deploy_application()
         wait_for_serial(site, DOMAIN)
-        wait_until_balanced(list_verified(site), site.lab.wait_for_tasks("shop_web", 3))
+        wait_until_served(list_verified(site), site.lab.wait_for_tasks("shop_web", 3))
         print(f"All nodes served the shop {time.monotonic() - started:.1f} s after its deployment.")
         return site
 
@@ -186,7 +186,7 @@ def test_hand_written_labels_work_and_get_a_certificate(site: HttpsSite) -> None
     file = site.application_file("labels", domain, 1, has_labels=True)
     lab.swarmctl(f"stack deploy -c {file} labels")
     wait_for_serial(site, domain)
-    wait_until_balanced(list_verified(site, domain), lab.wait_for_tasks("labels_web", 1))
+    wait_until_served(list_verified(site, domain), lab.wait_for_tasks("labels_web", 1))
 
     with DockerCli(lab.managers[0].path("/run/swarm/docker-read.sock")).get("/services") as answer:
         [read] = [one["Spec"] for one in json.load(answer) if one["Spec"]["Name"] == "labels_web"]

@@ -79,13 +79,15 @@ class Shop:
         until(lambda: len(self.count_answers(2, 5)) == 1, saying="Traefik reuses a connection")
 
     @contextmanager
-    def visited(self, clients: int, pause_s: float = 0) -> Generator[list[Reply]]:
+    def visited(
+        self, clients: int, pause_s: float = 0, work_s: float = 0.1
+    ) -> Generator[list[Reply]]:
         """Send GETs and POSTs during the block. Each client rests for `pause_s` after an answer."""
         replies, over = list[Reply](), threading.Event()
 
         def visit(number: int) -> None:
             while not over.wait(pause_s):
-                replies.append(self.ask("pause=0.1", ("GET", "POST")[number % 2]))
+                replies.append(self.ask(f"pause={work_s}", ("GET", "POST")[number % 2]))
 
         with ThreadPoolExecutor(clients) as pool:
             visits = pool.map(visit, range(clients))
@@ -119,12 +121,13 @@ def test_near_replica_serves_until_it_is_busy(shop: Shop) -> None:
     for method in ("GET", "POST"):
         assert shop.count_answers(0, 20, method) == {near: 20}
         assert len(shop.count_answers(2, 20, method)) < 5
-    with shop.visited(32) as replies:
-        until(lambda: len(replies) > 600, saying="600 requests end")
+    # The requests are slow, so all clients have one in progress even on a busy machine.
+    with shop.visited(32, work_s=2) as replies:
+        until(lambda: len(replies) > 200, saying="200 requests end")
         counts = Counter(reply.text.split()[0] for reply in replies)
         assert min(counts[one] for one in (near, *others)) > counts.total() / 6, counts
         shop.lab.scale_service(f"{shop.name}_web", 4)
-        until(lambda: len({one.text.split()[0] for one in replies[-200:]}) == 4)
+        until(lambda: len({one.text.split()[0] for one in replies[-100:]}) == 4)
     assert {reply.status for reply in replies} == {200}
 
 

@@ -83,7 +83,7 @@ def test_each_domain_has_its_own_port_and_middlewares(site: SshSite) -> None:
     site.run(f"{DEPLOY} Blog")
     assert "marked" in site.run("curl -fsSi https://one.example.com/")
     # Nothing listens on port 9000.
-    until(lambda: site.run("curl -s --retry 0 https://two.example.com/ || true") == "Bad Gateway")
+    until(lambda: "back soon" in site.run("curl -s --retry 0 https://two.example.com/ || true"))
 
 
 def test_second_enable_replaces_no_task(site: SshSite) -> None:
@@ -133,7 +133,7 @@ def test_upgrade_brings_new_images_and_undoes_a_bad_one(site: SshSite, tmp_path:
     ("domain", "setting", "error"),
     [
         ("*.*.example.com", "", "full domain name"),
-        ("a.example.com/path", "", "path"),
+        ("a.example.com/a//b", "", "path"),
         ("10.77.0.1", "", "IP address"),
         ("a`b.example.com", "", "full domain name"),
         ("a.example.com", "network_mode: host", "host"),

@@ -188,16 +188,31 @@ def test_missing_middleware_closes_its_domain(site: HttpsSite) -> None:
         assert visit(site, "broken.example.com", f"-H 'Host: {host}'").endswith("404")
 
 
-def test_hand_written_router_has_its_whole_host(site: HttpsSite) -> None:
+def test_hand_written_router_shares_its_host_with_no_domain(site: HttpsSite) -> None:
     add = f"service update -d --domain-add {BY_HAND}:3000 shop_web 2>&1; [ $? = 1 ]"
     assert "If its middleware were missing" in site.lab.swarmctl(add)
     for method in ("GET", "PUT -d a"):
         assert visit(site, f"{BY_HAND}/admin", f"-X {method}").endswith("401")
         assert visit(site, f"{BY_HAND}/admin", f"-X {method} -u anna:secret").endswith("200")
-        # The wildcard gets no request that the router leaves, also on port 80.
-        assert visit(site, BY_HAND, f"-X {method}").endswith("404")
+        # The router has only port 443, so the wildcard must have no route on port 80.
         behind_balancer = f"-X {method} --interface {CDN} {ENCRYPTED}"
         assert visit(site, f"http://{BY_HAND}/admin", behind_balancer).endswith("404")
+
+
+def test_wildcard_gets_no_request_of_a_missing_router(site: HttpsSite) -> None:
+    labels = [
+        "traefik.enable=true",
+        "traefik.http.routers.gone.rule=Host(`gone.example.com`) && PathPrefix(`/admin`)",
+        "traefik.http.routers.gone.middlewares=missing@swarm",
+        "traefik.http.services.gone.loadbalancer.server.port=3000",
+    ]
+    web = describe_service("gone", networks=["traefik-public"], deploy={"labels": labels})
+    file = site.write_compose_file("gone", services={"web": web}, **PUBLIC)
+    site.lab.swarmctl(f"stack deploy -d -c {file} gone")
+    until(lambda: visit(site, "gone.example.com/admin").endswith("404"), WAIT_S, "it is closed")
+    assert visit(site, "gone.example.com/admin", "-X PUT -d a").endswith("404")
+    assert visit(site, "gone.example.com").startswith("tenants ")
+    site.lab.swarmctl("stack rm gone")
 
 
 def test_password_in_labels_without_a_router_is_refused(site: HttpsSite) -> None:

@@ -69,6 +69,12 @@ def wait_until_balanced(
             missing.discard(wait_for_answer(target, udp=udp).task_id)
 
 
+def wait_until_served(targets: Iterable[Target], tasks: Sequence[Task]) -> None:
+    """Wait until one of the tasks answers through each target. A domain prefers the nearest."""
+    for target in targets:
+        assert wait_for_answer(target).task_id in {task.id for task in tasks}
+
+
 def wait_for_more(outcomes: Sequence[Outcome], count: int) -> None:
     """Wait until `count` more requests have ended."""
     goal = len(outcomes) + count
