@@ -34,6 +34,8 @@ class Page(http.server.BaseHTTPRequestHandler):
 
 if __name__ == "__main__":
     address = (socket.gethostname(), int(os.environ.get("PORT", "3000")))
+    # With the default of 5, the kernel may reset one of several connections that come together.
+    http.server.ThreadingHTTPServer.request_queue_size = 128
     server = http.server.ThreadingHTTPServer(address, Page)
     if "CERTIFICATE" in os.environ:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
