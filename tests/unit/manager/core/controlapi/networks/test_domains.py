@@ -218,6 +218,7 @@ def test_proxy_learns_which_domains_have_labels(cluster) -> None:
         ("Host(`x.a.test`)", {"middlewares": "https-redirect"}, [True, False, False]),
         ("Host(`x.a.test`)", {"priority": "1"}, [False, False, False]),
         ("Host(`x.a.test`)", {"entrypoints": "http"}, [False, False, False]),
+        ("Host(`x.a.test`)", {"entrypoints": "https,web"}, [False, False, False]),
         ("PathPrefix(`/admin/pages`)", {}, [True, True, True]),
     ],
 )

@@ -4,6 +4,8 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.controlapi.networks.served_domains import SETTLING_NS, list_served
+from swarm.model.cluster.features import FEATURE_LEVEL
+from swarm.model.messages import copy_with
 from tests.support.cores.releases import CanaryCluster, web
 from tests.support.cores.routed_cluster import allow_domains
 from tests.support.cores.stacks_with_users import PASSWORD_HASH, StacksWithDomains, site_of
@@ -48,6 +50,18 @@ def test_no_connection_is_kept_until_a_canary_ends(shop):
     assert not shop.served().pool
     shop.end(service="web")
     assert shop.served().pool
+
+
+def test_no_connection_is_kept_while_older_agents_run(shop):
+    cluster = copy_with(shop.store.cluster(), feature_level=FEATURE_LEVEL - 1)
+    shop.propose(lambda draft: draft.replace(cluster))
+    assert not shop.served().pool
+
+
+def test_tasks_of_a_down_node_serve_nobody(shop):
+    for node_id in {task.node_id for task in shop.running(shop.row().id)}:
+        shop.change_node(node_id, lambda node: setattr(node.status, "state", api.NODE_STATE_DOWN))
+    assert (shop.served().state, shop.served().pool) == (api.SITE_STATE_DOWN, 0)
 
 
 def test_only_an_update_counts_as_a_restart(shop):
