@@ -80,6 +80,8 @@ class Crowd:
         for kind, waits in sorted(self.waits.items()):
             failed = sum(bool(error) for _, error in waits)
             note(f"{kind}: {failed} of {len(waits)} failed, longest wait {max(waits)[0]:.1f} s")
+            for error in sorted({error for _, error in waits if error})[:3]:
+                note(f"  {error[:100]!r}")
         assert max(max(waits) for waits in self.waits.values())[0] < WAIT_MAX_S
 
     def await_successes(self) -> None:
