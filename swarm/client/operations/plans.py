@@ -146,8 +146,9 @@ def comparable_json(spec: api.ServiceSpec, *, shows_values: bool = False) -> Jso
     if entries := [entry.partition("=") for entry in spec.task.container.env]:
         shown["TaskTemplate"]["ContainerSpec"]["Env"] = {name: value for name, _, value in entries}
     for domain in (one for one in spec.domains if one.passwords):
-        passwords = {"Users": None, "Passwords": dict(domain.passwords)}
-        shown["Domains"][location_of(domain)] |= passwords
+        shown_domain = shown["Domains"][location_of(domain)]
+        del shown_domain["Users"]
+        shown_domain["Passwords"] = dict(domain.passwords)
     files = {f"File {path}": _describe_file(secret) for path, secret in sent}
     for path, image in image_by_path.items():
         is_new = image.endswith(UNBUILT_ID)

@@ -17,8 +17,9 @@ from swarm.gateways.certificates.domains import Domain, Target
 from swarm.gateways.certificates.replica import StoreError
 
 # Traefik waits 30 s for the gate, and many clients wait only 15 s.
+_HOLD_MAX_S = 10.0
 # If a service still counts as serving, the managers get a moment to learn of a restart.
-_HOLD_S_BY_STATE = {"restarting": 10.0, "serving": 1.5, "down": 0.0}
+_HOLD_S_BY_STATE = {"restarting": math.inf, "serving": 1.5, "down": 0.0}
 # Each request that waits takes a file descriptor, and a container often has only 1,024.
 _HELD_MAX = 800
 _PROBE_INTERVAL_S = 0.1
@@ -74,21 +75,27 @@ class Gate:
         if self._held_count >= _HELD_MAX:
             return probe.is_open
         self._held_count += 1
+        # The state can change before the probe succeeds, so a hold counts from a restart's end.
+        since = began
         try:
             while not await probe.check(target):
-                if not may_hold or time.monotonic() - began >= self._find_hold_s(target):
+                if not may_hold:
+                    return False
+                now, state = time.monotonic(), self._find_state(target)
+                since = now if state == "restarting" else since
+                if now - since >= _HOLD_S_BY_STATE[state] or now - began >= _HOLD_MAX_S:
                     return False
                 await asyncio.sleep(_PROBE_INTERVAL_S)
         finally:
             self._held_count -= 1
         return True
 
-    def _find_hold_s(self, target: Target) -> float:
-        """Return how long a request may wait. Without a quorum, the state is unknown."""
+    def _find_state(self, target: Target) -> str:
+        """Return the site's state. Without a quorum it is unknown, and counts as serving."""
         if self._refreshing is None or self._refreshing.done():
             self._refreshing = asyncio.create_task(self._refresh_states())
         is_recent = time.monotonic() - self._recorded_at < _STATES_AGE_MAX_S
-        return _HOLD_S_BY_STATE[(is_recent and self._state_by_target.get(target)) or "serving"]
+        return (is_recent and self._state_by_target.get(target)) or "serving"
 
     async def _refresh_states(self) -> None:
         with suppress(StoreError):

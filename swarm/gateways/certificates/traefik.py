@@ -25,6 +25,9 @@ _WILDCARD_PRIORITY = 2
 # Traefik believes this header only if a trusted proxy has sent it.
 _WAS_ENCRYPTED = "HeaderRegexp(`X-Forwarded-Proto`, `^(https|wss)$`)"
 _IS_REPEATABLE = "(Method(`GET`) || Method(`HEAD`)) && !HeaderRegexp(`Content-Length`, `[1-9]`)"
+# Traefik resolves "/a/../b" before it chooses a route. It passes "/a/..%2Fb" and "/a/..;/b" on,
+# and a program may read them as "/b".
+_LEAVES_PATH = r"PathRegexp(`(?i)(/|\\|%2f|%5c)(\.|%2e){2}(/|\\|;|%2f|%5c|%3b|$)`)"
 
 _OWN_ROUTERS: Json = {
     # A CDN may redirect the authority's request to HTTPS.
@@ -123,7 +126,7 @@ def _list_rules(domains: Sequence[Domain]) -> Iterator[str]:
             narrower_by_key[to_wildcard(name), "*"][f"Host(`{name}`)"] = None
     for domain in domains:
         rules = [f"Host(`{domain.name}`)"]
-        rules += [f"({_match_path(domain.path)})"] if domain.path else []
+        rules += [f"({_match_path(domain.path)})", f"!{_LEAVES_PATH}"] if domain.path else []
         for path in (domain.path, "*"):
             rules += (f"!{rule}" for rule in narrower_by_key.get((domain.name, path), ()))
         yield " && ".join(rules)

@@ -80,6 +80,7 @@ def test_password_covers_all_paths_until_a_deployment(site: HttpsSite) -> None:
     }
     for path, page in page_by_path.items():
         await_page(site, path, page)
+    assert visit(site, "/api/..%2Fadmin").endswith("404")
 
     locked = describe_service("web-2", 4000, passwords={"anna": "secret"})
     deploy(lab, "shop", json.dumps({"services": first | {"web": locked}}))

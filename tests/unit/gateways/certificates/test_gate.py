@@ -37,7 +37,7 @@ class Site:
 
 @pytest.fixture
 def site(monkeypatch):
-    monkeypatch.setitem(gate._HOLD_S_BY_STATE, "restarting", 1e6)
+    monkeypatch.setattr(gate, "_HOLD_MAX_S", 1e6)
     monkeypatch.setitem(gate._HOLD_S_BY_STATE, "serving", 0.3)
     with socket.socket() as listener:
         yield Site(listener)
@@ -53,6 +53,23 @@ async def test_requests_wait_until_a_restarted_site_listens(site):
     site.open()
     assert await asyncio.gather(*requests) == [True] * 49
     assert not site.gate.list_closed()
+
+
+async def test_long_wait_survives_the_end_of_the_restart(site, monkeypatch):
+    monkeypatch.setitem(gate._HOLD_S_BY_STATE, "serving", 1.5)
+    site.state = "restarting"
+    request = site.ask()
+    await site.await_reads(7)  # This takes longer than the hold for a serving site.
+    site.state = "serving"
+    await site.await_reads(9)
+    site.open()
+    assert await request
+
+
+async def test_wait_for_a_restart_has_a_limit(site, monkeypatch):
+    monkeypatch.setattr(gate, "_HOLD_MAX_S", 0.5)
+    site.state = "restarting"
+    assert not await asyncio.wait_for(site.ask(), 30)
 
 
 async def test_wait_ends_when_the_restart_has_failed(site):

@@ -1,5 +1,6 @@
 """Traefik's configuration leaves no way around a domain's protections."""
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -61,12 +62,21 @@ def test_path_leaves_out_only_the_next_longer_ones() -> None:
     paths = ("", "/a", "/a/b/c", "/ab")
     routers = render(*(replace(SITE, path=path) for path in paths))["routers"]
     a, c, ab = (f"(Path(`{path}`) || PathPrefix(`{path}/`))" for path in paths[1:])
+    inside = routers["a_org/ab"]["rule"].split(" && ")[-1]
     assert [routers[f"a_org{path}"]["rule"].split(" && ")[1:] for path in paths] == [
         [f"!{a}", f"!{ab}"],
-        [a, f"!{c}"],
-        [c],
-        [ab],
+        [a, inside, f"!{c}"],
+        [c, inside],
+        [ab, inside],
     ]
+
+
+def test_hidden_dot_segment_cannot_leave_a_path() -> None:
+    leaving = ["..%2Fb", "%2e%2E%2fb", "..;/b", "..%3B/b", "..\\b", "..%5Cb", "x%2F..", "x\\..\\b"]
+    staying = ["", "a..b", "a%2Fb", "..b", "b..", "...", ".well-known/x"]
+    for router in render(replace(SITE, path="/a"))["routers"].values():
+        (pattern,) = re.findall(r"&& !PathRegexp\(`(.*?)`\)", router["rule"])
+        assert [one for one in leaving + staying if re.search(pattern, f"/a/{one}")] == leaving
 
 
 def test_path_is_stripped_after_all_protections() -> None:
