@@ -68,7 +68,8 @@ def describe_domain(domain: api.Domain, protections: api.Domain) -> Entrance:
     return Entrance(
         f"the domain {location_of(domain)}",
         domain.port,
-        "Protect it too, or redirect it. If it is meant to be open, give it `open: true`.",
+        "Protect it too, or redirect it. If it is meant to be open, give it `open: true`, or add "
+        ",open=true to its flag.",
         (domain.name,),
         is_closed(protections),
         frozenset(name.lower().removesuffix("@swarm") for name in protections.middlewares),

@@ -183,6 +183,13 @@ def with_passwords(password: str) -> api.ServiceSpec:
     return made
 
 
+def test_first_password_of_a_domain_is_one_difference():
+    old = with_passwords("marker")
+    old.domains[0].passwords.clear()
+    found = find_differences(old, with_passwords("marker"))
+    assert list(map(str, found)) == ["+ Domains.a.org.Passwords.ann"]
+
+
 def test_differences_name_what_has_changed_but_hide_values():
     found = find_differences(with_passwords("marker"), with_passwords("marker2"))
     mount = (
