@@ -60,7 +60,8 @@ def test_no_connection_is_kept_while_older_agents_run(shop):
 
 def test_tasks_of_a_down_node_serve_nobody(shop):
     for node_id in [node.id for node in shop.store.nodes()]:
-        shop.change_node(node_id, lambda node: setattr(node.status, "state", api.NODE_STATE_DOWN))
+        shop.silent.add(node_id)
+    shop.pass_time(120)
     assert (shop.served().state, shop.served().pool) == (api.SITE_STATE_DOWN, 0)
 
 
