@@ -30,6 +30,9 @@ def query(text, *values):
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
+    # Production servers do this too. Otherwise a body would follow its headers 40 ms later, and no
+    # proxy can repeat a GET whose answer has begun.
+    disable_nagle_algorithm = True
 
     def do_GET(self):
         if self.path == "/socket":
