@@ -248,7 +248,9 @@ Global___DatasetOwner: _TypeAlias = DatasetOwner  # noqa: Y015
 
 @_typing.final
 class VolumeBackup(_message.Message):
-    """One snapshot of restic. It holds the volumes of a dataset as they were at one instant."""
+    """A backup in a repository, or a snapshot in a node's pool. It holds the volumes of a dataset as
+    they were at one instant.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -263,10 +265,13 @@ class VolumeBackup(_message.Message):
     RELEASE_FIELD_NUMBER: _builtins.int
     HAS_SERIES_ENDED_FIELD_NUMBER: _builtins.int
     LACKS_FIELD_NUMBER: _builtins.int
+    IS_SNAPSHOT_FIELD_NUMBER: _builtins.int
+    BEFORE_RELEASE_FIELD_NUMBER: _builtins.int
+    NODE_IDS_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     TARGET_NAME_FIELD_NUMBER: _builtins.int
     id: _builtins.str
-    """restic's id, with 64 digits."""
+    """restic's id has 64 digits, and a snapshot's has 16."""
     taken_at_ns: _builtins.int
     size_bytes: _builtins.int
     """The total size of the files, or 0 if it is unknown."""
@@ -279,6 +284,10 @@ class VolumeBackup(_message.Message):
     """The number of the stack's release that ran, or 0."""
     has_series_ended: _builtins.bool
     """True if no dataset continues the series, so that it never expires. It is set only in responses."""
+    is_snapshot: _builtins.bool
+    """True for a snapshot. It has no series and no size, and `hostname` names a node that has it."""
+    before_release: _builtins.int
+    """The number of the release that began with the snapshot. It is 0 for an hourly one."""
     cluster_id: _builtins.str
     """These are set in a backup of a cluster's state. The name is the one in that cluster."""
     target_name: _builtins.str
@@ -294,6 +303,10 @@ class VolumeBackup(_message.Message):
         words "damaged files".
         """
 
+    @_builtins.property
+    def node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The nodes that have the snapshot. Managers set this, with the dataset's node first."""
+
     def __init__(
         self,
         *,
@@ -308,12 +321,15 @@ class VolumeBackup(_message.Message):
         release: _builtins.int = ...,
         has_series_ended: _builtins.bool = ...,
         lacks: _abc.Iterable[_builtins.str] | None = ...,
+        is_snapshot: _builtins.bool = ...,
+        before_release: _builtins.int = ...,
+        node_ids: _abc.Iterable[_builtins.str] | None = ...,
         cluster_id: _builtins.str = ...,
         target_name: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["owner", b"owner"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "dataset_id", b"dataset_id", "has_series_ended", b"has_series_ended", "hostname", b"hostname", "id", b"id", "lacks", b"lacks", "owner", b"owner", "release", b"release", "series", b"series", "size_bytes", b"size_bytes", "taken_at_ns", b"taken_at_ns", "target_name", b"target_name", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_release", b"before_release", "cluster_id", b"cluster_id", "dataset_id", b"dataset_id", "has_series_ended", b"has_series_ended", "hostname", b"hostname", "id", b"id", "is_snapshot", b"is_snapshot", "lacks", b"lacks", "node_ids", b"node_ids", "owner", b"owner", "release", b"release", "series", b"series", "size_bytes", b"size_bytes", "taken_at_ns", b"taken_at_ns", "target_name", b"target_name", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -785,19 +801,23 @@ class ListBackupsRequest(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
+    WITH_SNAPSHOTS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """A stack, a service without a stack, or one of their volumes. "_cluster" is the cluster's state."""
     target: _builtins.str
     """By default, it is the target that has the latest backups."""
+    with_snapshots: _builtins.bool
+    """If set, the nodes are asked for their snapshots too. The call then needs no target."""
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         target: _builtins.str = ...,
+        with_snapshots: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "target", b"target", "with_snapshots", b"with_snapshots"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -805,21 +825,31 @@ Global___ListBackupsRequest: _TypeAlias = ListBackupsRequest  # noqa: Y015
 
 @_typing.final
 class ListBackupsResponse(_message.Message):
-    """Oldest first."""
-
     DESCRIPTOR: _descriptor.Descriptor
 
     BACKUPS_FIELD_NUMBER: _builtins.int
+    SNAPSHOTS_FIELD_NUMBER: _builtins.int
+    ERRORS_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def backups(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeBackup]: ...
+    def backups(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeBackup]:
+        """Both are oldest first."""
+
+    @_builtins.property
+    def snapshots(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeBackup]: ...
+    @_builtins.property
+    def errors(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Only with `with_snapshots`. Each says why the target or a node couldn't be read."""
+
     def __init__(
         self,
         *,
         backups: _abc.Iterable[Global___VolumeBackup] | None = ...,
+        snapshots: _abc.Iterable[Global___VolumeBackup] | None = ...,
+        errors: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "errors", b"errors", "snapshots", b"snapshots"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -889,12 +919,17 @@ class ReadBackupRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
     BACKUP_ID_FIELD_NUMBER: _builtins.int
+    AT_NS_FIELD_NUMBER: _builtins.int
     PATH_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """See ListBackupsRequest."""
     target: _builtins.str
     backup_id: _builtins.str
-    """The first digits of a backup's id. By default, it is the latest that has the volume."""
+    """The first digits of a backup's or a snapshot's id. By default, it is the latest backup that
+    has the volume. Without a target, it is the latest snapshot.
+    """
+    at_ns: _builtins.int
+    """If set, the last backup or snapshot until this Unix time is meant."""
     path: _builtins.str
     """VOLUME/PATH, or an absolute path in a node's folder. A stack's prefix may be left out."""
     def __init__(
@@ -903,11 +938,12 @@ class ReadBackupRequest(_message.Message):
         name: _builtins.str = ...,
         target: _builtins.str = ...,
         backup_id: _builtins.str = ...,
+        at_ns: _builtins.int = ...,
         path: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_id", b"backup_id", "name", b"name", "path", b"path", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ns", b"at_ns", "backup_id", b"backup_id", "name", b"name", "path", b"path", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -25,6 +25,7 @@ from swarm.api.v1 import service_pb2 as _service_pb2
 from swarm.api.v1 import site_pb2 as _site_pb2
 from swarm.api.v1 import store_pb2 as _store_pb2
 from swarm.api.v1 import task_pb2 as _task_pb2
+from swarm.api.v1 import transfer_pb2 as _transfer_pb2
 from swarm.api.v1 import usage_pb2 as _usage_pb2
 from swarm.api.v1 import volume_pb2 as _volume_pb2
 import builtins as _builtins
@@ -2615,6 +2616,7 @@ class DeployStackRequest(_message.Message):
     IS_RESTART_FIELD_NUMBER: _builtins.int
     RERUN_SERVICES_FIELD_NUMBER: _builtins.int
     DROPPED_PATHS_FIELD_NUMBER: _builtins.int
+    DATA_FROM_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
     prune: _builtins.bool
@@ -2627,6 +2629,8 @@ class DeployStackRequest(_message.Message):
     """The specs differ from the deployed ones only in the content of mounted files. The services'
     containers keep their own files.
     """
+    data_from: _builtins.str
+    """If set, the stack is a preview of the stack with this name."""
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[_service_pb2.ServiceSpec]: ...
     @_builtins.property
@@ -2680,10 +2684,11 @@ class DeployStackRequest(_message.Message):
         is_restart: _builtins.bool = ...,
         rerun_services: _abc.Iterable[_builtins.str] | None = ...,
         dropped_paths: _abc.Iterable[_builtins.str] | None = ...,
+        data_from: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "commit", b"commit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "commit", b"commit", "configs", b"configs", "dropped_paths", b"dropped_paths", "files", b"files", "is_restart", b"is_restart", "name", b"name", "networks", b"networks", "plan", b"plan", "prune", b"prune", "registry_auths", b"registry_auths", "request_id", b"request_id", "rerun_services", b"rerun_services", "secrets", b"secrets", "services", b"services", "unselected_services", b"unselected_services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "commit", b"commit", "configs", b"configs", "data_from", b"data_from", "dropped_paths", b"dropped_paths", "files", b"files", "is_restart", b"is_restart", "name", b"name", "networks", b"networks", "plan", b"plan", "prune", b"prune", "registry_auths", b"registry_auths", "request_id", b"request_id", "rerun_services", b"rerun_services", "secrets", b"secrets", "services", b"services", "unselected_services", b"unselected_services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__check_index: _TypeAlias = _typing.Literal["check_index"]  # noqa: Y015
     _WhichOneofArgType__check_index: _TypeAlias = _typing.Literal["_check_index", b"_check_index"]  # noqa: Y015
@@ -2900,12 +2905,18 @@ class RollbackStackRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     TO_FIELD_NUMBER: _builtins.int
     CHECK_INDEX_FIELD_NUMBER: _builtins.int
+    WITH_DATA_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
     to: _builtins.int
     """The release's number. 0 means the last good release that nobody has rolled back from."""
     check_index: _builtins.int
     """The rollback is rejected if the stack changed after this store version."""
+    with_data: _builtins.bool
+    """If set, the data returns to the snapshots that were taken when that release was replaced."""
+    dry_run: _builtins.bool
+    """If set, the response shows what a rollback with data would do, and nothing is changed."""
     def __init__(
         self,
         *,
@@ -2913,10 +2924,12 @@ class RollbackStackRequest(_message.Message):
         name: _builtins.str = ...,
         to: _builtins.int = ...,
         check_index: _builtins.int | None = ...,
+        with_data: _builtins.bool = ...,
+        dry_run: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "name", b"name", "request_id", b"request_id", "to", b"to"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "dry_run", b"dry_run", "name", b"name", "request_id", b"request_id", "to", b"to", "with_data", b"with_data"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__check_index: _TypeAlias = _typing.Literal["check_index"]  # noqa: Y015
     _WhichOneofArgType__check_index: _TypeAlias = _typing.Literal["_check_index", b"_check_index"]  # noqa: Y015
@@ -2935,6 +2948,7 @@ class RollbackStackResponse(_message.Message):
     NOTES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     ADVICE_FIELD_NUMBER: _builtins.int
+    TRANSFERS_FIELD_NUMBER: _builtins.int
     rollback_to: _builtins.int
     """The number of the restored release."""
     @_builtins.property
@@ -2957,6 +2971,13 @@ class RollbackStackResponse(_message.Message):
 
     @_builtins.property
     def advice(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def transfers(self) -> _containers.RepeatedCompositeFieldContainer[_transfer_pb2.TransferView]:
+        """With data, nothing has changed yet. The leader makes the release when all of these transfers
+        end, and until then `release` is the one that it will replace. There are none if the newest
+        release already is this rollback, and the request has no `to`.
+        """
+
     def __init__(
         self,
         *,
@@ -2967,10 +2988,11 @@ class RollbackStackResponse(_message.Message):
         notes: _abc.Iterable[_builtins.str] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         advice: _abc.Iterable[_builtins.str] | None = ...,
+        transfers: _abc.Iterable[_transfer_pb2.TransferView] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["release", b"release"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "changes", b"changes", "notes", b"notes", "release", b"release", "rollback_to", b"rollback_to", "services", b"services", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "changes", b"changes", "notes", b"notes", "release", b"release", "rollback_to", b"rollback_to", "services", b"services", "transfers", b"transfers", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

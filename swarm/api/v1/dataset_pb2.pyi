@@ -12,6 +12,7 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import backup_pb2 as _backup_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
+from swarm.api.v1 import snapshot_pb2 as _snapshot_pb2
 from swarm.api.v1 import standby_pb2 as _standby_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
@@ -59,6 +60,8 @@ class Dataset(_message.Message):
     LEASE_ID_FIELD_NUMBER: _builtins.int
     FAILOVERS_FIELD_NUMBER: _builtins.int
     LAST_IMAGES_FIELD_NUMBER: _builtins.int
+    RELEASE_SNAPSHOT_FIELD_NUMBER: _builtins.int
+    CLONED_FROM_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     node_id: _builtins.str
     """It is empty after a user has given up all data. The next task then places the dataset again."""
@@ -70,6 +73,8 @@ class Dataset(_message.Message):
     """If set, the tasks answer only while their node holds a lease. A new standby or a new generation
     gets a new id.
     """
+    cloned_from: _builtins.str
+    """Set in a preview's data. It names the stack that the data was cloned from."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -96,6 +101,8 @@ class Dataset(_message.Message):
     def last_images(self) -> _containers.RepeatedCompositeFieldContainer[_image_pb2.StackImage]:
         """The images of the stack's removed services, oldest first. The next deployment reuses them."""
 
+    @_builtins.property
+    def release_snapshot(self) -> _snapshot_pb2.ReleaseSnapshot: ...
     def __init__(
         self,
         *,
@@ -112,10 +119,12 @@ class Dataset(_message.Message):
         lease_id: _builtins.str = ...,
         failovers: _abc.Iterable[_standby_pb2.Failover] | None = ...,
         last_images: _abc.Iterable[_image_pb2.StackImage] | None = ...,
+        release_snapshot: _snapshot_pb2.ReleaseSnapshot | None = ...,
+        cloned_from: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "generation", b"generation", "meta", b"meta", "owner", b"owner"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "generation", b"generation", "meta", b"meta", "owner", b"owner", "release_snapshot", b"release_snapshot"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "failovers", b"failovers", "forks", b"forks", "generation", b"generation", "hostname", b"hostname", "id", b"id", "last_images", b"last_images", "lease_id", b"lease_id", "meta", b"meta", "node_id", b"node_id", "owner", b"owner", "standby_node_id", b"standby_node_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "cloned_from", b"cloned_from", "failovers", b"failovers", "forks", b"forks", "generation", b"generation", "hostname", b"hostname", "id", b"id", "last_images", b"last_images", "lease_id", b"lease_id", "meta", b"meta", "node_id", b"node_id", "owner", b"owner", "release_snapshot", b"release_snapshot", "standby_node_id", b"standby_node_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -427,10 +436,14 @@ class DataReport(_message.Message):
     COPY_ERRORS_FIELD_NUMBER: _builtins.int
     COPIED_DATASETS_FIELD_NUMBER: _builtins.int
     WAITS_FIELD_NUMBER: _builtins.int
+    SNAPSHOTS_FIELD_NUMBER: _builtins.int
+    LACKS_SNAPSHOT_ROOM_FIELD_NUMBER: _builtins.int
     DAMAGED_FILES_FIELD_NUMBER: _builtins.int
     FULL_VOLUMES_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     """The incarnation of the assignments that the node has compared its disk with."""
+    lacks_snapshot_room: _builtins.bool
+    """True while the pool is too full for a release's snapshot."""
     @_builtins.property
     def generations(self) -> _containers.RepeatedCompositeFieldContainer[Global___Dataset]:
         """The generations that aren't in force, each with the last row that the node got for it. If they
@@ -454,6 +467,8 @@ class DataReport(_message.Message):
     @_builtins.property
     def waits(self) -> _containers.RepeatedCompositeFieldContainer[_standby_pb2.FailoverWait]: ...
     @_builtins.property
+    def snapshots(self) -> _containers.RepeatedCompositeFieldContainer[_snapshot_pb2.SnapshotReport]: ...
+    @_builtins.property
     def damaged_files(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Maps the id of a generation in force to one of its files that can't be read."""
 
@@ -471,12 +486,14 @@ class DataReport(_message.Message):
         copy_errors: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         copied_datasets: _abc.Iterable[Global___Dataset] | None = ...,
         waits: _abc.Iterable[_standby_pb2.FailoverWait] | None = ...,
+        snapshots: _abc.Iterable[_snapshot_pb2.SnapshotReport] | None = ...,
+        lacks_snapshot_room: _builtins.bool = ...,
         damaged_files: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         full_volumes: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_datasets", b"copied_datasets", "copies", b"copies", "copy_errors", b"copy_errors", "damaged_files", b"damaged_files", "full_volumes", b"full_volumes", "generations", b"generations", "incarnation", b"incarnation", "pooled_ids", b"pooled_ids", "waits", b"waits"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_datasets", b"copied_datasets", "copies", b"copies", "copy_errors", b"copy_errors", "damaged_files", b"damaged_files", "full_volumes", b"full_volumes", "generations", b"generations", "incarnation", b"incarnation", "lacks_snapshot_room", b"lacks_snapshot_room", "pooled_ids", b"pooled_ids", "snapshots", b"snapshots", "waits", b"waits"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -29,6 +29,8 @@ class _DiskItemKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_DiskItem
     DISK_ITEM_KIND_CONTAINER: _DiskItemKind.ValueType  # 1
     DISK_ITEM_KIND_VOLUME: _DiskItemKind.ValueType  # 2
     DISK_ITEM_KIND_BUILD_CACHE: _DiskItemKind.ValueType  # 3
+    DISK_ITEM_KIND_SNAPSHOTS: _DiskItemKind.ValueType  # 4
+    """All snapshots of one dataset. Their size is the space that only they take."""
 
 class DiskItemKind(_DiskItemKind, metaclass=_DiskItemKindEnumTypeWrapper): ...
 
@@ -36,6 +38,8 @@ DISK_ITEM_KIND_IMAGE: DiskItemKind.ValueType  # 0
 DISK_ITEM_KIND_CONTAINER: DiskItemKind.ValueType  # 1
 DISK_ITEM_KIND_VOLUME: DiskItemKind.ValueType  # 2
 DISK_ITEM_KIND_BUILD_CACHE: DiskItemKind.ValueType  # 3
+DISK_ITEM_KIND_SNAPSHOTS: DiskItemKind.ValueType  # 4
+"""All snapshots of one dataset. Their size is the space that only they take."""
 Global___DiskItemKind: _TypeAlias = DiskItemKind  # noqa: Y015
 
 @_typing.final

@@ -22,33 +22,34 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from swarm.api.v1 import backup_pb2 as swarm_dot_api_dot_v1_dot_backup__pb2
 from swarm.api.v1 import dataset_pb2 as swarm_dot_api_dot_v1_dot_dataset__pb2
 from swarm.api.v1 import standby_pb2 as swarm_dot_api_dot_v1_dot_standby__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17swarm/api/v1/pipe.proto\x12\x0cswarm.api.v1\x1a\x1aswarm/api/v1/dataset.proto\x1a\x1aswarm/api/v1/standby.proto\"C\n\tRsyncPipe\x12\x13\n\x0btransfer_id\x18\x01 \x01(\t\x12\x10\n\x08in_place\x18\x02 \x01(\x08\x12\x0f\n\x07is_last\x18\x04 \x01(\x08\"N\n\x0eRepositoryPipe\x12\x13\n\x0btarget_name\x18\x01 \x01(\t\x12\x12\n\nrepository\x18\x02 \x01(\t\x12\x13\n\x0b\x66rees_space\x18\x03 \x01(\x08\"2\n\tCopyOffer\x12\x11\n\tsnapshots\x18\x01 \x03(\t\x12\x12\n\nwants_size\x18< \x01(\x08\"F\n\nCopyHeader\x12\x10\n\x08snapshot\x18\x01 \x01(\t\x12\x17\n\nsize_bytes\x18< \x01(\x03H\x00\x88\x01\x01\x42\r\n\x0b_size_bytes\"o\n\nCopyRecord\x12\'\n\x04\x63opy\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.StandbyCopy\x12\x10\n\x08snapshot\x18\x02 \x01(\t\x12&\n\x07\x64\x61taset\x18\x03 \x01(\x0b\x32\x15.swarm.api.v1.Dataset\"\xfc\x01\n\x0bPipeRequest\x12(\n\x05rsync\x18\x01 \x01(\x0b\x32\x17.swarm.api.v1.RsyncPipeH\x00\x12\x32\n\nrepository\x18\x02 \x01(\x0b\x32\x1c.swarm.api.v1.RepositoryPipeH\x00\x12\x0e\n\x04\x64\x61ta\x18\x03 \x01(\x0cH\x00\x12\'\n\x04\x63opy\x18\x04 \x01(\x0b\x32\x17.swarm.api.v1.CopyLabelH\x00\x12/\n\x0b\x63opy_header\x18\x05 \x01(\x0b\x32\x18.swarm.api.v1.CopyHeaderH\x00\x12\x1a\n\x10is_copy_complete\x18\x06 \x01(\x08H\x00\x42\t\n\x07\x63ontent\"@\n\x07PipeEnd\x12\r\n\x05\x65rror\x18\x01 \x01(\t\x12\x12\n\nis_partial\x18\x02 \x01(\x08\x12\x12\n\nerror_kind\x18\x03 \x01(\t\"m\n\x0cPipeResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\"\n\x03\x65nd\x18\x02 \x01(\x0b\x32\x15.swarm.api.v1.PipeEnd\x12+\n\ncopy_offer\x18\x03 \x01(\x0b\x32\x17.swarm.api.v1.CopyOffer2\x8a\x01\n\nVolumePeer\x12\x41\n\x04Pipe\x12\x19.swarm.api.v1.PipeRequest\x1a\x1a.swarm.api.v1.PipeResponse(\x01\x30\x01\x12\x39\n\x0bRenewLeases\x12\x14.swarm.api.v1.Leases\x1a\x14.swarm.api.v1.Leasesb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17swarm/api/v1/pipe.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/backup.proto\x1a\x1aswarm/api/v1/dataset.proto\x1a\x1aswarm/api/v1/standby.proto\"C\n\tRsyncPipe\x12\x13\n\x0btransfer_id\x18\x01 \x01(\t\x12\x10\n\x08in_place\x18\x02 \x01(\x08\x12\x0f\n\x07is_last\x18\x04 \x01(\x08\"N\n\x0eRepositoryPipe\x12\x13\n\x0btarget_name\x18\x01 \x01(\t\x12\x12\n\nrepository\x18\x02 \x01(\t\x12\x13\n\x0b\x66rees_space\x18\x03 \x01(\x08\"\\\n\tCopyOffer\x12\x11\n\tsnapshots\x18\x01 \x03(\t\x12\x12\n\nwants_kept\x18\x02 \x01(\x08\x12\x14\n\x0cunwanted_ids\x18\x03 \x03(\t\x12\x12\n\nwants_size\x18< \x01(\x08\"p\n\nCopyHeader\x12\x10\n\x08snapshot\x18\x01 \x01(\t\x12(\n\x04kept\x18\x02 \x01(\x0b\x32\x1a.swarm.api.v1.VolumeBackup\x12\x17\n\nsize_bytes\x18< \x01(\x03H\x00\x88\x01\x01\x42\r\n\x0b_size_bytes\"o\n\nCopyRecord\x12\'\n\x04\x63opy\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.StandbyCopy\x12\x10\n\x08snapshot\x18\x02 \x01(\t\x12&\n\x07\x64\x61taset\x18\x03 \x01(\x0b\x32\x15.swarm.api.v1.Dataset\"\xfc\x01\n\x0bPipeRequest\x12(\n\x05rsync\x18\x01 \x01(\x0b\x32\x17.swarm.api.v1.RsyncPipeH\x00\x12\x32\n\nrepository\x18\x02 \x01(\x0b\x32\x1c.swarm.api.v1.RepositoryPipeH\x00\x12\x0e\n\x04\x64\x61ta\x18\x03 \x01(\x0cH\x00\x12\'\n\x04\x63opy\x18\x04 \x01(\x0b\x32\x17.swarm.api.v1.CopyLabelH\x00\x12/\n\x0b\x63opy_header\x18\x05 \x01(\x0b\x32\x18.swarm.api.v1.CopyHeaderH\x00\x12\x1a\n\x10is_copy_complete\x18\x06 \x01(\x08H\x00\x42\t\n\x07\x63ontent\"@\n\x07PipeEnd\x12\r\n\x05\x65rror\x18\x01 \x01(\t\x12\x12\n\nis_partial\x18\x02 \x01(\x08\x12\x12\n\nerror_kind\x18\x03 \x01(\t\"m\n\x0cPipeResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\"\n\x03\x65nd\x18\x02 \x01(\x0b\x32\x15.swarm.api.v1.PipeEnd\x12+\n\ncopy_offer\x18\x03 \x01(\x0b\x32\x17.swarm.api.v1.CopyOffer2\x8a\x01\n\nVolumePeer\x12\x41\n\x04Pipe\x12\x19.swarm.api.v1.PipeRequest\x1a\x1a.swarm.api.v1.PipeResponse(\x01\x30\x01\x12\x39\n\x0bRenewLeases\x12\x14.swarm.api.v1.Leases\x1a\x14.swarm.api.v1.Leasesb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.pipe_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_RSYNCPIPE']._serialized_start=97
-  _globals['_RSYNCPIPE']._serialized_end=164
-  _globals['_REPOSITORYPIPE']._serialized_start=166
-  _globals['_REPOSITORYPIPE']._serialized_end=244
-  _globals['_COPYOFFER']._serialized_start=246
-  _globals['_COPYOFFER']._serialized_end=296
-  _globals['_COPYHEADER']._serialized_start=298
-  _globals['_COPYHEADER']._serialized_end=368
-  _globals['_COPYRECORD']._serialized_start=370
-  _globals['_COPYRECORD']._serialized_end=481
-  _globals['_PIPEREQUEST']._serialized_start=484
-  _globals['_PIPEREQUEST']._serialized_end=736
-  _globals['_PIPEEND']._serialized_start=738
-  _globals['_PIPEEND']._serialized_end=802
-  _globals['_PIPERESPONSE']._serialized_start=804
-  _globals['_PIPERESPONSE']._serialized_end=913
-  _globals['_VOLUMEPEER']._serialized_start=916
-  _globals['_VOLUMEPEER']._serialized_end=1054
+  _globals['_RSYNCPIPE']._serialized_start=124
+  _globals['_RSYNCPIPE']._serialized_end=191
+  _globals['_REPOSITORYPIPE']._serialized_start=193
+  _globals['_REPOSITORYPIPE']._serialized_end=271
+  _globals['_COPYOFFER']._serialized_start=273
+  _globals['_COPYOFFER']._serialized_end=365
+  _globals['_COPYHEADER']._serialized_start=367
+  _globals['_COPYHEADER']._serialized_end=479
+  _globals['_COPYRECORD']._serialized_start=481
+  _globals['_COPYRECORD']._serialized_end=592
+  _globals['_PIPEREQUEST']._serialized_start=595
+  _globals['_PIPEREQUEST']._serialized_end=847
+  _globals['_PIPEEND']._serialized_start=849
+  _globals['_PIPEEND']._serialized_end=913
+  _globals['_PIPERESPONSE']._serialized_start=915
+  _globals['_PIPERESPONSE']._serialized_end=1024
+  _globals['_VOLUMEPEER']._serialized_start=1027
+  _globals['_VOLUMEPEER']._serialized_end=1165
 # @@protoc_insertion_point(module_scope)

@@ -9,6 +9,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from swarm.api.v1 import backup_pb2 as _backup_pb2
 from swarm.api.v1 import dataset_pb2 as _dataset_pb2
 from swarm.api.v1 import standby_pb2 as _standby_pb2
 import builtins as _builtins
@@ -86,22 +87,30 @@ class CopyOffer(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SNAPSHOTS_FIELD_NUMBER: _builtins.int
+    WANTS_KEPT_FIELD_NUMBER: _builtins.int
+    UNWANTED_IDS_FIELD_NUMBER: _builtins.int
     WANTS_SIZE_FIELD_NUMBER: _builtins.int
+    wants_kept: _builtins.bool
+    """If true, the standby takes the dataset's kept snapshots, except those with `unwanted_ids`."""
     wants_size: _builtins.bool
     """If true, the standby lacks room, and asks for the snapshot's size."""
     @_builtins.property
     def snapshots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of the standby's snapshots that a stream may start from."""
 
+    @_builtins.property
+    def unwanted_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
         snapshots: _abc.Iterable[_builtins.str] | None = ...,
+        wants_kept: _builtins.bool = ...,
+        unwanted_ids: _abc.Iterable[_builtins.str] | None = ...,
         wants_size: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["snapshots", b"snapshots", "wants_size", b"wants_size"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["snapshots", b"snapshots", "unwanted_ids", b"unwanted_ids", "wants_kept", b"wants_kept", "wants_size", b"wants_size"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -112,20 +121,26 @@ class CopyHeader(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SNAPSHOT_FIELD_NUMBER: _builtins.int
+    KEPT_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     snapshot: _builtins.str
     """If the offer has this snapshot, the dataset is unchanged and no more messages follow."""
     size_bytes: _builtins.int
     """The space that the snapshot's files take, if the offer has asked for it."""
+    @_builtins.property
+    def kept(self) -> _backup_pb2.VolumeBackup:
+        """Set if the stream brings a snapshot to keep. The standby's copy then stays as it is."""
+
     def __init__(
         self,
         *,
         snapshot: _builtins.str = ...,
+        kept: _backup_pb2.VolumeBackup | None = ...,
         size_bytes: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "kept", b"kept", "size_bytes", b"size_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "size_bytes", b"size_bytes", "snapshot", b"snapshot"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "kept", b"kept", "size_bytes", b"size_bytes", "snapshot", b"snapshot"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015

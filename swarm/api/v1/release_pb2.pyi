@@ -154,6 +154,26 @@ class Release(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class SnapshotIdsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ID_FIELD_NUMBER: _builtins.int
     META_FIELD_NUMBER: _builtins.int
     STACK_FIELD_NUMBER: _builtins.int
@@ -164,6 +184,8 @@ class Release(_message.Message):
     RESULT_FIELD_NUMBER: _builtins.int
     COMMIT_FIELD_NUMBER: _builtins.int
     WAS_UP_FIELD_NUMBER: _builtins.int
+    SNAPSHOT_IDS_FIELD_NUMBER: _builtins.int
+    WITH_DATA_FIELD_NUMBER: _builtins.int
     FILES_FIELD_NUMBER: _builtins.int
     ADVICE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
@@ -177,6 +199,8 @@ class Release(_message.Message):
     """The number of the release that this one restored. It is 0 for a deployment."""
     was_up: _builtins.bool
     """True if the release was replaced before its trial had ended, but all its replicas were up."""
+    with_data: _builtins.bool
+    """True if a rollback has returned the data too."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -194,6 +218,12 @@ class Release(_message.Message):
     @_builtins.property
     def commit(self) -> Global___GitCommit:
         """Unset if the project wasn't in Git. A rollback has the commit of the release that it restored."""
+
+    @_builtins.property
+    def snapshot_ids(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The data as this release has left it. Maps a dataset's id to the id of the snapshot with which
+        the next release began. The snapshot may have given way since.
+        """
 
     @_builtins.property
     def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -218,12 +248,14 @@ class Release(_message.Message):
         result: Global___ReleaseResult | None = ...,
         commit: Global___GitCommit | None = ...,
         was_up: _builtins.bool = ...,
+        snapshot_ids: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        with_data: _builtins.bool = ...,
         files: _abc.Iterable[_builtins.str] | None = ...,
         advice: _abc.Iterable[Global___Advice] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "meta", b"meta", "result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "commit", b"commit", "files", b"files", "id", b"id", "meta", b"meta", "number", b"number", "result", b"result", "rollback_to", b"rollback_to", "services", b"services", "stack", b"stack", "was_up", b"was_up", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "commit", b"commit", "files", b"files", "id", b"id", "meta", b"meta", "number", b"number", "result", b"result", "rollback_to", b"rollback_to", "services", b"services", "snapshot_ids", b"snapshot_ids", "stack", b"stack", "was_up", b"was_up", "who", b"who", "with_data", b"with_data"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

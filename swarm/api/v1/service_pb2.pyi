@@ -1254,6 +1254,7 @@ class ServiceSpec(_message.Message):
     EXPLICIT_DEFAULTS_FIELD_NUMBER: _builtins.int
     CONFINED_FIELD_NUMBER: _builtins.int
     ISOLATED_FIELD_NUMBER: _builtins.int
+    DATA_FROM_FIELD_NUMBER: _builtins.int
     remove_after_ns: _builtins.int
     """If set, the service is removed this long after its last task ends. It allows at most one
     replica.
@@ -1268,6 +1269,8 @@ class ServiceSpec(_message.Message):
     """Set in a copy of a stack that must reach nothing outside of itself. A spec that would change
     this is refused. No update clears this field, and the stack's new services get it too.
     """
+    data_from: _builtins.str
+    """Set in a preview. It names the stack whose data the preview has a clone of."""
     @_builtins.property
     def annotations(self) -> _types_pb2.Annotations: ...
     @_builtins.property
@@ -1326,10 +1329,11 @@ class ServiceSpec(_message.Message):
         explicit_defaults: _abc.Iterable[_builtins.str] | None = ...,
         confined: _builtins.bool = ...,
         isolated: _builtins.bool = ...,
+        data_from: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "annotations", b"annotations", "endpoint", b"endpoint", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "aliases", b"aliases", "annotations", b"annotations", "confined", b"confined", "depends_on", b"depends_on", "domains", b"domains", "endpoint", b"endpoint", "explicit_defaults", b"explicit_defaults", "global_job", b"global_job", "global_service", b"global_service", "isolated", b"isolated", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "unstarted", b"unstarted", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "aliases", b"aliases", "annotations", b"annotations", "confined", b"confined", "data_from", b"data_from", "depends_on", b"depends_on", "domains", b"domains", "endpoint", b"endpoint", "explicit_defaults", b"explicit_defaults", "global_job", b"global_job", "global_service", b"global_service", "isolated", b"isolated", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "unstarted", b"unstarted", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__remove_after_ns: _TypeAlias = _typing.Literal["remove_after_ns"]  # noqa: Y015
     _WhichOneofArgType__remove_after_ns: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns"]  # noqa: Y015

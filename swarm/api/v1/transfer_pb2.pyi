@@ -12,6 +12,7 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import backup_pb2 as _backup_pb2
 from swarm.api.v1 import dataset_pb2 as _dataset_pb2
+from swarm.api.v1 import snapshot_pb2 as _snapshot_pb2
 from swarm.api.v1 import standby_pb2 as _standby_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
@@ -161,6 +162,7 @@ class Transfer(_message.Message):
     DAMAGE_FIELD_NUMBER: _builtins.int
     TO_POOL_FIELD_NUMBER: _builtins.int
     LEASE_ID_FIELD_NUMBER: _builtins.int
+    ROLLBACK_FIELD_NUMBER: _builtins.int
     ACCEPTS_DAMAGE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     kind: Global___TransferKind.ValueType
@@ -180,7 +182,9 @@ class Transfer(_message.Message):
     repository: _builtins.str
     manager_node_id: _builtins.str
     target_node_id: _builtins.str
-    """The node that stores the repository, if the target is a node."""
+    """The node that stores the repository, if the target is a node. For a clone of present data, it
+    is the node that first brings its standby's copy up to date.
+    """
     replaces_silent: _builtins.bool
     """True if the dataset's node was down at the request. The transfer fails if that node returns."""
     by_drain: _builtins.bool
@@ -216,7 +220,9 @@ class Transfer(_message.Message):
 
     @_builtins.property
     def backup(self) -> _backup_pb2.VolumeBackup:
-        """The backup to restore. A backup gets its series when it starts, and its result at the end."""
+        """The backup or snapshot to restore. A snapshot without an id is its dataset's present data. A
+        backup gets its series when it starts, and its result at the end.
+        """
 
     @_builtins.property
     def sources(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -227,6 +233,10 @@ class Transfer(_message.Message):
     @_builtins.property
     def writer_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The services that write to the source of an import. They are scaled to 0 if it succeeds."""
+
+    @_builtins.property
+    def rollback(self) -> _snapshot_pb2.DataRollback:
+        """Set if the restore is part of `stack rollback --with-data`. It then stops the whole stack."""
 
     def __init__(
         self,
@@ -260,11 +270,12 @@ class Transfer(_message.Message):
         damage: _builtins.str = ...,
         to_pool: _builtins.bool = ...,
         lease_id: _builtins.str = ...,
+        rollback: _snapshot_pb2.DataRollback | None = ...,
         accepts_damage: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "meta", b"meta", "owner", b"owner"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "meta", b"meta", "owner", b"owner", "rollback", b"rollback"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_damage", b"accepts_damage", "backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "damage", b"damage", "dataset_id", b"dataset_id", "ended_at_ns", b"ended_at_ns", "error", b"error", "generation_id", b"generation_id", "id", b"id", "kind", b"kind", "lease_id", b"lease_id", "manager_node_id", b"manager_node_id", "meta", b"meta", "next_id", b"next_id", "node_id", b"node_id", "owner", b"owner", "paused_ns", b"paused_ns", "phase", b"phase", "replaces_silent", b"replaces_silent", "repository", b"repository", "sources", b"sources", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "to_pool", b"to_pool", "volumes", b"volumes", "warning", b"warning", "writer_ids", b"writer_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_damage", b"accepts_damage", "backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "damage", b"damage", "dataset_id", b"dataset_id", "ended_at_ns", b"ended_at_ns", "error", b"error", "generation_id", b"generation_id", "id", b"id", "kind", b"kind", "lease_id", b"lease_id", "manager_node_id", b"manager_node_id", "meta", b"meta", "next_id", b"next_id", "node_id", b"node_id", "owner", b"owner", "paused_ns", b"paused_ns", "phase", b"phase", "replaces_silent", b"replaces_silent", "repository", b"repository", "rollback", b"rollback", "sources", b"sources", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "to_pool", b"to_pool", "volumes", b"volumes", "warning", b"warning", "writer_ids", b"writer_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -508,6 +519,40 @@ class DownloadStep(_message.Message):
 Global___DownloadStep: _TypeAlias = DownloadStep  # noqa: Y015
 
 @_typing.final
+class CloneStep(_message.Message):
+    """Make the next generation a writable snapshot, which has only the step's volumes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DATASET_ID_FIELD_NUMBER: _builtins.int
+    SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
+    GENERATION_ID_FIELD_NUMBER: _builtins.int
+    SOURCES_FIELD_NUMBER: _builtins.int
+    dataset_id: _builtins.str
+    snapshot_id: _builtins.str
+    """If it is empty, the node clones the generation `generation_id`, or else its copy of that."""
+    generation_id: _builtins.str
+    @_builtins.property
+    def sources(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """For each of the step's volumes, its name in the snapshot."""
+
+    def __init__(
+        self,
+        *,
+        dataset_id: _builtins.str = ...,
+        snapshot_id: _builtins.str = ...,
+        generation_id: _builtins.str = ...,
+        sources: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dataset_id", b"dataset_id", "generation_id", b"generation_id", "snapshot_id", b"snapshot_id", "sources", b"sources"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CloneStep: _TypeAlias = CloneStep  # noqa: Y015
+
+@_typing.final
 class ServeRepositoryStep(_message.Message):
     """Let a node use one repository of a "node:" target. The step runs until it is withdrawn."""
 
@@ -616,8 +661,11 @@ class CopyStep(_message.Message):
     TO_FIELD_NUMBER: _builtins.int
     IS_LAST_FIELD_NUMBER: _builtins.int
     CREATED_VOLUMES_FIELD_NUMBER: _builtins.int
+    WITH_ALL_SNAPSHOTS_FIELD_NUMBER: _builtins.int
     is_last: _builtins.bool
     """If true, the step waits until no task runs."""
+    with_all_snapshots: _builtins.bool
+    """If true, the standby also gets all older snapshots that it lacks, however long that takes."""
     @_builtins.property
     def label(self) -> _standby_pb2.CopyLabel:
         """The agent's state machine sets the lease's id."""
@@ -635,10 +683,11 @@ class CopyStep(_message.Message):
         to: _backup_pb2.VolumePeerAddress | None = ...,
         is_last: _builtins.bool = ...,
         created_volumes: _abc.Iterable[_builtins.str] | None = ...,
+        with_all_snapshots: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["label", b"label", "to", b"to"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_volumes", b"created_volumes", "is_last", b"is_last", "label", b"label", "to", b"to"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_volumes", b"created_volumes", "is_last", b"is_last", "label", b"label", "to", b"to", "with_all_snapshots", b"with_all_snapshots"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -786,6 +835,7 @@ class VolumeStep(_message.Message):
     CHECK_FIELD_NUMBER: _builtins.int
     COPY_FIELD_NUMBER: _builtins.int
     TAKE_OVER_FIELD_NUMBER: _builtins.int
+    CLONE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """Unique for the transfer and the action. Other fields may change while the step runs."""
     transfer_id: _builtins.str
@@ -823,6 +873,8 @@ class VolumeStep(_message.Message):
     def copy(self) -> Global___CopyStep: ...
     @_builtins.property
     def take_over(self) -> Global___TakeOverStep: ...
+    @_builtins.property
+    def clone(self) -> Global___CloneStep: ...
     def __init__(
         self,
         *,
@@ -845,12 +897,13 @@ class VolumeStep(_message.Message):
         check: Global___CheckStep | None = ...,
         copy: Global___CopyStep | None = ...,
         take_over: Global___TakeOverStep | None = ...,
+        clone: Global___CloneStep | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "back_up_state", b"back_up_state", "check", b"check", "copy", b"copy", "download", b"download", "fetch_images", b"fetch_images", "import_files", b"import_files", "prepare_repository", b"prepare_repository", "receive", b"receive", "send", b"send", "serve_repository", b"serve_repository", "take_over", b"take_over"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "back_up_state", b"back_up_state", "check", b"check", "clone", b"clone", "copy", b"copy", "download", b"download", "fetch_images", b"fetch_images", "import_files", b"import_files", "prepare_repository", b"prepare_repository", "receive", b"receive", "send", b"send", "serve_repository", b"serve_repository", "take_over", b"take_over"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "back_up_state", b"back_up_state", "check", b"check", "copy", b"copy", "download", b"download", "fetch_images", b"fetch_images", "generation_id", b"generation_id", "id", b"id", "import_files", b"import_files", "next_id", b"next_id", "prepare_repository", b"prepare_repository", "receive", b"receive", "scrubbed_dataset_id", b"scrubbed_dataset_id", "send", b"send", "serve_repository", b"serve_repository", "take_over", b"take_over", "to_pool", b"to_pool", "transfer_id", b"transfer_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "back_up", b"back_up", "back_up_state", b"back_up_state", "check", b"check", "clone", b"clone", "copy", b"copy", "download", b"download", "fetch_images", b"fetch_images", "generation_id", b"generation_id", "id", b"id", "import_files", b"import_files", "next_id", b"next_id", "prepare_repository", b"prepare_repository", "receive", b"receive", "scrubbed_dataset_id", b"scrubbed_dataset_id", "send", b"send", "serve_repository", b"serve_repository", "take_over", b"take_over", "to_pool", b"to_pool", "transfer_id", b"transfer_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_action: _TypeAlias = _typing.Literal["prepare_repository", "back_up", "back_up_state", "download", "serve_repository", "fetch_images", "send", "receive", "import_files", "check", "copy", "take_over"]  # noqa: Y015
+    _WhichOneofReturnType_action: _TypeAlias = _typing.Literal["prepare_repository", "back_up", "back_up_state", "download", "serve_repository", "fetch_images", "send", "receive", "import_files", "check", "copy", "take_over", "clone"]  # noqa: Y015
     _WhichOneofArgType_action: _TypeAlias = _typing.Literal["action", b"action"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_action) -> _WhichOneofReturnType_action | None: ...
 
@@ -869,6 +922,8 @@ class DataAssignments(_message.Message):
     PAIRS_FIELD_NUMBER: _builtins.int
     OBSOLETE_COPY_IDS_FIELD_NUMBER: _builtins.int
     STANDBY_DATASETS_FIELD_NUMBER: _builtins.int
+    SNAPSHOTS_FIELD_NUMBER: _builtins.int
+    OBSOLETE_SNAPSHOT_IDS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def datasets(self) -> _containers.RepeatedCompositeFieldContainer[_dataset_pb2.Dataset]:
         """The generations that are in force on the node. Tasks start only on these."""
@@ -897,6 +952,12 @@ class DataAssignments(_message.Message):
     def standby_datasets(self) -> _containers.RepeatedCompositeFieldContainer[_dataset_pb2.Dataset]:
         """The datasets that the node is the standby of. It stores each with its copy."""
 
+    @_builtins.property
+    def snapshots(self) -> _containers.RepeatedCompositeFieldContainer[_snapshot_pb2.SnapshotDuty]: ...
+    @_builtins.property
+    def obsolete_snapshot_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The node deletes its snapshots of these datasets."""
+
     def __init__(
         self,
         *,
@@ -907,10 +968,12 @@ class DataAssignments(_message.Message):
         pairs: _abc.Iterable[_standby_pb2.StandbyPair] | None = ...,
         obsolete_copy_ids: _abc.Iterable[_builtins.str] | None = ...,
         standby_datasets: _abc.Iterable[_dataset_pb2.Dataset] | None = ...,
+        snapshots: _abc.Iterable[_snapshot_pb2.SnapshotDuty] | None = ...,
+        obsolete_snapshot_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["datasets", b"datasets", "obsolete_copy_ids", b"obsolete_copy_ids", "obsolete_ids", b"obsolete_ids", "pairs", b"pairs", "standby_datasets", b"standby_datasets", "steps", b"steps", "working_ids", b"working_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["datasets", b"datasets", "obsolete_copy_ids", b"obsolete_copy_ids", "obsolete_ids", b"obsolete_ids", "obsolete_snapshot_ids", b"obsolete_snapshot_ids", "pairs", b"pairs", "snapshots", b"snapshots", "standby_datasets", b"standby_datasets", "steps", b"steps", "working_ids", b"working_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1013,6 +1076,8 @@ class CreateTransferRequest(_message.Message):
     TO_NODE_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
     BACKUP_ID_FIELD_NUMBER: _builtins.int
+    AT_NS_FIELD_NUMBER: _builtins.int
+    FOR_PREVIEW_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     AS_NAME_FIELD_NUMBER: _builtins.int
     ONLY_LOST_FIELD_NUMBER: _builtins.int
@@ -1033,7 +1098,15 @@ class CreateTransferRequest(_message.Message):
     target: _builtins.str
     """The name of a backup target. By default it is the one that the data is backed up to."""
     backup_id: _builtins.str
-    """The first digits of the backup to restore. By default, each dataset gets its latest."""
+    """The first digits of the backup or snapshot to restore. By default, each dataset gets its
+    latest backup. Without a target, it gets its latest snapshot.
+    """
+    at_ns: _builtins.int
+    """If set, each dataset gets its last backup or snapshot until this Unix time."""
+    for_preview: _builtins.bool
+    """If set, a restore gives the preview `as_name` a clone of the present data. It starts no
+    transfer for a dataset that the preview has a clone of.
+    """
     as_name: _builtins.str
     """The new volume of an import, or the new stack that a restore fills."""
     only_lost: _builtins.bool
@@ -1056,6 +1129,8 @@ class CreateTransferRequest(_message.Message):
         to_node: _builtins.str = ...,
         target: _builtins.str = ...,
         backup_id: _builtins.str = ...,
+        at_ns: _builtins.int = ...,
+        for_preview: _builtins.bool = ...,
         volumes: _abc.Iterable[_builtins.str] | None = ...,
         as_name: _builtins.str = ...,
         only_lost: _builtins.bool = ...,
@@ -1064,7 +1139,7 @@ class CreateTransferRequest(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["as_name", b"as_name", "backup_id", b"backup_id", "dry_run", b"dry_run", "kind", b"kind", "name", b"name", "node", b"node", "only_lost", b"only_lost", "replace_silent", b"replace_silent", "request_id", b"request_id", "target", b"target", "to_node", b"to_node", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["as_name", b"as_name", "at_ns", b"at_ns", "backup_id", b"backup_id", "dry_run", b"dry_run", "for_preview", b"for_preview", "kind", b"kind", "name", b"name", "node", b"node", "only_lost", b"only_lost", "replace_silent", b"replace_silent", "request_id", b"request_id", "target", b"target", "to_node", b"to_node", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

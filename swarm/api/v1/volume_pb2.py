@@ -24,12 +24,13 @@ _sym_db = _symbol_database.Default()
 
 from swarm.api.v1 import backup_pb2 as swarm_dot_api_dot_v1_dot_backup__pb2
 from swarm.api.v1 import dataset_pb2 as swarm_dot_api_dot_v1_dot_dataset__pb2
+from swarm.api.v1 import snapshot_pb2 as swarm_dot_api_dot_v1_dot_snapshot__pb2
 from swarm.api.v1 import standby_pb2 as swarm_dot_api_dot_v1_dot_standby__pb2
 from swarm.api.v1 import transfer_pb2 as swarm_dot_api_dot_v1_dot_transfer__pb2
 from swarm.api.v1 import types_pb2 as swarm_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19swarm/api/v1/volume.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/backup.proto\x1a\x1aswarm/api/v1/dataset.proto\x1a\x1aswarm/api/v1/standby.proto\x1a\x1bswarm/api/v1/transfer.proto\x1a\x18swarm/api/v1/types.proto\"\xba\x05\n\x06Volume\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x0e\n\x06\x64river\x18\x03 \x01(\t\x12\x12\n\nmountpoint\x18\x04 \x01(\t\x12\x15\n\rcreated_at_ns\x18\x05 \x01(\x03\x12\x30\n\x06labels\x18\x06 \x03(\x0b\x32 .swarm.api.v1.Volume.LabelsEntry\x12\x32\n\x07options\x18\x07 \x03(\x0b\x32!.swarm.api.v1.Volume.OptionsEntry\x12\x0e\n\x06in_use\x18\x08 \x01(\x08\x12\x10\n\x08\x64\x61ngling\x18\t \x01(\x08\x12\x10\n\x08hostname\x18\n \x01(\t\x12\n\n\x02id\x18\x0b \x01(\t\x12 \n\x04meta\x18\x0c \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\x17\n\nsize_bytes\x18\r \x01(\x04H\x00\x88\x01\x01\x12\x15\n\rgeneration_id\x18\x0e \x01(\t\x12\x12\n\ndataset_id\x18\x0f \x01(\t\x12)\n\x05owner\x18\x10 \x01(\x0b\x32\x1a.swarm.api.v1.DatasetOwner\x12\x0e\n\x06status\x18\x11 \x01(\t\x12\x0f\n\x07is_lost\x18\x12 \x01(\x08\x12\x14\n\x0cnode_removed\x18\x13 \x01(\x08\x12\x14\n\x0cservice_name\x18\x14 \x01(\t\x12(\n\x08\x63overage\x18\x15 \x01(\x0b\x32\x16.swarm.api.v1.Coverage\x12*\n\x07standby\x18\x16 \x01(\x0b\x32\x19.swarm.api.v1.StandbyView\x12\x0e\n\x06target\x18\x1e \x01(\t\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a.\n\x0cOptionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\r\n\x0b_size_bytes\"C\n\x0bVolumePlace\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x15\n\rgeneration_id\x18\x03 \x01(\t\"\x9c\x01\n\rVolumeRemoval\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x0f\n\x07refusal\x18\x03 \x01(\t\x12\x1c\n\x0freclaimed_bytes\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\rgeneration_id\x18\x05 \x01(\t\x12\x12\n\nerror_kind\x18\x06 \x01(\tB\x12\n\x10_reclaimed_bytes\"\x14\n\x12NodeVolumesRequest\"\xb8\x01\n\x13NodeVolumesResponse\x12%\n\x07volumes\x18\x01 \x03(\x0b\x32\x14.swarm.api.v1.Volume\x12G\n\x0c\x63opy_ages_ns\x18\x02 \x03(\x0b\x32\x31.swarm.api.v1.NodeVolumesResponse.CopyAgesNsEntry\x1a\x31\n\x0f\x43opyAgesNsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"%\n\x16NodeGenerationsRequest\x12\x0b\n\x03ids\x18\x01 \x03(\t\"L\n\x17NodeGenerationsResponse\x12\x31\n\x0bgenerations\x18\x01 \x03(\x0b\x32\x1c.swarm.api.v1.GenerationView\"1\n\tNodePaths\x12\r\n\x05paths\x18\x01 \x03(\t\x12\x15\n\rneeds_content\x18\x02 \x01(\x08\"F\n\x18RemoveNodeVolumesRequest\x12*\n\x07volumes\x18\x01 \x03(\x0b\x32\x19.swarm.api.v1.VolumePlace\"J\n\x19RemoveNodeVolumesResponse\x12-\n\x08removals\x18\x01 \x03(\x0b\x32\x1b.swarm.api.v1.VolumeRemoval\"P\n\x12RenewVolumeRequest\x12)\n\x06volume\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.VolumePlace\x12\x0f\n\x07\x64ry_run\x18\x02 \x01(\x08\"#\n\x13RenewVolumeResponse\x12\x0c\n\x04name\x18\x01 \x01(\t\"V\n\x17RenameNodeVolumeRequest\x12)\n\x06volume\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.VolumePlace\x12\x10\n\x08new_name\x18\x02 \x01(\t\"\x1a\n\x18RenameNodeVolumeResponse\"\xc6\x01\n\x13\x43ompareFilesRequest\x12)\n\x06volume\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.VolumePlace\x12\x0f\n\x07\x65ntries\x18\x02 \x01(\x0c\x12\x0e\n\x06\x66older\x18\x03 \x01(\t\x12\x15\n\rkept_patterns\x18\x04 \x03(\t\x12\x1c\n\x14overwritten_patterns\x18\x05 \x03(\t\x12\x17\n\x0funsent_patterns\x18\x06 \x03(\t\x12\x15\n\rsaves_choices\x18\x07 \x01(\x08\"\xcd\x03\n\x14\x43ompareFilesResponse\x12\x13\n\x0bis_unfilled\x18\x01 \x01(\x08\x12\x0f\n\x07written\x18\x02 \x03(\r\x12\r\n\x05\x61\x64\x64\x65\x64\x18\x03 \x03(\r\x12;\n\tconflicts\x18\x04 \x01(\x0b\x32(.swarm.api.v1.CompareFilesResponse.Paths\x12\x36\n\x04kept\x18\x05 \x01(\x0b\x32(.swarm.api.v1.CompareFilesResponse.Paths\x12;\n\tremaining\x18\x06 \x01(\x0b\x32(.swarm.api.v1.CompareFilesResponse.Paths\x12=\n\x0boverwritten\x18\x07 \x01(\x0b\x32(.swarm.api.v1.CompareFilesResponse.Paths\x12\x13\n\x0bhas_choices\x18\x08 \x01(\x08\x12\x39\n\x07removed\x18\t \x01(\x0b\x32(.swarm.api.v1.CompareFilesResponse.Paths\x12\x18\n\x10matched_patterns\x18\n \x03(\t\x1a%\n\x05Paths\x12\r\n\x05names\x18\x01 \x03(\t\x12\r\n\x05\x63ount\x18\x02 \x01(\r\"\x15\n\x13NodeProgressRequest\"\xdd\x01\n\x14NodeProgressResponse\x12\x31\n\ttransfers\x18\x01 \x03(\x0b\x32\x1e.swarm.api.v1.TransferProgress\x12W\n\x13pending_generations\x18\x02 \x03(\x0b\x32:.swarm.api.v1.NodeProgressResponse.PendingGenerationsEntry\x1a\x39\n\x17PendingGenerationsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"i\n\x15ReadRepositoryRequest\x12,\n\nrepository\x18\x01 \x01(\x0b\x32\x18.swarm.api.v1.Repository\x12\x0e\n\x06\x63reate\x18\x02 \x01(\x08\x12\x12\n\nforget_ids\x18\x03 \x03(\t\"E\n\x16ReadRepositoryResponse\x12+\n\x07\x62\x61\x63kups\x18\x01 \x03(\x0b\x32\x1a.swarm.api.v1.VolumeBackup\"r\n\x11\x44umpBackupRequest\x12,\n\nrepository\x18\x01 \x01(\x0b\x32\x18.swarm.api.v1.Repository\x12\x11\n\tbackup_id\x18\x02 \x01(\t\x12\x0e\n\x06volume\x18\x03 \x01(\t\x12\x0c\n\x04path\x18\x04 \x01(\t2\xd7\x06\n\nVolumeNode\x12K\n\x04List\x12 .swarm.api.v1.NodeVolumesRequest\x1a!.swarm.api.v1.NodeVolumesResponse\x12V\n\x07Measure\x12$.swarm.api.v1.NodeGenerationsRequest\x1a%.swarm.api.v1.NodeGenerationsResponse\x12=\n\tFindPaths\x12\x17.swarm.api.v1.NodePaths\x1a\x17.swarm.api.v1.NodePaths\x12Y\n\x06Remove\x12&.swarm.api.v1.RemoveNodeVolumesRequest\x1a\'.swarm.api.v1.RemoveNodeVolumesResponse\x12W\n\x06Rename\x12%.swarm.api.v1.RenameNodeVolumeRequest\x1a&.swarm.api.v1.RenameNodeVolumeResponse\x12W\n\x0c\x43ompareFiles\x12!.swarm.api.v1.CompareFilesRequest\x1a\".swarm.api.v1.CompareFilesResponse(\x01\x12Q\n\x08Progress\x12!.swarm.api.v1.NodeProgressRequest\x1a\".swarm.api.v1.NodeProgressResponse\x12[\n\x0eReadRepository\x12#.swarm.api.v1.ReadRepositoryRequest\x1a$.swarm.api.v1.ReadRepositoryResponse\x12Q\n\nDumpBackup\x12\x1f.swarm.api.v1.DumpBackupRequest\x1a .swarm.api.v1.ReadBackupResponse0\x01\x12U\n\x0cWriteArchive\x12 .swarm.api.v1.SendArchiveRequest\x1a!.swarm.api.v1.SendArchiveResponse(\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19swarm/api/v1/volume.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/backup.proto\x1a\x1aswarm/api/v1/dataset.proto\x1a\x1bswarm/api/v1/snapshot.proto\x1a\x1aswarm/api/v1/standby.proto\x1a\x1bswarm/api/v1/transfer.proto\x1a\x18swarm/api/v1/types.proto\"\xba\x05\n\x06Volume\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x0e\n\x06\x64river\x18\x03 \x01(\t\x12\x12\n\nmountpoint\x18\x04 \x01(\t\x12\x15\n\rcreated_at_ns\x18\x05 \x01(\x03\x12\x30\n\x06labels\x18\x06 \x03(\x0b\x32 .swarm.api.v1.Volume.LabelsEntry\x12\x32\n\x07options\x18\x07 \x03(\x0b\x32!.swarm.api.v1.Volume.OptionsEntry\x12\x0e\n\x06in_use\x18\x08 \x01(\x08\x12\x10\n\x08\x64\x61ngling\x18\t \x01(\x08\x12\x10\n\x08hostname\x18\n \x01(\t\x12\n\n\x02id\x18\x0b \x01(\t\x12 \n\x04meta\x18\x0c \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\x17\n\nsize_bytes\x18\r \x01(\x04H\x00\x88\x01\x01\x12\x15\n\rgeneration_id\x18\x0e \x01(\t\x12\x12\n\ndataset_id\x18\x0f \x01(\t\x12)\n\x05owner\x18\x10 \x01(\x0b\x32\x1a.swarm.api.v1.DatasetOwner\x12\x0e\n\x06status\x18\x11 \x01(\t\x12\x0f\n\x07is_lost\x18\x12 \x01(\x08\x12\x14\n\x0cnode_removed\x18\x13 \x01(\x08\x12\x14\n\x0cservice_name\x18\x14 \x01(\t\x12(\n\x08\x63overage\x18\x15 \x01(\x0b\x32\x16.swarm.api.v1.Coverage\x12*\n\x07standby\x18\x16 \x01(\x0b\x32\x19.swarm.api.v1.StandbyView\x12\x0e\n\x06target\x18\x1e \x01(\t\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a.\n\x0cOptionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\r\n\x0b_size_bytes\"C\n\x0bVolumePlace\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x15\n\rgeneration_id\x18\x03 \x01(\t\"\x9c\x01\n\rVolumeRemoval\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x0f\n\x07refusal\x18\x03 \x01(\t\x12\x1c\n\x0freclaimed_bytes\x18\x04 \x01(\x04H\x00\x88\x01\x01\x12\x15\n\rgeneration_id\x18\x05 \x01(\t\x12\x12\n\nerror_kind\x18\x06 \x01(\tB\x12\n\x10_reclaimed_bytes\"\x14\n\x12NodeVolumesRequest\"\xb8\x01\n\x13NodeVolumesResponse\x12%\n\x07volumes\x18\x01 \x03(\x0b\x32\x14.swarm.api.v1.Volume\x12G\n\x0c\x63opy_ages_ns\x18\x02 \x03(\x0b\x32\x31.swarm.api.v1.NodeVolumesResponse.CopyAgesNsEntry\x1a\x31\n\x0f\x43opyAgesNsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"%\n\x16NodeGenerationsRequest\x12\x0b\n\x03ids\x18\x01 \x03(\t\"L\n\x17NodeGenerationsResponse\x12\x31\n\x0bgenerations\x18\x01 \x03(\x0b\x32\x1c.swarm.api.v1.GenerationView\"1\n\tNodePaths\x12\r\n\x05paths\x18\x01 \x03(\t\x12\x15\n\rneeds_content\x18\x02 \x01(\x08\"F\n\x18RemoveNodeVolumesRequest\x12*\n\x07volumes\x18\x01 \x03(\x0b\x32\x19.swarm.api.v1.VolumePlace\"J\n\x19RemoveNodeVolumesResponse\x12-\n\x08removals\x18\x01 \x03(\x0b\x32\x1b.swarm.api.v1.VolumeRemoval\"P\n\x12RenewVolumeRequest\x12)\n\x06volume\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.VolumePlace\x12\x0f\n\x07\x64ry_run\x18\x02 \x01(\x08\"#\n\x13RenewVolumeResponse\x12\x0c\n\x04name\x18\x01 \x01(\t\"V\n\x17RenameNodeVolumeRequest\x12)\n\x06volume\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.VolumePlace\x12\x10\n\x08new_name\x18\x02 \x01(\t\"\x1a\n\x18RenameNodeVolumeResponse\"\xc6\x01\n\x13\x43ompareFilesRequest\x12)\n\x06volume\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.VolumePlace\x12\x0f\n\x07\x65ntries\x18\x02 \x01(\x0c\x12\x0e\n\x06\x66older\x18\x03 \x01(\t\x12\x15\n\rkept_patterns\x18\x04 \x03(\t\x12\x1c\n\x14overwritten_patterns\x18\x05 \x03(\t\x12\x17\n\x0funsent_patterns\x18\x06 \x03(\t\x12\x15\n\rsaves_choices\x18\x07 \x01(\x08\"\xcd\x03\n\x14\x43ompareFilesResponse\x12\x13\n\x0bis_unfilled\x18\x01 \x01(\x08\x12\x0f\n\x07written\x18\x02 \x03(\r\x12\r\n\x05\x61\x64\x64\x65\x64\x18\x03 \x03(\r\x12;\n\tconflicts\x18\x04 \x01(\x0b\x32(.swarm.api.v1.CompareFilesResponse.Paths\x12\x36\n\x04kept\x18\x05 \x01(\x0b\x32(.swarm.api.v1.CompareFilesResponse.Paths\x12;\n\tremaining\x18\x06 \x01(\x0b\x32(.swarm.api.v1.CompareFilesResponse.Paths\x12=\n\x0boverwritten\x18\x07 \x01(\x0b\x32(.swarm.api.v1.CompareFilesResponse.Paths\x12\x13\n\x0bhas_choices\x18\x08 \x01(\x08\x12\x39\n\x07removed\x18\t \x01(\x0b\x32(.swarm.api.v1.CompareFilesResponse.Paths\x12\x18\n\x10matched_patterns\x18\n \x03(\t\x1a%\n\x05Paths\x12\r\n\x05names\x18\x01 \x03(\t\x12\r\n\x05\x63ount\x18\x02 \x01(\r\"\x15\n\x13NodeProgressRequest\"\xdd\x01\n\x14NodeProgressResponse\x12\x31\n\ttransfers\x18\x01 \x03(\x0b\x32\x1e.swarm.api.v1.TransferProgress\x12W\n\x13pending_generations\x18\x02 \x03(\x0b\x32:.swarm.api.v1.NodeProgressResponse.PendingGenerationsEntry\x1a\x39\n\x17PendingGenerationsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"i\n\x15ReadRepositoryRequest\x12,\n\nrepository\x18\x01 \x01(\x0b\x32\x18.swarm.api.v1.Repository\x12\x0e\n\x06\x63reate\x18\x02 \x01(\x08\x12\x12\n\nforget_ids\x18\x03 \x03(\t\"E\n\x16ReadRepositoryResponse\x12+\n\x07\x62\x61\x63kups\x18\x01 \x03(\x0b\x32\x1a.swarm.api.v1.VolumeBackup\"\x86\x01\n\x11\x44umpBackupRequest\x12,\n\nrepository\x18\x01 \x01(\x0b\x32\x18.swarm.api.v1.Repository\x12\x11\n\tbackup_id\x18\x02 \x01(\t\x12\x0e\n\x06volume\x18\x03 \x01(\t\x12\x0c\n\x04path\x18\x04 \x01(\t\x12\x12\n\ndataset_id\x18\x05 \x01(\t2\x86\x08\n\nVolumeNode\x12K\n\x04List\x12 .swarm.api.v1.NodeVolumesRequest\x1a!.swarm.api.v1.NodeVolumesResponse\x12V\n\x07Measure\x12$.swarm.api.v1.NodeGenerationsRequest\x1a%.swarm.api.v1.NodeGenerationsResponse\x12=\n\tFindPaths\x12\x17.swarm.api.v1.NodePaths\x1a\x17.swarm.api.v1.NodePaths\x12Y\n\x06Remove\x12&.swarm.api.v1.RemoveNodeVolumesRequest\x1a\'.swarm.api.v1.RemoveNodeVolumesResponse\x12W\n\x06Rename\x12%.swarm.api.v1.RenameNodeVolumeRequest\x1a&.swarm.api.v1.RenameNodeVolumeResponse\x12W\n\x0c\x43ompareFiles\x12!.swarm.api.v1.CompareFilesRequest\x1a\".swarm.api.v1.CompareFilesResponse(\x01\x12Q\n\x08Progress\x12!.swarm.api.v1.NodeProgressRequest\x1a\".swarm.api.v1.NodeProgressResponse\x12X\n\rListSnapshots\x12\".swarm.api.v1.NodeSnapshotsRequest\x1a#.swarm.api.v1.NodeSnapshotsResponse\x12S\n\x0c\x44umpSnapshot\x12\x1f.swarm.api.v1.DumpBackupRequest\x1a .swarm.api.v1.ReadBackupResponse0\x01\x12[\n\x0eReadRepository\x12#.swarm.api.v1.ReadRepositoryRequest\x1a$.swarm.api.v1.ReadRepositoryResponse\x12Q\n\nDumpBackup\x12\x1f.swarm.api.v1.DumpBackupRequest\x1a .swarm.api.v1.ReadBackupResponse0\x01\x12U\n\x0cWriteArchive\x12 .swarm.api.v1.SendArchiveRequest\x1a!.swarm.api.v1.SendArchiveResponse(\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -44,58 +45,58 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_NODEVOLUMESRESPONSE_COPYAGESNSENTRY']._serialized_options = b'8\001'
   _globals['_NODEPROGRESSRESPONSE_PENDINGGENERATIONSENTRY']._loaded_options = None
   _globals['_NODEPROGRESSRESPONSE_PENDINGGENERATIONSENTRY']._serialized_options = b'8\001'
-  _globals['_VOLUME']._serialized_start=182
-  _globals['_VOLUME']._serialized_end=880
-  _globals['_VOLUME_LABELSENTRY']._serialized_start=772
-  _globals['_VOLUME_LABELSENTRY']._serialized_end=817
-  _globals['_VOLUME_OPTIONSENTRY']._serialized_start=819
-  _globals['_VOLUME_OPTIONSENTRY']._serialized_end=865
-  _globals['_VOLUMEPLACE']._serialized_start=882
-  _globals['_VOLUMEPLACE']._serialized_end=949
-  _globals['_VOLUMEREMOVAL']._serialized_start=952
-  _globals['_VOLUMEREMOVAL']._serialized_end=1108
-  _globals['_NODEVOLUMESREQUEST']._serialized_start=1110
-  _globals['_NODEVOLUMESREQUEST']._serialized_end=1130
-  _globals['_NODEVOLUMESRESPONSE']._serialized_start=1133
-  _globals['_NODEVOLUMESRESPONSE']._serialized_end=1317
-  _globals['_NODEVOLUMESRESPONSE_COPYAGESNSENTRY']._serialized_start=1268
-  _globals['_NODEVOLUMESRESPONSE_COPYAGESNSENTRY']._serialized_end=1317
-  _globals['_NODEGENERATIONSREQUEST']._serialized_start=1319
-  _globals['_NODEGENERATIONSREQUEST']._serialized_end=1356
-  _globals['_NODEGENERATIONSRESPONSE']._serialized_start=1358
-  _globals['_NODEGENERATIONSRESPONSE']._serialized_end=1434
-  _globals['_NODEPATHS']._serialized_start=1436
-  _globals['_NODEPATHS']._serialized_end=1485
-  _globals['_REMOVENODEVOLUMESREQUEST']._serialized_start=1487
-  _globals['_REMOVENODEVOLUMESREQUEST']._serialized_end=1557
-  _globals['_REMOVENODEVOLUMESRESPONSE']._serialized_start=1559
-  _globals['_REMOVENODEVOLUMESRESPONSE']._serialized_end=1633
-  _globals['_RENEWVOLUMEREQUEST']._serialized_start=1635
-  _globals['_RENEWVOLUMEREQUEST']._serialized_end=1715
-  _globals['_RENEWVOLUMERESPONSE']._serialized_start=1717
-  _globals['_RENEWVOLUMERESPONSE']._serialized_end=1752
-  _globals['_RENAMENODEVOLUMEREQUEST']._serialized_start=1754
-  _globals['_RENAMENODEVOLUMEREQUEST']._serialized_end=1840
-  _globals['_RENAMENODEVOLUMERESPONSE']._serialized_start=1842
-  _globals['_RENAMENODEVOLUMERESPONSE']._serialized_end=1868
-  _globals['_COMPAREFILESREQUEST']._serialized_start=1871
-  _globals['_COMPAREFILESREQUEST']._serialized_end=2069
-  _globals['_COMPAREFILESRESPONSE']._serialized_start=2072
-  _globals['_COMPAREFILESRESPONSE']._serialized_end=2533
-  _globals['_COMPAREFILESRESPONSE_PATHS']._serialized_start=2496
-  _globals['_COMPAREFILESRESPONSE_PATHS']._serialized_end=2533
-  _globals['_NODEPROGRESSREQUEST']._serialized_start=2535
-  _globals['_NODEPROGRESSREQUEST']._serialized_end=2556
-  _globals['_NODEPROGRESSRESPONSE']._serialized_start=2559
-  _globals['_NODEPROGRESSRESPONSE']._serialized_end=2780
-  _globals['_NODEPROGRESSRESPONSE_PENDINGGENERATIONSENTRY']._serialized_start=2723
-  _globals['_NODEPROGRESSRESPONSE_PENDINGGENERATIONSENTRY']._serialized_end=2780
-  _globals['_READREPOSITORYREQUEST']._serialized_start=2782
-  _globals['_READREPOSITORYREQUEST']._serialized_end=2887
-  _globals['_READREPOSITORYRESPONSE']._serialized_start=2889
-  _globals['_READREPOSITORYRESPONSE']._serialized_end=2958
-  _globals['_DUMPBACKUPREQUEST']._serialized_start=2960
-  _globals['_DUMPBACKUPREQUEST']._serialized_end=3074
-  _globals['_VOLUMENODE']._serialized_start=3077
-  _globals['_VOLUMENODE']._serialized_end=3932
+  _globals['_VOLUME']._serialized_start=211
+  _globals['_VOLUME']._serialized_end=909
+  _globals['_VOLUME_LABELSENTRY']._serialized_start=801
+  _globals['_VOLUME_LABELSENTRY']._serialized_end=846
+  _globals['_VOLUME_OPTIONSENTRY']._serialized_start=848
+  _globals['_VOLUME_OPTIONSENTRY']._serialized_end=894
+  _globals['_VOLUMEPLACE']._serialized_start=911
+  _globals['_VOLUMEPLACE']._serialized_end=978
+  _globals['_VOLUMEREMOVAL']._serialized_start=981
+  _globals['_VOLUMEREMOVAL']._serialized_end=1137
+  _globals['_NODEVOLUMESREQUEST']._serialized_start=1139
+  _globals['_NODEVOLUMESREQUEST']._serialized_end=1159
+  _globals['_NODEVOLUMESRESPONSE']._serialized_start=1162
+  _globals['_NODEVOLUMESRESPONSE']._serialized_end=1346
+  _globals['_NODEVOLUMESRESPONSE_COPYAGESNSENTRY']._serialized_start=1297
+  _globals['_NODEVOLUMESRESPONSE_COPYAGESNSENTRY']._serialized_end=1346
+  _globals['_NODEGENERATIONSREQUEST']._serialized_start=1348
+  _globals['_NODEGENERATIONSREQUEST']._serialized_end=1385
+  _globals['_NODEGENERATIONSRESPONSE']._serialized_start=1387
+  _globals['_NODEGENERATIONSRESPONSE']._serialized_end=1463
+  _globals['_NODEPATHS']._serialized_start=1465
+  _globals['_NODEPATHS']._serialized_end=1514
+  _globals['_REMOVENODEVOLUMESREQUEST']._serialized_start=1516
+  _globals['_REMOVENODEVOLUMESREQUEST']._serialized_end=1586
+  _globals['_REMOVENODEVOLUMESRESPONSE']._serialized_start=1588
+  _globals['_REMOVENODEVOLUMESRESPONSE']._serialized_end=1662
+  _globals['_RENEWVOLUMEREQUEST']._serialized_start=1664
+  _globals['_RENEWVOLUMEREQUEST']._serialized_end=1744
+  _globals['_RENEWVOLUMERESPONSE']._serialized_start=1746
+  _globals['_RENEWVOLUMERESPONSE']._serialized_end=1781
+  _globals['_RENAMENODEVOLUMEREQUEST']._serialized_start=1783
+  _globals['_RENAMENODEVOLUMEREQUEST']._serialized_end=1869
+  _globals['_RENAMENODEVOLUMERESPONSE']._serialized_start=1871
+  _globals['_RENAMENODEVOLUMERESPONSE']._serialized_end=1897
+  _globals['_COMPAREFILESREQUEST']._serialized_start=1900
+  _globals['_COMPAREFILESREQUEST']._serialized_end=2098
+  _globals['_COMPAREFILESRESPONSE']._serialized_start=2101
+  _globals['_COMPAREFILESRESPONSE']._serialized_end=2562
+  _globals['_COMPAREFILESRESPONSE_PATHS']._serialized_start=2525
+  _globals['_COMPAREFILESRESPONSE_PATHS']._serialized_end=2562
+  _globals['_NODEPROGRESSREQUEST']._serialized_start=2564
+  _globals['_NODEPROGRESSREQUEST']._serialized_end=2585
+  _globals['_NODEPROGRESSRESPONSE']._serialized_start=2588
+  _globals['_NODEPROGRESSRESPONSE']._serialized_end=2809
+  _globals['_NODEPROGRESSRESPONSE_PENDINGGENERATIONSENTRY']._serialized_start=2752
+  _globals['_NODEPROGRESSRESPONSE_PENDINGGENERATIONSENTRY']._serialized_end=2809
+  _globals['_READREPOSITORYREQUEST']._serialized_start=2811
+  _globals['_READREPOSITORYREQUEST']._serialized_end=2916
+  _globals['_READREPOSITORYRESPONSE']._serialized_start=2918
+  _globals['_READREPOSITORYRESPONSE']._serialized_end=2987
+  _globals['_DUMPBACKUPREQUEST']._serialized_start=2990
+  _globals['_DUMPBACKUPREQUEST']._serialized_end=3124
+  _globals['_VOLUMENODE']._serialized_start=3127
+  _globals['_VOLUMENODE']._serialized_end=4157
 # @@protoc_insertion_point(module_scope)

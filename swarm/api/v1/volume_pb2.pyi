@@ -772,10 +772,13 @@ class DumpBackupRequest(_message.Message):
     BACKUP_ID_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
     PATH_FIELD_NUMBER: _builtins.int
+    DATASET_ID_FIELD_NUMBER: _builtins.int
     backup_id: _builtins.str
     volume: _builtins.str
     """A name from VolumeBackup.volumes, and a relative path in it, which may be empty."""
     path: _builtins.str
+    dataset_id: _builtins.str
+    """Set in place of `repository` if `backup_id` is that of a snapshot."""
     @_builtins.property
     def repository(self) -> _backup_pb2.Repository: ...
     def __init__(
@@ -785,10 +788,11 @@ class DumpBackupRequest(_message.Message):
         backup_id: _builtins.str = ...,
         volume: _builtins.str = ...,
         path: _builtins.str = ...,
+        dataset_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["repository", b"repository"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_id", b"backup_id", "path", b"path", "repository", b"repository", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_id", b"backup_id", "dataset_id", b"dataset_id", "path", b"path", "repository", b"repository", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from swarm.api.v1 import backup_pb2 as swarm_dot_api_dot_v1_dot_backup__pb2
+from swarm.api.v1 import snapshot_pb2 as swarm_dot_api_dot_v1_dot_snapshot__pb2
 from swarm.api.v1 import transfer_pb2 as swarm_dot_api_dot_v1_dot_transfer__pb2
 from swarm.api.v1 import volume_pb2 as swarm_dot_api_dot_v1_dot_volume__pb2
 
@@ -72,6 +73,16 @@ class VolumeNodeStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeProgressRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeProgressResponse.FromString,
                 _registered_method=True)
+        self.ListSnapshots = channel.unary_unary(
+                '/swarm.api.v1.VolumeNode/ListSnapshots',
+                request_serializer=swarm_dot_api_dot_v1_dot_snapshot__pb2.NodeSnapshotsRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_snapshot__pb2.NodeSnapshotsResponse.FromString,
+                _registered_method=True)
+        self.DumpSnapshot = channel.unary_stream(
+                '/swarm.api.v1.VolumeNode/DumpSnapshot',
+                request_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.DumpBackupRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.ReadBackupResponse.FromString,
+                _registered_method=True)
         self.ReadRepository = channel.unary_unary(
                 '/swarm.api.v1.VolumeNode/ReadRepository',
                 request_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.ReadRepositoryRequest.SerializeToString,
@@ -130,6 +141,18 @@ class VolumeNodeServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Progress(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListSnapshots(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DumpSnapshot(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -194,6 +217,16 @@ def add_VolumeNodeServicer_to_server(servicer, server):
                     servicer.Progress,
                     request_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeProgressRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeProgressResponse.SerializeToString,
+            ),
+            'ListSnapshots': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListSnapshots,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_snapshot__pb2.NodeSnapshotsRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_snapshot__pb2.NodeSnapshotsResponse.SerializeToString,
+            ),
+            'DumpSnapshot': grpc.unary_stream_rpc_method_handler(
+                    servicer.DumpSnapshot,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.DumpBackupRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.ReadBackupResponse.SerializeToString,
             ),
             'ReadRepository': grpc.unary_unary_rpc_method_handler(
                     servicer.ReadRepository,
@@ -401,6 +434,60 @@ class VolumeNode:
             '/swarm.api.v1.VolumeNode/Progress',
             swarm_dot_api_dot_v1_dot_volume__pb2.NodeProgressRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_volume__pb2.NodeProgressResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListSnapshots(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.VolumeNode/ListSnapshots',
+            swarm_dot_api_dot_v1_dot_snapshot__pb2.NodeSnapshotsRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_snapshot__pb2.NodeSnapshotsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DumpSnapshot(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.VolumeNode/DumpSnapshot',
+            swarm_dot_api_dot_v1_dot_volume__pb2.DumpBackupRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_backup__pb2.ReadBackupResponse.FromString,
             options,
             channel_credentials,
             insecure,

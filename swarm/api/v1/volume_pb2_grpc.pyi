@@ -6,6 +6,7 @@ Volumes live on nodes. The managers know their datasets, and ask the nodes for t
 from collections import abc as _abc
 from grpc import aio as _aio
 from swarm.api.v1 import backup_pb2 as _backup_pb2
+from swarm.api.v1 import snapshot_pb2 as _snapshot_pb2
 from swarm.api.v1 import transfer_pb2 as _transfer_pb2
 from swarm.api.v1 import volume_pb2 as _volume_pb2
 import abc as _abc_1
@@ -42,6 +43,8 @@ class VolumeNodeStub:
     Rename: _grpc.UnaryUnaryMultiCallable[_volume_pb2.RenameNodeVolumeRequest, _volume_pb2.RenameNodeVolumeResponse]
     CompareFiles: _grpc.StreamUnaryMultiCallable[_volume_pb2.CompareFilesRequest, _volume_pb2.CompareFilesResponse]
     Progress: _grpc.UnaryUnaryMultiCallable[_volume_pb2.NodeProgressRequest, _volume_pb2.NodeProgressResponse]
+    ListSnapshots: _grpc.UnaryUnaryMultiCallable[_snapshot_pb2.NodeSnapshotsRequest, _snapshot_pb2.NodeSnapshotsResponse]
+    DumpSnapshot: _grpc.UnaryStreamMultiCallable[_volume_pb2.DumpBackupRequest, _backup_pb2.ReadBackupResponse]
     ReadRepository: _grpc.UnaryUnaryMultiCallable[_volume_pb2.ReadRepositoryRequest, _volume_pb2.ReadRepositoryResponse]
     """Only the node's own manager may call this. If the repository can't be opened, the call fails
     with FAILED_PRECONDITION and a message for the user.
@@ -63,6 +66,8 @@ class VolumeNodeAsyncStub(VolumeNodeStub):
     Rename: _aio.UnaryUnaryMultiCallable[_volume_pb2.RenameNodeVolumeRequest, _volume_pb2.RenameNodeVolumeResponse]  # type: ignore[assignment]
     CompareFiles: _aio.StreamUnaryMultiCallable[_volume_pb2.CompareFilesRequest, _volume_pb2.CompareFilesResponse]  # type: ignore[assignment]
     Progress: _aio.UnaryUnaryMultiCallable[_volume_pb2.NodeProgressRequest, _volume_pb2.NodeProgressResponse]  # type: ignore[assignment]
+    ListSnapshots: _aio.UnaryUnaryMultiCallable[_snapshot_pb2.NodeSnapshotsRequest, _snapshot_pb2.NodeSnapshotsResponse]  # type: ignore[assignment]
+    DumpSnapshot: _aio.UnaryStreamMultiCallable[_volume_pb2.DumpBackupRequest, _backup_pb2.ReadBackupResponse]  # type: ignore[assignment]
     ReadRepository: _aio.UnaryUnaryMultiCallable[_volume_pb2.ReadRepositoryRequest, _volume_pb2.ReadRepositoryResponse]  # type: ignore[assignment]
     """Only the node's own manager may call this. If the repository can't be opened, the call fails
     with FAILED_PRECONDITION and a message for the user.
@@ -123,6 +128,20 @@ class VolumeNodeServicer(metaclass=_abc_1.ABCMeta):
         request: _volume_pb2.NodeProgressRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_volume_pb2.NodeProgressResponse, _abc.Awaitable[_volume_pb2.NodeProgressResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def ListSnapshots(
+        self,
+        request: _snapshot_pb2.NodeSnapshotsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_snapshot_pb2.NodeSnapshotsResponse, _abc.Awaitable[_snapshot_pb2.NodeSnapshotsResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def DumpSnapshot(
+        self,
+        request: _volume_pb2.DumpBackupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_backup_pb2.ReadBackupResponse], _abc.AsyncIterator[_backup_pb2.ReadBackupResponse]]: ...
 
     @_abc_1.abstractmethod
     def ReadRepository(

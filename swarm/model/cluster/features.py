@@ -19,6 +19,7 @@ FEATURE_LEVEL_MIN = 4  # The promise of upgrades begins with this level, so it n
 PEER_LEVEL_MIN = 5
 ISOLATED_COPY_LEVEL = 6
 DOMAIN_PATH_LEVEL = 6
+SNAPSHOT_LEVEL = 6
 # A client names its level in this gRPC header.
 LEVEL_HEADER = "swarm-feature-level"
 

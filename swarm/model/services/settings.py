@@ -91,6 +91,10 @@ def _parse_switch(text: str) -> bool:
     return _one_of("true", "false")(text) == "true"
 
 
+def _parse_optional_switch(text: str) -> bool | None:
+    return _parse_switch(text) if text else None
+
+
 def _parse_target_nano_cpus(text: str) -> int:
     nano_cpus = parse_cpus(text)
     if nano_cpus < _TARGET_NANO_CPUS_MIN:
@@ -200,6 +204,9 @@ BACKUP_FOLDERS = Setting("swarm.backup.folders", "", _parse_names, "/srv/photos"
 # The times are in UTC.
 BACKUP_SCHEDULE = Setting("swarm.backup.schedule", "@daily", parse_expression)
 BACKUP_KEEP = Setting("swarm.backup.keep", "last=5,daily=7,weekly=4,monthly=6", _parse_keep)
+# With "true", the service's data goes into its node's pool to get snapshots. With "false", it gets
+# none. Without the label, it gets them if it is in the pool anyway.
+SNAPSHOTS = Setting("swarm.snapshots", "", _parse_optional_switch, "true")
 # With 0, the volumes are copied while the tasks write to them.
 SNAPSHOT_MAX_PAUSE = Setting("swarm.snapshot.max-pause", "5s", _parse_pause_ns)
 # Shell commands that run in the task, before and after its volumes are copied for a backup.
@@ -232,6 +239,7 @@ _SETTINGS: tuple[Setting[Any], ...] = (
     BACKUP_FOLDERS,
     BACKUP_SCHEDULE,
     BACKUP_KEEP,
+    SNAPSHOTS,
     SNAPSHOT_MAX_PAUSE,
     SNAPSHOT_BEFORE,
     SNAPSHOT_AFTER,
