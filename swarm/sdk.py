@@ -66,7 +66,7 @@ from swarm.client.operations.waiting.convergence import (
     wait_for_service,
     wait_for_services,
 )
-from swarm.client.operations.waiting.health import read_verdict
+from swarm.client.operations.waiting.health import read_verdict, wait_for_stack
 
 __all__ = [
     "AmbiguousError", "Client", "DeployOptions", "InUseError", "NotFoundError", "Observer",
@@ -81,5 +81,5 @@ __all__ = [
     "remove_generation", "remove_volumes", "scale_to", "services_of", "start_container",
     "stop_container", "stop_options", "stop_service", "system_info", "wait_for_deployment",
     "wait_for_removal", "wait_for_restart", "wait_for_service", "wait_for_services",
-    "wait_for_transfers", "watch_container",
+    "wait_for_stack", "wait_for_transfers", "watch_container",
 ]  # fmt: skip

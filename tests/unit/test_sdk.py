@@ -17,8 +17,8 @@ PROMISED = """
     pin_images plan_change plan_stack plan_to_json prune_containers prune_images prune_networks
     prune_volumes read_verdict remove_generation remove_volumes scale_to services_of
     start_container stop_container stop_options stop_service system_info wait_for_deployment
-    wait_for_removal wait_for_restart wait_for_service wait_for_services wait_for_transfers
-    watch_container
+    wait_for_removal wait_for_restart wait_for_service wait_for_services wait_for_stack
+    wait_for_transfers watch_container
 """
 
 

@@ -13,13 +13,14 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.framework.errors import CliError, print_warnings
+from swarm.cli.framework.errors import print_warnings
 from swarm.cli.framework.flags import Value, docker_bool_option, list_option, metavar, option_group
 from swarm.cli.framework.session import Session
 from swarm.cli.output.long_waits import ImageStepLog, NodeWaitLog, WaitLog
+from swarm.cli.output.verdict import add_verdicts, print_verdict, try_read_verdict
 from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.wait import explain_interrupt, new_display
-from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client import Client, SwarmError
 from swarm.client.errors import UnavailableError
 from swarm.client.operations.files.copies import warn_of_skipped
 from swarm.client.operations.images.builds import BuildError
@@ -32,9 +33,6 @@ from swarm.client.operations.stacks.deployments import (
     wait_for_deployment,
 )
 from swarm.client.operations.waiting.health import (
-    describe_verdict,
-    format_verdict,
-    read_verdict,
     wait_until_working,
 )
 from swarm.client.operations.waiting.progress import Convergence, describe_problem, describe_status
@@ -199,22 +197,20 @@ class DeploymentDisplay(Observer):
                     limits_certificates=timeout_ns is not None,
                 )
             canaries = [one.canary for one in progress_by_name.values() if one.canary]
-            answer = self._read_verdict()
+            answer = try_read_verdict(self._client, self._stack)
             if list_failed(answer.sites) and not canaries:
                 # A site has failed since the wait, which decides whether that is a passing error.
                 request = api.CheckHealthRequest(stack=self._stack)
                 wait_until_working(self._client, request, wait_limit_s(timeout_ns) or math.inf)
-                answer = self._read_verdict()
+                answer = try_read_verdict(self._client, self._stack)
             self._live.update_lines([])
             self._print_skipped(specs)
             for one in progress_by_name.values():
                 self.on_warnings(one.warnings)
                 self.on_advice(one.advice)
         except SwarmError as error:
-            is_lost = isinstance(error, UnavailableError)
-            self._print_skipped(() if is_lost else specs)
-            lines = [] if is_lost else format_verdict(self._read_verdict().verdict)
-            raise CliError("\n".join([error.message, *lines]), error.exit_code) from None
+            self._print_skipped(() if isinstance(error, UnavailableError) else specs)
+            raise add_verdicts(self._client, error, {self._stack: ""}) from None
         finally:
             self._live.keep_lines()
             self.save_advice()
@@ -222,24 +218,10 @@ class DeploymentDisplay(Observer):
             click.echo(text, err=self._quiet)
         if not self._has_changes:
             self.on_step(f"{self._stack}: nothing has changed")
-        if self._quiet:
-            bad = [line for line in answer.verdict if line.level == api.VERDICT_LEVEL_BAD]
-            print_warnings(describe_verdict(bad))
-        elif answer.verdict:
-            click.echo("\n".join(format_verdict(answer.verdict)))
+        print_verdict(answer.verdict, quiet=self._quiet)
 
     def _print_skipped(self, specs: Sequence[api.ServiceSpec]) -> None:
         self.on_warnings(warn_of_skipped(self._client, specs, with_kept=self._is_rollback))
-
-    def _read_verdict(self) -> api.CheckHealthResponse:
-        """Return an answer without lines if the stack has no services. Raise no error."""
-        try:
-            return read_verdict(self._client, self._stack)
-        except NotFoundError:
-            return api.CheckHealthResponse()
-        except SwarmError:
-            text = f"has no verdict now. Run `swarmctl explain stack {self._stack}`."
-            return api.CheckHealthResponse(verdict=[api.VerdictLine(topic=self._stack, text=text)])
 
     def on_notes(self, notes: Sequence[Note]) -> None:
         self._print_advice(api.Advice(place=place, text=text) for place, text in merge_notes(notes))

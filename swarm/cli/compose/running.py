@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, redirect_stdout
 from typing import Any
 
 import click
@@ -17,10 +17,11 @@ from swarm.cli.container.exec import exec_in_task
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, act_on_each, print_warnings
 from swarm.cli.framework.flags import INT, STRING, docker_bool_option, ignored_option, list_option
+from swarm.cli.output.verdict import add_verdicts, finish_stacks
 from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import ENV
-from swarm.client import Client
+from swarm.client import Client, SwarmError
 from swarm.client.operations.services import scale_service, scale_to
 from swarm.client.operations.waiting.convergence import (
     QUICK_VERIFY_S,
@@ -30,6 +31,7 @@ from swarm.client.operations.waiting.convergence import (
 from swarm.client.operations.waiting.service_states import ServiceState, follow_states
 from swarm.model.containers.detach_keys import DetachKeys
 from swarm.model.services.containers import Container
+from swarm.model.text import join_names
 
 _COUNT = re.compile("[0-9]{1,9}")
 
@@ -53,7 +55,8 @@ def scale(options: ComposeOptions, scales: tuple[str, ...]) -> None:
         print_warnings(scale_service(client, name_by_short[short], change).warnings)
 
     act_on_each(name_by_short, scale_one)
-    wait_until_started(client, [*name_by_short.values()], scaling=True)
+    stack = options.name if any(wanted.values()) else ""
+    wait_until_started(client, [*name_by_short.values()], stack, scaling=True)
     if emptied := [state.view.service.id for state in states if not wanted[state.short_name]]:
         check_stopped(client.tasks.list(service_ids=emptied))
 
@@ -89,23 +92,35 @@ def parse_scale(text: str) -> tuple[str, int]:
 def wait_until_started(
     client: Client,
     names: Sequence[str],
+    stack: str,
     *,
     must_run: bool = False,
     scaling: bool = False,
     timeout_ns: int | None = None,
 ) -> None:
-    """Wait for the services. With `must_run`, even a health check that has never passed counts."""
-    progress_by_name = wait_for_services(
-        client,
-        names,
-        timeout_s=wait_limit_s(timeout_ns),
-        rollback_requested=names,
-        scaling=scaling,
-        verify_s=QUICK_VERIFY_S,
-        forgives_broken_checks=not must_run,
-    )
+    """Wait for the services, and then end with the verdict of `stack`, unless that is empty.
+
+    With `must_run`, even a health check that has never passed counts.
+    """
+    verb = "Scaled" if scaling else "Started"
+    done_by_stack = {stack: f"{verb} {join_names(names)}."} if stack else {}
+    try:
+        progress_by_name = wait_for_services(
+            client,
+            names,
+            timeout_s=wait_limit_s(timeout_ns),
+            rollback_requested=names,
+            scaling=scaling,
+            verify_s=QUICK_VERIFY_S,
+            forgives_broken_checks=not must_run,
+        )
+    except SwarmError as error:
+        raise add_verdicts(client, error, dict.fromkeys(done_by_stack, "")) from None
     for progress in progress_by_name.values():
         print_warnings([*progress.warnings, *progress.advice])
+    # Scripts read only the services' names from stdout.
+    with redirect_stdout(sys.stderr):
+        finish_stacks(client, done_by_stack, wait_limit_s(timeout_ns), quiet=False)
 
 
 @docker_command(

@@ -111,4 +111,4 @@ def _start_services(
     changed = [change.name for change in changes if change.table == api.TABLE_SERVICE]
     for name in changed:
         click.echo(short_name(options.name, name))
-    wait_until_started(client, changed, must_run=must_run, timeout_ns=timeout_ns)
+    wait_until_started(client, changed, options.name, must_run=must_run, timeout_ns=timeout_ns)

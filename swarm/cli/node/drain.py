@@ -38,14 +38,13 @@ def wait_for_drain(
     """Wait until the node has no tasks left, and no volumes that will move.
 
     Ctrl-C stops the wait but not the drain. Raise SwarmError on timeout, if the drain is cancelled,
-    or if a move fails.
+    if a move fails, or if a stack doesn't work after its move.
     """
     # A large volume takes hours, so moves have no default limit.
     has_moves = timeout_ns is None and client.nodes.get(node_id).volumes_to_move
     timeout_s = None if has_moves else wait_limit_s(timeout_ns)
     with explain_interrupt(f"node ps {name}"):
         moved = _poll_drain(client, node_id, name, moves, quiet, timeout_s)
-    show_restart(client, moved, quiet=quiet)
     if left := client.nodes.get(node_id).movable_volumes:
         click.echo(
             f"verify: Node {name} has no tasks, but still has the data of {name_volumes(left)}. "
@@ -53,6 +52,7 @@ def wait_for_drain(
         )
     else:
         click.echo(f"verify: Node {name} is empty")
+    show_restart(client, moved, quiet=quiet)
 
 
 def _poll_drain(

@@ -13,7 +13,7 @@ from swarm.cli.framework.errors import print_warnings
 from swarm.cli.framework.session import Session
 from swarm.cli.service import change_flags
 from swarm.cli.service.plan import show_plan
-from swarm.cli.service.wait import show_progress
+from swarm.cli.service.wait import check_stacks_of, show_progress
 
 
 def _make_command(verb: str, noun: str, help: str) -> click.Command:
@@ -60,6 +60,7 @@ def _end_canaries(
     if request.service:
         view = client.services.get(request.service)
         show_progress(client, view, request.service, quiet=quiet, timeout_ns=timeout_ns)
+        check_stacks_of(client, [view], timeout_ns, quiet=quiet)
         return None
     # The rollback of an updated service would count as a failure, but an abort asks for it.
     changes = [c for c in answer.changes if request.promote or c.action != api.STACK_ACTION_UPDATED]

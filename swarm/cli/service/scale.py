@@ -11,7 +11,7 @@ from swarm.cli.framework.flags import UINT
 from swarm.cli.framework.session import Session
 from swarm.cli.service import change_flags
 from swarm.cli.service.plan import show_plan
-from swarm.cli.service.wait import show_progress
+from swarm.cli.service.wait import check_stacks_of, show_progress
 from swarm.client import SwarmError
 from swarm.client.operations.services import plan_change, scale_service, scale_to
 from swarm.client.operations.waiting.deployment_monitor import describe_halted_update
@@ -69,6 +69,8 @@ def scale(
             errors.append(error.message)
     if errors:
         raise CliError("\n".join(errors))
+    if not detach:
+        check_stacks_of(client, (view for _, view in done), wait_timeout, quiet=False)
     return None
 
 

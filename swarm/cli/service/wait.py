@@ -3,7 +3,7 @@
 import math
 import shutil
 import sys
-from collections.abc import Collection, Generator, Mapping
+from collections.abc import Collection, Generator, Iterable, Mapping
 from contextlib import contextmanager
 from typing import Any
 
@@ -13,8 +13,10 @@ from swarm import api
 from swarm.cli.framework.errors import print_warnings
 from swarm.cli.output.long_waits import NodeWaitLog
 from swarm.cli.output.progress import ProgressDisplay
+from swarm.cli.output.verdict import add_verdicts, finish_stacks
 from swarm.cli.service.change_flags import wait_limit_s, warn_of_unused_timeout
-from swarm.client import Client
+from swarm.client import Client, SwarmError
+from swarm.client.operations.services import stack_name
 from swarm.client.operations.stacks.domains import wait_for_certificates
 from swarm.client.operations.waiting.convergence import check_stopped, wait_for_service
 from swarm.client.operations.waiting.deployment_monitor import describe_halted_update
@@ -37,20 +39,43 @@ def report_change(
 ) -> None:
     """Print the manager's warnings, then wait for the service unless --detach is given.
 
-    Also wait for the certificates of `domains`.
+    Also wait for the certificates of `domains`, and after an update for the service's stack.
     """
     view, quiet, timeout_ns = answer.service, flags["quiet"], flags["wait_timeout"]
     print_warnings(answer.warnings)
     click.echo(name)
     warn_of_unused_timeout(timeout_ns, detach=flags["detach"])
     if not flags["detach"]:
-        show_progress(client, view, name, quiet=quiet, timeout_ns=timeout_ns, scaling=scaling)
-        if list_sites(view.spec) and not (scaling or has_canary(view.service)):
-            request = api.CheckHealthRequest(service=view.service.id)
-            wait_until_working(client, request, wait_limit_s(timeout_ns) or math.inf)
+        try:
+            show_progress(client, view, name, quiet=quiet, timeout_ns=timeout_ns, scaling=scaling)
+            if list_sites(view.spec) and not (scaling or has_canary(view.service)):
+                request = api.CheckHealthRequest(service=view.service.id)
+                wait_until_working(client, request, wait_limit_s(timeout_ns) or math.inf)
+        except SwarmError as error:
+            if stack := stack_name(view):
+                raise add_verdicts(client, error, {stack: ""}) from None
+            raise
         show_certificates(client, domains, quiet=quiet, timeout_ns=timeout_ns)
+        if isinstance(answer, api.UpdateServiceResponse):
+            check_stacks_of(client, [view], timeout_ns, quiet=quiet)
     elif scaling:
         print_warnings(describe_halted_update(view.service))
+
+
+def check_stacks_of(
+    client: Client, changed: Iterable[api.ServiceView], timeout_ns: int | None, *, quiet: bool
+) -> None:
+    """End with the verdicts of the stacks whose services have converged after a change.
+
+    Raise CliError if one doesn't work. A user who stops a service expects that, so it is left out.
+    """
+    done_by_stack = {
+        stack: "The change was made."
+        for view in changed
+        if (stack := stack_name(view)) and not is_scaled_to_zero(view.spec)
+    }
+    with explain_interrupt("stack ls"):
+        finish_stacks(client, done_by_stack, wait_limit_s(timeout_ns), quiet=quiet)
 
 
 def show_progress(

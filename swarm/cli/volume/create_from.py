@@ -12,7 +12,7 @@ import click
 from swarm import api
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.pruning import ask_at_terminal
-from swarm.cli.volume.transfers import cancel_quietly, finish_or_cancel
+from swarm.cli.volume.transfers import cancel_quietly, finish_or_cancel, show_restart
 from swarm.client import Client, SwarmError
 from swarm.client.operations.data.transfer_previews import list_warnings
 from swarm.client.operations.data.transfers import upload_archive
@@ -47,6 +47,8 @@ def create_from(client: Client, source: str, name: str, node: str) -> None:
         click.echo(f"Copied {what} to volume {name} on {view.to_hostname}. The original stays.")
         if view.writers:
             click.echo(_describe_next_steps(view.writers, name))
+        elif view.services:
+            show_restart(client, [view], quiet=False)
 
 
 def _upload_stdin(client: Client, view: api.TransferView) -> None:

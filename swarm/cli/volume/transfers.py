@@ -9,9 +9,10 @@ import click
 
 from swarm import api
 from swarm.cli.framework import flags
-from swarm.cli.framework.errors import print_warnings
+from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.pruning import require_consent
 from swarm.cli.output.progress import ProgressDisplay
+from swarm.cli.output.verdict import add_verdicts, finish_stacks
 from swarm.cli.service.change_flags import plan_flag, wait_limit_s
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO
 from swarm.cli.service.wait import explain_interrupt, new_display
@@ -20,6 +21,8 @@ from swarm.client.operations.data.transfer_previews import Preview, describe_dat
 from swarm.client.operations.data.transfers import (
     check_succeeded,
     describe_activity,
+    find_stacks,
+    list_stopping,
     wait_for_restart,
     wait_for_transfers,
 )
@@ -67,7 +70,7 @@ def run_transfers(
     quiet: bool,
     shown_warnings: Sequence[str] = (),
 ) -> None:
-    """Start transfers, and wait until they have ended and their services run again."""
+    """Start transfers, and wait until they have ended and their stacks work again."""
     answer = client.transfers.create(request)
     print_warnings(text for text in answer.warnings if text not in shown_warnings)
     if detach:
@@ -138,11 +141,43 @@ def show_transfer(display: ProgressDisplay, view: api.TransferView) -> None:
 
 
 def show_restart(client: Client, views: Sequence[api.TransferView], *, quiet: bool) -> None:
-    """Wait until the services that the transfers have stopped run again."""
+    """Wait until the services that the transfers have stopped run again, and their stacks work."""
+    stopping, timeout_s = list_stopping(views), wait_limit_s(None)
+    views_by_stack: dict[str, list[api.TransferView]] = {}
+    for view in stopping:
+        for stack in find_stacks(client, view):
+            views_by_stack.setdefault(stack, []).append(view)
+    done_by_stack = {stack: _describe_done(own) for stack, own in views_by_stack.items()}
     with explain_interrupt("service ls"):
-        names = wait_for_restart(client, views, timeout_s=wait_limit_s(None))
-    for name in () if quiet else names:
-        click.echo(f"Service {name} runs again.")
+        try:
+            names = wait_for_restart(client, views, timeout_s=timeout_s)
+        except SwarmError as error:
+            done = CliError(f"{_describe_done(stopping)}\n{error.message}", error.exit_code)
+            raise add_verdicts(client, done, dict.fromkeys(done_by_stack, "")) from None
+        for name in () if quiet else names:
+            click.echo(f"Service {name} runs again.")
+        finish_stacks(client, done_by_stack, timeout_s, quiet=quiet)
+
+
+def _describe_done(views: Sequence[api.TransferView]) -> str:
+    """Say what the transfers have changed and how to undo that, for an error that follows."""
+    lines: list[str] = []
+    for view in views:
+        verb = "moved" if is_move(view.transfer) else "replaced"
+        verb = "copied" if view.transfer.kind == api.TRANSFER_KIND_IMPORT else verb
+        lines.append(f"The data in {describe_data(view.transfer)} was {verb}.")
+        if undo := _name_undo(view):
+            lines[-1] += f" To undo that, run `{undo}`."
+    return "\n".join(lines)
+
+
+def _name_undo(view: api.TransferView) -> str:
+    """Return the command that returns to the data that a transfer has replaced, if there is one."""
+    transfer = view.transfer
+    is_copy = is_move(transfer) or transfer.kind == api.TRANSFER_KIND_IMPORT
+    if is_copy or view.is_lost or not transfer.generation_id:
+        return ""
+    return f"swarmctl volume generation use {truncate_id(transfer.generation_id)}"
 
 
 def describe_result(view: api.TransferView) -> str:
@@ -158,8 +193,7 @@ def describe_result(view: api.TransferView) -> str:
     text = f"Restored {data} on {view.to_hostname}."
     if transfer.kind == api.TRANSFER_KIND_RESET:
         text = f"Abandoned {data} on {view.hostname}."
-    if transfer.generation_id and not view.is_lost:
-        undo = f"swarmctl volume generation use {truncate_id(transfer.generation_id)}"
+    if undo := _name_undo(view):
         text += f" The replaced data is kept. To return to it, run `{undo}`."
     return text
 

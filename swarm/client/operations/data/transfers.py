@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.operations.services import stack_name
 from swarm.client.operations.waiting.convergence import QUICK_VERIFY_S, wait_for_services
 from swarm.model.failover import TAKEOVER_WAIT_S
 from swarm.model.services.containers import is_container
@@ -21,6 +22,8 @@ from swarm.model.volumes import is_named_by
 
 # Progress is never stored, so no watch reports it.
 _POLL_S = 0.25
+# A snapshot's restore takes 0.2 s, so a pause is at most a tenth of the time so far.
+_FIRST_POLL_S, _POLL_SHARE = 0.02, 0.1
 _ACTIVITY_BY_PHASE = {
     api.TRANSFER_PHASE_PREPARING: "preparing",
     api.TRANSFER_PHASE_STOPPING: "stopping the tasks",
@@ -40,13 +43,14 @@ def wait_for_transfers(
     """
     ids = [view.transfer.id for view in started]
     ended_by_id: dict[str, api.TransferView] = {}
+    since = time.monotonic()
     # The managers forget a transfer an hour after its end, while another one may still run.
     while awaited := [key for key in ids if key not in ended_by_id]:
         views = _get_transfers(client, awaited)
         ended_by_id |= {view.transfer.id: view for view in views if _is_finished(view)}
         if running := [view for view in views if not _is_finished(view)]:
             on_progress(running)
-            time.sleep(_POLL_S)
+            time.sleep(min(_POLL_S, max(_FIRST_POLL_S, _POLL_SHARE * (time.monotonic() - since))))
     return [ended_by_id[key] for key in ids]
 
 
@@ -92,7 +96,7 @@ def wait_for_restart(
 
     `wait_for_services` describes the errors.
     """
-    stopping = [view for view in ended if not (is_backup(view.transfer) or view.transfer.error)]
+    stopping = list_stopping(ended)
     services = client.services.list() if stopping else ()
     names = sorted({name for view in stopping for name in _list_restarting(view, services)})
     if names:
@@ -105,6 +109,18 @@ def wait_for_restart(
             verify_s=QUICK_VERIFY_S,
         )
     return names
+
+
+def list_stopping(ended: Iterable[api.TransferView]) -> list[api.TransferView]:
+    """Return the transfers that have moved or replaced data, and have stopped tasks for that."""
+    return [view for view in ended if not (is_backup(view.transfer) or view.transfer.error)]
+
+
+def find_stacks(client: Client, view: api.TransferView) -> list[str]:
+    """Return the stack that owns a transfer's data, and those whose services use the data."""
+    owner = view.transfer.owner
+    users = client.services.get_existing(view.services)
+    return sorted({owner.name if owner.is_stack else "", *map(stack_name, users)} - {""})
 
 
 def _list_restarting(view: api.TransferView, services: Sequence[api.ServiceView]) -> set[str]:

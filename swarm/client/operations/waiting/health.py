@@ -9,10 +9,12 @@ from contextlib import suppress
 
 from swarm import api
 from swarm.client import Client, NotFoundError
+from swarm.client.operations.services import services_of
 from swarm.client.operations.waiting.convergence import quote_log
 from swarm.client.operations.waiting.deployment_monitor import DeploymentError
 from swarm.model.services.settings import SITE_CHECK
 from swarm.model.services.sites import ERRORS_TOLERATED_NS, is_silent, is_worse, list_failed
+from swarm.model.services.updates import has_canary
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.text import blank_unprintable
 from swarm.model.time.durations import NS_PER_SECOND
@@ -37,21 +39,67 @@ def wait_until_working(
     If that takes over a second, `on_waiting` gets each reason. Raise DeploymentError if something
     has failed, or after `timeout_s`. The error names the cause, and ends with a task's log.
     """
-    deadline = time.monotonic() + timeout_s
-    pause_s = _FIRST_PAUSE_S
     with quote_log(client):
-        while True:
-            answer = client.cluster.check_health(request)
-            if answer.result.state == api.RELEASE_STATE_FAILED:
-                raise _build_error(client, answer)
-            if answer.result.state != api.RELEASE_STATE_IN_PROGRESS:
-                return answer
-            if time.monotonic() >= deadline:
-                raise DeploymentError(f"Stopped waiting, because {answer.result.reason}.")
-            if pause_s == _PAUSE_MAX_S:
-                on_waiting(answer.result.reason)
-            time.sleep(pause_s)
-            pause_s = min(2 * pause_s, _PAUSE_MAX_S)
+        answers = _poll_health(client, request, timeout_s, on_waiting)
+        answer = next(one for one in answers if one.result.state != api.RELEASE_STATE_IN_PROGRESS)
+        if answer.result.state == api.RELEASE_STATE_FAILED:
+            raise _build_error(client, answer, "The deployment has failed")
+        return answer
+
+
+def wait_for_stack(
+    client: Client,
+    stack: str,
+    *,
+    timeout_s: float | None = None,
+    on_waiting: Callable[[str], object] = lambda _: None,
+) -> None:
+    """Wait until a stack works after a restart, whichever of its releases serves.
+
+    Its sites are visited now. A stack that is stopped or has no services is no error.
+    `wait_until_working` describes the errors and `on_waiting`.
+    """
+    request, limit_s = api.CheckHealthRequest(stack=stack), timeout_s or math.inf
+    # The managers count a site's errors from its first one, which may be older than the restart.
+    patient_until = time.monotonic() + min(limit_s, ERRORS_TOLERATED_NS / NS_PER_SECOND)
+    with suppress(NotFoundError), quote_log(client):
+        for answer in _poll_health(client, request, limit_s, on_waiting):
+            if _is_serving(client, stack, answer):
+                return
+            is_final = not answer.sites or time.monotonic() >= patient_until
+            if answer.result.state == api.RELEASE_STATE_FAILED and is_final:
+                raise _build_error(client, answer, f"Stack {stack} doesn't work")
+
+
+def _is_serving(client: Client, stack: str, answer: api.CheckHealthResponse) -> bool:
+    """Return True if the stack works or is stopped, even if an update has paused or waits."""
+    if answer.result.state in (api.RELEASE_STATE_SUCCEEDED, api.RELEASE_STATE_UNFINISHED):
+        return True
+    if list_failed(answer.sites):
+        return False
+    if answer.releases:
+        return any(view.is_serving for view in answer.releases)
+    # Docker's own client records no releases, and a canary would keep the result open forever.
+    is_open = answer.result.state == api.RELEASE_STATE_IN_PROGRESS
+    return is_open and any(has_canary(view.service) for view in services_of(client, stack))
+
+
+def _poll_health(
+    client: Client,
+    request: api.CheckHealthRequest,
+    timeout_s: float,
+    on_waiting: Callable[[str], object],
+) -> Iterator[api.CheckHealthResponse]:
+    """Yield the managers' answers. Raise DeploymentError after `timeout_s`."""
+    deadline, pause_s = time.monotonic() + timeout_s, _FIRST_PAUSE_S
+    while True:
+        yield (answer := client.cluster.check_health(request))
+        if time.monotonic() >= deadline:
+            raise DeploymentError(f"Stopped waiting, because {answer.result.reason}.")
+        if pause_s == _PAUSE_MAX_S:
+            on_waiting(answer.result.reason)
+        time.sleep(pause_s)
+        pause_s = min(2 * pause_s, _PAUSE_MAX_S)
 
 
 def read_verdict(client: Client, stack: str) -> api.CheckHealthResponse:
@@ -104,9 +152,9 @@ def wait_for_sites(client: Client, before: Mapping[str, int]) -> list[api.SiteAn
         time.sleep(_PAUSE_MAX_S)
 
 
-def _build_error(client: Client, answer: api.CheckHealthResponse) -> DeploymentError:
+def _build_error(client: Client, answer: api.CheckHealthResponse, failure: str) -> DeploymentError:
     if not answer.problems or answer.problems[0].is_warning:
-        return DeploymentError(f"The deployment has failed, because {answer.result.reason}.")
+        return DeploymentError(f"{failure}, because {answer.result.reason}.")
     problem, failed = answer.problems[0], list_failed(answer.sites)
     lines = [problem.text]
     if failed and failed[0].status:
