@@ -71,6 +71,8 @@ class Build:
     is_lazy: bool = False
     # The arguments that have a value in which every variable is set.
     filled_arguments: tuple[str, ...] = ()
+    # A preview's image gets only `own_image` as its name, because production uses the others.
+    is_of_preview: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +116,8 @@ class Stack:
     # The entries of `x-send` and `x-never-send`, as the file writes them.
     sent_patterns: tuple[str, ...]
     unsent_patterns: tuple[str, ...]
+    # If set, the stack is a preview of the stack with this name.
+    data_from: str = ""
 
     @property
     def names(self) -> list[str]:
@@ -173,6 +177,11 @@ class Stack:
             return is_covered(posixpath.join(top, "" if name == TOP else name), patterns)
 
         return lambda name: bool(patterns) and is_unsent(name)
+
+    def as_preview(self, source: str) -> Stack:
+        """Return a copy that is a preview of the source. With "", it is an ordinary stack."""
+        builds = [replace(build, is_of_preview=bool(source)) for build in self.builds]
+        return replace(self, builds=builds, data_from=source)
 
     def only(self, names: Collection[str]) -> Stack:
         """Return a copy with only the named services, and no dependencies on other services."""

@@ -2630,7 +2630,7 @@ class DeployStackRequest(_message.Message):
     containers keep their own files.
     """
     data_from: _builtins.str
-    """If set, the stack is a preview of the stack with this name."""
+    """If set, the stack is a preview of the stack with this name. A preview stays one without it."""
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[_service_pb2.ServiceSpec]: ...
     @_builtins.property
@@ -2704,6 +2704,9 @@ class DeployStackResponse(_message.Message):
     WARNINGS_FIELD_NUMBER: _builtins.int
     RELEASE_FIELD_NUMBER: _builtins.int
     ADVICE_FIELD_NUMBER: _builtins.int
+    DATA_FROM_FIELD_NUMBER: _builtins.int
+    data_from: _builtins.str
+    """Set if the stack is a preview, also in the answer to a plan. See DeployStackRequest."""
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackChange]: ...
     @_builtins.property
@@ -2725,10 +2728,11 @@ class DeployStackResponse(_message.Message):
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         release: _release_pb2.Release | None = ...,
         advice: _abc.Iterable[_builtins.str] | None = ...,
+        data_from: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["release", b"release"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "changes", b"changes", "release", b"release", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "changes", b"changes", "data_from", b"data_from", "release", b"release", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3106,6 +3110,9 @@ class RemoveStackResponse(_message.Message):
 
     CHANGES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    DATA_FROM_FIELD_NUMBER: _builtins.int
+    data_from: _builtins.str
+    """Set if the stack is a preview. The client then removes its data."""
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackChange]: ...
     @_builtins.property
@@ -3115,10 +3122,11 @@ class RemoveStackResponse(_message.Message):
         *,
         changes: _abc.Iterable[Global___StackChange] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        data_from: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "data_from", b"data_from", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -40,6 +40,7 @@ class Problem(_message.Message):
     CAUSE_ID_FIELD_NUMBER: _builtins.int
     TASK_ID_FIELD_NUMBER: _builtins.int
     INCIDENT_ID_FIELD_NUMBER: _builtins.int
+    IS_MUTED_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """KIND:SUBJECT_ID. It stays the same for as long as the problem lasts."""
     subject: _builtins.str
@@ -67,6 +68,8 @@ class Problem(_message.Message):
     """Problems of one incident share their messages. This is the id of a dead node's problem, or it
     names a release. If it is empty, the problem's own id names the incident.
     """
+    is_muted: _builtins.bool
+    """True for a preview's problem, which no channel gets."""
     def __init__(
         self,
         *,
@@ -84,10 +87,11 @@ class Problem(_message.Message):
         cause_id: _builtins.str = ...,
         task_id: _builtins.str = ...,
         incident_id: _builtins.str = ...,
+        is_muted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause_id", b"cause_id", "episode", b"episode", "id", b"id", "incident_id", b"incident_id", "is_warning", b"is_warning", "name", b"name", "notify_after_ns", b"notify_after_ns", "since_ns", b"since_ns", "stack", b"stack", "subject", b"subject", "subject_id", b"subject_id", "summary", b"summary", "task_id", b"task_id", "text", b"text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause_id", b"cause_id", "episode", b"episode", "id", b"id", "incident_id", b"incident_id", "is_muted", b"is_muted", "is_warning", b"is_warning", "name", b"name", "notify_after_ns", b"notify_after_ns", "since_ns", b"since_ns", "stack", b"stack", "subject", b"subject", "subject_id", b"subject_id", "summary", b"summary", "task_id", b"task_id", "text", b"text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

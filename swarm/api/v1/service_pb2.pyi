@@ -1270,7 +1270,9 @@ class ServiceSpec(_message.Message):
     this is refused. No update clears this field, and the stack's new services get it too.
     """
     data_from: _builtins.str
-    """Set in a preview. It names the stack whose data the preview has a clone of."""
+    """Set in a preview. It names the stack whose data the preview has a clone of. A preview is
+    isolated, except for what the label swarm.preview.allow lists. No update changes this field.
+    """
     @_builtins.property
     def annotations(self) -> _types_pb2.Annotations: ...
     @_builtins.property

@@ -26,6 +26,7 @@ from swarm.cli.output.tables import Column, Columns, key_column, print_list
 from swarm.client import Client
 from swarm.client.operations.images.images import find_image
 from swarm.client.operations.services import services_of
+from swarm.client.operations.stacks.previews import read_source
 from swarm.client.operations.stacks.stack_builds import build_images
 from swarm.client.operations.stacks.stack_pulls import is_published, warn_of_replaced_build
 from swarm.client.operations.waiting.service_states import read_states
@@ -91,7 +92,8 @@ def build(
     with_dependencies: bool,
     quiet: bool,
 ) -> None:
-    stack = options.load_stack(services)
+    client, stack = options.session.client, options.load_stack(services)
+    stack = stack.as_preview(read_source(services_of(client, stack.name)))
     typed = parse_build_args(build_args, options.session.environment)
     builds = [
         replace(b, no_cache=b.no_cache or no_cache, pull=b.pull or pull, ssh=b.ssh | parse_ssh(ssh))
@@ -105,7 +107,6 @@ def build(
         def print_line(text: str) -> None:
             on_output(f"{text}\n")
 
-        client = options.session.client
         build_images(client, builds, print_line, on_output, on_reuse=print_line, arguments=typed)
 
 

@@ -18,7 +18,7 @@ from swarm.cli.compose.deploy import (
 from swarm.cli.compose.files import file_flags, find_env_files, find_files, print_notes
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, print_warnings, try_each
-from swarm.cli.framework.flags import STRING, docker_bool_option
+from swarm.cli.framework.flags import STRING, docker_bool_option, metavar
 from swarm.cli.framework.session import Session
 from swarm.cli.service.change_flags import (
     plan_flags,
@@ -29,18 +29,25 @@ from swarm.cli.service.change_flags import (
 )
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, change_lines, print_plan
 from swarm.cli.service.values import comma_separated
-from swarm.client import NotFoundError
+from swarm.client import NotFoundError, SwarmError
 from swarm.client.operations.plans import NOUN_BY_TABLE, find_changes, is_sent_file
 from swarm.client.operations.stacks.deployments import DeployOptions, plan_stack
+from swarm.client.operations.stacks.previews import remove_preview_data
 from swarm.client.operations.stacks.stacks import list_awaited_domains, read_project, read_stack
 from swarm.client.operations.waiting.convergence import wait_for_removal
 from swarm.compose.project import Project
 
 _UPGRADE_HINT = "use `stack deploy --resolve-image always`"
+_data_from_option = click.option(
+    "--data-from",
+    type=metavar("stack"),
+    help="Make the stack an isolated preview, with a clone of this stack's data",
+)
 
 
 @docker_command("deploy", aliases=("up",), help="Deploy a new stack or update an existing stack")
 @file_flags("--compose-file", "-c")
+@_data_from_option
 @docker_bool_option(
     "--detach", "-d", help="Exit immediately instead of waiting for the stack services to converge"
 )
@@ -71,7 +78,7 @@ def deploy(session: Session, name: str, resolve_image: str | None, **flags: Any)
     stack = replace(stack, builds=builds)
     build, resolve = "always" if pull or no_cache else "policy", resolve_image or "policy"
     options = read_options(session, flags, prune=flags["prune"], build=build, resolve=resolve)
-    options = replace(options, upgrade_hint=_UPGRADE_HINT)
+    options = replace(options, upgrade_hint=_UPGRADE_HINT, data_from=flags["data_from"])
     display = DeploymentDisplay(session.client, name, quiet=flags["quiet"])
     if flags["plan"]:
         return print_plan(plan_stack(session.client, stack, options, display), flags["format"])
@@ -87,14 +94,15 @@ def deploy(session: Session, name: str, resolve_image: str | None, **flags: Any)
 
 @docker_command("diff", help="Show how a stack differs from its Compose file")
 @file_flags("--compose-file", "-c")
+@_data_from_option
 @docker_bool_option("--prune", help="Include services that are no longer referenced")
 @show_values_flag
 @click.argument("name", metavar="STACK")
 @click.pass_obj
-def diff(session: Session, name: str, prune: bool, **sources: Any) -> None:
+def diff(session: Session, name: str, prune: bool, data_from: str | None, **sources: Any) -> None:
     stack = read_stack(_read_project(session, sources, name), name)
     display = DeploymentDisplay(session.client, name, quiet=True)
-    options = DeployOptions(prune=prune, upgrade_hint=_UPGRADE_HINT)
+    options = DeployOptions(prune=prune, upgrade_hint=_UPGRADE_HINT, data_from=data_from)
     answer = plan_stack(session.client, stack, options, display)
     diffs, _ = find_changes(answer, shows_values=shows_values())
     lines = change_lines(answer, diffs, only_updates=True)
@@ -131,7 +139,7 @@ def rm(session: Session, names: tuple[str, ...], detach: bool) -> None:
 def remove_stack(session: Session, name: str, *, keeps_data: bool = True) -> list[str]:
     """Remove a stack, print what was removed, and return the IDs of its services.
 
-    As in Docker, a missing stack isn't an error.
+    As in Docker, a missing stack isn't an error. A preview loses its data too.
     """
     try:
         answer = session.client.stacks.remove(name)
@@ -140,8 +148,23 @@ def remove_stack(session: Session, name: str, *, keeps_data: bool = True) -> lis
         return []
     for change in (one for one in answer.changes if not is_sent_file(one)):
         click.echo(f"Removing {NOUN_BY_TABLE[change.table]} {change.name}")
-    print_warnings(answer.warnings if keeps_data else ())
-    return [change.id for change in answer.changes if change.table == api.TABLE_SERVICE]
+    print_warnings(answer.warnings if keeps_data and not answer.data_from else ())
+    service_ids = [change.id for change in answer.changes if change.table == api.TABLE_SERVICE]
+    if answer.data_from:
+        _remove_preview_data(session, name, service_ids)
+    return service_ids
+
+
+def _remove_preview_data(session: Session, name: str, service_ids: list[str]) -> None:
+    try:
+        wait_for_removal(session.client, service_ids)
+        volumes = remove_preview_data(session.client, name)
+    except SwarmError as error:
+        hint = f"The preview still has data. To free it, run `swarmctl stack rm {name}` again."
+        raise CliError(f"{error.message}\n{hint}", error.exit_code) from None
+    for volume in volumes:
+        click.echo(f"Removing volume {volume}")
+    click.echo(f"The preview {name} is removed, with its data and its own images.")
 
 
 def _read_project(session: Session, flags: Mapping[str, Any], name: str = "") -> Project:

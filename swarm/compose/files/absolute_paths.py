@@ -44,7 +44,8 @@ def adopt_absolute_paths(
         if (reason := _why_unclear(stack, volumes, top, found))
     ]
     errors += _refuse_shared(stack, cluster, adopted)
-    if errors:
+    # The managers give a preview an empty volume in place of a node's folder.
+    if errors and not stack.data_from:
         raise PathsError(errors)
     for path, use in stack.absolute_paths.items():
         if path in adopted or any(is_inside(path, top) for top in (*absent, *imports)):

@@ -34,6 +34,7 @@ def preserve_service_fields(spec: api.ServiceSpec, current: api.ServiceSpec) -> 
         # The client only echoed the empty EndpointSpec that we add to responses, so ignore it.
         spec.ClearField("endpoint")
     spec.confined, spec.isolated = current.confined, current.isolated
+    spec.data_from = current.data_from
     spec.domains.extend(current.domains)
     spec.aliases.extend(current.aliases)
     spec.depends_on.extend(current.depends_on)

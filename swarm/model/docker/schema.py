@@ -174,6 +174,7 @@ HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
         "explicit_defaults",
         "confined",
         "isolated",
+        "data_from",
     ),
     api.ContainerSpec: ("attach_first", "health_is_advisory"),
     api.NetworkReference: (

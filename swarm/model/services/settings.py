@@ -34,6 +34,7 @@ _WINDOW_NS_MAX = 24 * 3600 * NS_PER_SECOND
 _PAUSE_NS_MAX = 600 * NS_PER_SECOND
 _TARGET_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,63}")
 _SITE_PATH = re.compile(r"/[-\w./~%?&=]{0,200}", re.ASCII)
+_PREVIEW_EXCEPTIONS = ("outbound", "ports", "schedules", "backups", "standby", "alerts")
 _KEEP_RULE = re.compile(r"(last|hourly|daily|weekly|monthly|yearly)=([1-9][0-9]{0,3})")
 
 
@@ -117,6 +118,13 @@ def _parse_window_ns(text: str) -> int:
 
 def _parse_names(text: str) -> frozenset[str]:
     return frozenset(name.rstrip("/") or name[:1] for name in map(str.strip, text.split(",")))
+
+
+def _parse_exceptions(text: str) -> frozenset[str]:
+    words = _parse_names(text) - {""}
+    if not words.issubset(_PREVIEW_EXCEPTIONS):
+        raise ValueError(f"it can list only {', '.join(_PREVIEW_EXCEPTIONS)}")
+    return words
 
 
 def _parse_target_name(text: str) -> str:
@@ -212,6 +220,8 @@ SNAPSHOT_MAX_PAUSE = Setting("swarm.snapshot.max-pause", "5s", _parse_pause_ns)
 # Shell commands that run in the task, before and after its volumes are copied for a backup.
 SNAPSHOT_BEFORE = Setting("swarm.snapshot.before", "", str)
 SNAPSHOT_AFTER = Setting("swarm.snapshot.after", "", str)
+# The service keeps these in a preview. The label has no effect in other stacks.
+PREVIEW_ALLOW = Setting("swarm.preview.allow", "", _parse_exceptions, "outbound,schedules")
 
 _SETTINGS: tuple[Setting[Any], ...] = (
     DRILL,
@@ -243,6 +253,7 @@ _SETTINGS: tuple[Setting[Any], ...] = (
     SNAPSHOT_MAX_PAUSE,
     SNAPSHOT_BEFORE,
     SNAPSHOT_AFTER,
+    PREVIEW_ALLOW,
 )
 _SETTING_BY_LABEL = {setting.label: setting for setting in _SETTINGS}
 _TOPICS = frozenset(label.split(".")[1] for label in _SETTING_BY_LABEL)
@@ -250,6 +261,11 @@ _TOPICS = frozenset(label.split(".")[1] for label in _SETTING_BY_LABEL)
 
 def has_schedule(spec: api.ServiceSpec) -> bool:
     return SCHEDULE.label in spec.annotations.labels
+
+
+def list_exceptions(spec: api.ServiceSpec) -> frozenset[str]:
+    """Return the words with which a preview's service keeps something, such as "outbound"."""
+    return PREVIEW_ALLOW.value_in(spec) if spec.data_from else frozenset()
 
 
 def is_setting(label: str) -> bool:

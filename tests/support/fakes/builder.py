@@ -7,6 +7,7 @@ import grpc
 from swarm import api
 from swarm.compose.files.sent_files import Listing
 from swarm.manager.core.controlapi.images import images
+from swarm.manager.core.controlapi.ownership import find_source
 from swarm.manager.core.controlapi.stacks import stack
 from swarm.manager.core.controlapi.stacks.stack_images import StackImages
 from swarm.manager.core.errors import InvalidRequest
@@ -125,7 +126,8 @@ class Builder:
             context.abort(grpc.StatusCode.FAILED_PRECONDITION, error.message)
         if not request.plan:
             cluster.apply([change])
-        return api.DeployStackResponse(changes=done)
+        source = request.data_from or find_source(cluster.store, request.name)
+        return api.DeployStackResponse(changes=done, data_from=source)
 
     def GetCaller(self, _request, _context):
         return api.GetCallerResponse(user=self.user)

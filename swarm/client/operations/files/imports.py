@@ -146,7 +146,7 @@ def _write_spec(
     }
     # The data begins with this container, so the stack's label must already count.
     failovers = (spec.annotations.labels.get(FAILOVER.label, "") for spec in stack.services)
-    if failover := choose_cautious(failovers):
+    if (failover := choose_cautious(failovers)) and not stack.data_from:
         labels[FAILOVER.label] = failover
     name = f"{stack.name[:_STACK_LENGTH_MAX]}_import-{secrets.token_hex(4)}"
     mounts = (
@@ -163,6 +163,7 @@ def _write_spec(
         annotations=api.Annotations(name=name, labels=labels),
         task=task,
         replicated=api.ReplicatedService(replicas=1),
+        data_from=stack.data_from,
     )
 
 

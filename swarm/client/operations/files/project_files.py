@@ -19,6 +19,7 @@ from swarm.client.copying import find_path
 from swarm.client.operations.files.copies import Copies, FilledVolumes
 from swarm.client.operations.files.file_images import find_equal
 from swarm.client.operations.files.local_disk import LocalDisk
+from swarm.client.operations.stacks.previews import list_preview_volumes
 from swarm.compose.errors import PathsError
 from swarm.compose.files.absolute_paths import adopt_absolute_paths
 from swarm.compose.files.copy_rules import FileChoices
@@ -69,9 +70,10 @@ def resolve_files(
         _check_choices(stack, files, copies, [], choices)
         return files, copies
     disk, deployed = LocalDisk(stack.folder, stack.files), [view.spec for view in running]
+    volumes = client.volumes.list().volumes
     cluster = ClusterData(
         deployed,
-        client.volumes.list().volumes,
+        list_preview_volumes(stack, volumes, is_new=not running) if stack.data_from else volumes,
         dict(_list_folders(client)),
         partial(_has_record, client),
     )

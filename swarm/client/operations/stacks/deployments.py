@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 
 from swarm import api
@@ -23,6 +23,12 @@ from swarm.client.operations.images.images import has_image
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stacks.domains import wait_for_certificates
 from swarm.client.operations.stacks.missing_inputs import check_inputs
+from swarm.client.operations.stacks.previews import (
+    cloned_data,
+    find_source,
+    plan_clone,
+    read_source,
+)
 from swarm.client.operations.stacks.shared_volumes import share_unnamed_volumes
 from swarm.client.operations.stacks.stack_builds import (
     build_stack,
@@ -93,6 +99,8 @@ class DeployOptions:
     starts: bool = True
     # Which version of a file counts, if both a container and the project have changed it.
     files: FileChoices = field(default_factory=FileChoices)
+    # Make the stack a preview with a clone of this stack's data. A preview stays one without it.
+    data_from: str | None = None
 
 
 class Observer:
@@ -169,24 +177,39 @@ def deploy_stack(
         _plan_request(client, stack, request)  # Nothing is renewed for a stack that is refused.
         request.ClearField("check_index")
         renew_volumes(client, renewed, observer.on_step)
-    if files.imports:
-        # A plan chooses the nodes. It also makes sure that the managers would accept the stack.
-        planned = _plan_request(client, stack, request).started
-
-        def announce(one: Import) -> None:
-            if one.has_files:
-                observer.on_step(f"Importing {stack.short_path(one.path)}")
-
-        import_files(client, stack, files.imports, planned, announce)
     request.MergeFrom(api.DeployStackRequest(commit=read_commit(stack.folder)))
-    for spec in request.services if options.sends_login else ():
-        if auth := options.login(spec.task.container.image):
-            request.registry_auths[spec.annotations.name] = auth
-    with locate_errors(stack):
-        answer = client.stacks.deploy(request)
+    with ExitStack() as clone:
+        if stack.data_from and not running:
+            with locate_errors(stack):  # Nothing is cloned for a stack that is refused.
+                client.stacks.deploy(copy_with(request, plan=True))
+            clone.enter_context(cloned_data(client, stack, observer.on_step, observer.on_warnings))
+        if files.imports:
+            _import_files(client, stack, request, files.imports, observer)
+        for spec in request.services if options.sends_login else ():
+            if auth := options.login(spec.task.container.image):
+                request.registry_auths[spec.annotations.name] = auth
+        with locate_errors(stack):
+            answer = client.stacks.deploy(request)
     observer.on_warnings(answer.warnings)
     observer.on_advice(answer.advice)
     return answer
+
+
+def _import_files(
+    client: Client,
+    stack: Stack,
+    request: api.DeployStackRequest,
+    imports: Sequence[Import],
+    observer: Observer,
+) -> None:
+    # A plan chooses the nodes. It also makes sure that the managers would accept the stack.
+    planned = _plan_request(client, stack, request).started
+
+    def announce(one: Import) -> None:
+        if one.has_files:
+            observer.on_step(f"Importing {stack.short_path(one.path)}")
+
+    import_files(client, stack, imports, planned, announce)
 
 
 def plan_stack(
@@ -201,6 +224,7 @@ def plan_stack(
     request = _build_request(client, stack, running, options, copies)
     answer = _plan_request(client, stack, request, sorted(names))
     answer.builds.extend(builds)
+    answer.notes.extend(plan_clone(client, stack) if stack.data_from and not running else ())
     answer.notes.extend(
         f"The volume {one.volume.name} gets the files of {stack.short_path(one.path)} first."
         for one in files.imports
@@ -252,6 +276,8 @@ def wait_for_deployment(
     if views and not any(has_canary(view.service) for view in views):
         request, left_s = api.CheckHealthRequest(stack=stack), deadline - time.monotonic()
         wait_until_working(client, request, left_s, observer.on_waiting)
+    if read_source(views):  # A preview doesn't get all domains of its file.
+        domains = {one.name for view in views for one in view.spec.domains}.intersection(domains)
     limit_s = timeout_s if limits_certificates else None
     list(wait_for_certificates(client, domains, limit_s, observer.on_step))
     return progress_by_name
@@ -261,6 +287,7 @@ def _prepare_stack(
     client: Client, stack: Stack, running: _Views, options: DeployOptions, observer: Observer
 ) -> tuple[Stack, ProjectFiles, Copies]:
     """Check the stack, and return a copy with its relative paths resolved and its builds chosen."""
+    stack = stack.as_preview(find_source(client, stack.name, running, options.data_from))
     observer.on_notes(stack.notes)
     check_domains(client, stack)
     observer.on_warnings([*_warn_of_missing_files(client, stack)])
@@ -290,6 +317,8 @@ def _select_builds(
     """Return the stack with the builds that it needs. Unless it is asked for, a build is lazy."""
     builds: list[Build] = []
     own_images = dict(stack.own_images)
+    if stack.data_from and stack.builds:  # A preview builds the images that its source builds.
+        running = [*running, *services_of(client, stack.data_from)]
     for one in () if options.build == "never" else stack.builds:
         policy = _pull_policy(stack, f"{stack.name}_{one.service}", options)
         # Unless the image is copied into the cluster, the nodes need the login to pull it.
@@ -314,6 +343,8 @@ def _pull_policy(stack: Stack, name: str, options: DeployOptions) -> str:
 
 def _select_pulled(client: Client, stack: Stack, options: DeployOptions) -> list[api.ServiceSpec]:
     """Return the services whose images are pulled first. Nodes pull the others themselves."""
+    if stack.data_from:
+        return []  # A pulled image would replace the source's at its next deployment.
     # An image such as shop-web has no registry, so a stranger's would be pulled.
     own = {stored_name(name) for name in stack.own_images.values()}
     return [

@@ -28,7 +28,9 @@ def check_inputs(client: Client, stack: Stack, deployed: Sequence[api.ServiceSpe
     The stack's relative paths must be resolved already.
     """
     mounted = {one.source for spec in stack.services for one in spec.task.container.mounts}
-    missing = find_missing_volumes(client, mounted & stack.external_volumes.keys(), deployed)
+    # A preview gets volumes of its own in place of the external ones.
+    external = set[str]() if stack.data_from else mounted & stack.external_volumes.keys()
+    missing = find_missing_volumes(client, external, deployed)
     errors = [
         *(
             ComposeError(stack.external_volumes[name], describe_missing_external(name))

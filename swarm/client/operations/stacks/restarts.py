@@ -14,6 +14,7 @@ from swarm.client import Client
 from swarm.client.operations.files.file_images import pin_file_images
 from swarm.client.operations.files.project_files import resolve_files
 from swarm.client.operations.services import services_of
+from swarm.client.operations.stacks.previews import read_source
 from swarm.client.operations.waiting.service_states import ServiceState
 from swarm.compose.files.edited_files import (
     adopt_declared_files,
@@ -80,6 +81,7 @@ def add_edited_files(
         container.mounts.extend(one for one in mounts if os.path.lexists(one.source))
     stack = replace(stack, services=sources, secrets=[*stack.secrets])
     running = services_of(client, stack.name)
+    stack = stack.as_preview(read_source(running))
     files, copies = resolve_files(client, stack, running)
     pin_file_images(client, stack, files.listing_by_path, (one.spec for one in running), on_upload)
     copies.save_choices(client)

@@ -120,7 +120,8 @@ def pin_own_images(client: Client, stack: Stack) -> None:
         name = stored_name(written)
         if name in built or name == stored_name(own) or not (found := find_image(client, own)):
             continue
-        if not may_give_name(client, name, own) or _runs_newer(client, stack, name, found.image):
+        is_ungiven = stack.data_from or not may_give_name(client, name, own)
+        if is_ungiven or _runs_newer(client, stack, name, found.image):
             for container in (spec.task.container for spec in stack.services):
                 if stored_name(container.image) == name:
                     container.image = f"{name}@{found.image.id}"
@@ -138,6 +139,8 @@ def _runs_newer(client: Client, stack: Stack, name: str, image: api.Image) -> bo
 def _choose_names(client: Client, build: Build) -> list[str]:
     """Return the file's names for an image, with the stack's own name for each forbidden one."""
     written, own = map(normalize_tag, [build.image, *build.tags]), stored_name(build.own_image)
+    if build.is_of_preview:
+        return [own]
     chosen = (name if name == own or may_give_name(client, name, own) else own for name in written)
     return list(dict.fromkeys(chosen))
 
@@ -155,6 +158,7 @@ def may_give_name(client: Client, name: str, own: str = "") -> bool:
         owns_stack(user, stack_of_annotations(view.spec.annotations))
         for view in client.services.list()
         if stored_name(view.spec.task.container.image.partition("@")[0]) == name
+        and not view.spec.data_from
     )
 
 
@@ -233,7 +237,9 @@ def _with_needs(builds: Sequence[Build]) -> list[Build]:
     for build in found:
         for needed in build.needs:
             if all(one.service != needed.service for one in found):
-                found.append(replace(needed, is_lazy=build.is_lazy))
+                found.append(
+                    replace(needed, is_lazy=build.is_lazy, is_of_preview=build.is_of_preview)
+                )
     return found
 
 

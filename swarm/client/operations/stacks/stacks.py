@@ -45,7 +45,8 @@ def load_stack(
 
 def check_domains(client: Client, stack: Stack) -> None:
     """Raise SwarmError if the stack has `x-domains`, but the cluster can't serve them."""
-    for _, domain, place in stack.list_domains()[:1]:
+    # Only the managers know which domains a preview keeps.
+    for _, domain, place in () if stack.data_from else stack.list_domains()[:1]:
         require_https(client, f"{place}: The domain {domain}", stack.networks)
 
 
@@ -67,6 +68,7 @@ def deploy_request(
         prune=prune,
         files=stack.files,
         check_index=check_index,
+        data_from=stack.data_from,
     )
 
 
@@ -108,7 +110,9 @@ def resolve_images(
     deployed = {view.service.name: view.spec for view in running}
     newest: list[Lookup] = []
     outdated: dict[str, None] = {}
-    for spec, found in () if when == "never" else look_up_tags(client, specs, login, stack.name):
+    # A new preview starts with the images that have written its data.
+    keeper = stack.name if running else stack.data_from or stack.name
+    for spec, found in () if when == "never" else look_up_tags(client, specs, login, keeper):
         name, tag = spec.annotations.name, short_name(spec.task.container.image)
         follows = when == "always" or (when == "policy" and stack.workflow_of(name).follows_tag)
         is_current = found.digest in found.kept_digests

@@ -7,9 +7,11 @@ from swarm.host.background import cooperative_iter
 from swarm.manager.api.calls.callers import CallContext
 from swarm.manager.api.calls.requests import on_leader
 from swarm.manager.api.services.service_changes import ServiceChanges
+from swarm.manager.core.controlapi.ownership import find_source
 from swarm.manager.core.controlapi.services.node_support import warn_of_missing_names
 from swarm.manager.core.controlapi.stacks import (
     canaries,
+    previews,
     releases,
     stack,
     stack_copies,
@@ -33,7 +35,8 @@ class StackMethods(ServiceChanges):
             store, ids = self.store, RequestIds(request.request_id)
             transaction, changes = stack.deploy(store, request, ids, time.time_ns(), "")
             self.check_dry_run(context.caller, transaction)
-            return api.DeployStackResponse(changes=changes)
+            source = request.data_from or find_source(store, request.name)
+            return api.DeployStackResponse(changes=changes, data_from=source)
         return await self.forwarding.on_leader(context, request, self._deploy_stack, "DeployStack")
 
     @on_leader
@@ -139,24 +142,28 @@ class StackMethods(ServiceChanges):
         self, request: api.RemoveStackRequest, caller: api.Caller
     ) -> api.RemoveStackResponse:
         changes: list[api.StackChange] = []
+        sources: list[str] = []
 
         def build() -> api.Transaction:
             transaction, done = stack.remove(self.store, request.name, caller.who)
-            changes[:] = done
+            changes[:], sources[:] = done, [find_source(self.store, request.name)]
             return transaction
 
         warnings = await self.change_services(caller, request.request_id, build)
-        return api.RemoveStackResponse(changes=changes, warnings=warnings)
+        # After a retry, only the data says that the stack was a preview.
+        source = sources[0] if sources else find_source(self.store, request.name)
+        return api.RemoveStackResponse(changes=changes, warnings=warnings, data_from=source)
 
     async def _deploy_stack(
         self, request: api.DeployStackRequest, caller: api.Caller
     ) -> api.DeployStackResponse:
         changes: list[api.StackChange] = []
+        notes: list[str] = []
 
         def build() -> api.Transaction:
             ids = RequestIds(request.request_id)
             transaction, done = stack.deploy(self.store, request, ids, time.time_ns(), caller.who)
-            changes[:] = done
+            changes[:], notes[:] = done, previews.convert(self.store, request)[1]
             return transaction
 
         async with self.subnet_lock:
@@ -166,7 +173,7 @@ class StackMethods(ServiceChanges):
         spec_by_name = {row.name: self.store.current_spec(row.id) for row in rows}
         sent = [spec for spec in request.services if spec.annotations.name in spec_by_name]
         specs = [spec_by_name[spec.annotations.name] for spec in sent]
-        advice = self._list_advice(request.name)
+        advice = [*notes, *self._list_advice(request.name)]
         for given, stored in zip(sent, specs, strict=True):
             advice += warn_of_ignored_count(given, REPLICAS, replicas_in(stored))
         advice += warn_of_missing_names(self.store, sent)
@@ -176,6 +183,7 @@ class StackMethods(ServiceChanges):
             warnings=[text for text in warnings if text not in advice],
             advice=advice,
             release=next(reversed(self.store.releases_of(request.name)), None),
+            data_from=find_source(self.store, request.name),
         )
 
     def _list_advice(self, name: str) -> list[str]:

@@ -103,7 +103,7 @@ class Notifications:
         self, channel: api.Channel, problems: Iterable[api.Problem], now_ns: int
     ) -> Message | None:
         """Return the message that is due, if any. Call `record_result` before the next one."""
-        current = {p.id: p for p in problems if channel.stack in ("", p.stack)}
+        current = {p.id: p for p in problems if channel.stack in ("", p.stack) and not p.is_muted}
         notices = _mark_ended(channel.notices, current)
         closing = _find_closing(notices)
         begun = self._list_begun(channel.id, current, notices, closing, now_ns)

@@ -10,6 +10,7 @@ from swarm import api
 from swarm.manager.core.cluster.ca_rotation import find_awaited
 from swarm.manager.core.cluster.quorum import advise_on_managers, count_voters
 from swarm.manager.core.controlapi.images.unused_images import suggest_removals
+from swarm.manager.core.controlapi.ownership import find_source
 from swarm.manager.core.datasets import rows, sole_writers, standbys
 from swarm.manager.core.datasets.coverage import judge_coverage, judge_gaps, judge_state_coverage
 from swarm.manager.core.datasets.generations import describe_doubt
@@ -55,6 +56,7 @@ from swarm.model.services.health import (
 )
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.schedules import describe_failed_run, describe_left_out, is_idle
+from swarm.model.services.settings import list_exceptions
 from swarm.model.services.sites import SILENCE_TOLERATED_NS, describe_answers
 from swarm.model.services.tasks import (
     is_desired_running,
@@ -102,8 +104,15 @@ def problems_of_node(view: View, node: api.Node) -> list[api.Problem]:
 
 def problems_of_service(view: View, service: api.Service, now_ns: int) -> list[api.Problem]:
     found = _examine_service(view, service, now_ns)
-    stack = stack_of(view.current_spec(service.id).annotations.labels)
-    return _about("service", service.id, service.name, found, stack)
+    spec = view.current_spec(service.id)
+    problems = _about("service", service.id, service.name, found, stack_of(spec.annotations.labels))
+    for problem in problems:
+        problem.is_muted = _is_muted(spec)
+    return problems
+
+
+def _is_muted(spec: api.ServiceSpec) -> bool:
+    return bool(spec.data_from) and "alerts" not in list_exceptions(spec)
 
 
 def problems_of_cluster(view: View, now_ns: int) -> list[api.Problem]:
@@ -136,7 +145,11 @@ def problems_of_data(view: View, owner_name: str, now_ns: int) -> list[api.Probl
         _about("service", first.service.id, first.service.name, found, stack)
     else:
         _about("cluster", "", "cluster", found)
+    is_muted = bool(found and find_source(view, owner_name)) and all(
+        _is_muted(replica.spec) for row in datasets for replica in rows.list_replicas(view, row)
+    )
     for problem in found:
+        problem.is_muted = is_muted
         problem.id = f"{kind_of(problem.id)}:data of {owner_name}"  # It outlasts the service.
     return found
 

@@ -11,6 +11,7 @@ from swarm.manager.core.store.kinds import (
     by_granted_stack,
     by_mounted_volume,
     by_owner_name,
+    by_stack_label,
     by_volume_name,
 )
 from swarm.model.limits import NAME_LENGTH_MAX
@@ -37,6 +38,20 @@ def users_of_stack(view: View, stack: str) -> Iterator[api.User]:
     prefixes = (f"{stack[:end]}*" for end in range(1, min(len(stack), NAME_LENGTH_MAX) + 1))
     for key in (stack, *prefixes):
         yield from view.find(api.User, by_granted_stack, key)
+
+
+def find_source(view: View, stack: str) -> str:
+    """Return the stack that a preview has its data from, or "" if the stack is no preview."""
+    # All of a stack's services have the same source, and a stack may have thousands.
+    for _, row in view.find_current(by_stack_label, stack) if stack else ():
+        return row.spec.data_from
+    datasets = view.find(api.Dataset, by_owner_name, stack)
+    return max((row.cloned_from for row in datasets), default="")
+
+
+def has_stack(view: View, user: api.User, stack: str) -> bool:
+    """Return True if the stack is the user's. A preview is only if its source is too."""
+    return owns_stack(user, stack) and owns_stack(user, find_source(view, stack) or stack)
 
 
 def stack_of_service(view: View, service_id: str, revision: int = 0) -> str:

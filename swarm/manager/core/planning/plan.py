@@ -14,7 +14,7 @@ from swarm.manager.core.controlapi.cluster import node
 from swarm.manager.core.controlapi.networks import domains
 from swarm.manager.core.controlapi.objects import remove
 from swarm.manager.core.controlapi.services import service
-from swarm.manager.core.controlapi.stacks import canaries, stack, stack_rollback
+from swarm.manager.core.controlapi.stacks import canaries, previews, stack, stack_rollback
 from swarm.manager.core.controlapi.stacks.release_result import result_of
 from swarm.manager.core.controlapi.warnings.data_warnings import warn_of_data
 from swarm.manager.core.controlapi.warnings.interruptions import warn_of_interruptions
@@ -190,6 +190,7 @@ def _apply_change(
             ]
         case "deploy_stack":
             transaction, parts = stack.deploy(store, change.deploy_stack, ids, now_ns, _WHO)
+            objects.notes += previews.convert(store, change.deploy_stack)[1]
             _record_stack_changes(store, objects, parts)
         case "rollback_stack":
             transaction, answer = stack_rollback.rollback(

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.manager.core.controlapi.data import outside_volumes, visible_data, writers
 from swarm.manager.core.controlapi.networks import domains
+from swarm.manager.core.controlapi.stacks import preview_upkeep
 from swarm.manager.core.controlapi.stacks.releases import preserve_results
 from swarm.manager.core.errors import ErrorCode, InvalidRequest, rejection_error, result_of
 from swarm.manager.core.requests import audit, rights
@@ -74,8 +75,12 @@ def commit(
 
 
 def check_transaction(store: Store, user: api.User, transaction: api.Transaction) -> None:
-    """Raise InvalidRequest if the user may not make these changes, or they harm data or routes."""
+    """Raise InvalidRequest if the user may not make these changes, or they harm data or routes.
+
+    The changes that follow from them in previews are added in place.
+    """
     rights.check_transaction(store, user, transaction)
+    preview_upkeep.extend_transaction(store, transaction)
     writers.check_transaction(store, transaction)
     visible_data.check_transaction(store, transaction)
     outside_volumes.check_transaction(store, transaction)

@@ -22,6 +22,8 @@ def deployed(tmp_path, cluster, manager_class, monkeypatch, request):
     requests = []
 
     def deploy(_self, deployment, _context):
+        if deployment.plan:
+            return api.DeployStackResponse()
         requests.append(deployment)
         ids = {service.name: service.id for service in cluster.services.values()}
         for spec in deployment.services:

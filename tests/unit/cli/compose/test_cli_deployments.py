@@ -77,6 +77,8 @@ class Managers(Builder):
         return api.ListVolumesResponse()
 
     def DeployStack(self, request, _context):
+        if request.plan:
+            return api.DeployStackResponse()
         self.requests.append(request)
         answer, fake = api.DeployStackResponse(advice=self.advice), self.fake
         ids = {service.name: service.id for service in fake.services.values()}

@@ -6,6 +6,7 @@ from itertools import islice
 from swarm import api
 from swarm.manager.core.allocator.protections import find_new_fault, list_changed_names
 from swarm.manager.core.controlapi.data.visible_data import new_revisions
+from swarm.manager.core.controlapi.networks import preview_domains
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest, apply_rule
 from swarm.manager.core.store import View
 from swarm.manager.core.store.domains import Domains, list_services_with_domains
@@ -64,7 +65,9 @@ def _check_ranks(old: routers.Labels, new: routers.Labels) -> None:
 
 def check_transaction(view: View, transaction: api.Transaction) -> None:
     """Raise InvalidRequest if the transaction leaves a domain without its proxy or protection."""
-    if fault := find_new_fault(view, _map_new_specs(view, transaction)):
+    spec_by_id = _map_new_specs(view, transaction)
+    preview_domains.check_changes(Domains(view, spec_by_id))
+    if fault := find_new_fault(view, spec_by_id):
         raise InvalidRequest(
             f"{fault.problem} {fault.remedy}",
             ErrorCode.FAILED_PRECONDITION,

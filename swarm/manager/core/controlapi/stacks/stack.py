@@ -19,9 +19,16 @@ from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.data.visible_data import new_revisions
 from swarm.manager.core.controlapi.images import logins
 from swarm.manager.core.controlapi.networks import isolation, networks
+from swarm.manager.core.controlapi.ownership import find_source
 from swarm.manager.core.controlapi.secrets import secrets_configs, stack_versions
 from swarm.manager.core.controlapi.services import service
-from swarm.manager.core.controlapi.stacks import releases, renames, stack_images
+from swarm.manager.core.controlapi.stacks import (
+    preview_upkeep,
+    previews,
+    releases,
+    renames,
+    stack_images,
+)
 from swarm.manager.core.controlapi.stacks.sent_keys import check_keeps_keys
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.orchestrator.updates.depends_on import (
@@ -64,12 +71,13 @@ def deploy(
     Raise InvalidRequest if any service, network, secret or config is invalid.
     """
     check_name(request.name)
+    request, _ = previews.convert(view, request)
     _check_unique(request.services)
     _check_template_length(request.services)
     work = Deployment(view, request.name, ids, who)
     # Create networks with explicit subnets first, so that their subnets aren't allocated to other
     # networks.
-    is_isolated = isolation.is_isolated(view, request.name)
+    is_isolated = not request.data_from and isolation.is_isolated(view, request.name)
     for network in sorted(request.networks, key=lambda network: not network.subnet):
         with prefix_errors(f"network {network.annotations.name}"):
             own = _of_stack(network, request.name)
@@ -172,7 +180,10 @@ def remove(view: View, name: str, who: str) -> tuple[api.Transaction, list[api.S
         for row in view.find(row_type, by_stack_label, name):
             work.remove_object(row, gone)
     work.changes += [deletion_of(api.TABLE_RELEASE, row.id) for row in view.releases_of(name)]
-    if not work.changes:
+    if find_source(view, name):
+        # If only its data is left, the client continues an interrupted removal.
+        work.changes += preview_upkeep.release_images(view, name, who)
+    elif not work.changes:
         raise InvalidRequest(f"nothing found in stack: {name}", ErrorCode.NOT_FOUND)
     return work.to_transaction(), work.done
 

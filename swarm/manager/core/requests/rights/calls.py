@@ -15,6 +15,8 @@ from swarm.manager.core.controlapi import objects, resolve
 from swarm.manager.core.controlapi.data import data_references, transfers
 from swarm.manager.core.controlapi.images import images
 from swarm.manager.core.controlapi.ownership import (
+    find_source,
+    has_stack,
     stack_of_image_name,
     stack_of_owner,
     stack_of_repository,
@@ -28,6 +30,7 @@ from swarm.manager.core.requests.rights import sent_files
 from swarm.manager.core.requests.rights.callers import identify_token, is_admin
 from swarm.manager.core.requests.rights.refusals import (
     ask_for,
+    check_source,
     describe_foreign_stack,
     refuse,
     require_stack,
@@ -139,6 +142,9 @@ def check_call(view: View, user: api.User, method: str, request: Message) -> Non
         if named.is_stack and not owns_stack(user, named.stack):
             raise refuse(user, *describe_foreign_stack(user, named.action))
         require_stack(user, named.stack, named.action)
+        source = find_source(view, named.stack)
+        for violation in check_source(user, named.stack, source, named.action):
+            raise refuse(user, *violation)
         if isinstance(named.entered, api.Service | api.Task):
             _check_entry(view, user, named.entered, named.action)
     _check_options(view, user, request)
@@ -180,6 +186,9 @@ def _find_named(view: View, request: Message) -> Iterator[_Named]:
             for change in request.changes:
                 for _, planned in change.ListFields():
                     yield from _find_named(view, planned)
+        case api.DeployStackRequest() if request.data_from:
+            yield _name_stack(request.name, "change")
+            yield _name_stack(request.data_from, "use the data of")
         case api.DeployStackRequest() | api.RollbackStackRequest() | api.RemoveStackRequest():
             yield _name_stack(request.name, "change")
         case api.RecordAdviceRequest():
@@ -419,7 +428,7 @@ def _confine_request(view: View, user: api.User, request: Message) -> None:
         case api.ResolveImagesRequest():
             for query in request.queries:
                 # The name selects a stored registry login.
-                if not owns_stack(user, stack_of_service_name(view, query.service_name)):
+                if not has_stack(view, user, stack_of_service_name(view, query.service_name)):
                     query.ClearField("service_name")
                 if not owns_stack(user, query.stack):
                     query.ClearField("stack")

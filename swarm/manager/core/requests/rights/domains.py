@@ -47,7 +47,11 @@ def find_domain_violations(
 
 def _is_guest(view: View, stack: str, name: str) -> bool:
     """Return True if another stack has a path of the name, unless this one has the whole name."""
-    entries = [(stack_of_service(view, key), one) for key, one in Domains(view).list_entries(name)]
+    entries = [
+        (stack_of_service(view, key), one)
+        for key, one in Domains(view).list_entries(name)
+        if view.current_spec(key).data_from != stack
+    ]
     is_owner = any(holder == stack and not one.path for holder, one in entries)
     return not is_owner and any(holder != stack for holder, _ in entries)
 
@@ -65,7 +69,9 @@ def _may_have_domain(view: View, user: api.User, stack: str, name: str) -> bool:
     parts = name.split(".")
     wildcards = (".".join([ANY_DOMAIN, *parts[start:]]) for start in range(1, len(parts) + 1))
     for pattern in dict.fromkeys([name, *wildcards]):
-        holders = {stack_of_row(view, one) for one, _ in view.find_current(by_host, pattern)}
+        # A stack takes a domain from its previews.
+        found = view.find_current(by_host, pattern)
+        holders = {stack_of_row(view, one) for one, row in found if row.spec.data_from != stack}
         if pattern == name and stack in holders:
             return True
         if pattern in user.spec.domains and (pattern == name or holders <= {stack}):

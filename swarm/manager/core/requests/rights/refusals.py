@@ -1,5 +1,6 @@
 """The wording of refusals. Each names the user, the object, the setting and what to do next."""
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from swarm import api
@@ -37,6 +38,15 @@ def require_stack(user: api.User, stack: str, action: str) -> None:
 def describe_foreign(user: api.User, stack: str, action: str) -> Violation:
     holder = f"stack {stack}" if stack else "no stack"
     return describe_foreign_stack(user, f"{action}, which belongs to {holder}")
+
+
+def check_source(user: api.User, preview: str, source: str, action: str) -> Iterator[Violation]:
+    """Yield a violation if `preview` has the data of a source that isn't the user's."""
+    if source and not owns_stack(user, source):
+        yield Violation(
+            f"{action}, because the preview {preview} has the data of stack {source}",
+            f"To use it, {ask_for(user, f'--stack-add {source}')}",
+        )
 
 
 def describe_foreign_stack(user: api.User, action: str) -> Violation:

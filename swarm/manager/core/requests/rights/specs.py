@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 from swarm import api
 from swarm.manager.core.controlapi.ownership import (
     find_known_stack,
+    find_source,
     stack_of_row,
     stack_of_service_name,
     stack_of_volume,
@@ -23,6 +24,7 @@ from swarm.manager.core.requests.rights.refusals import (
     REMOVE_IT,
     Violation,
     ask_for,
+    check_source,
     describe_foreign,
 )
 from swarm.manager.core.store import StoreObject, View
@@ -38,6 +40,7 @@ from swarm.model.stacks.stacks import (
     PROJECT_LABEL,
     STACK_LABEL,
     owns_stack,
+    project_of,
     stack_of_name,
 )
 from swarm.model.volumes import VOLUME_NAME
@@ -81,6 +84,8 @@ class Subject:
     def check_stack(self, stack: str, what: str) -> Iterator[Violation]:
         if not owns_stack(self.user, stack):
             yield describe_foreign(self.user, stack, f"give {self.name} the {what}")
+        source = find_source(self.view, stack)
+        yield from check_source(self.user, stack, source, f"give {self.name} the {what}")
 
     def check_host_access(self, action: str, instead: str = "Remove it") -> Iterator[Violation]:
         if not self.user.spec.host_access:
@@ -118,12 +123,15 @@ def _check_annotations(subject: Subject, annotations: api.Annotations) -> Iterat
 
 def _check_service(subject: Subject, spec: api.ServiceSpec) -> Iterator[Violation]:
     user = subject.user
+    yield from check_source(user, project_of(spec), spec.data_from, f"write {subject.name}")
     for network in spec.task.networks:
         stack = subject.stack_of_id(api.Network, network.network_id)
         if network.network_id == HOST:
             yield from subject.check_host_access("use the network host", "Use your own network")
         elif network.network_id != NONE and not owns_stack(user, stack):
             yield from _check_shared_network(subject, network, spec)
+        elif network.network_id != NONE:
+            yield from subject.check_stack(stack, f"network {network.network_name}")
     for mount in spec.task.container.mounts:
         if mount.type == api.MOUNT_TYPE_VOLUME and mount.source:
             yield from _check_volume_name(subject, mount, spec.annotations.name)
@@ -296,7 +304,7 @@ FIELDS: Mapping[type[Message], _Fields] = {
     api.ServiceSpec: _Fields(
         "replicated global_service replicated_job global_job update rollback endpoint depends_on "
         "aliases remove_after_ns unstarted explicit_defaults confined isolated",
-        "annotations task domains",
+        "annotations task domains data_from",
         _check_service,
     ),
     # `domains.py` checks these, because a service may keep those that an admin gave it.

@@ -274,6 +274,8 @@ def check_image_name(view: View, user: api.User, name: str) -> None:
     current = filter(None, (view.revision_row(row.id, row.revision) for row in view.services()))
     for row in (*current, *view.find(api.ServiceRevision, by_image, name)):
         image = row.spec.task.container.image.partition("@")[0]
+        if row.spec.data_from and "@" in row.spec.task.container.image:
+            continue  # A preview has its own build, and must not keep a name from its source.
         if repository in image and image_key(without_address(view, image)) == name:
             used = f"{action} of {describe_row(row)}"
             require_stack(user, stack_of_row(view, row), used)

@@ -11,6 +11,7 @@ from google.protobuf.message import Message
 
 from swarm import api
 from swarm.manager.core.controlapi.ownership import (
+    has_stack,
     stack_of_row,
     stack_of_service,
     stack_of_service_name,
@@ -21,7 +22,7 @@ from swarm.manager.core.requests.rights.labels import hide_labels, is_public_lab
 from swarm.manager.core.requests.rights.sent_files import hide_digests
 from swarm.manager.core.store import View
 from swarm.model.messages import copy_with
-from swarm.model.stacks.stacks import owns_stack, stack_of, stack_of_annotations
+from swarm.model.stacks.stacks import stack_of, stack_of_annotations
 
 # The work pauses after this many items of a list, which take a few milliseconds.
 _ITEMS_PER_TURN = 100
@@ -59,7 +60,7 @@ PUBLIC_TYPES: frozenset[type[Message]] = frozenset({
 PUBLIC_FIELDS: Mapping[type[Message], str] = {
     api.Annotations: "name labels",
     api.ServiceSpec: "annotations task replicated global_service replicated_job global_job update "
-    "rollback endpoint domains depends_on remove_after_ns unstarted confined",
+    "rollback endpoint domains depends_on remove_after_ns unstarted confined data_from",
     api.Domain: "name path strip_path port redirect protocol",
     api.TaskSpec: "container resources restart placement force_update networks",
     api.ContainerSpec: "image labels",
@@ -193,7 +194,7 @@ class _Reader:
     def __init__(self, view: View, user: api.User) -> None:
         self._view = view
         self._user = user
-        self._owns: Callable[[str], bool] = cache(partial(owns_stack, user))
+        self._owns: Callable[[str], bool] = cache(partial(has_stack, view, user))
         self._stack_of_service: Callable[[str, int], str] = cache(partial(stack_of_service, view))
         self._public_spec_by_revision: dict[tuple[str, int], api.ServiceSpec] = {}
 
