@@ -1,4 +1,4 @@
-# A CI job adds this file to compose.yaml. See docs/how-to/deploy-from-ci.md.
+# A CI job adds this file to compose.yaml. See docs/how-to/deploy-compose.md.
 services:
   web:
     deploy:

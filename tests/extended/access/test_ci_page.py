@@ -1,4 +1,4 @@
-"""The commands of docs/how-to/deploy-from-ci.md release the shop with nothing but a token."""
+"""The CI job of docs/how-to/deploy-compose.md releases the shop with nothing but a token."""
 
 import os
 import re
@@ -20,7 +20,7 @@ from tests.support.pages import DOCS, blocks_of
 
 pytestmark = SHOP_MARKS
 
-PAGE = DOCS / "how-to" / "deploy-from-ci.md"
+PAGE = DOCS / "how-to" / "deploy-compose.md"
 
 
 def test_job_with_one_secret_releases_the_shop(clusters, tmp_path):
@@ -43,8 +43,8 @@ def test_job_with_one_secret_releases_the_shop(clusters, tmp_path):
     shop, home = copy_shop(tmp_path / "shop"), tmp_path / "home"
     (shop / "db_password.txt").unlink()
     home.mkdir()
-    [preparation] = blocks_of(PAGE)
-    [workflow] = re.findall(r"```yaml\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    [preparation] = [block for block in blocks_of(PAGE) if "shop-ci" in block.text]
+    [workflow] = re.findall(r"```yaml\n(on:.*?)```", PAGE.read_text(), re.DOTALL)
     step = YAML(typ="safe").load(workflow)["jobs"]["deploy"]["steps"][-1]
     [variable] = step["env"]
     token = run_script(preparation.text, cluster.environment()).split()[-1]

@@ -12,6 +12,7 @@ from swarm.manager.core.alerts import problems as kinds
 from swarm.manager.core.allocator.protections import list_bypasses
 from swarm.manager.core.controlapi.networks.certificates import list_uncertified
 from swarm.manager.core.controlapi.networks.isolation import is_isolated
+from swarm.manager.core.controlapi.ownership import find_source
 from swarm.manager.core.controlapi.stacks.release_result import result_of
 from swarm.manager.core.controlapi.stacks.releases import rollback_target
 from swarm.manager.core.controlapi.stacks.serving import (
@@ -39,6 +40,7 @@ from swarm.model.messages import copy_with
 from swarm.model.networks.domains import is_closed, is_domain
 from swarm.model.networks.networks import HOST
 from swarm.model.networks.proxy import list_hosts
+from swarm.model.services.settings import list_exceptions
 from swarm.model.services.sites import describe_answers, list_failed, name_site
 from swarm.model.services.updates import awaits_promotion
 from swarm.model.stacks.releases import name_release
@@ -185,6 +187,8 @@ def _judge_survival(
     for dataset in datasets:
         if takeover := describe_takeover(view, dataset):
             return _line(_BAD, f"{rows.node_name(view, dataset)} is down. The data {takeover}")
+    if find_source(view, stack) and not _list_excepted(view, stack, "standby"):
+        return _line(_GOOD, "no, because it is a preview that needs no standby.")
     if {policy_of(view, row).mode for row in datasets} == {OFF} and is_isolated(view, stack):
         return _line(_GOOD, "no, because it is a copy that needs no standby.")
     if len(view.nodes()) == 1:
@@ -213,6 +217,14 @@ def _judge_survival(
         but = "But DNS would still send some visitors to the dead machine."
         return _line(_WEAK, text, but, remedy=finding.remedy)
     return _line(_GOOD, text, remedy=remedy)
+
+
+def _list_excepted(view: View, stack: str, word: str) -> list[str]:
+    """Return the services of a preview that have this word in their label swarm.preview.allow."""
+    services = view.services_of_stack(stack)
+    return sorted(
+        row.name for row in services if word in list_exceptions(view.current_spec(row.id))
+    )
 
 
 def _run_drill(
@@ -253,6 +265,8 @@ def _judge_backups(
     view: View, stack: str, problems: Sequence[api.Problem], now_ns: int
 ) -> api.VerdictLine:
     """Say when all volumes were last backed up, and whether a later backup has failed."""
+    if (source := find_source(view, stack)) and not _list_excepted(view, stack, "backups"):
+        return _line(_GOOD, f"none, because it is a preview with a clone of the data of {source}.")
     judged: list[api.Coverage] = []
     missed: list[tuple[str, api.Dataset]] = []
     for dataset in rows.of_stack(view, stack):
@@ -289,7 +303,8 @@ def _judge_backups(
 def _judge_exposure(view: View, stack: str) -> api.VerdictLine:
     services = view.services_of_stack(stack)
     specs = [view.current_spec(row.id) for row in services]
-    if is_isolated(view, stack):
+    is_preview = bool(find_source(view, stack))
+    if is_isolated(view, stack) and not is_preview:
         return _line(
             _GOOD, "nothing. It is an isolated copy, which can't reach the outside either."
         )
@@ -306,6 +321,9 @@ def _judge_exposure(view: View, stack: str) -> api.VerdictLine:
     if unconfined := [spec.annotations.name for spec, network in joined if network == HOST]:
         parts.append(f"each port of {join_names(sorted(unconfined))} that your firewall allows")
     text = f"{', and '.join(parts) or 'nothing'}."
+    if is_preview:
+        leaving = join_names(_list_excepted(view, stack, "outbound"), _NAMES_SHOWN)
+        text += f" {leaving} can reach the outside." if leaving else " It can't reach the outside."
     for fault in bypasses[:1]:
         return _line(_WEAK, text, fault.problem, remedy=fault.remedy)
     return _line(_WEAK if unconfined or warn_of_open_ports(services) else _GOOD, text)
@@ -318,6 +336,7 @@ def _sum_up_problems(
         problem
         for problem in drop_effects(problems)
         if problem.stack != stack or kinds.kind_of(problem.id) not in covered
+        if problem.stack == stack or not problem.is_muted
     ]
     if others:
         first = min(others, key=lambda problem: (problem.is_warning, problem.stack != stack))

@@ -25,6 +25,7 @@ from tests.support.cores.stacks_with_users import (
     spec_of,
     stack_request,
 )
+from tests.support.cores.verdicts import check_stack
 from tests.support.hostile.specs import container, label
 from tests.support.users import ROOT
 
@@ -345,6 +346,22 @@ def test_channel_hears_of_a_preview_only_on_request(cluster, allowed, is_sent):
     times_ns = (cluster.now_ns + hours * 3600 * 10**9 for hours in (1, 2))
     messages = [notifications.write_message(channel, problems, at_ns) for at_ns in times_ns]
     assert (len(problems), any(messages)) == (1, is_sent)
+    assert ("pr-1_web" in str(check_stack(cluster, "shop").verdict)) == is_sent
+
+
+@pytest.mark.parametrize(("allowed", "outside"), [("", "It can't"), ("outbound", "pr-1_web can")])
+def test_verdict_asks_for_no_standby_or_backup(cluster, allowed, outside):
+    web = site_of("pr-1_web", "pr.test:80", {"swarm.preview.allow": allowed}, **LOCKED)
+    web.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="data", target="/d")
+    cluster.preview(web)
+    cluster.pass_time(12)
+    lines = check_stack(cluster, "pr-1").verdict[1:4]
+    assert [line.text for line in lines] == [
+        "no, because it is a preview that needs no standby.",
+        "none, because it is a preview with a clone of the data of shop.",
+        f"pr.test (protected). {outside} reach the outside.",
+    ]
+    assert {line.level for line in lines} == {api.VERDICT_LEVEL_GOOD}
 
 
 def test_removal_frees_only_the_previews_own_images(cluster):
