@@ -30,9 +30,11 @@ from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.host.background import Background
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
+from swarm.manager.core.controlapi.data.clones import merge_snapshots
 from swarm.manager.core.controlapi.data.volumes import find_copy_age_ns
+from swarm.manager.core.datasets.snapshots import keeps_snapshots, list_holders
 from swarm.manager.core.errors import FailedPrecondition
-from swarm.manager.core.store import View
+from swarm.manager.core.store import View, is_down
 from swarm.manager.manager import Manager
 from swarm.model.calls.message_limits import clamp_message
 from swarm.model.limits import (
@@ -310,6 +312,32 @@ class NodeVolumes:
             return {*paths}.intersection(answer.paths)
 
         return await self._agents.ask(self._agents.addresses(node_ids), ask, _VOLUME_TIMEOUT_S)
+
+    async def list_snapshots(
+        self, view: View, datasets: Sequence[api.Dataset]
+    ) -> tuple[list[api.VolumeBackup], list[str]]:
+        """Return the datasets' snapshots, oldest first, and an error if no node told of some."""
+        pooled = [row for row in datasets if keeps_snapshots(view, row)]
+
+        async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[api.VolumeBackup]:
+            ids = (row.id for row in pooled if node_id in list_holders(row))
+            request = api.NodeSnapshotsRequest(dataset_ids=ids)
+            answer = await VolumeNodeStub(channel).ListSnapshots(request, timeout=_VOLUME_TIMEOUT_S)
+            clamp_message(answer, FROM_NODE)
+            return answer.snapshots
+
+        holder_ids = {key for row in pooled for key in list_holders(row)}
+        addresses = self._agents.addresses(k for k in holder_ids if not is_down(view.node(k)))
+        answers = await self._agents.ask(addresses, ask, _VOLUME_TIMEOUT_S)
+        silent = (row.node_id for row in pooled if answers.keys().isdisjoint(list_holders(row)))
+        errors = [f"Node {view.node_name(key)} didn't list its snapshots." for key in {*silent}]
+        return merge_snapshots(view, pooled, answers), sorted(errors)
+
+    @asynccontextmanager
+    async def reach_snapshot(self, snapshot: api.VolumeBackup) -> AsyncGenerator[VolumeNodeStub]:
+        """Yield the standby if it has the snapshot, so that production doesn't feel the reading."""
+        async with self._agents.reach(snapshot.node_ids[-1], "The snapshot") as channel:
+            yield VolumeNodeStub(channel)
 
     async def find_copy_ages(self, view: View, datasets: Sequence[api.Dataset]) -> dict[str, int]:
         """Map each dataset's id to the age of its copy in nanoseconds, if its standby tells it."""

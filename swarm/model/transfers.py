@@ -111,7 +111,7 @@ def used_node_ids(transfer: api.Transfer) -> list[str]:
 
 def writes_generation(step: api.VolumeStep) -> bool:
     """Return True if the next generation is incomplete while the step runs."""
-    return step.WhichOneof("action") in ("download", "send", "import_files", "take_over")
+    return step.WhichOneof("action") in ("download", "send", "import_files", "take_over", "clone")
 
 
 def find_result(node: api.Node | None, step_id: str) -> api.StepResult | None:

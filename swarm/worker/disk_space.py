@@ -24,6 +24,7 @@ from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.builtin_images.probe import PROBE_REFERENCE
 from swarm.worker.runtime.driver import LocalImage, Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes.inventory import Inventory
+from swarm.worker.volumes.snapshots.keeper import free_spare_snapshots
 
 log = logging.getLogger(__name__)
 
@@ -124,11 +125,13 @@ class DiskSpace:
         return freed + await self._runtime.images.prune()
 
     async def free_for_image(self) -> bool:
-        """Shrink the pool, or else clean up if that is on. Return True if either has made room."""
+        """Shrink the pool, clean up if that is on, or delete snapshots. Return True after any."""
         if await self._inventory.store.pool.give_way():
             return True
         is_on = self._threshold_percent() < 100
-        return is_on and await self._clean_up("A new image doesn't fit")
+        if is_on and await self._clean_up("A new image doesn't fit"):
+            return True
+        return await free_spare_snapshots(self._inventory)
 
     async def watch(self) -> None:
         """Clean up whenever a disk is fuller than the threshold, until cancelled."""

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 
 import grpc.aio
 
@@ -17,6 +17,7 @@ from swarm.model.limits import FROM_NODE, TREE_INDEX_BYTES_MAX
 from swarm.worker.api.guard import Context, Guard
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.mounts import has_content, may_exist
+from swarm.worker.volumes.contents import dump_snapshot
 from swarm.worker.volumes.file_changes import compare_files, list_skipped
 from swarm.worker.volumes.inventory import measure_copy_ages
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
@@ -122,6 +123,21 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
         return api.NodeProgressResponse(
             transfers=self._steps.list_progress(), pending_generations=pending
         )
+
+    async def ListSnapshots(  # type: ignore[override]
+        self, request: api.NodeSnapshotsRequest, context: Context
+    ) -> api.NodeSnapshotsResponse:
+        answer = api.NodeSnapshotsResponse()
+        for key in request.dataset_ids:
+            answer.snapshots.extend(await self._steps.inventory.store.snapshots.list_snapshots(key))
+        return answer
+
+    async def DumpSnapshot(  # type: ignore[override]
+        self, request: api.DumpBackupRequest, context: Context
+    ) -> AsyncIterator[api.ReadBackupResponse]:
+        async with aclosing(dump_snapshot(self._steps.inventory, request)) as pieces:
+            async for piece in pieces:
+                yield piece
 
     async def ReadRepository(  # type: ignore[override]
         self, request: api.ReadRepositoryRequest, context: Context

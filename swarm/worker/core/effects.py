@@ -452,9 +452,27 @@ class CancelCopy:
 
 @dataclass(frozen=True, slots=True)
 class DeleteCopies:
-    """Delete all snapshots of a dataset, sent or received. The result is CopiesDeleted."""
+    """Delete a dataset's copies, sent or received. The result is CopiesDeleted."""
 
     dataset_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class TakeSnapshot:
+    """Keep a snapshot of a generation, and add its time and volumes. SnapshotEnded follows."""
+
+    snapshot: api.VolumeBackup
+    generation_id: str
+    # If the generation hasn't changed since the snapshot with this id, none is taken.
+    unless_like_id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class DeleteSnapshots:
+    """The result is SnapshotsDeleted. With `frees_space`, the new room is reported before it."""
+
+    snapshots: Sequence[api.VolumeBackup]
+    frees_space: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -472,8 +490,16 @@ class AskStandby:
 
 StandbyEffect = SendCopy | CancelCopy | DeleteCopies | ScrubPool | AskStandby
 
+SnapshotEffect = TakeSnapshot | DeleteSnapshots
+
 DataEffect = (
-    ListGenerations | StoreManifest | DeleteGeneration | RunStep | CancelStep | StandbyEffect
+    ListGenerations
+    | StoreManifest
+    | DeleteGeneration
+    | RunStep
+    | CancelStep
+    | StandbyEffect
+    | SnapshotEffect
 )
 
 TaskEffect = (

@@ -259,6 +259,34 @@ class Supply(NamedTuple):
     total: int
 
 
+@dataclass(frozen=True, slots=True)
+class SnapshotsListed:
+    """All snapshots that the node keeps. The event comes at the start, and after each change."""
+
+    # Maps a dataset's id to its snapshots, oldest first. Each dataset has at least one.
+    snapshots: Mapping[str, Sequence[api.VolumeBackup]]
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotEnded:
+    """The result of TakeSnapshot. If it has made one, SnapshotsListed has come before."""
+
+    dataset_id: str
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotsDeleted:
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class PoolMeasured:
+    """The bytes that tasks can still write to the pool have changed. The total is its disk's."""
+
+    room: Supply
+
+
 class DiskUse(NamedTuple):
     """The state of the disk that holds `folder`."""
 
@@ -548,6 +576,8 @@ GenerationEvent = GenerationsListed | GenerationsListFailed | GenerationChanged
 
 StandbyEvent = CopySent | CopyStored | CopiesDeleted | PoolScrubbed | VolumesFilled | LeasesGranted
 
+SnapshotEvent = SnapshotsListed | SnapshotEnded | SnapshotsDeleted | PoolMeasured
+
 RouterResult = RouterRead | RouterChanged | RouterFailed
 
 NetworkEvent = (
@@ -573,6 +603,7 @@ Event = (
     | StepEnded
     | GenerationEvent
     | StandbyEvent
+    | SnapshotEvent
     | DiscardTasks
     | Received
     | SessionClosed

@@ -24,6 +24,7 @@ from swarm.worker.core.data.copies import Copies
 from swarm.worker.core.data.following import keep_served_files, restore_files
 from swarm.worker.core.data.generations import Generations
 from swarm.worker.core.data.leases import LEASE, PAIR, Leases
+from swarm.worker.core.data.snapshots import Snapshots
 from swarm.worker.core.data.steps import Steps
 from swarm.worker.core.data.volumes import OutsideVolumes, UsableData
 from swarm.worker.core.data.writers import WriterQueue
@@ -93,6 +94,7 @@ class AgentCore:
         self._generations = Generations(node_id, Retries(times.retry_min_s, times.retry_max_s))
         self._leases = Leases(node_id, self._journal)
         self._copies = Copies(self._leases, Retries(times.retry_min_s, times.retry_max_s))
+        self._snapshots = Snapshots(Retries(times.retry_min_s, times.retry_max_s))
         self._usable = UsableData()
         self._network = NetworkCore(node_id, self._journal, self._config.scale)
         self._dependencies = Dependencies()
@@ -191,6 +193,14 @@ class AgentCore:
     def find_copied_dataset(self, dataset_id: str) -> api.Dataset | None:
         return self._copies.find_row(dataset_id)
 
+    def wants_snapshots(self, dataset_id: str) -> bool:
+        """Return True if the node takes the dataset's snapshots as its standby."""
+        return self._snapshots.wants_kept(dataset_id)
+
+    def list_spare_snapshots(self) -> list[api.VolumeBackup]:
+        """Return the snapshots that give way to an image or a download, in that order."""
+        return self._snapshots.list_spare()
+
     def grant_leases(self, node_id: str, request: api.Leases) -> api.Leases:
         """Return the answer to a node that asks its standby for leases."""
         return self._leases.grant_leases(node_id, request)
@@ -205,6 +215,7 @@ class AgentCore:
             self._steps.next_wakeup(),
             self._leases.next_wakeup(),
             self._copies.next_wakeup(),
+            self._snapshots.next_wakeup(),
             self._network.next_wakeup(),
             self._shutdown.next_wakeup() if self._shutdown else None,
         )
@@ -218,6 +229,7 @@ class AgentCore:
         self._out = []
         self._out += self._generations.handle(event, now)
         self._out += self._copies.handle(event, now)
+        self._out += self._snapshots.handle(event, now)
         self._dispatch_event(event, now, now_ns)
         self._out += self._volumes.handle(event, now)
         self._judge_conditions(event, now, now_ns)
@@ -294,7 +306,9 @@ class AgentCore:
             case _:
                 if isinstance(event, events.NetworkEvent):
                     self._network.handle_event(event, now)
-                elif not isinstance(event, events.GenerationEvent | events.StandbyEvent):
+                elif not isinstance(
+                    event, events.GenerationEvent | events.StandbyEvent | events.SnapshotEvent
+                ):
                     self._warn_of(event)
                     self._step_task(event.task_id, event, now, now_ns)
 
@@ -343,6 +357,7 @@ class AgentCore:
         if self._generations.report is not None:
             self._description.data.CopyFrom(self._generations.report)
             self._description.data.waits.extend(self._steps.waits)
+            self._snapshots.add_to_report(self._description.data)
             self._copies.add_to_report(self._description.data)
         del self._description.port_faults[:]
         self._description.port_faults.extend(self._port_faults)
@@ -352,6 +367,7 @@ class AgentCore:
         del self._description.step_results[:]
         self._description.step_results.extend(self._steps.results)
         self._volumes.changed = self._steps.changed = self._copies.changed = False
+        self._snapshots.changed = False
         self._serve_session(
             self._session.handle(events.Described(self._description), now), now, now_ns
         )
@@ -506,6 +522,7 @@ class AgentCore:
         data = data or api.DataAssignments()
         self._leases.assign(data)
         self._copies.assign(data)
+        self._snapshots.assign(data)
         self._out += self._steps.assign(data.steps, now, now_ns)
 
     def _take_task(
@@ -684,16 +701,18 @@ class AgentCore:
         return all(self._network.leased.is_enforced(one) for one in users if one.needs_links)
 
     def _serve_data(self, now: float, now_ns: int) -> None:
-        """Change generations, and start steps and copies. Then tell tasks what they may use."""
+        """Start the work on generations, copies and snapshots. Tell tasks what they may use."""
         generations, steps, machines = self._generations, self._steps, self._tasks.values()
         report = generations.report
         if self._found is not None:
             self._leases.note_enforced(self._is_enforced)
-            self._out += generations.reconcile(machines, steps.busy_ids | self._copies.busy_ids)
+            busy_ids = steps.busy_ids | self._copies.busy_ids | self._snapshots.busy_ids
+            self._out += generations.reconcile(machines, busy_ids)
             self._out += steps.start_steps(machines, generations, now)
             self._out += self._copies.reconcile(generations.active, now)
+        self._out += self._snapshots.reconcile(generations.active, now, now_ns)
         has_news = self._volumes.changed or steps.changed or self._copies.changed
-        if has_news or generations.report != report:
+        if has_news or self._snapshots.changed or generations.report != report:
             self._set_description(self._description, now, now_ns)
         usable = self._find_usable(now)
         if usable != self._usable:

@@ -1,19 +1,24 @@
-"""Copies files to and from a volume for `volume cp`, whether or not a task uses it."""
+"""Copies files to and from a volume for `volume cp`, and out of a snapshot for `backup cp`."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
 from pathlib import Path
 
 from swarm import api
+from swarm.model.text import truncate_id
 from swarm.model.volumes import describe_volume
 from swarm.worker.drivers.monitored.contents import LocalContents
+from swarm.worker.runtime.driver import PathNotFound
 from swarm.worker.runtime.rootfs import sync_file_system
 from swarm.worker.volumes.inventory import AgentView, Inventory
 from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.pool.pool_file import room_bytes
 from swarm.worker.volumes.sandbox import check_root, disk_full
+from swarm.worker.volumes.store import DATA
 
 
 class VolumeContents(LocalContents):
@@ -40,6 +45,31 @@ async def open_volume(
     if key not in agent.datasets or key in agent.pending_generations:
         raise StepFailed(f"The {describe_volume(place.name)} isn't ready on its node. Try again.")
     folder = await inventory.find_volume(key, place.name)
+    names = _list_mounted_names(agent)
+    return _open_folder(inventory, folder, keep_owner=keep_owner, mounted_names=names)
+
+
+async def dump_snapshot(
+    inventory: Inventory, request: api.DumpBackupRequest
+) -> AsyncGenerator[api.ReadBackupResponse]:
+    """Yield a tar archive of a path in a snapshot, with the path's last name at its top."""
+    check_root()
+    snapshot = await inventory.store.snapshots.find_snapshot(request.dataset_id, request.backup_id)
+    folder = snapshot / check_name(request.volume) / DATA
+    contents = _open_folder(inventory, folder, top_name=request.volume)
+    try:
+        async with aclosing(contents.read_files(f"/{request.path}", stat_only=False)) as pieces:
+            async for piece in pieces:
+                if piece.data:
+                    yield api.ReadBackupResponse(data=piece.data)
+    except PathNotFound:
+        raise StepFailed(
+            f"Snapshot {truncate_id(request.backup_id)} has no file or folder {request.volume}/"
+            f"{request.path}. To list a folder, copy it to `-` and pipe that into `tar t`."
+        ) from None
+
+
+def _open_folder(inventory: Inventory, folder: Path, **job: object) -> VolumeContents:
     # The copier follows no link. The path of the node's state may have one, and only that is safe.
     if folder.is_relative_to(root := inventory.store.root):
         folder = root.resolve() / folder.relative_to(root)
@@ -47,8 +77,7 @@ async def open_volume(
     async def list_pids() -> list[int]:
         return []
 
-    job = {"volume": str(folder), "keep_owner": keep_owner}
-    return VolumeContents(list_pids, job | {"mounted_names": _list_mounted_names(agent)})
+    return VolumeContents(list_pids, {"volume": str(folder), **job})
 
 
 def _list_mounted_names(agent: AgentView) -> list[str]:

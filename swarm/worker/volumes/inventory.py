@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -13,7 +13,7 @@ from typing import Protocol
 from swarm import api
 from swarm.host.trees import file_stats, tree_bytes
 from swarm.model.calls.rejections import ErrorKind, volume_in_use_message
-from swarm.model.text import truncate_id
+from swarm.model.text import format_count, truncate_id
 from swarm.model.transfers import name_volumes
 from swarm.model.volumes import binds_folder, describe_volume, is_folder
 from swarm.worker.core.data.volumes import check_missing
@@ -30,6 +30,8 @@ from swarm.worker.runtime.volumes import Volumes
 from swarm.worker.volumes import places
 from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.places import check_name
+from swarm.worker.volumes.pool import btrfs
+from swarm.worker.volumes.pool.snapshot_sizes import measure_snapshots
 from swarm.worker.volumes.store import Store
 
 # The manager waits 4 seconds for a removal. Without an answer, it keeps the volume's row.
@@ -59,6 +61,10 @@ class AgentView(Protocol):
     def accepts_copy(self, node_id: str, label: api.CopyLabel) -> bool: ...
 
     def find_copied_dataset(self, dataset_id: str) -> api.Dataset | None: ...
+
+    def wants_snapshots(self, dataset_id: str) -> bool: ...
+
+    def list_spare_snapshots(self) -> list[api.VolumeBackup]: ...
 
     def grant_leases(self, node_id: str, request: api.Leases) -> api.Leases: ...
 
@@ -158,7 +164,7 @@ class Inventory:
         return view
 
     def measure_space(self) -> tuple[dict[str, int], list[api.DiskItem]]:
-        """Return each volume's bytes, and an item for each other generation. This call blocks."""
+        """Return each volume's bytes, and items for other generations and snapshots. It blocks."""
         bytes_by_volume: dict[str, int] = {}
         others: list[api.DiskItem] = []
         for key, (_, names, _) in self.store.list_generations().items():
@@ -170,7 +176,26 @@ class Inventory:
                 item.name = f"{name_volumes(sizes)} (generation {truncate_id(key)})"
                 item.in_use = True  # Pruning never removes a generation.
                 others.append(item)
-        return bytes_by_volume, others
+        return bytes_by_volume, others + list(self._measure_snapshots())
+
+    def _measure_snapshots(self) -> Iterator[api.DiskItem]:
+        store, pool = self.store, self.store.pool
+        manifests = [one.manifest for one in store.list_generations().values() if one.manifest]
+        for key, snapshots in sorted(store.snapshots.peek_all().items()):
+            paths = [store.snapshots.path_of(key, one.id) for one in snapshots]
+            own = [row for row in manifests if row.id == key]
+            others = {pool.live_of(row.generation.id) for row in own}
+            others |= set(filter(btrfs.is_subvolume, pool.copies_of(key).iterdir())) - {*paths}
+            item = api.DiskItem(kind=api.DISK_ITEM_KIND_SNAPSHOTS, id=key, in_use=True)
+            item.name = f"{format_count(len(paths), 'snapshot')} of "
+            item.name += name_volumes(snapshots[-1].volumes)
+            item.size_bytes = measure_snapshots(paths, others)
+            owner = next((row.owner for row in own), None) or self._find_copied_owner(key)
+            item.stacks.extend([owner.name] if owner.is_stack else [])
+            yield item
+
+    def _find_copied_owner(self, dataset_id: str) -> api.DatasetOwner:
+        return (self.agent.find_copied_dataset(dataset_id) or api.Dataset()).owner
 
     async def find_outside_writers(
         self, names: Iterable[str], volumes: Iterable[api.TaskVolume]

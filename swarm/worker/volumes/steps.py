@@ -42,6 +42,8 @@ from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.pool.pool_file import room_bytes
 from swarm.worker.volumes.receiving import Receiver
 from swarm.worker.volumes.sandbox import DiskFull
+from swarm.worker.volumes.snapshots.clones import clone_data
+from swarm.worker.volumes.snapshots.keeper import SnapshotKeeper, free_spare_snapshots
 from swarm.worker.volumes.standby import copy_sender
 from swarm.worker.volumes.standby.copies import CopyStore
 from swarm.worker.volumes.standby.leases import LeaseCaller
@@ -77,6 +79,7 @@ class Steps:
         self._copies = CopyStore(self._store, dependencies.deliver)
         self._sender = copy_sender.CopySender(self._copies, dependencies.bundle)
         self._scrubber = Scrubber(self._copies, self.inventory, dependencies.deliver)
+        self._keeper = SnapshotKeeper(self._store, dependencies.deliver)
         self._leases = LeaseCaller(dependencies.bundle, dependencies.deliver)
         self.receiver = Receiver(self.inventory, self._copies, dependencies.backups)
         self.importer = Importer(self.inventory)
@@ -87,7 +90,8 @@ class Steps:
         self._live_uploads: LiveUploads = {}
 
     def start(self) -> None:
-        """Begin to report the copies that the node has, their damage, and full volumes."""
+        """Begin to report the node's copies and snapshots, their damage, and full volumes."""
+        self._background.spawn(self._keeper.watch())
         self._background.spawn(self._copies.report_all())
         self._background.spawn(self._scrubber.watch())
         self._background.spawn(watch_volumes(self.inventory, self._node.deliver))
@@ -111,6 +115,8 @@ class Steps:
                 task = self._task_by_step_id.get(step_id)
                 if task is not None and not task.cancelling():
                     task.cancel()
+            case effects.TakeSnapshot() | effects.DeleteSnapshots():
+                self._background.spawn(self._keeper.perform_effect(effect))
             case _:
                 self._perform_for_standby(effect)
 
@@ -281,6 +287,8 @@ class Steps:
                 await self._copy(step, progress)
             case "take_over":
                 return await self._copies.take_over(step.take_over.label, step.next_id)
+            case "clone":
+                await clone_data(step, self._store, self._copies)
             case "import_files":
                 await self.importer.import_files(step, progress)
             case "check":
@@ -318,6 +326,10 @@ class Steps:
     async def _download(self, step: api.VolumeStep, progress: ReportProgress) -> api.StepResult:
         from swarm.worker.volumes.backups.download import download
 
+        disk = self._store.pool.root if step.to_pool else self._store.root
+        while step.download.backup.size_bytes > await asyncio.to_thread(room_bytes, disk):
+            if not await free_spare_snapshots(self.inventory):
+                break
         work = await self._store.make_work_folder(step.transfer_id)
         async with self._open_restic(step.download.repository, work) as restic:
             return api.StepResult(warning=await download(step, restic, self.inventory, progress))

@@ -7,6 +7,7 @@ The store's folder has these paths:
     GENERATION/.pooled        exists if the volumes are in the pool, and has the generation's id
     GENERATION/NAME/_data     a volume's files, if they aren't
     .pool, .pool.*            the btrfs pool, and its file
+    .snapshots/DATASET/       a record for each snapshot that the pool keeps
     TRANSFER/                 a transfer's snapshot, and restic's own files
     .tmp-*                    folders that are being deleted, or that nothing needs after a restart
 
@@ -35,6 +36,7 @@ from swarm.host.background import Background
 from swarm.host.disk import fsync_folder, make_folder, write_durably
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.host.uninterrupted import finish_in_thread
+from swarm.model.limits import FROM_NODE
 from swarm.model.volumes import is_folder
 from swarm.worker.core.events import StoredGeneration
 from swarm.worker.core.network.facts import router_mark
@@ -47,6 +49,7 @@ from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.pool import btrfs
 from swarm.worker.volumes.pool.pool import Pool
 from swarm.worker.volumes.pool.pool_file import POOL_FOLDER
+from swarm.worker.volumes.pool.snapshot_store import SnapshotStore
 from swarm.worker.volumes.sandbox import check_root, printable
 
 log = logging.getLogger(__name__)
@@ -66,6 +69,7 @@ class Store:
     def __init__(self, root: Path, identity: Identity, volumes: Volumes) -> None:
         self.root = root.absolute()
         self.pool = Pool(self.root)
+        self.snapshots = SnapshotStore(self.pool, self.root / ".snapshots")
         self._volumes = volumes
         mark = router_mark(identity.cluster_id, identity.node_id)
         self._memory = Path(f"/run/swarm-transfers-{mark}")
@@ -311,6 +315,33 @@ def entry_name(name: str) -> str:
 def name_file(path: bytes) -> str:
     """Return "VOLUME/FILE" for a path that is relative to a generation's subvolume."""
     return printable(path.replace(f"/{DATA}/".encode(), b"/", 1))
+
+
+def list_volumes(snapshot: Path) -> list[str]:
+    """Return a subvolume's volumes. Raise StepFailed if a link could mislead a task or a tool."""
+    names: list[str] = []
+    for entry in snapshot.iterdir():
+        # A hidden folder is a volume that the sender is deleting.
+        is_hidden, data = entry.name.startswith("."), entry / DATA
+        check_name(entry.name.removeprefix("."))
+        # A volume's entry has no `_data` while its folder is being created.
+        for path in (entry, data):
+            if path.is_symlink() or (path.exists() and not path.is_dir()):
+                raise StepFailed(f"The copy's volume {entry.name} is not an ordinary folder.")
+        if data.exists() and not is_hidden:
+            names.append(entry.name)
+    if len(names) > FROM_NODE.items:
+        raise StepFailed("The copy has too many volumes.")
+    return sorted(names)
+
+
+def check_no_nested(live: Path) -> None:
+    """Raise StepFailed if a snapshot of the generation's subvolume would lack files."""
+    for nested in btrfs.list_nested(live):
+        raise StepFailed(
+            f"A task has created the btrfs subvolume {name_file(bytes(nested.relative_to(live)))}, "
+            "whose files a copy would omit. Move its files to an ordinary folder, and delete it."
+        )
 
 
 def _name_temporary() -> str:

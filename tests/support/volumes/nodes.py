@@ -114,6 +114,12 @@ class StepNode:
     def find_copied_dataset(self, dataset_id: str) -> api.Dataset:
         return api.Dataset(id=dataset_id)
 
+    def wants_snapshots(self, dataset_id: str) -> bool:
+        return dataset_id in self.pairs
+
+    def list_spare_snapshots(self) -> list[api.VolumeBackup]:
+        return []
+
     def grant_leases(self, node_id: str, request: api.Leases) -> api.Leases:
         own = {pair.generation_id for pair in self.pairs.values() if pair.node_id == node_id}
         granted = [key for key in request.generation_ids if key in own]
@@ -128,7 +134,7 @@ class StepNode:
             self._result_by_step_id[event.result.step_id].set_result(event.result)
         elif isinstance(event, events.CopyStored):
             self.copies[event.copy.label.dataset_id] = event.copy
-        else:
+        elif not isinstance(event, events.SnapshotsListed | events.PoolMeasured):
             self.events.put_nowait(event)
 
     def start(self, volumes: Sequence[str] = (), transfer_id: str = TRANSFER, **action: Any) -> str:

@@ -10,6 +10,7 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.host.background import cooperative_iter
+from swarm.manager.agents import NodeVolumes
 from swarm.manager.api.calls.callers import CallContext
 from swarm.manager.api.calls.requests import (
     READ_TIMEOUT_S,
@@ -18,7 +19,7 @@ from swarm.manager.api.calls.requests import (
     slow_on_leader,
 )
 from swarm.manager.core.controlapi import objects, resolve
-from swarm.manager.core.controlapi.data import backup_targets, restores, series
+from swarm.manager.core.controlapi.data import backup_targets, data_references, restores, series
 from swarm.manager.core.controlapi.ownership import stack_of_owner
 from swarm.manager.core.datasets.coverage import (
     find_awaited,
@@ -26,7 +27,7 @@ from swarm.manager.core.datasets.coverage import (
     judge_state_coverage,
     judge_volumes,
 )
-from swarm.manager.core.datasets.rows import list_users
+from swarm.manager.core.datasets.rows import list_users, of_owner
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.requests import rights
 from swarm.manager.core.requests.requests import RequestIds
@@ -44,6 +45,7 @@ _DATASETS_PER_TURN = 50
 @dataclass
 class BackupTargetMethods(ControlRequests):
     image_nodes: ImageNodes
+    node_volumes: NodeVolumes
 
     @slow_on_leader
     async def CreateBackupTarget(
@@ -132,24 +134,76 @@ class BackupTargetMethods(ControlRequests):
     async def ListBackups(
         self, request: api.ListBackupsRequest, context: CallContext
     ) -> api.ListBackupsResponse:
-        _, repository, found = await self._read_own(request, context)
+        answer = api.ListBackupsResponse()
+        await self.read(context)
+        if request.with_snapshots and not request.target:
+            snapshots, answer.errors[:] = await self._list_snapshots(request.name)
+            answer.snapshots.extend(one for one in snapshots if self._may_see(context, one.owner))
+            if not restores.has_origin(self.store, request.name):
+                return answer
+        try:
+            _, repository, found = await self._read_own(request, context)
+        except FailedPrecondition as error:
+            if not answer.snapshots:
+                raise
+            answer.errors.append(error.message)
+            return answer
         living = series.list_living_series(self.store, repository)
         for backup in found:
             backup.has_series_ended = backup.series not in living
-        return api.ListBackupsResponse(backups=found)
+        answer.backups.extend(found)
+        return answer
 
     async def ReadBackup(
         self, request: api.ReadBackupRequest, context: CallContext
     ) -> AsyncIterator[api.ReadBackupResponse]:
-        target, repository, found = await self._read_own(request, context)
-        dump = restores.find_file(self.store, request, found)
-        dump.repository.CopyFrom(open_as_owner(self.store, target, repository))
+        await self.read(context)
+        found = [one for one in await self.find_saved(request) if self._may_see(context, one.owner)]
+        backup, dump = restores.find_file(self.store, request, found)
         try:
+            if backup.is_snapshot:
+                dump.dataset_id = backup.dataset_id
+                async with self.node_volumes.reach_snapshot(backup) as node:
+                    async for piece in node.DumpSnapshot(dump):
+                        yield piece
+                return
+            origin = restores.find_origin(self.store, request.name, request.target)
+            dump.repository.CopyFrom(open_as_owner(self.store, *origin))
             async with self.image_nodes.local_channel() as channel:
                 async for piece in VolumeNodeStub(channel).DumpBackup(dump):
                     yield piece
         except grpc.aio.AioRpcError as error:
-            raise FailedPrecondition(f"On {self.manager.hostname}: {error.details()}") from None
+            reader_id = backup.node_ids[-1] if backup.is_snapshot else ""
+            name = self.store.node_name(reader_id) if reader_id else self.manager.hostname
+            raise FailedPrecondition(f"On {name}: {error.details()}") from None
+
+    async def find_saved(
+        self, request: api.CreateTransferRequest | api.ReadBackupRequest
+    ) -> list[api.VolumeBackup]:
+        """Return the backups and snapshots that a request chooses from, oldest first.
+
+        A snapshot needs no target, so it can be had while the target is down.
+        """
+        snapshots: list[api.VolumeBackup] = []
+        has_origin = restores.has_origin(self.store, request.name)
+        if not request.target and (request.backup_id or request.at_ns or not has_origin):
+            snapshots, errors = await self._list_snapshots(request.name)
+            if errors and not (has_origin and request.backup_id):
+                raise FailedPrecondition(f"{errors[0]} Try again, or name a backup by its ID.")
+            if snapshots and (not has_origin or restores.names_snapshot(request, snapshots)):
+                return snapshots
+        origin = restores.find_origin(self.store, request.name, request.target)
+        try:
+            backups = await self._read_repository(*origin)
+        except FailedPrecondition:
+            if not (request.at_ns and any(one.taken_at_ns <= request.at_ns for one in snapshots)):
+                raise
+            return snapshots
+        return sorted([*backups, *snapshots], key=lambda one: one.taken_at_ns)
+
+    async def _list_snapshots(self, name: str) -> tuple[list[api.VolumeBackup], list[str]]:
+        datasets = of_owner(self.store, data_references.find_repository(self.store, name))
+        return await self.node_volumes.list_snapshots(self.store, datasets)
 
     async def PruneBackups(
         self, request: api.PruneBackupsRequest, context: CallContext
@@ -167,7 +221,7 @@ class BackupTargetMethods(ControlRequests):
 
     async def _read_own(
         self,
-        request: api.ListBackupsRequest | api.ReadBackupRequest | api.PruneBackupsRequest,
+        request: api.ListBackupsRequest | api.PruneBackupsRequest,
         context: CallContext,
     ) -> tuple[api.BackupTarget, str, list[api.VolumeBackup]]:
         """Return the target and repository that a request means, and the caller's backups there."""

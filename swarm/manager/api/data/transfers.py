@@ -5,12 +5,11 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.manager.agents import NodeVolumes
 from swarm.manager.api.calls.callers import CallContext
 from swarm.manager.api.calls.requests import READ_TIMEOUT_S, on_leader, slow_on_leader
 from swarm.manager.api.data.backup_targets import BackupTargetMethods
 from swarm.manager.core.controlapi import objects
-from swarm.manager.core.controlapi.data import restores, transfers
+from swarm.manager.core.controlapi.data import transfers
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.requests.requests import RequestIds
 from swarm.manager.core.scheduler.destinations import dataset_of
@@ -27,8 +26,6 @@ _IDS_PER_ROW = 3
 
 @dataclass
 class TransferMethods(BackupTargetMethods):
-    node_volumes: NodeVolumes
-
     @slow_on_leader
     async def CreateTransfer(
         self, request: api.CreateTransferRequest, caller: api.Caller
@@ -37,9 +34,8 @@ class TransferMethods(BackupTargetMethods):
         if not self.is_done(request.request_id):
             await self.manager.read(READ_TIMEOUT_S)
             found: Sequence[api.VolumeBackup] = ()
-            if request.kind == api.TRANSFER_KIND_RESTORE:
-                origin = restores.find_origin(self.store, request.name, request.target)
-                found = await self._read_repository(*origin)
+            if request.kind == api.TRANSFER_KIND_RESTORE and not request.for_preview:
+                found = await self.find_saved(request)
 
             def build() -> api.Transaction:
                 ids = RequestIds(request.request_id)
@@ -53,12 +49,12 @@ class TransferMethods(BackupTargetMethods):
                 planned = (
                     one.create.transfer for one in transaction.changes if one.HasField("create")
                 )
-                answer.transfers.extend(_view_of(self.store, row) for row in planned)
+                answer.transfers.extend(show_transfer(self.store, row) for row in planned)
                 await self._add_copy_ages(answer.transfers)
                 return answer
             await self.commit(caller, request.request_id, build)
-        created = _find_created(self.store, request.request_id)
-        answer.transfers.extend(_view_of(self.store, row) for row in created)
+        created = find_created(self.store, request.request_id)
+        answer.transfers.extend(show_transfer(self.store, row) for row in created)
         return answer
 
     async def SendArchive(
@@ -86,7 +82,7 @@ class TransferMethods(BackupTargetMethods):
         store = self.store
         named = filter(None, (store.get(api.Transfer, key) for key in request.ids))
         rows = sorted(named if request.ids else store.rows(api.Transfer), key=_age_order)
-        views = [_view_of(store, row) for row in rows]
+        views = [show_transfer(store, row) for row in rows]
         if request.with_progress:
             busy = [view for view in views if _keeps_nodes_busy(view.transfer)]
             await self._add_progress(busy, is_awaited=bool(request.ids))
@@ -154,7 +150,7 @@ def _age_order(transfer: api.Transfer) -> tuple[int, str]:
     return transfer.meta.created_at_ns, transfer.id
 
 
-def _find_created(view: View, request_id: str) -> Iterator[api.Transfer]:
+def find_created(view: View, request_id: str) -> Iterator[api.Transfer]:
     """Yield the rows that a request has created, perhaps in an earlier attempt."""
     ids, misses = RequestIds(request_id), 0
     while misses < _IDS_PER_ROW:
@@ -164,7 +160,7 @@ def _find_created(view: View, request_id: str) -> Iterator[api.Transfer]:
             yield row
 
 
-def _view_of(view: View, transfer: api.Transfer) -> api.TransferView:
+def show_transfer(view: View, transfer: api.Transfer) -> api.TransferView:
     dataset = dataset_of(view, transfer)
     is_there = transfer.node_id == dataset.node_id or view.node(transfer.node_id) is None
     is_lost = bool(transfer.node_id) and is_down(view.node(transfer.node_id))

@@ -25,9 +25,18 @@ class ServiceChanges(ControlRequests):
     node_volumes: NodeVolumes
 
     async def change_services(
-        self, caller: api.Caller, request_id: str, build: Callable[[], api.Transaction]
+        self,
+        caller: api.Caller,
+        request_id: str,
+        build: Callable[[], api.Transaction],
+        defer: Callable[[api.Transaction], api.Transaction] | None = None,
+        *,
+        dry_run: bool = False,
     ) -> list[str]:
-        """Commit a transaction, and return the warnings about its services' data and sites."""
+        """Commit a transaction, and return the warnings about its services' data and sites.
+
+        `defer` gets the checked transaction, and returns the one to commit in its place.
+        """
         warnings: list[str] = []
         paths_by_node: dict[str, set[str]] | None = None
 
@@ -40,12 +49,21 @@ class ServiceChanges(ControlRequests):
             warnings[:] = warn_of_data(self.store, transaction)
             warnings.extend(warn_of_interruptions(self.store, transaction))
             warnings.extend(domains.warn_of_changes(self.store, transaction))
-            return transaction
+            if defer is None:
+                return transaction
+            self.check_dry_run(caller, transaction)
+            return defer(transaction)
+
+        async def commit() -> None:
+            if dry_run:
+                self.check_dry_run(caller, build_and_warn())
+            else:
+                await self.commit(caller, request_id, build_and_warn)
 
         try:
-            await self.commit(caller, request_id, build_and_warn)
+            await commit()
         except _NotAskedError as asked:
             find = self.node_volumes.find_paths
             paths_by_node = await find(asked.paths, asked.node_ids, needs_content=True)
-            await self.commit(caller, request_id, build_and_warn)
+            await commit()
         return warnings

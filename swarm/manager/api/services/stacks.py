@@ -6,6 +6,7 @@ from swarm import api
 from swarm.host.background import cooperative_iter
 from swarm.manager.api.calls.callers import CallContext
 from swarm.manager.api.calls.requests import on_leader
+from swarm.manager.api.services.data_rollbacks import start_data_rollback
 from swarm.manager.api.services.service_changes import ServiceChanges
 from swarm.manager.core.controlapi.ownership import find_source
 from swarm.manager.core.controlapi.services.node_support import warn_of_missing_names
@@ -20,6 +21,7 @@ from swarm.manager.core.controlapi.stacks import (
 from swarm.manager.core.controlapi.stacks.release_result import specs_of
 from swarm.manager.core.controlapi.warnings.interruptions import list_gaps
 from swarm.manager.core.controlapi.warnings.services import find_warnings_of_all, warn_of_open_ports
+from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests.requests import RequestIds
 from swarm.model.services.autoscaling import warn_of_ignored_count
 from swarm.model.services.defaults import REPLICAS
@@ -70,6 +72,10 @@ class StackMethods(ServiceChanges):
     async def RollbackStack(
         self, request: api.RollbackStackRequest, caller: api.Caller
     ) -> api.RollbackStackResponse:
+        if request.with_data:
+            return await start_data_rollback(self, request, caller)
+        if request.dry_run:
+            raise InvalidRequest("Only a rollback with data has a dry run. Ask for a plan instead.")
         answers: list[api.RollbackStackResponse] = []
 
         def build() -> api.Transaction:

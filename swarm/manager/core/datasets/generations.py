@@ -50,6 +50,7 @@ def begin_generation(
 def without_data(view: View, dataset: api.Dataset, key: str, now_ns: int) -> api.Dataset:
     """Return the dataset as unplaced and empty. Its backups must not expire the lost data's."""
     empty = api.Dataset(id=dataset.id, meta=dataset.meta, owner=dataset.owner)
+    empty.cloned_from = dataset.cloned_from
     empty.generation.CopyFrom(begin_generation(view, key, [dataset.generation], "", now_ns))
     if not rows.is_per_node_dataset(dataset):
         kept = (volume for volume in dataset.volumes if not volume.device)

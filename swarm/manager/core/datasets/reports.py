@@ -52,7 +52,7 @@ def list_reported(node: api.Node) -> Iterator[api.Dataset]:
 
 def _is_valid(row: api.Dataset) -> bool:
     names = [volume.name for volume in row.volumes]
-    plain = [row.owner.name, *filter(None, [row.owner.service])]
+    plain = [row.owner.name, *filter(None, [row.owner.service, row.cloned_from])]
     return (
         all(map(_ID.fullmatch, (row.id, row.generation.id)))
         and row.generation.origin.isprintable()
@@ -178,6 +178,7 @@ def _has_forked(view: View, ours: api.Dataset, theirs: api.Dataset) -> bool:
 def _adopt(ours: api.Dataset, theirs: api.Dataset, node: api.Node) -> api.Dataset:
     adopted = copy_with(ours, node_id=node.id, hostname=hostname_of(node))
     adopted.owner.CopyFrom(theirs.owner)
+    adopted.cloned_from = ours.cloned_from or theirs.cloned_from
     adopted.generation.CopyFrom(theirs.generation)
     if (theirs.generation.id, node.id) != (ours.generation.id, ours.node_id):
         adopted.standby_node_id = adopted.lease_id = ""

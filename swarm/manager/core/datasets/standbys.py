@@ -261,17 +261,18 @@ def list_obsolete_copies(view: View, node_id: str) -> Iterator[str]:
         dataset = view.get(api.Dataset, copy.label.dataset_id)
         if dataset is None:
             yield from () if may_lack_datasets(view) else [copy.label.dataset_id]
-        elif is_confirmed(view, dataset) and _is_readable(view, dataset):
+        elif is_confirmed(view, dataset) and needs_no_former_standby(view, dataset):
             is_paired = node_id in (dataset.node_id, dataset.standby_node_id)
-            if not dataset.standby_node_id or (not is_paired and find_copy(view, dataset)):
-                yield dataset.id
+            yield from () if is_paired and dataset.standby_node_id else [dataset.id]
 
 
-def _is_readable(view: View, dataset: api.Dataset) -> bool:
+def needs_no_former_standby(view: View, dataset: api.Dataset) -> bool:
+    """Return True if the dataset's node can read it, and its standby, if any, has a copy."""
     node = view.node(dataset.node_id)
     if node is None or is_down(node):
         return False
-    return has_working_pool(node) or not dataset.generation.is_in_pool
+    is_readable = has_working_pool(node) or not dataset.generation.is_in_pool
+    return is_readable and (not dataset.standby_node_id or find_copy(view, dataset) is not None)
 
 
 def summarize_failover(view: View, dataset: api.Dataset, failover: api.Failover) -> str:

@@ -196,8 +196,8 @@ class Sessions:
         elif isinstance(row, api.Service):
             if affects_keepers(change):
                 self._resend_duties(_keepers_of((change.old, change.new), view), now)
-            # The steps of a failover follow the service's labels.
-            guarded = (one for one in rows.of_service(view, row) if one.standby_node_id)
+            # The steps of a failover and the snapshots follow the service's labels.
+            guarded = (one for one in rows.of_service(view, row) if one.generation.is_in_pool)
             self._resend_data(guarded if change.old is not None else (), view, now)
         elif isinstance(row, api.ServiceRevision) and change.old and change.new:
             # An upgrade has converted the revision, so its next task needs it again.

@@ -16,8 +16,10 @@ from swarm.manager.core.cluster.ca_rotation import CaRotation
 from swarm.manager.core.cluster.feature_level import FeatureLevel
 from swarm.manager.core.cluster.roles import Membership, ProposeConfChange, TransferLeadership
 from swarm.manager.core.consensus.raft import Status
+from swarm.manager.core.datasets.snapshots import holds_release
 from swarm.manager.core.dispatcher.liveness import Liveness
 from swarm.manager.core.dispatcher.node_rows import NodeRows
+from swarm.manager.core.leader.data_rollbacks import DataRollbacks
 from swarm.manager.core.leader.release_recorder import ReleaseRecorder
 from swarm.manager.core.leader.site_checker import SiteChecker
 from swarm.manager.core.leader.suspension import Suspension
@@ -57,6 +59,7 @@ from swarm.manager.core.store.image_names import find_revisions
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, Row
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.store.reverse_index import ReverseIndex
+from swarm.manager.core.transfers.release_snapshots import ReleaseSnapshots
 from swarm.manager.core.transfers.standby_keeper import StandbyKeeper
 from swarm.manager.core.transfers.work_queue import TransferQueue
 from swarm.model.calls.rate_limit import RateLimit
@@ -136,7 +139,7 @@ class Reconciler:
         self._budget = budget or Budget()
         self._scale = scale or Scale()
         self._quarantine = Quarantine()
-        self._scheduler = Scheduler(self._quarantine, self._scale)
+        self._scheduler = Scheduler(self._quarantine, self._scale, awaits_snapshots=autopilot)
         self.liveness = Liveness(self._quarantine, self._scale)
         self._work_queue = WorkQueue[PassContext]()
         self._rollouts = Rollouts(autopilot=autopilot)
@@ -160,6 +163,8 @@ class Reconciler:
                 Rebalancer(): Stage.AFTER_ORCHESTRATORS,
                 # The scheduler must see a transfer's hold end only once that is committed.
                 TransferQueue(): Stage.AFTER_SCHEDULER,
+                DataRollbacks(): Stage.AFTER_SCHEDULER,
+                ReleaseSnapshots(): Stage.AFTER_SCHEDULER,
                 StandbyKeeper(self.liveness.was_alive_since): Stage.AFTER_SCHEDULER,
                 PulledImagePlacement(): Stage.AFTER_SCHEDULER,
                 ReplacedImages(): Stage.AFTER_SCHEDULER,
@@ -434,6 +439,8 @@ class Reconciler:
             one if isinstance(one, api.Dataset) else api.Dataset()
             for one in (change.old, change.new)
         )
+        if holds_release(old) and old.release_snapshot != new.release_snapshot:
+            self._scheduler.retry_stack(old.owner.name, view)
         before, after = (
             (one.node_id, one.generation.id, bool(one.forks), [v.name for v in one.volumes])
             for one in (old, new)
@@ -449,6 +456,11 @@ class Reconciler:
         if new.node_id and is_locking(old) != is_locking(new):
             self._scheduler.node_changed(new.node_id, view)
             self._queue_node_slots(new.node_id, view)
+        if new.HasField("rollback") and is_locking(old) != is_locking(new):
+            self._scheduler.retry_stack(new.owner.name, view)
+            for service in view.services_of_stack(new.owner.name):
+                for task in view.tasks_of_service(service.id):
+                    self._work_queue.add_slot(slot_key(task))
 
     def _task_removed(self, task: api.Task, view: View) -> None:
         self._scheduler.task_removed(task)

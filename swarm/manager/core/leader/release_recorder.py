@@ -46,6 +46,8 @@ class ReleaseRecorder(Controller):
             self._visit_count_by_release.pop(row.id, None)
             for entry in row.services:
                 self._stack_by_service.pop(entry.service_id, None)
+        elif isinstance(row, api.Dataset) and row.release_snapshot.id:
+            self._dirty_stacks[row.owner.name] = None
         elif isinstance(row, api.Node) and is_down(row):
             for task in view.tasks_of_node(row.id):
                 self.retry_row(task, view)

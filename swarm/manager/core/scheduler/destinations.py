@@ -8,7 +8,7 @@ from functools import cached_property
 from itertools import filterfalse
 
 from swarm import api
-from swarm.manager.core.datasets import rows, standbys
+from swarm.manager.core.datasets import rows, snapshots, standbys
 from swarm.manager.core.datasets.generations import transfers_of
 from swarm.manager.core.datasets.policy import data_folders, find_target_node, specs_of_owner
 from swarm.manager.core.datasets.rows import Replica
@@ -75,8 +75,8 @@ def _why_never_runs(node: api.Node, service: str, demand: Demand) -> str:
 
 
 def wants_pool(view: View, nodes: NodeSet, dataset: api.Dataset) -> bool:
-    """Return True if a new dataset can get a standby, which is worth the pool's slower writes."""
-    return Destinations(view, nodes, dataset).wants_pool()
+    """Return True if a standby or declared snapshots are worth the pool's slower writes."""
+    return snapshots.asks_for_pool(view, dataset) or Destinations(view, nodes, dataset).wants_pool()
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,7 @@ from typing import NamedTuple
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
 from swarm.manager.core.allocator.data_paths import why_no_networks
+from swarm.manager.core.datasets import snapshots
 from swarm.manager.core.datasets.bind_sources import list_path_holders, require_found_paths
 from swarm.manager.core.datasets.members import Assignment
 from swarm.manager.core.datasets.mounts import locate_data, may_have_data
@@ -87,10 +88,14 @@ def is_unneeded(view: View, task: api.Task) -> bool:
 
 
 class Scheduler:
-    """Assigns tasks to nodes. Report task and node changes to it, then call `run`."""
+    """Assigns tasks to nodes. Report task and node changes to it, then call `run`.
 
-    def __init__(self, quarantine: Quarantine, scale: Scale) -> None:
+    It drops the tasks that wait for a snapshot or a rollback, until `retry_stack` is called.
+    """
+
+    def __init__(self, quarantine: Quarantine, scale: Scale, *, awaits_snapshots: bool) -> None:
         self._quarantine = quarantine
+        self._awaits_snapshots = awaits_snapshots
         self.nodes = NodeSet(quarantine, scale)
         self._rankings = Rankings(self.nodes)
         # OrderedDict makes it cheap to pop tasks from the front.
@@ -148,6 +153,13 @@ class Scheduler:
         for key in self._blocked:
             if key.slot or key.node_id:
                 self._queue.setdefault(key, OrderedDict())
+
+    def retry_stack(self, stack: str, view: View) -> None:
+        """Queue the stack's tasks again, after its snapshot or its rollback has ended."""
+        for service in view.services_of_stack(stack):
+            for task in filter(needs_node, view.tasks_of_service(service.id)):
+                with self._quarantine.guard(api.TABLE_SERVICE, service.id):
+                    self.task_changed(task, view)
 
     def retry_shortages(self) -> None:
         """Requeue the tasks that are waiting for a free IP address."""
@@ -359,7 +371,7 @@ class Scheduler:
         while ids and len(tasks) < most:
             task_id, _ = ids.popitem(last=False)
             task = draft.task(task_id)
-            if task is None or is_removed or not needs_node(task) or is_unneeded(draft, task):
+            if task is None or is_removed or not needs_node(task) or self._must_wait(draft, task):
                 self._group_of.pop(task_id, None)
             elif (is_common and self._find_usable_home(draft, task)) or (
                 is_mixed and volume_affinity.affinity_of(draft, self.nodes, task) is not None
@@ -369,6 +381,13 @@ class Scheduler:
             else:
                 tasks.append(task)
         return tasks
+
+    def _must_wait(self, view: View, task: api.Task) -> bool:
+        return (
+            is_unneeded(view, task)
+            or snapshots.find_stopping_rollback(view, task) is not None
+            or (self._awaits_snapshots and snapshots.waits_for_snapshot(view, task))
+        )
 
     def _choose_nodes(
         self, draft: Draft, key: GroupKey, tasks: Sequence[api.Task], now_ns: int

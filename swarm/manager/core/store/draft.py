@@ -24,6 +24,7 @@ from swarm.manager.core.store.kinds import (
     noun_of,
     table_of,
 )
+from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.store.retention import needs_pruning
 from swarm.manager.core.store.task_index import is_unassigned
 from swarm.manager.core.store.view import View
@@ -69,6 +70,16 @@ class Draft(View):
     def delete(self, table: api.Table.ValueType, key: str) -> None:
         """Delete an object. Raise ValueError if it doesn't exist."""
         self._record_change(table, key, self._require_row(table, key), None)
+
+    def apply_changes(self, changes: Iterable[api.Change]) -> None:
+        """Make a transaction's changes of whole rows. Their versions aren't checked."""
+        for change in changes:
+            if change.HasField("create"):
+                self.create(unwrap(change.create)[1])
+            elif change.HasField("replace"):
+                self.replace(unwrap(change.replace)[1])
+            else:
+                self.delete(change.delete.table, change.delete.id)
 
     def undo_changes(self, concerns: Callable[[StoreObject], bool]) -> None:
         """Revert the changes to all objects that match the predicate `concerns`."""

@@ -107,9 +107,13 @@ def by_outside_volume(node: api.Node) -> Sequence[str]:
 
 
 def by_reported_dataset(node: api.Node) -> list[str]:
-    """Index a node under the datasets of which it has an old generation or a copy."""
+    """Index a node under the datasets of which it has an old generation, a copy or snapshots."""
     data = node.description.data
-    return [*(row.id for row in data.generations), *(one.label.dataset_id for one in data.copies)]
+    return [
+        *(row.id for row in data.generations),
+        *(one.label.dataset_id for one in data.copies),
+        *(one.dataset_id for one in data.snapshots),
+    ]
 
 
 def by_reported_incarnation(node: api.Node) -> list[tuple[int, bool]]:

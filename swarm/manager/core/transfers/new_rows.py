@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm import api
-from swarm.manager.core.datasets import standbys
+from swarm.manager.core.datasets import snapshots, standbys
 from swarm.manager.core.datasets.generations import find_reported
 from swarm.manager.core.scheduler.destinations import dataset_of, wants_pool
 from swarm.manager.core.scheduler.nodes import NodeSet
@@ -39,6 +39,8 @@ def new_failover(dataset: api.Dataset, key: str, next_id: str) -> api.Transfer:
 
 def goes_to_pool(view: View, nodes: NodeSet, transfer: api.Transfer) -> bool:
     """Return the value of `to_pool`. The transfer must have its destination."""
+    if transfer.backup.is_snapshot:
+        return True
     is_import = transfer.kind == api.TRANSFER_KIND_IMPORT
     dataset = imports.choose_dataset(view, transfer) if is_import else dataset_of(view, transfer)
     if transfer.kind == api.TRANSFER_KIND_RETURN:
@@ -52,5 +54,5 @@ def goes_to_pool(view: View, nodes: NodeSet, transfer: api.Transfer) -> bool:
         return is_in_pool
     there = copy_with(dataset, node_id=transfer.to_node_id)
     if is_in_pool and transfer.to_node_id != dataset.node_id:
-        return not standbys.why_no_standby(view, there)
+        return not standbys.why_no_standby(view, there) or snapshots.asks_for_pool(view, there)
     return wants_pool(view, nodes, there)

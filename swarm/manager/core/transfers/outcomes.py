@@ -15,6 +15,7 @@ from swarm.manager.core.transfers import imports
 from swarm.manager.core.transfers.migrations import repeat_migrations
 from swarm.model.limits import ANCESTORS_MAX, FAILOVERS_MAX, LACKS_MAX, TRANSFER_ERROR_MAX
 from swarm.model.messages import copy_with
+from swarm.model.snapshots import is_awaited, is_preview_clone
 from swarm.model.text import blank_unprintable, ellipsis, truncate_id
 from swarm.model.transfers import is_backup, is_in_place, is_move, name_volumes
 
@@ -128,9 +129,15 @@ def record_generation(ctx: PassContext, transfer: api.Transfer, copied_at_ns: in
         ended.warning = standbys.describe_failover(draft, new, new.failovers[-1])
     else:
         _record_replacement(draft, new.backup, transfer)
+    if is_preview_clone(transfer):
+        new.cloned_from = transfer.backup.owner.name
+    # A rollback's code is as old as its data, so it needs no migration.
+    is_rollback = transfer.HasField("rollback")
+    if is_rollback and is_awaited(new.release_snapshot):
+        new.release_snapshot.replaced_generation_id = transfer.generation_id
     draft.replace(ended)
     rows.write_dataset(draft, new)
-    if transfer.kind not in (api.TRANSFER_KIND_IMPORT, api.TRANSFER_KIND_MOVE):
+    if not is_rollback and transfer.kind not in (api.TRANSFER_KIND_IMPORT, api.TRANSFER_KIND_MOVE):
         repeat_migrations(ctx, new, copied_at_ns)
 
 
@@ -191,10 +198,13 @@ def _source_of(transfer: api.Transfer) -> str:
 
 def _describe_origin(transfer: api.Transfer, old: api.Dataset) -> str:
     names = name_volumes(volume.name for volume in transfer.volumes)
+    if is_preview_clone(transfer):
+        return as_text(f"cloned from {transfer.backup.owner.name}")
+    noun = "snapshot" if transfer.backup.is_snapshot else "backup"
     text = {
         api.TRANSFER_KIND_MOVE: f"moved from {old.hostname}",
         api.TRANSFER_KIND_FAILOVER: f"failed over from {old.hostname}",
-        api.TRANSFER_KIND_RESTORE: f"restored from backup {truncate_id(transfer.backup.id)}",
+        api.TRANSFER_KIND_RESTORE: f"restored from {noun} {truncate_id(transfer.backup.id)}",
         api.TRANSFER_KIND_RETURN: f"returned to {truncate_id(_source_of(transfer))}",
         api.TRANSFER_KIND_IMPORT: f"imported {names}",
     }.get(transfer.kind, f"abandoned {names}")
@@ -229,7 +239,8 @@ def _record_replacement(view: View, status: api.BackupStatus, transfer: api.Tran
     """Begin a new series, so that the new data expires no backup of what it replaces."""
     for field in ("series", "attempted_at_ns", "planned_at_ns", "error", "warning", "shortfall"):
         status.ClearField(field)
-    backup = transfer.backup
+    if (backup := transfer.backup).is_snapshot:
+        return
     # If the latest backup is of data that had started empty, a restore must still ask.
     if backup.id and backup.taken_at_ns >= status.first_at_ns:
         status.first_at_ns = 0

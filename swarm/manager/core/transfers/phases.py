@@ -66,6 +66,12 @@ def advance_transfer(ctx: PassContext, key: str) -> int | None:
     return None
 
 
+def is_ready_to_end(ctx: PassContext, transfer: api.Transfer) -> bool:
+    """Return True if the tasks of a committed transfer have stopped, and it may take effect."""
+    is_stopping = transfer.phase == _STOPPING and not ctx.draft.has_changed(transfer)
+    return is_stopping and _may_leave_phase(ctx.draft, transfer) and not _find_error(ctx, transfer)
+
+
 def _has_lost_manager(view: View, transfer: api.Transfer) -> bool:
     """Return True if another manager must open the repository, and one is free."""
     if transfer.phase != _PREPARING or not needs_preparing(transfer):
@@ -107,6 +113,8 @@ def _may_leave_phase(draft: Draft, transfer: api.Transfer) -> bool:
 def _finish_phase(ctx: PassContext, transfer: api.Transfer) -> None:
     draft = ctx.draft
     dataset, phases = dataset_of(draft, transfer), _PHASES_BY_KIND[transfer.kind]
+    if transfer.backup.is_snapshot and not transfer.target_node_id:
+        phases = (_COPYING, _STOPPING)
     is_by_copy = moves_by_copy(transfer, dataset)
     later = [one for one in (*phases, *[_TAKEOVER] * is_by_copy) if one > transfer.phase]
     if later:
@@ -121,6 +129,6 @@ def _finish_phase(ctx: PassContext, transfer: api.Transfer) -> None:
         draft.replace(changed)
     elif is_backup(transfer):
         outcomes.record_backup(draft, transfer, next(_results(draft, transfer))[1], ctx.now_ns)
-    else:
+    elif not transfer.HasField("rollback"):  # The leader ends those together with their release.
         copied_at_ns = max((one.copied_at_ns for _, one in _results(draft, transfer)), default=0)
         outcomes.record_generation(ctx, transfer, copied_at_ns)

@@ -12,17 +12,20 @@ from swarm.manager.core.datasets import generations, rows, standbys
 from swarm.manager.core.datasets.coverage import advise_on_loss
 from swarm.manager.core.datasets.gaps import describe_gaps, list_owners_gaps, name_gaps
 from swarm.manager.core.datasets.policy import list_saved
+from swarm.manager.core.datasets.snapshots import list_holders
 from swarm.manager.core.scheduler.destinations import Destinations, dataset_of
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.transfers import imports
 from swarm.manager.core.transfers.concurrency_limits import find_waiting_restores
+from swarm.model.cluster.features import SNAPSHOT_LEVEL, level_of_cluster
 from swarm.model.failover import AUTO
 from swarm.model.limits import DATASET_VOLUMES_MAX
 from swarm.model.nodes.conditions import is_shutting_down
-from swarm.model.text import capitalize
-from swarm.model.transfers import is_backup, is_in_place, is_running
+from swarm.model.snapshots import is_preview_clone
+from swarm.model.text import capitalize, join_names
+from swarm.model.transfers import has_ended, is_backup, is_in_place, is_running
 from swarm.model.volumes import describe_volume, is_folder
 
 TEST_RESTORE = "This cluster is a test restore, so it writes to no backup target."
@@ -57,6 +60,10 @@ def _list_unmet_preconditions(view: View, nodes: NodeSet, transfer: api.Transfer
         yield from _check_saved(view, transfer, dataset)
         return
     yield from _as_sentence(generations.describe_awaited(view))
+    if transfer.backup.is_snapshot:
+        yield from _check_snapshot(view, transfer)
+    if transfer.HasField("rollback"):
+        yield from _check_rollback(view, transfer)
     if transfer.kind == api.TRANSFER_KIND_MOVE:
         yield from _check_movable(view, transfer, dataset)
     elif transfer.kind == api.TRANSFER_KIND_FAILOVER:
@@ -141,6 +148,34 @@ def _check_replaced(view: View, transfer: api.Transfer, dataset: api.Dataset) ->
             yield from imports.check_outside_writers(view, transfer, volume.device)
 
 
+def _check_snapshot(view: View, restore: api.Transfer) -> Iterator[str]:
+    if level_of_cluster(view.cluster()) < SNAPSHOT_LEVEL:
+        yield "Snapshots need an upgraded cluster. Finish with `swarmctl cluster upgrade`."
+    if restore.to_node_id not in restore.backup.node_ids:
+        names = join_names([view.node_name(key) for key in restore.backup.node_ids])
+        yield (
+            f"The snapshot is only on {names}. Restore it there, and move the data afterwards "
+            "with `swarmctl volume move`."
+        )
+    if is_preview_clone(restore) and restore.phase <= api.TRANSFER_PHASE_COPYING:
+        source = view.get(api.Dataset, restore.backup.dataset_id) or api.Dataset()
+        # The old node of a move may still have an older copy.
+        if list_holders(source)[: len(restore.backup.node_ids)] != restore.backup.node_ids:
+            yield "The source's data was removed or moved meanwhile. Run the command again."
+        if restore.target_node_id and restore.phase < api.TRANSFER_PHASE_COPYING:
+            yield from _check_node(view, restore.target_node_id, "has the source's data")
+
+
+def _check_rollback(view: View, transfer: api.Transfer) -> Iterator[str]:
+    for key in transfer.rollback.transfer_ids:
+        other = view.get(api.Transfer, key)
+        if other is None or has_ended(other):
+            yield "The restore of the stack's other data has failed."
+    numbers = (release.number for release in view.releases_of(transfer.owner.name))
+    if max(numbers, default=0) != transfer.rollback.newest:
+        yield "The stack was deployed or removed meanwhile. Run the command again."
+
+
 def _check_target(view: View, transfer: api.Transfer, node_id: str) -> Iterator[str]:
     target = view.get(api.BackupTarget, transfer.target_id)
     if target is None:
@@ -155,7 +190,7 @@ def _check_target(view: View, transfer: api.Transfer, node_id: str) -> Iterator[
             f"{transfer.owner.name}`."
         )
     if is_backup(transfer) and is_running(transfer) and any(find_waiting_restores(view, transfer)):
-        yield "It has given way to a restore, which needs the same repository."
+        yield "It has given way to a restore, which needs the same repository or data."
 
 
 def _check_movable(view: View, move: api.Transfer, dataset: api.Dataset) -> Iterator[str]:

@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import Any
 
 from swarm import api
-from swarm.manager.core.datasets import rows, standbys
+from swarm.manager.core.datasets import rows, snapshots, standbys
 from swarm.manager.core.datasets.coverage import is_current, target_of_last
 from swarm.manager.core.datasets.generations import is_confirmed
 from swarm.manager.core.datasets.policy import policy_of, specs_of_owner, specs_of_volume
@@ -20,6 +20,7 @@ from swarm.manager.core.store.kinds import by_involved_node
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.transfers.outcomes import find_status
 from swarm.model.messages import copy_with
+from swarm.model.nodes.conditions import is_shutting_down
 from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE, SNAPSHOT_MAX_PAUSE
 from swarm.model.services.tasks import runs_as_desired
 from swarm.model.stacks.project_files import list_files_images
@@ -30,6 +31,10 @@ from swarm.model.volumes import is_folder, list_created
 _CHECK_PERIOD_NS = 7 * 24 * NS_PER_HOUR
 # These steps only let a peer connect. They end when they are withdrawn, so nobody waits for them.
 _STANDING_ACTIONS = ("receive", "serve_repository")
+_MANAGERS_FIELDS = (
+    "backup", "forks", "standby_node_id", "lease_id", "failovers", "last_images",
+    "release_snapshot",
+)  # fmt: skip
 
 NodeStep = tuple[str, api.VolumeStep]
 
@@ -53,6 +58,8 @@ def assignments_of_node(view: View, node_id: str) -> api.DataAssignments:
         if is_confirmed(view, dataset):
             assigned.standby_datasets.append(_trim_for_node(dataset))
     assigned.obsolete_copy_ids.extend(standbys.list_obsolete_copies(view, node_id))
+    assigned.snapshots.extend(snapshots.list_duties(view, node_id))
+    assigned.obsolete_snapshot_ids.extend(snapshots.list_obsolete(view, node_id))
     for row in sorted(view.find(api.Transfer, by_involved_node, node_id), key=lambda row: row.id):
         assigned.steps.extend(step for at, step in steps_of(view, row) if at == node_id)
         assigned.working_ids.extend(
@@ -63,7 +70,7 @@ def assignments_of_node(view: View, node_id: str) -> api.DataAssignments:
 
 def _trim_for_node(dataset: api.Dataset) -> api.Dataset:
     trimmed = copy_with(dataset)
-    for field in ("backup", "forks", "standby_node_id", "lease_id", "failovers", "last_images"):
+    for field in _MANAGERS_FIELDS:
         trimmed.ClearField(field)
     return trimmed
 
@@ -137,6 +144,8 @@ class _Steps:
         if transfer.target_id and (is_copying or is_preparing):
             target = self.view.get(api.BackupTarget, transfer.target_id)
             yield from self._use_repository(target) if target is not None else ()
+        elif transfer.backup.is_snapshot:
+            yield from self._use_snapshot()
         elif is_preparing:
             fetch = api.FetchImagesStep(images=images_of_dataset(self.view, self._dataset))
             node_id, step = self._step(transfer.to_node_id, fetch_images=fetch)
@@ -155,6 +164,9 @@ class _Steps:
             to = _address_of(self.view, transfer.to_node_id)
             copy = api.CopyStep(label=self._label, to=to, is_last=is_last)
             copy.created_volumes.extend(list_created(self._dataset))
+            # A machine that shuts down can't wait for the older ones.
+            is_leaving = is_shutting_down(self.view.node(transfer.node_id) or api.Node())
+            copy.with_all_snapshots = not (is_last or is_leaving)
             yield self._step(transfer.node_id, copy=copy)
         elif kind == api.TRANSFER_KIND_MOVE:
             send = api.SendStep(to=_address_of(self.view, transfer.to_node_id), is_last=is_last)
@@ -190,6 +202,27 @@ class _Steps:
     @cached_property
     def _status(self) -> api.BackupStatus:
         return find_status(self.view, self.transfer)
+
+    def _use_snapshot(self) -> Iterator[NodeStep]:
+        transfer, snapshot = self.transfer, self.transfer.backup
+        source = self.view.get(api.Dataset, snapshot.dataset_id) or api.Dataset()
+        if transfer.phase == api.TRANSFER_PHASE_PREPARING:
+            copy = api.CopyStep(to=_address_of(self.view, transfer.to_node_id))
+            copy.label.dataset_id, copy.label.generation_id = source.id, source.generation.id
+            copy.created_volumes.extend(list_created(source))
+            node_id, step = self._step(transfer.target_node_id, copy=copy)
+            step.generation_id = source.generation.id
+            step.ClearField("volumes")  # They have the preview's names.
+            yield node_id, step
+        elif transfer.phase == api.TRANSFER_PHASE_COPYING:
+            clone = api.CloneStep(
+                dataset_id=snapshot.dataset_id, snapshot_id=snapshot.id, sources=transfer.sources
+            )
+            clone.generation_id = "" if snapshot.id else source.generation.id
+            node_id, step = self._step(transfer.to_node_id, clone=clone)
+            if node_id == source.node_id and not snapshot.id:
+                step.generation_id = source.generation.id
+            yield node_id, step
 
     def _import_files(self, *, is_last: bool) -> api.ImportStep:
         source = self.transfer.sources[0]

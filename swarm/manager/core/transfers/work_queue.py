@@ -57,6 +57,9 @@ class TransferQueue(Controller):
         match row := change.row:
             case api.Transfer() | api.Dataset():
                 self.retry_row(row, view)
+            case api.Release():
+                for dataset in rows.of_owner(view, row.stack):
+                    self._mark_transfers(transfers_of(view, dataset.id))
             case api.Service():
                 self._mark_rows(api.TABLE_DATASET, rows.of_service(view, row))
             case api.ServiceRevision():
@@ -91,6 +94,7 @@ class TransferQueue(Controller):
 
     def _track_transfer(self, transfer: api.Transfer, view: View) -> None:
         self._mark_transfers([transfer, *transfers_of(view, transfer.dataset_id)])
+        self._mark_items((api.TABLE_TRANSFER, key) for key in transfer.rollback.transfer_ids)
         self._mark_items([(api.TABLE_DATASET, transfer.dataset_id)])
         for node_id in filter(None, [transfer.node_id, transfer.to_node_id]):
             self._track_node(node_id, view)

@@ -78,7 +78,7 @@ def main() -> None:
     if job["action"] == "write":
         unpacking.unpack(job, opened)
     else:
-        _pack(job["path"], stat_only=job["action"] == "stat")
+        _pack(job["path"], job.get("top_name", "."), stat_only=job["action"] == "stat")
 
 
 def _prepare_writing(job: dict[str, Any]) -> Jail | None:
@@ -202,10 +202,10 @@ def _check_call(result: int) -> None:
         raise ValueError(f"can't open the container's file system: {why}")
 
 
-def _pack(path: str, *, stat_only: bool) -> None:
+def _pack(path: str, top_name: str, *, stat_only: bool) -> None:
     found = os.lstat(path)
     last = path.rstrip("/").rpartition("/")[2]
-    name = "." if last in ("", "..") else last
+    name = top_name if last in ("", "..") else last
     described = {
         "name": name,
         "size_bytes": found.st_size,

@@ -9,7 +9,7 @@ import errno
 import fcntl
 import os
 import struct
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -35,8 +35,9 @@ SCRUB_IOCTLS = (_FS_INFO, _SCRUB)
 _SUBVOL_RDONLY = 2
 _ARGUMENT_BYTES = 4096
 _SUBVOLUME_INODE = 256
-# These two numbers are from linux/btrfs_tree.h.
-_INODE_ITEM_KEY, _INODE_NODATASUM = 1, 1
+_SEARCH_BYTES = 1 << 20
+# These numbers are from linux/btrfs_tree.h.
+_INODE_ITEM_KEY, _EXTENT_DATA_KEY, _INODE_NODATASUM = 1, 108, 1
 
 
 class Subvolume(NamedTuple):
@@ -50,6 +51,9 @@ class Subvolume(NamedTuple):
     is_received: bool
     # `btrfs receive` finds the subvolume by this uuid. It has only zeros if there is none.
     received_uuid: bytes
+    # Unlike `changed_in`, this stays when a snapshot is taken. It misses the writes that the
+    # kernel has replayed after a power cut.
+    written_in: int
 
 
 def is_subvolume(path: Path) -> bool:
@@ -58,14 +62,13 @@ def is_subvolume(path: Path) -> bool:
 
 def describe_subvolume(path: Path) -> Subvolume:
     answer = _call(path, _GET_SUBVOL_INFO, b"")
-    # The field ctransid would miss the writes that the kernel has replayed after a power cut.
-    fields = struct.unpack_from("280xQ8x16s16s16s8xQ8xQ", answer)
-    generation, uuid, parent_uuid, received_uuid, otransid, rtransid = fields
+    fields = struct.unpack_from("280xQ8x16s16s16sQQ8xQ", answer)
+    generation, uuid, parent_uuid, received_uuid, ctransid, otransid, rtransid = fields
     (flags,) = struct.unpack_from("Q", _call(path, _SUBVOL_GETFLAGS, b""))
     is_read_only = bool(flags & _SUBVOL_RDONLY)
     is_received = bool(rtransid) and received_uuid != uuid
     return Subvolume(
-        uuid, parent_uuid, otransid, generation, is_read_only, is_received, received_uuid
+        uuid, parent_uuid, otransid, generation, is_read_only, is_received, received_uuid, ctransid
     )
 
 
@@ -84,6 +87,37 @@ def has_same_commit(source: Path, snapshot: Path) -> bool:
     """Return True if the snapshot was taken of `source`, which has no committed change since."""
     live, taken = describe_subvolume(source), describe_subvolume(snapshot)
     return taken.parent_uuid == live.uuid and live.changed_in <= taken.created_in
+
+
+def has_same_changes(source: Path, snapshot: Path) -> bool:
+    """Do what `has_same_commit` does, but ignore later snapshots. No reboot may lie between."""
+    live, taken = describe_subvolume(source), describe_subvolume(snapshot)
+    return taken.parent_uuid == live.uuid and live.written_in == taken.written_in
+
+
+def list_extents(subvolume: Path, since: int) -> Iterator[tuple[int, int]]:
+    """Yield the address and the bytes of the files' extents. One may come several times.
+
+    Parts of the subvolume's tree that are older than the transaction `since` are skipped.
+    """
+    first, most = (0, 0, 0), 2**64 - 1
+    while True:
+        inode, kind, offset = first
+        key = struct.pack(
+            "7Q3I36x", 0, inode, most, offset, most, since, most, kind, 255, 2**32 - 1
+        )
+        request = (key + struct.pack("Q", _SEARCH_BYTES)).ljust(112 + _SEARCH_BYTES, b"\0")
+        answer = _call(subvolume, _TREE_SEARCH_V2, request)
+        (count,), position = struct.unpack_from("64xI", answer), 112
+        for _ in range(count):
+            inode, offset, kind, length = struct.unpack_from("8xQQII", answer, position)
+            # The item's byte 20 is 0 if the data is inside the tree.
+            if kind == _EXTENT_DATA_KEY and answer[position + 32 + 20]:
+                yield struct.unpack_from("<21xQQ", answer, position + 32)
+            position += 32 + length
+        if not count:
+            return
+        first = (inode, kind, offset + 1) if offset < most else (inode, kind + 1, 0)
 
 
 def has_checksums(subvolume: Path, inode: int) -> bool:

@@ -1,9 +1,9 @@
-"""The node's btrfs pool, which has the datasets that can have a standby (docs/design/data.md).
+"""The node's btrfs pool, for the datasets with a standby or snapshots (docs/design/data.md).
 
 The pool's folder has these paths:
 
     live/GENERATION/NAME/_data   a volume's files. Each generation is a subvolume.
-    copies/DATASET/              a subvolume with read-only snapshots, which were sent or received
+    copies/DATASET/              a subvolume with read-only ones, which are copies or kept snapshots
     tmp/                         subvolumes that nothing needs after a restart
 """
 
@@ -112,6 +112,9 @@ class Pool:
             self._prepared.set()
         await self.adjust_size()
 
+    async def wait_until_opened(self) -> None:
+        await self._prepared.wait()
+
     def _mount(self) -> None:
         if not self.file.is_mounted:
             if not self.file.path.exists():
@@ -190,15 +193,14 @@ class Pool:
     async def watch(self, report: Callable[[str], None]) -> None:
         """Once the pool exists, keep free space in it, and report the result of each `check`."""
         if not self.exists:
-            await self._prepared.wait()
+            await self.wait_until_opened()
         check_at = 0.0
         while True:
             if time.monotonic() >= check_at:
                 check_at = time.monotonic() + _CHECK_S
                 report(await self.check())
             await self.adjust_size()
-            fill_s = self._measure_headroom() / _POLL_BYTES_PER_S
-            await asyncio.sleep(max(_POLL_S_MIN, min(fill_s, _POLL_S_MAX)))
+            await asyncio.sleep(plan_poll_s(self._measure_headroom()))
 
     def _measure_headroom(self) -> float:
         """Return the bytes that a writer in the pool or outside of it can use before a resize."""
@@ -295,6 +297,11 @@ def _has_btrfs() -> bool:
         return "insmod" in run_in_step("modprobe", "--dry-run", "--verbose", "btrfs")
     except StepFailed:
         return False
+
+
+def plan_poll_s(free_bytes: float) -> float:
+    """Return the seconds after which free space must be measured again."""
+    return max(_POLL_S_MIN, min(free_bytes / _POLL_BYTES_PER_S, _POLL_S_MAX))
 
 
 def plan_change(free_bytes: int, room_bytes: int, limit_bytes: int, share: float) -> int:

@@ -1,4 +1,4 @@
-"""The snapshots that this node has sent or received, and their records (docs/design/failover.md).
+"""The copies that this node has sent or received, and their records (docs/design/failover.md).
 
 A stream can write anything into a dataset's folder of copies. So a received snapshot counts only
 if a record names it. The records are outside the pool, so that an unchanged copy doesn't touch it.
@@ -42,6 +42,8 @@ class CopyStore:
     def __init__(self, store: Store, deliver: Callable[[events.Event], None]) -> None:
         self._store = store
         self.pool = store.pool
+        # The snapshots that the node keeps are in the same folders, and aren't copies.
+        self.kept = store.snapshots
         self._deliver = deliver
         self._records = store.root / ".copies"
         self._lock_by_dataset_id = defaultdict[str, asyncio.Lock](asyncio.Lock)
@@ -83,10 +85,17 @@ class CopyStore:
 
     async def _report_copy(self, dataset_id: str) -> None:
         async with self._lock_by_dataset_id[dataset_id]:
-            if self.pool.copies_of(dataset_id).exists():
+            if await self._has_copies(dataset_id):
                 record = await asyncio.to_thread(self.read_record, dataset_id)
                 self._deliver(events.CopyStored(record.copy))
                 await self.delete_leftovers(dataset_id)
+
+    async def _has_copies(self, dataset_id: str) -> bool:
+        """Return True if the dataset has a folder, and that isn't there only for its snapshots."""
+        async with self.kept.hold(dataset_id) as kept_ids:
+            if not (folder := self.pool.copies_of(dataset_id)).exists():
+                return False
+            return not kept_ids or not kept_ids.issuperset(one.name for one in folder.iterdir())
 
     def list_datasets(self) -> list[api.Dataset]:
         """Return the rows in the records, even if the pool can't be read. This call blocks."""
@@ -118,6 +127,8 @@ class CopyStore:
             if record.copy.label.generation_id:
                 record.copy.is_damaged = True
                 await self.store_record(record)
+                # They probably share the damaged block. The dataset's node sends them again.
+                await self.kept.delete(await self.kept.list_snapshots(dataset_id), is_wanted=True)
 
     async def report_no_room(self, dataset_id: str) -> None:
         """Deliver CopyStored with `lacks_room`. The disk may be too full to record that."""
@@ -153,20 +164,24 @@ class CopyStore:
             fsync_folder(self._records)
 
     async def list_snapshots(self, dataset_id: str) -> list[str]:
-        """Return the recorded snapshot and those that the node has taken, the newest first."""
-        return await finish_in_thread(self._list_snapshots, dataset_id)
+        """Return the recorded copy and those that the node has taken, the newest first."""
+        async with self.kept.hold(dataset_id) as kept_ids:
+            return await finish_in_thread(self._list_snapshots, dataset_id, kept_ids)
 
-    def _list_snapshots(self, dataset_id: str) -> list[str]:
+    def _list_snapshots(self, dataset_id: str, kept_ids: Collection[str]) -> list[str]:
         recorded = self.read_record(dataset_id).snapshot
-        paths = filter(btrfs.is_subvolume, self.pool.copies_of(dataset_id).iterdir())
+        entries = self.pool.copies_of(dataset_id).iterdir()
+        paths = filter(btrfs.is_subvolume, (one for one in entries if one.name not in kept_ids))
         found = {path.name: btrfs.describe_subvolume(path) for path in paths}
         own = {name for name, one in found.items() if one.is_read_only and not one.is_received}
         names = own | (found.keys() & {recorded})
         return sorted(names, key=lambda name: -found[name].created_in)
 
     async def keep_only(self, dataset_id: str, names: Collection[str]) -> None:
-        """Delete everything else in the dataset's folder."""
-        await finish_in_thread(_delete_others, self.pool.copies_of(dataset_id), names)
+        """Delete everything else in the dataset's folder, except its kept snapshots."""
+        async with self.kept.hold(dataset_id) as kept_ids:
+            folder = self.pool.copies_of(dataset_id)
+            await finish_in_thread(_delete_others, folder, {*names, *kept_ids})
 
     async def delete_leftovers(self, dataset_id: str) -> None:
         """Delete what a stream has left, and the snapshots from before a complete copy."""
@@ -183,7 +198,12 @@ class CopyStore:
             await finish_in_thread(self._delete_record, dataset_id)
             if self.pool.exists:
                 await self.pool.open()
-                await self.pool.delete_subvolume(self.pool.copies_of(dataset_id))
+                async with self.kept.hold(dataset_id) as kept_ids:
+                    folder = self.pool.copies_of(dataset_id)
+                    if kept_ids:
+                        await finish_in_thread(_delete_others, folder, kept_ids)
+                    else:
+                        await self.pool.delete_subvolume(folder)
 
     async def take_over(self, label: api.CopyLabel, next_id: str) -> api.StepResult:
         """Make a generation a writable snapshot of the complete copy, or raise StepFailed."""

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import shutil
 import time
 from collections import Counter
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -16,19 +16,17 @@ from swarm.host.trees import tree_bytes
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.images.room import says_disk_is_full
 from swarm.model.calls.rejections import ErrorKind
-from swarm.model.limits import FROM_NODE
+from swarm.model.snapshots import SNAPSHOT_ID, SNAPSHOTS_PER_DATASET_MAX
 from swarm.worker.volumes import stalls
 from swarm.worker.volumes.inventory import AgentView
 from swarm.worker.volumes.outcome import StepFailed
-from swarm.worker.volumes.places import check_name
 from swarm.worker.volumes.pool import btrfs
 from swarm.worker.volumes.pool.checksums import has_checksummed_files
 from swarm.worker.volumes.pool.pool_file import room_bytes
 from swarm.worker.volumes.sandbox import DiskFull, Sandbox, disk_full
 from swarm.worker.volumes.standby.copies import RECEIVE_FAILURES_MAX, SNAPSHOTS, CopyStore
-from swarm.worker.volumes.store import DATA
+from swarm.worker.volumes.store import list_volumes
 
-_SNAPSHOT_NAME = re.compile("[0-9a-f]{16}")
 _PINS = "/.swarm/pins"
 # btrfs counts unsynced data as free space, and the snapshots of other datasets wait for that data.
 _UNSYNCED_BYTES_MAX = 128 << 20
@@ -68,6 +66,10 @@ class CopyReceiver:
                 await self._copies.delete_leftovers(dataset_id)
                 record = await self._receive_snapshot(label, folder, stream)
                 self._check_caller(node_id, label)
+                if isinstance(record, api.VolumeBackup):
+                    async with self._copies.kept.hold(dataset_id):
+                        await self._copies.kept.add_record(record)
+                    return
                 await self._copies.store_record(record)
                 del self._failures_by_dataset_id[dataset_id]
                 del self._full_copies_by_dataset_id[dataset_id]
@@ -90,33 +92,49 @@ class CopyReceiver:
 
     async def _receive_snapshot(
         self, label: api.CopyLabel, folder: Path, stream: CopyStream
-    ) -> api.CopyRecord:
+    ) -> api.CopyRecord | api.VolumeBackup:
+        """Return the record of the new copy, or of a snapshot to keep."""
         kept = await self._copies.list_snapshots(folder.name)
         is_damaged = (await finish_in_thread(self._copies.read_record, folder.name)).copy.is_damaged
         has_failed = self._failures_by_dataset_id[folder.name] >= RECEIVE_FAILURES_MAX
         starts_over = is_damaged or has_failed or await self._must_shed_checksums(folder, kept)
-        offered = [] if starts_over else kept
+        snapshots = await self._copies.kept.list_snapshots(folder.name)
+        pinned = [*kept, *(one.id for one in snapshots)]
+        # A new copy that started from a snapshot could inherit its damage or its checksums.
+        offered = [] if starts_over else pinned
         for name in offered:
-            await finish_in_thread(btrfs.allow_cloning, folder / name)
+            with suppress(FileNotFoundError):  # A snapshot may just have given way.
+                await finish_in_thread(btrfs.allow_cloning, folder / name)
         # The caller takes its snapshot only after the offer, so the copy is at least this recent.
         copy = api.StandbyCopy(label=label, taken_at_ns=time.time_ns())
         copy.DiscardUnknownFields()
         offer = api.CopyOffer(snapshots=offered, wants_size=self._lacks_room(folder.name))
+        has_room = len(snapshots) <= SNAPSHOTS_PER_DATASET_MAX and not offer.wants_size
+        offer.wants_kept = bool(offered) and has_room and self._agent.wants_snapshots(folder.name)
+        offer.unwanted_ids.extend(self._copies.kept.list_deleted(folder.name))
         await stream.write(api.PipeResponse(copy_offer=offer))
         header = (await _read_in_time(stream)).copy_header
-        if (name := header.snapshot) not in offered:
-            if not _SNAPSHOT_NAME.fullmatch(name) or name in kept:
+        name, is_kept = header.snapshot, header.HasField("kept")
+        if is_kept or name not in kept or starts_over:
+            if (
+                not SNAPSHOT_ID.fullmatch(name)
+                or name in pinned
+                or (is_kept and not offer.wants_kept)
+            ):
                 raise StepFailed(_INCOMPLETE)
             if offer.wants_size and header.HasField("size_bytes"):
                 await self._receive_in_little_room(folder, kept, stream, header.size_bytes)
             else:
-                await self._run_receive(folder, kept, stream)
+                await self._run_receive(folder, stream, is_kept=is_kept)
             await finish_in_thread(_check_received, folder / name)
             # Without this, a power cut can leave wrong files in a snapshot that looks complete.
             await self._pool.sync()
+        if is_kept:
+            volumes = await finish_in_thread(list_volumes, folder / name)
+            return _describe_kept(header, folder.name, volumes)
         if not offered or self._clean_by_dataset_id.get(folder.name) == set(kept):
             self._clean_by_dataset_id[folder.name] = {name}
-        copy.volumes.extend(await finish_in_thread(_list_volumes, folder / name))
+        copy.volumes.extend(await finish_in_thread(list_volumes, folder / name))
         dataset = self._agent.find_copied_dataset(label.dataset_id)
         return api.CopyRecord(copy=copy, snapshot=name, dataset=dataset)
 
@@ -143,13 +161,17 @@ class CopyReceiver:
         if size_bytes > (room := old_bytes + await asyncio.to_thread(room_bytes, folder)):
             raise disk_full(folder)
         try:
-            await self._run_receive(folder, kept, stream)
+            await self._run_receive(folder, stream)
         except DiskFull:
             if kept and size_bytes * _OVERHEAD <= room:
                 await self._copies.delete_snapshots(folder.name)
             raise
 
-    async def _run_receive(self, folder: Path, kept: list[str], stream: CopyStream) -> None:
+    async def _run_receive(
+        self, folder: Path, stream: CopyStream, *, is_kept: bool = False
+    ) -> None:
+        copies = await self._copies.list_snapshots(folder.name)
+        snapshots = await self._copies.kept.list_snapshots(folder.name)
         allowed_bytes, is_complete = await self._find_allowance(folder), False
 
         async def read_chunks() -> AsyncIterator[bytes]:
@@ -163,12 +185,13 @@ class CopyReceiver:
 
         # A stream can't write to a read-only snapshot, but could rename it. The kernel refuses that
         # for a mount point. The mounts are elsewhere, because Linux 5.15 can't clone across them.
-        pins = {_PINS: folder} | {f"{_PINS}/{name}": folder / name for name in kept}
+        names = (*copies, *(one.id for one in snapshots))
+        pins = {_PINS: folder} | {f"{_PINS}/{name}": folder / name for name in names}
         sandbox = Sandbox(
             read_only=pins,
             writable={SNAPSHOTS: folder},
             fills=[folder],
-            is_urgent=bool(kept),
+            is_urgent=bool(copies),
             admin_ioctls=btrfs.RECEIVE_IOCTLS,
         )
         command = ["btrfs", "-q", "receive", "-e", "-m", SNAPSHOTS, SNAPSHOTS]
@@ -176,7 +199,8 @@ class CopyReceiver:
         if exit_code and says_disk_is_full(errors[-1]):
             raise disk_full(folder)
         if exit_code:
-            self._failures_by_dataset_id[folder.name] += 1
+            # A snapshot's failure says nothing about the copy, and mustn't cause a whole new one.
+            self._failures_by_dataset_id[folder.name] += not is_kept
             raise StepFailed(
                 f"btrfs can't receive the copy: {errors[-1]}", kind=ErrorKind.RECEIVE_FAILED
             )
@@ -190,6 +214,14 @@ class CopyReceiver:
         if (room := await asyncio.to_thread(_measure_room, folder)) < _ROOM_BYTES_MIN:
             raise disk_full(folder)
         return min(room // _ROOM_PARTS, _UNSYNCED_BYTES_MAX)
+
+
+def _describe_kept(header: api.CopyHeader, dataset_id: str, volumes: list[str]) -> api.VolumeBackup:
+    told = header.kept
+    record = api.VolumeBackup(id=header.snapshot, dataset_id=dataset_id, volumes=volumes)
+    record.taken_at_ns, record.release = told.taken_at_ns, told.release
+    record.before_release = told.before_release
+    return record
 
 
 def _measure_room(folder: Path) -> int:
@@ -212,21 +244,3 @@ def _check_received(snapshot: Path) -> None:
     found = btrfs.describe_subvolume(snapshot) if btrfs.is_subvolume(snapshot) else None
     if not (found and found.is_read_only and found.is_received) or btrfs.list_nested(snapshot):
         raise StepFailed("The stream has not made the snapshot that it has announced.")
-
-
-def _list_volumes(snapshot: Path) -> list[str]:
-    """Return the volumes of a copy. Raise StepFailed if a link could mislead a task or a tool."""
-    names: list[str] = []
-    for entry in snapshot.iterdir():
-        # A hidden folder is a volume that the sender is deleting.
-        is_hidden, data = entry.name.startswith("."), entry / DATA
-        check_name(entry.name.removeprefix("."))
-        # A volume's entry has no `_data` while its folder is being created.
-        for path in (entry, data):
-            if path.is_symlink() or (path.exists() and not path.is_dir()):
-                raise StepFailed(f"The copy's volume {entry.name} is not an ordinary folder.")
-        if data.exists() and not is_hidden:
-            names.append(entry.name)
-    if len(names) > FROM_NODE.items:
-        raise StepFailed("The copy has too many volumes.")
-    return sorted(names)

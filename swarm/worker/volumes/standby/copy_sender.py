@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+import math
 import secrets
 import time
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Generator
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import grpc.aio
 
@@ -16,6 +20,8 @@ from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.host.trees import tree_bytes
 from swarm.model.calls.rejections import ErrorKind
+from swarm.model.failover import COPY_LAG_MAX_S, COPY_PERIOD_S
+from swarm.model.snapshots import SNAPSHOT_ID_LENGTH
 from swarm.model.volumes import describe_volume
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
@@ -28,7 +34,10 @@ from swarm.worker.volumes.pool.held_space import HeldSpace, SpaceNeeded
 from swarm.worker.volumes.pool.pool_file import room_bytes
 from swarm.worker.volumes.sandbox import Sandbox
 from swarm.worker.volumes.standby.copies import RECEIVE_FAILURES_MAX, SNAPSHOTS, CopyStore
-from swarm.worker.volumes.store import DATA, name_file
+from swarm.worker.volumes.standby.stream_order import StreamOrder
+from swarm.worker.volumes.store import DATA, check_no_nested
+
+log = logging.getLogger(__name__)
 
 # The standby may get its assignments a moment later. After this time, the next copy tries again.
 ACCEPT_TIMEOUT_S = 5.0
@@ -36,6 +45,15 @@ ACCEPT_TIMEOUT_S = 5.0
 _TURNS_MAX = 2
 _TURN_S = 1.0
 _MEASURING_SHARE = 0.02  # A dataset may have millions of files, so it is rarely measured.
+# After a copy, older snapshots begin for this long, and each may take this long. So the next copy
+# still keeps up. One that takes longer rests for an hour.
+_OLDER_S, _OLDER_STREAM_S, _GIVE_UP_S = COPY_PERIOD_S / 2, COPY_LAG_MAX_S / 3, 3600.0
+
+
+class _Sent(NamedTuple):
+    is_copy: bool
+    # True if the standby may want further snapshots.
+    has_more: bool
 
 
 @dataclass(slots=True)
@@ -74,10 +92,14 @@ class CopySender:
         self._turns = asyncio.Semaphore(_TURNS_MAX)
         self._progress_by_dataset_id: dict[str, ReportProgress] = {}
         self._outage_by_dataset_id: dict[str, _Outage] = {}
+        # Maps a snapshot's id to the standby that it hasn't reached, and the time of the next try.
+        self._given_up_by_id: dict[str, tuple[str, float]] = {}
 
     async def send_for_step(self, copy: api.CopyStep, progress: ReportProgress) -> None:
         """Send a copy that a transfer waits for. Also report on a copy that it queues behind."""
         progress("copying", 0, 0)
+        if copy.with_all_snapshots:
+            self._given_up_by_id.clear()
         self._progress_by_dataset_id[copy.label.dataset_id] = progress
         try:
             for tries_left in range(RECEIVE_FAILURES_MAX, -1, -1):
@@ -138,29 +160,64 @@ class CopySender:
         return deleted_bytes > min(room, live_bytes)
 
     async def _send_changes(self, copy: api.CopyStep, accept_timeout_s: float) -> None:
-        dataset_id, first = copy.label.dataset_id, api.PipeRequest(copy=copy.label)
+        """Send the new snapshots, and then the copy. Then send older snapshots for a while."""
         async with node_channel(copy.to.address, copy.to.node_id, self._bundle()) as channel:
-            call = await pipe.open_call(channel, copy.to, first, accept_timeout_s)
-            answer = await _read_answer(call)
-            if answer.HasField("copy_offer"):
-                with closing(_Turn(self._turns)) as turn:
-                    await turn.wait()
-                    snapshot, parent = await self._take_snapshot(copy.label, answer.copy_offer)
-                    header = api.CopyHeader(snapshot=snapshot)
-                    if answer.copy_offer.wants_size:
-                        path = self._pool.copies_of(dataset_id) / snapshot
-                        header.size_bytes = await asyncio.to_thread(tree_bytes, path)
-                    exchange = self._exchange(call, copy, header, parent, turn)
-                    held = self._find_held_space(copy.label, snapshot, parent)
-                    answer = await held.run_until_needed(exchange)
-                if answer.HasField("end") and not answer.end.error:
-                    await self._copies.keep_only(dataset_id, [snapshot])
-                    return
-            text = pipe.describe_end(copy.to, answer.end if answer.end.error else None)
-            is_retriable = answer.end.error_kind == ErrorKind.RECEIVE_FAILED
-            raise StepFailed(
-                text, kind=ErrorKind.RECEIVE_FAILED if is_retriable else ErrorKind.OTHER
-            )
+            send_next = partial(self._send_next, channel, copy, accept_timeout_s)
+            while not (sent := await send_next(is_older=False)).is_copy:
+                pass
+            ends_at = math.inf if copy.with_all_snapshots else time.monotonic() + _OLDER_S
+            with suppress(StepFailed, OSError):  # The copy counts, whatever becomes of these.
+                while sent.has_more and time.monotonic() < ends_at:
+                    sent = await send_next(is_older=True)
+
+    async def _send_next(
+        self,
+        channel: grpc.aio.Channel,
+        copy: api.CopyStep,
+        accept_timeout_s: float,
+        *,
+        is_older: bool,
+    ) -> _Sent:
+        """Send one stream. If it is a snapshot's and fails, the copies continue without it."""
+        key, first = copy.label.dataset_id, api.PipeRequest(copy=copy.label)
+        call = await pipe.open_call(channel, copy.to, first, accept_timeout_s)
+        with closing(_Turn(self._turns)) as turn, _cancel_at_exit(call):
+            if not (answer := await _read_answer(call)).HasField("copy_offer"):
+                raise _describe_refusal(copy, answer)
+            await turn.wait()
+            order = await self._read_order(copy, answer.copy_offer)
+            wanted = order.list_wanted()
+            kept = next(reversed(wanted), None) if is_older else order.find_new()
+            if kept is not None:
+                parent = order.find_parent_of(kept) if is_older else order.find_parent()
+                header = api.CopyHeader(snapshot=kept.id, kept=kept)
+                limit_s = _OLDER_STREAM_S if is_older and not copy.with_all_snapshots else None
+                try:
+                    async with asyncio.timeout(limit_s):
+                        await self._send_stream(call, copy, header, parent, turn)
+                except (StepFailed, TimeoutError) as error:
+                    log.warning("The standby doesn't get the snapshot %s: %r", kept.id, error)
+                    self._given_up_by_id[kept.id] = (copy.to.node_id, time.monotonic() + _GIVE_UP_S)
+                return _Sent(is_copy=False, has_more=len(wanted) > 1)
+            if not is_older:
+                header = api.CopyHeader(snapshot=await self._take_snapshot(copy.label, order))
+                if answer.copy_offer.wants_size:
+                    path = self._pool.copies_of(key) / header.snapshot
+                    header.size_bytes = await asyncio.to_thread(tree_bytes, path)
+                await self._send_stream(call, copy, header, order.find_parent(), turn)
+                await self._copies.keep_only(key, [header.snapshot])
+            # A standby without a copy wants no snapshot yet.
+            is_first = not answer.copy_offer.snapshots and bool(order.kept)
+            return _Sent(is_copy=True, has_more=bool(wanted) or (is_first and not is_older))
+
+    async def _send_stream(
+        self, call: pipe.Call, copy: api.CopyStep, header: api.CopyHeader, parent: str, turn: _Turn
+    ) -> None:
+        exchange = self._exchange(call, copy, header, parent, turn)
+        held = self._find_held_space(copy.label, header.snapshot, parent)
+        answer = await held.run_until_needed(exchange)
+        if not answer.HasField("end") or answer.end.error:
+            raise _describe_refusal(copy, answer)
 
     def _find_held_space(self, label: api.CopyLabel, snapshot: str, parent: str) -> HeldSpace:
         folder, live = (
@@ -179,9 +236,8 @@ class CopySender:
                     "standby's copy, switch the node off and run `swarmctl volume move`."
                 )
 
-    async def _take_snapshot(self, label: api.CopyLabel, offer: api.CopyOffer) -> tuple[str, str]:
-        """Return the names of a current snapshot, and of the newest one that both nodes have."""
-        dataset_id, live = label.dataset_id, self._pool.live_of(label.generation_id)
+    async def _read_order(self, copy: api.CopyStep, offer: api.CopyOffer) -> StreamOrder:
+        dataset_id, live = copy.label.dataset_id, self._pool.live_of(copy.label.generation_id)
         if not live.exists():
             raise StepFailed(f"The node has no volumes at {live}.")
         folder = await self._pool.make_copies_folder(dataset_id)
@@ -191,20 +247,31 @@ class CopySender:
             record.copy.CopyFrom(api.StandbyCopy(label=api.CopyLabel(dataset_id=dataset_id)))
             record.ClearField("dataset")
             await self._copies.store_record(record)
-        names = await self._copies.list_snapshots(dataset_id)
-        parent = next((name for name in names if name in offer.snapshots), "")
-        await self._copies.keep_only(dataset_id, {parent} - {""})
-        if parent and await self._is_unchanged(live, folder / parent):
-            return parent, parent
-        snapshot = secrets.token_hex(8)
+        now = time.monotonic()
+        self._given_up_by_id = {k: v for k, v in self._given_up_by_id.items() if now < v[1]}
+        given_up = self._given_up_by_id.items()
+        offer.unwanted_ids.extend(key for key, (to, _) in given_up if to == copy.to.node_id)
+        copies = await self._copies.list_snapshots(dataset_id)
+        async with self._copies.kept.hold(dataset_id) as kept_ids:
+            kept = await self._copies.kept.list_snapshots(dataset_id)
+
+            def read() -> StreamOrder:
+                found = {k: btrfs.describe_subvolume(folder / k) for k in (*copies, *kept_ids)}
+                return StreamOrder(btrfs.describe_subvolume(live), copies, kept, found, offer)
+
+            return await asyncio.to_thread(read)
+
+    async def _take_snapshot(self, label: api.CopyLabel, order: StreamOrder) -> str:
+        """Return the name of a current copy. It is never a kept snapshot, as that may give way."""
+        dataset_id, live = label.dataset_id, self._pool.live_of(label.generation_id)
+        folder, common = self._pool.copies_of(dataset_id), order.find_common_copy()
+        await self._copies.keep_only(dataset_id, {common} - {""})
+        if common == order.find_parent() != "" and await self._is_unchanged(live, folder / common):
+            return common
+        snapshot = secrets.token_hex(SNAPSHOT_ID_LENGTH // 2)
         await self._pool.take_snapshot(live, folder / snapshot, read_only=True)
-        for nested in await self._pool.list_nested(live):
-            path = name_file(bytes(nested.relative_to(live)))
-            raise StepFailed(
-                f"A task has created the btrfs subvolume {path}, whose files a copy would omit. "
-                "Move its files to an ordinary folder, and delete it."
-            )
-        return snapshot, parent
+        await asyncio.to_thread(check_no_nested, live)
+        return snapshot
 
     async def _is_unchanged(self, live: Path, snapshot: Path) -> bool:
         if not await asyncio.to_thread(btrfs.has_same_commit, live, snapshot):
@@ -260,6 +327,21 @@ class CopySender:
         if exit_code:
             raise StepFailed(f"btrfs can't send the copy: {errors[-1]}")
         await call.write(api.PipeRequest(is_copy_complete=True))
+
+
+@contextmanager
+def _cancel_at_exit(call: pipe.Call) -> Generator[None]:
+    """End a call that was given up, because the channel is used for further ones."""
+    try:
+        yield
+    finally:
+        call.cancel()
+
+
+def _describe_refusal(copy: api.CopyStep, answer: api.PipeResponse) -> StepFailed:
+    text = pipe.describe_end(copy.to, answer.end if answer.end.error else None)
+    is_retriable = answer.end.error_kind == ErrorKind.RECEIVE_FAILED
+    return StepFailed(text, kind=ErrorKind.RECEIVE_FAILED if is_retriable else ErrorKind.OTHER)
 
 
 async def _read_answer(call: pipe.Call, *, may_idle: bool = False) -> api.PipeResponse:

@@ -1,4 +1,4 @@
-"""Choose the backups that a restore takes, and the datasets and volumes that they go to.
+"""Choose the backups or snapshots that a restore takes, and where their volumes go.
 
 Nodes write the times and names in a repository, and so does any copy of the cluster. So the newest
 time doesn't say which backup is the latest. The dataset's row does. See docs/design/backups.md.
@@ -41,6 +41,8 @@ from swarm.model.volumes import (
     volume_for_path,
 )
 
+_UNIQUE_ID_LENGTH = 8
+
 
 class Restore(NamedTuple):
     # A dataset without an id is new.
@@ -63,13 +65,31 @@ def find_origin(view: View, reference: str, target_name: str) -> tuple[api.Backu
     return find_target(view, target_name or (policy.target_name if policy else "")), repository
 
 
+def has_origin(view: View, reference: str) -> bool:
+    """Return True if a target gets the backups of a stack, or has got some."""
+    try:
+        find_origin(view, reference, "")
+    except InvalidRequest:
+        return False
+    return True
+
+
+def names_snapshot(
+    request: api.CreateTransferRequest | api.ReadBackupRequest, found: Sequence[api.VolumeBackup]
+) -> bool:
+    """Return True if the request's id is a snapshot's, and too long to be a backup's as well."""
+    key = request.backup_id
+    return len(key) >= _UNIQUE_ID_LENGTH and any(one.id.startswith(key) for one in found)
+
+
 def find_backup(found: Sequence[api.VolumeBackup], prefix: str, name: str) -> api.VolumeBackup:
     """Return the backup whose id begins with `prefix`, or raise InvalidRequest."""
     fitting = [one for one in found if one.id.startswith(prefix)]
     if not fitting:
         listing = f"swarmctl backup ls {name}" if found else "swarmctl backup ls"
         raise InvalidRequest(
-            f"There is no backup {f'{prefix} ' if prefix else ''}of {name}. See `{listing}`.",
+            f"There is no backup {f'or snapshot {prefix} ' if prefix else ''}of {name}. See "
+            f"`{listing}`.",
             ErrorCode.NOT_FOUND,
         )
     if len(fitting) > 1:
@@ -110,6 +130,27 @@ def find_latest(
     )
 
 
+def choose_saved(
+    view: View,
+    request: api.CreateTransferRequest | api.ReadBackupRequest,
+    dataset: api.Dataset,
+    found: Sequence[api.VolumeBackup],
+) -> api.VolumeBackup:
+    """Return the one of a dataset's backups and snapshots that a request without an id means."""
+    if request.at_ns:
+        if earlier := [one for one in found if one.taken_at_ns <= request.at_ns]:
+            return max(earlier, key=lambda one: one.taken_at_ns)
+        raise InvalidRequest(
+            f"All backups and snapshots of {describe_owner(dataset.owner)} are newer than that. "
+            f"See `swarmctl backup ls {dataset.owner.name}`.",
+            ErrorCode.NOT_FOUND,
+        )
+    if backups := [one for one in found if not one.is_snapshot]:
+        target, _ = find_origin(view, request.name, request.target)
+        return find_latest(view, dataset, backups, target.id)
+    return found[-1]
+
+
 def is_backup_of(backup: api.VolumeBackup, dataset: api.Dataset) -> bool:
     """Return True if the backup is of this dataset, or of one that had its place."""
     shares = any(rows.find_volume(dataset, name) for name in backup.volumes)
@@ -137,10 +178,14 @@ def list_restores(
     repository = data_references.find_repository(view, request.name)
     if request.as_name:
         check_name("stack", request.as_name)
-    valid = [one for one in found if one.owner.name == repository and _has_valid_names(one)]
+    if request.backup_id and request.at_ns:
+        raise InvalidRequest("Name either a backup's ID or a time.")
+    own = (one for one in found if one.owner.name == repository and _has_valid_names(one))
+    # A standby with snapshots also has a newer copy.
+    valid = [one for one in own if not (one.is_snapshot and request.only_lost)]
     restores: list[Restore] = []
     for dataset, backup in _choose_backups(view, request, valid, warnings):
-        restore = _match_volumes(view, request, dataset, backup, warnings)
+        restore = match_volumes(view, request, dataset, backup, warnings)
         if rows.is_per_node_dataset(backup) and not find_former_node(view, restore.dataset, backup):
             warnings.append(
                 f"The data of {backup.owner.service} on {backup.hostname} isn't restored, because "
@@ -176,7 +221,7 @@ def _choose_backups(
     found: Sequence[api.VolumeBackup],
     warnings: list[str],
 ) -> Iterator[tuple[api.Dataset, api.VolumeBackup]]:
-    target, repository = find_origin(view, request.name, request.target)
+    repository = data_references.find_repository(view, request.name)
     places = list_places(view, request.name, found)
     if request.node:
         places = data_references.require_datasets(view, request.name, request.node)
@@ -218,21 +263,23 @@ def _choose_backups(
                 f"a newer copy. If they don't, run `swarmctl backup restore {reference}`."
             )
         else:
-            backup = find_latest(view, dataset, own, target.id)
-            if own[-1].series != backup.series and own[-1].taken_at_ns > backup.taken_at_ns:
+            backup = choose_saved(view, request, dataset, own)
+            is_other = own[-1].series != backup.series and not request.at_ns
+            if is_other and own[-1].taken_at_ns > backup.taken_at_ns:
                 warnings.append(
                     f"Backup {truncate_id(own[-1].id)} is newer, but has another history."
                 )
             yield dataset, backup
 
 
-def _match_volumes(
+def match_volumes(
     view: View,
     request: api.CreateTransferRequest,
     dataset: api.Dataset,
     backup: api.VolumeBackup,
     warnings: list[str],
 ) -> Restore:
+    """Return where the backup's volumes go. With `as_name`, that isn't `dataset`."""
     stack, into = backup.owner.name, request.as_name
     sources = [n for n in sorted({*backup.volumes}) if _is_wanted(n, request.volumes, stack)]
     name_by_source = {name: name for name in sources}
@@ -312,9 +359,9 @@ def find_former_node(view: View, dataset: api.Dataset, backup: api.VolumeBackup)
 
 def find_file(
     view: View, request: api.ReadBackupRequest, found: Sequence[api.VolumeBackup]
-) -> api.DumpBackupRequest:
-    """Return the backup, the volume and the path that `backup cp` means."""
-    target, repository = find_origin(view, request.name, request.target)
+) -> tuple[api.VolumeBackup, api.DumpBackupRequest]:
+    """Return the backup or snapshot that `backup cp` means, and what to read from it."""
+    repository = data_references.find_repository(view, request.name)
     path = posixpath.normpath(request.path or ".")
     if not path.isprintable() or ".." in path.split("/"):
         raise InvalidRequest("The path must be printable, and stay inside its volume.")
@@ -334,7 +381,7 @@ def find_file(
         places = (*rows.of_owner(view, repository), _as_dataset(having[-1]))
         dataset = next(row for row in places if any(is_backup_of(one, row) for one in having))
         own = [one for one in having if is_backup_of(one, dataset)]
-        backup = find_latest(view, dataset, own, target.id)
+        backup = choose_saved(view, request, dataset, own)
     volume = find_volume(backup)
     rest = path.removeprefix(volume) if is_folder(path) else path.partition("/")[2]
-    return api.DumpBackupRequest(backup_id=backup.id, volume=volume, path=rest.lstrip("/"))
+    return backup, api.DumpBackupRequest(backup_id=backup.id, volume=volume, path=rest.lstrip("/"))

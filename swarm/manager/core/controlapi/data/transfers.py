@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.controlapi import objects, resolve
-from swarm.manager.core.controlapi.data import data_references, restores
+from swarm.manager.core.controlapi.data import clones, data_references, restores
 from swarm.manager.core.controlapi.data.backup_targets import find_target
 from swarm.manager.core.controlapi.data.volumes import check_volume_name
 from swarm.manager.core.datasets import reports, rows, standbys
@@ -43,7 +43,7 @@ def plan_transfers(
 ) -> tuple[list[api.Transfer], list[str]]:
     """Return the rows of a request, and warnings. Raise InvalidRequest if one of them would fail.
 
-    For a restore, `found` are the backups in the repository, oldest first.
+    For a restore, `found` are the backups in the repository and the snapshots, oldest first.
     """
     plan = _Plan(Draft(view), request, ids)
     match request.kind:
@@ -108,20 +108,21 @@ class _Plan:
 
     def add_restores(self, found: Sequence[api.VolumeBackup]) -> None:
         view, request = self.view, self.request
-        target, repository = restores.find_origin(view, request.name, request.target)
-        for dataset, backup, volumes, sources in restores.list_restores(
-            view, request, found, self.warnings
-        ):
+        if request.for_preview:
+            listed = clones.list_clones(view, request, self.warnings)
+        else:
+            listed = restores.list_restores(view, request, found, self.warnings)
+        for dataset, backup, volumes, sources in listed:
             row = self._begin_row(dataset, volumes)
-            row.target_id, row.target_node_id, row.repository = (
-                target.id,
-                target.node_id,
-                repository,
-            )
             row.backup.CopyFrom(backup)
             row.sources.extend(sources)
             is_here = not is_down(view.node(dataset.node_id))
             row.to_node_id = self._asked_node() or (dataset.node_id if is_here else "")
+            if backup.is_snapshot:
+                clones.place_clone(view, row, self._asked_node())
+            else:
+                target, row.repository = restores.find_origin(view, request.name, request.target)
+                row.target_id, row.target_node_id = target.id, target.node_id
             if is_here and not is_in_place(row) and _list_lacking(dataset, row):
                 raise FailedPrecondition(
                     f"The backup lacks {_list_lacking(dataset, row)}, so it must be restored on "

@@ -23,11 +23,10 @@ from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.schedules import is_scheduled
 from swarm.model.services.tasks import has_failed
 from swarm.model.services.updates import has_canary
+from swarm.model.snapshots import KEPT_RELEASES
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, stack_of
 from swarm.model.text import blank_unprintable
 
-# Each release keeps its images on the nodes' disks. Helm keeps the same number.
-KEPT_RELEASES = 10
 # Git names a commit by SHA-1 or by SHA-256.
 _COMMIT_ID = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 _NO_SPEC = api.ServiceSpec()
@@ -87,7 +86,7 @@ def record(before: View, release: api.Release, now_ns: int) -> list[api.Change]:
     earlier = before.releases_of(release.stack)
     if not earlier:
         return [api.Change(create=wrap(release))]
-    last = _with_final_result(before, earlier[-1], now_ns)
+    last = with_final_result(before, earlier[-1], now_ns)
     release.advice.extend(last.advice)
     last.ClearField("advice")
     changes = [api.Change(create=wrap(release)), replacement_of(last)]
@@ -125,10 +124,11 @@ def preserve_results(view: View, transaction: api.Transaction, now_ns: int) -> N
             if not release.HasField("result") and (is_removal or not runs_alike(old, new.spec)):
                 replaced[release.id] = release
     for release in replaced.values():
-        transaction.changes.append(replacement_of(_with_final_result(view, release, now_ns)))
+        transaction.changes.append(replacement_of(with_final_result(view, release, now_ns)))
 
 
-def _with_final_result(view: View, release: api.Release, now_ns: int) -> api.Release:
+def with_final_result(view: View, release: api.Release, now_ns: int) -> api.Release:
+    """Return a copy of a release that is being replaced, with the result that it has now."""
     final = copy_with(release)
     final.result.CopyFrom(result_of(view, release, now_ns))
     if final.result.state == api.RELEASE_STATE_IN_PROGRESS:

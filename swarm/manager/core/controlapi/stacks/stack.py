@@ -23,6 +23,7 @@ from swarm.manager.core.controlapi.ownership import find_source
 from swarm.manager.core.controlapi.secrets import secrets_configs, stack_versions
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import (
+    first_snapshots,
     preview_upkeep,
     previews,
     releases,
@@ -39,7 +40,7 @@ from swarm.manager.core.orchestrator.updates.depends_on import (
 from swarm.manager.core.scheduler.kept_files import container_revision
 from swarm.manager.core.store import Draft, Ids, View, files_of_container, noun_of, table_of
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, KIND_BY_TYPE, by_stack_label
-from swarm.manager.core.store.objects import deletion_of, unwrap
+from swarm.manager.core.store.objects import deletion_of, replacement_of, unwrap
 from swarm.manager.core.store.ports import PortKey, port_key
 from swarm.model.limits import TEMPLATE_LENGTH_PER_STACK_MAX
 from swarm.model.messages import copy_with
@@ -306,6 +307,8 @@ class Deployment:
         commit: api.GitCommit | None,
         rollback_to: int = 0,
         files: Sequence[str] = (),
+        *,
+        with_data: bool = False,
     ) -> bool:
         """Add a release after all services have been deployed. Return False if it has no news."""
         services = self.draft.services_of_stack(self.stack)
@@ -315,10 +318,18 @@ class Deployment:
         earlier = (file for last in self.view.releases_of(self.stack)[-1:] for file in last.files)
         release.files.extend(map(blank_unprintable, files or earlier))
         names = [change.name for change in self.done if change.table == api.TABLE_SERVICE]
-        if not releases.is_news(self.view, self.draft, release, names):
+        if not (with_data or releases.is_news(self.view, self.draft, release, names)):
             return False
+        release.with_data = with_data
         self.add_part(api.Transaction(changes=releases.record(self.view, release, now_ns)))
+        self._replace_datasets(list(first_snapshots.request_snapshots(self.draft, release)))
         return True
+
+    def _replace_datasets(self, datasets: Sequence[api.Dataset]) -> None:
+        """Write rows that come from the draft. A transaction can change each row only once."""
+        ids = {row.id for row in datasets}
+        self.changes = [one for one in self.changes if one.replace.dataset.id not in ids]
+        self.add_part(api.Transaction(changes=map(replacement_of, datasets)))
 
     def remove_unused(self) -> None:
         """Delete old versions of secrets and configs after all services have been deployed.
@@ -458,7 +469,7 @@ class Deployment:
         """Remove services, and remember their images for a later deployment."""
         for old in removed:
             self.add_part(objects.remove(self.draft, api.Service, old.id, self.who))
-        self.changes += stack_images.remember_images(self.view, removed)
+        self.add_part(api.Transaction(changes=stack_images.remember_images(self.view, removed)))
 
     def remove_object(self, row: api.Network | api.Secret | api.Config, gone: set[str]) -> None:
         """Delete a network, secret or config.

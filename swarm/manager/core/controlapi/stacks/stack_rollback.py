@@ -16,6 +16,7 @@ from swarm.manager.core.controlapi.data import volumes
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import releases, stack
 from swarm.manager.core.controlapi.stacks.release_result import one_shot_names, result_of
+from swarm.manager.core.datasets.snapshots import can_return_to
 from swarm.manager.core.errors import ChangedSincePlan, FailedPrecondition
 from swarm.manager.core.orchestrator.health.health_criteria import criteria_of
 from swarm.manager.core.store import Ids, View
@@ -39,7 +40,7 @@ def rollback(
     Raise InvalidRequest if there is no such release, or if something that it needs is gone.
     """
     stack.check_name(request.name)
-    target = _find_target(view, request)
+    target = find_target(view, request)
     deployed = view.services_of_stack(request.name)
     specs, note = keep_present_routes(view, deployed, _restorable_specs(view, target))
     state = result_of(view, target, now_ns).state
@@ -54,16 +55,28 @@ def rollback(
         with stack.prefix_errors(f"service {name}"):
             volumes.check_external(view, spec)
             _restore_service(work, ids, spec, has_succeeded, is_one_shot=name in one_shots)
-    has_release = work.record_release(now_ns, target.commit, rollback_to=target.number)
+    has_release = work.record_release(
+        now_ns, target.commit, rollback_to=target.number, with_data=request.with_data
+    )
     answer = api.RollbackStackResponse(
         rollback_to=target.number, changes=work.done, services=specs.values()
     )
     answer.notes.extend([note] if note else [])
     answer.notes.extend(_notes(work.done, target, one_shots, has_succeeded, has_release))
+    if not request.with_data and (work.changes or can_return_to(view, target)):
+        answer.notes.append(_describe_data(view, target))
     return work.to_transaction(), answer
 
 
-def _find_target(view: View, request: api.RollbackStackRequest) -> api.Release:
+def _describe_data(view: View, target: api.Release) -> str:
+    if not can_return_to(view, target):
+        return DATA_NOTE
+    command = f"swarmctl stack rollback --with-data --to {target.number} {target.stack}"
+    return f"{DATA_NOTE} To return that too, run `{command}`."
+
+
+def find_target(view: View, request: api.RollbackStackRequest) -> api.Release:
+    """Return the release that the request restores, or raise InvalidRequest."""
     kept = releases.require_releases(view, request.name)
     # A deployment also writes the release before its own. The newest changes when it succeeds.
     written = kept[-2].meta.version if len(kept) > 1 else 0
@@ -202,7 +215,6 @@ def _notes(
         yield f"These jobs are restored, but don't run again: {', '.join(skipped)}."
     if unused := _unused_volumes(changed):
         yield f"Services give up these volumes, which are kept: {', '.join(unused)}."
-    yield DATA_NOTE
 
 
 def _unused_volumes(change_by_name: Mapping[str, api.StackChange]) -> list[str]:

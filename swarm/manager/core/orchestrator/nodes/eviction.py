@@ -7,7 +7,7 @@ from collections.abc import Container, Iterator
 from enum import Enum, auto
 
 from swarm import api
-from swarm.manager.core.datasets import generations, rows, sole_writers
+from swarm.manager.core.datasets import generations, rows, snapshots, sole_writers
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.nodes import node_rules
 from swarm.manager.core.scheduler.nodes import NodeSet
@@ -35,6 +35,8 @@ def find_reasons(view: View, nodes: NodeSet, task: api.Task) -> Iterator[tuple[E
 
     Down and drained nodes need no sentence, because their status already shows it.
     """
+    if snapshots.find_stopping_rollback(view, task) is not None:
+        yield Eviction.VOLUME_LOCKED, "stopped for the rollback of its stack's data"
     if task.volumes:
         if reason := generations.why_outdated(view, task):
             yield Eviction.VOLUME_OUTDATED, reason

@@ -224,17 +224,17 @@ def require_no_violation(
 
 
 def _check_transfer(view: View, user: api.User, transfer: api.Transfer) -> None:
-    for owner in (transfer.owner, *([transfer.backup.owner] if transfer.backup.id else ())):
+    is_restore = transfer.kind == api.TRANSFER_KIND_RESTORE
+    for owner in (transfer.owner, *([transfer.backup.owner] if is_restore else ())):
         require_stack(user, stack_of_owner(owner), f"use the data of {describe_owner(owner)}")
     names = [volume.name for volume in transfer.volumes]
     if transfer.kind == api.TRANSFER_KIND_IMPORT:
         names += (name for name in transfer.sources if name != ARCHIVE_SOURCE)
     # A backup and a move change no files.
     for name in () if transfer.kind == api.TRANSFER_KIND_BACKUP or is_move(transfer) else names:
-        is_restored = transfer.kind == api.TRANSFER_KIND_RESTORE
         # Only the stack's own services and backups bring such a name into a restore.
         if not (
-            is_restored and (is_anonymous_name(name) or (is_folder(name) and user.spec.host_access))
+            is_restore and (is_anonymous_name(name) or (is_folder(name) and user.spec.host_access))
         ):
             require_stack(user, stack_of_volume(view, name), f"change the {describe_volume(name)}")
     for replica in rows.list_replicas(view, dataset_of(view, transfer)):

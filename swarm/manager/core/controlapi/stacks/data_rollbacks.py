@@ -1,0 +1,144 @@
+"""Validate `stack rollback --with-data`, and build the transfers that prepare it.
+
+The leader commits the rollback when they are ready (swarm/manager/core/leader/data_rollbacks.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from swarm import api
+from swarm.manager.core.controlapi.data.transfers import plan_transfers, store_transfers
+from swarm.manager.core.controlapi.data.visible_data import new_revisions
+from swarm.manager.core.controlapi.stacks import releases, stack_rollback
+from swarm.manager.core.controlapi.stacks.release_result import specs_of
+from swarm.manager.core.datasets import rows, snapshots
+from swarm.manager.core.errors import FailedPrecondition
+from swarm.manager.core.store import Ids, View, is_down
+from swarm.manager.core.store.objects import replacement_of
+from swarm.model.transfers import name_volumes
+
+
+def is_done(view: View, request: api.RollbackStackRequest) -> bool:
+    """Return True if somebody else has just made this rollback. Only `to` repeats it."""
+    newest = releases.require_releases(view, request.name)[-1]
+    target = stack_rollback.find_target(view, request)
+    return newest.with_data and newest.rollback_to == target.number and not request.to
+
+
+def describe_done(view: View, stack: str) -> api.RollbackStackResponse:
+    """Return the answer if `is_done` holds."""
+    newest = view.releases_of(stack)[-1]
+    note = (
+        f"Release {newest.number} has already returned the stack and its data to release "
+        f"{newest.rollback_to}. To do that again, add --to {newest.rollback_to}."
+    )
+    services = specs_of(view, newest).values()
+    return api.RollbackStackResponse(
+        rollback_to=newest.rollback_to, release=newest, services=services, notes=[note]
+    )
+
+
+def are_nodes_up(view: View, stack: str) -> bool:
+    return not any(is_down(view.node(row.node_id)) for row in snapshots.of_stack(view, stack))
+
+
+def plan_restores(
+    view: View, request: api.RollbackStackRequest, found: Sequence[api.VolumeBackup], ids: Ids
+) -> tuple[list[api.Transfer], list[str]]:
+    """Return the rollback's transfers, and warnings. `found` are the snapshots on the nodes.
+
+    Raise InvalidRequest unless each snapshot of the release can be restored.
+    """
+    target = stack_rollback.find_target(view, request)
+    planned, warnings = list[api.Transfer](), list[str]()
+    datasets = snapshots.of_stack(view, request.name)
+    for dataset in datasets:
+        if key := target.snapshot_ids.get(dataset.id):
+            _check_restorable(view, dataset, target, any(one.id == key for one in found))
+            restore = api.CreateTransferRequest(
+                kind=api.TRANSFER_KIND_RESTORE, name=request.name, backup_id=key
+            )
+            own = [one for one in found if one.dataset_id == dataset.id]
+            transfers, _ = plan_transfers(view, restore, ids, own)
+            planned += transfers
+    if not planned:
+        raise FailedPrecondition(_describe_lack(view, target, datasets))
+    restored_ids = {transfer.dataset_id for transfer in planned}
+    others = (row for row in datasets if row.id not in restored_ids)
+    if names := [volume.name for row in others for volume in row.volumes]:
+        warnings.append(f"These volumes keep their present data: {name_volumes(names)}.")
+    return planned, warnings
+
+
+def _check_restorable(
+    view: View, dataset: api.Dataset, target: api.Release, is_found: bool
+) -> None:
+    name = rows.node_name(view, dataset)
+    if is_down(view.node(dataset.node_id)):
+        raise FailedPrecondition(
+            f"Node {name}, which has the data, is down. Bring it back, or first continue with the "
+            f"standby's copy, with `swarmctl volume move {rows.reference_to(view, dataset)}`."
+        )
+    if not is_found:
+        raise FailedPrecondition(
+            f"The snapshot of release {target.number} is no longer on {name}. Nothing was changed. "
+            f"{_advise(target)}"
+        )
+
+
+def _describe_lack(view: View, target: api.Release, datasets: Sequence[api.Dataset]) -> str:
+    if not datasets:
+        return f"Stack {target.stack} has no data on a node. Leave out --with-data."
+    if target == view.releases_of(target.stack)[-1]:
+        return f"Release {target.number} is the newest, so it has the present data."
+    lack = next(filter(None, (snapshots.find_lack(view, row) for row in datasets)), None)
+    return " ".join(
+        [
+            f"Release {target.number} has no snapshot.",
+            *([lack.text] if lack else []),
+            _advise(target),
+        ]
+    )
+
+
+def _advise(target: api.Release) -> str:
+    return (
+        "Roll back without --with-data, and then restore something from "
+        f"`swarmctl backup ls {target.stack}`."
+    )
+
+
+def store_restores(
+    view: View, checked: api.Transaction, planned: Sequence[api.Transfer], now_ns: int
+) -> api.Transaction:
+    """Return the transaction that starts the transfers. `checked` is the rollback of the code."""
+    release = next(one.create.release for one in checked.changes if one.create.HasField("release"))
+    newest = view.releases_of(release.stack)[-1]
+    rollback = api.DataRollback(
+        to=release.rollback_to,
+        newest=newest.number,
+        who=release.who,
+        transfer_ids=[transfer.id for transfer in planned],
+        services=_list_checked(checked),
+    )
+    for transfer in planned:
+        transfer.rollback.CopyFrom(rollback)
+    transaction = store_transfers(view, planned, release.who)
+    # Once the stack is stopped, its tasks no longer show how the release went.
+    transaction.changes.append(replacement_of(releases.with_final_result(view, newest, now_ns)))
+    return transaction
+
+
+def _list_checked(checked: api.Transaction) -> Iterator[api.CheckedService]:
+    """Yield what the checks of rights and of the nodes' paths have added to the services."""
+    confined_ids = {row.service_id for row in new_revisions(checked) if row.spec.confined}
+    for change in checked.changes:
+        row = change.create.service if change.HasField("create") else change.replace.service
+        if row.id in confined_ids or row.node_id_by_path:
+            yield api.CheckedService(
+                name=row.name,
+                confined=row.id in confined_ids,
+                node_id_by_path=row.node_id_by_path,
+                path_holder_ids=row.path_holder_ids,
+            )
