@@ -31,6 +31,7 @@ from swarm.api.v1.release_pb2 import *
 from swarm.api.v1.secret_pb2 import *
 from swarm.api.v1.service_pb2 import *
 from swarm.api.v1.site_pb2 import *
+from swarm.api.v1.snapshot_pb2 import *
 from swarm.api.v1.standby_pb2 import *
 from swarm.api.v1.store_pb2 import *
 from swarm.api.v1.task_pb2 import *

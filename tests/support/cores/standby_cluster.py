@@ -3,11 +3,14 @@
 from copy import deepcopy
 
 from swarm import api
+from swarm.manager.core.controlapi.data.transfers import plan_transfers
+from swarm.manager.core.controlapi.stacks import data_rollbacks, stack_rollback
 from swarm.manager.core.datasets import standbys
 from swarm.manager.core.transfers import steps
 from swarm.manager.core.transfers.failovers import judge_standby
 from tests.support.cores.data_cluster import DataCluster, Files, db
 from tests.support.cores.routed_cluster import report_path
+from tests.support.cores.snapshot_pools import SnapshotPools
 
 
 class StandbyCluster(DataCluster):
@@ -26,6 +29,9 @@ class StandbyCluster(DataCluster):
         self.copy_errors: dict[str, dict[str, str]] = {}
         self.waits: list[api.FailoverWait] = []
         self.damaged_files: dict[str, str] = {}
+        # The tasks with these ids ignore the order to stop.
+        self.stubborn: set[str] = set()
+        self.pools = SnapshotPools(self)
         super().__init__()
 
     def add_node(self, name: str, *arguments, **labels) -> None:
@@ -64,6 +70,9 @@ class StandbyCluster(DataCluster):
         asked = api.Leases(generation_ids=[self.dataset().generation.id, "unknown"])
         return list(standbys.grant_leases(self.store, node_id, asked).generation_ids)
 
+    def _next_state(self, task: api.Task) -> int | None:
+        return None if task.id in self.stubborn else super()._next_state(task)
+
     def _add_copies(self, node_id: str, report: api.DataReport) -> None:
         assigned = steps.assignments_of_node(self.store, node_id)
         for key in assigned.obsolete_copy_ids:
@@ -80,12 +89,14 @@ class StandbyCluster(DataCluster):
         report.waits.extend(self.waits)
         report.damaged_files.update(self.damaged_files)
         report.pooled_ids.extend(row.generation.id for row in assigned.datasets)
+        self.pools.follow_assignments(node_id, assigned, report)
 
     def _copy(self, node_id: str, to_id: str, named: api.StandbyPair | api.CopyLabel) -> None:
         key, files = (to_id, named.dataset_id), self.disks.get((node_id, named.generation_id), {})
         label = {name: getattr(named, name) for name in ("dataset_id", "generation_id", "lease_id")}
         self.copies[key] = api.StandbyCopy(label=label, volumes=sorted(files))
         self.copied_files[key] = deepcopy(files)
+        self.pools.send_snapshots(node_id, to_id, named.dataset_id)
 
     def _run(self, node_id: str, step: api.VolumeStep) -> api.StepResult | None:
         is_new = step.id not in self._result_by_step
@@ -93,11 +104,44 @@ class StandbyCluster(DataCluster):
         if is_new and result is not None and not result.error:
             if step.HasField("copy"):
                 self._copy(node_id, step.copy.to.node_id, step.copy.label)
+            elif step.HasField("clone"):
+                result.error = self._clone(node_id, step)
             elif step.HasField("take_over"):
                 files = self.copied_files[node_id, step.take_over.label.dataset_id]
                 self.disks[node_id, step.next_id] = deepcopy(files)
                 result.copied_at_ns = result.copied_at_ns or self.now_ns
         return result
+
+    def _clone(self, node_id: str, step: api.VolumeStep) -> str:
+        clone = step.clone
+        if clone.snapshot_id:
+            files = self.pools.find_files(node_id, clone.snapshot_id)
+        elif clone.generation_id == step.generation_id:
+            files = self.disks[node_id, clone.generation_id]
+        else:
+            files = self.copied_files[node_id, clone.dataset_id]
+        if files is None:
+            return "The node no longer has the snapshot."
+        pairs = zip(step.volumes, clone.sources, strict=True)
+        self.disks[node_id, step.next_id] = {new.name: [*files[old]] for new, old in pairs}
+        return ""
+
+    def plan(self, kind: str, name: str = "g", **fields) -> list[api.Transfer]:
+        if kind != "restore" or name in self.repositories:
+            return super().plan(kind, name, **fields)
+        request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, name=name, **fields)
+        found = self.pools.list_snapshots(name)
+        planned, self.warnings = plan_transfers(self.store, request, self.ids, found)
+        return planned
+
+    def roll_back_with_data(self, to: int = 0, name: str = "g") -> api.Transfer:
+        """Run `stack rollback --with-data` as far as it goes, and return its first transfer."""
+        request = api.RollbackStackRequest(name=name, to=to, with_data=True)
+        found = self.pools.list_snapshots(name)
+        planned, self.warnings = data_rollbacks.plan_restores(self.store, request, found, self.ids)
+        checked, _ = stack_rollback.rollback(self.store, request, self.ids, self.now_ns, "ann")
+        self.submit(data_rollbacks.store_restores(self.store, checked, planned, self.now_ns))
+        return self.row_of(planned[0])
 
 
 def labelled(mode: str, spec: api.ServiceSpec | None = None) -> api.ServiceSpec:

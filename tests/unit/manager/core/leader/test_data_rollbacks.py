@@ -1,0 +1,179 @@
+"""`stack rollback --with-data` returns the code and the data together, or neither."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.controlapi.stacks import data_rollbacks, stack_rollback
+from swarm.manager.core.errors import InvalidRequest
+from swarm.model.services.tasks import is_terminal
+from tests.support.cores.data_cluster import db
+from tests.support.cores.shop_releases import app, migration, release_of, shop
+from tests.support.cores.standby_cluster import with_standby
+
+
+def after_bad_release():
+    cluster = shop()
+    cluster.deploy(db("g_data:/d"), app("v2"))
+    cluster.rows()[:] = ["migrated"]
+    return cluster
+
+
+def state_of(cluster):
+    return release_of(cluster), cluster.rows(), cluster.store.releases_of("g")[-1].number
+
+
+def list_tasks(cluster, name):
+    return list(cluster.store.tasks_of_service(cluster.store.service_by_name(name).id))
+
+
+def complete_migration(cluster):
+    cluster.report(cluster.task("g_migrate"), api.TASK_STATE_COMPLETE)
+    cluster.pass_time(12)
+
+
+def test_rollback_returns_both_and_can_be_undone():
+    cluster = after_bad_release()
+    assert cluster.roll_back_with_data().error == ""
+    assert state_of(cluster) == ({"v1"}, ["row"], 3)
+    newest = cluster.store.releases_of("g")[-1]
+    assert (newest.with_data, newest.rollback_to, newest.who) == (True, 1, "ann")
+    assert newest.result.state == api.RELEASE_STATE_SUCCEEDED
+    (older,) = cluster.list_generations()
+    assert cluster.disks["a", older.id] == {"g_data": ["migrated"]}
+
+    cluster.rows().append("after the rollback")
+    assert cluster.roll_back_with_data(to=2).error == ""
+    assert state_of(cluster) == ({"v2"}, ["migrated"], 4)
+    cluster.roll_back_with_data(to=3)
+    assert state_of(cluster) == ({"v1"}, ["row", "after the rollback"], 5)
+
+
+def test_second_rollback_is_done_unless_it_names_the_release():
+    cluster = after_bad_release()
+    request = api.RollbackStackRequest(name="g", with_data=True)
+    assert not data_rollbacks.is_done(cluster.store, request)
+    cluster.roll_back_with_data()
+    assert data_rollbacks.is_done(cluster.store, request)
+    request.to = 1
+    assert not data_rollbacks.is_done(cluster.store, request)
+
+
+def test_data_can_follow_a_rollback_of_the_code():
+    cluster = after_bad_release()
+    request = api.RollbackStackRequest(name="g")
+    _, answer = stack_rollback.rollback(cluster.store, request, cluster.ids, cluster.now_ns, "")
+    assert "`swarmctl stack rollback --with-data --to 1 g`" in answer.notes[-1]
+    cluster.roll_back_to(1)
+    assert state_of(cluster) == ({"v1"}, ["migrated"], 3)
+    assert cluster.dataset().release_snapshot.needed_id == cluster.pools.list_snapshots()[0].id
+    cluster.roll_back_with_data()
+    assert state_of(cluster) == ({"v1"}, ["row"], 4)
+
+
+def test_no_task_of_the_bad_release_meets_the_returned_data():
+    cluster = after_bad_release()
+    cluster.held.add("clone")
+    transfer, generation = cluster.roll_back_with_data(), cluster.dataset().generation
+    assert state_of(cluster) == ({"v2"}, ["migrated"], 2)
+    slow = cluster.task("g_app")
+    cluster.stubborn.add(slow.id)
+    cluster.release_steps()
+    assert not cluster.is_running()
+    assert cluster.dataset().generation == generation
+    before = {task.id for task in list_tasks(cluster, "g_app")}
+    assert [t.id for t in list_tasks(cluster, "g_app") if t.node_id and not is_terminal(t)] == [
+        slow.id
+    ]
+    cluster.stubborn.clear()
+    cluster.report(slow, api.TASK_STATE_SHUTDOWN)
+    cluster.pass_time(12)
+    assert cluster.row_of(transfer).error == ""
+    started = [t for t in list_tasks(cluster, "g_app") if t.id not in before]
+    assert [task.revision for task in started] == [1, 1]
+    assert min(task.running_at_ns for task in started) >= cluster.task().running_at_ns
+
+
+def test_hanging_migration_is_stopped_and_no_old_one_runs():
+    cluster = with_standby(db("g_data:/d"), migration("m1"), app("v1", migrates=True))
+    complete_migration(cluster)
+    cluster.deploy(db("g_data:/d"), migration("m2"), app("v2", migrates=True))
+    cluster.rows().append("half of a migration")
+    assert release_of(cluster, "g_migrate") == {"m2"}
+    assert cluster.roll_back_with_data().error == ""
+    assert state_of(cluster) == ({"v1"}, ["row"], 3)
+    assert all(map(is_terminal, list_tasks(cluster, "g_migrate")))
+
+
+def test_completed_migration_stays_completed():
+    cluster = with_standby(db("g_data:/d"), migration("m1"), app("v1", migrates=True))
+    complete_migration(cluster)
+    cluster.deploy(db("g_data:/d"), migration("m1"), app("v2", migrates=True))
+    ran = list_tasks(cluster, "g_migrate")
+    cluster.roll_back_with_data()
+    assert release_of(cluster) == {"v1"}
+    assert [task.id for task in list_tasks(cluster, "g_migrate")] == [task.id for task in ran]
+
+
+@pytest.mark.parametrize("fault", ["clone", "cancel", "node", "deployment"])
+def test_failure_changes_neither_code_nor_data(fault):
+    cluster = after_bad_release()
+    slow = cluster.task("g_app")
+    cluster.stubborn.add(slow.id)
+    if fault == "clone":
+        cluster.result_by_action["clone"] = {"error": "Input/output error"}
+    transfer = cluster.roll_back_with_data()
+    if fault == "cancel":
+        cluster.cancel(transfer)
+    elif fault == "node":
+        cluster.lose("a")
+        cluster.bring_back("a")
+    elif fault == "deployment":
+        cluster.deploy(db("g_data:/d"), app("v3"))
+    cluster.stubborn.clear()
+    cluster.pass_time(30)
+    assert cluster.row_of(transfer).error
+    version, number = ("v3", 3) if fault == "deployment" else ("v2", 2)
+    assert state_of(cluster) == ({version}, ["migrated"], number)
+
+
+def test_new_leader_finishes_the_rollback():
+    cluster = after_bad_release()
+    slow = cluster.task("g_app")
+    cluster.stubborn.add(slow.id)
+    cluster.roll_back_with_data()
+    cluster.fail_over()
+    cluster.stubborn.clear()
+    cluster.report(slow, api.TASK_STATE_SHUTDOWN)
+    cluster.pass_time(30)
+    assert state_of(cluster) == ({"v1"}, ["row"], 3)
+
+
+def test_volume_of_the_bad_release_keeps_its_data():
+    cluster = shop()
+    cluster.deploy(db("g_data:/d", "g_new:/e"), app("v2"))
+    cluster.disks["a", cluster.dataset().generation.id]["g_new"].append("new")
+    cluster.allow_leaving("g_new")
+    transfer = cluster.roll_back_with_data()
+    assert (transfer.error, transfer.warning) == (
+        "",
+        "These volumes keep their present data: g_new.",
+    )
+    files = cluster.disks["a", cluster.dataset().generation.id]
+    assert files == {"g_data": ["row"], "g_new": ["new"]}
+
+
+def test_rollback_is_refused_while_the_datas_node_is_down():
+    cluster = after_bad_release()
+    cluster.lose("a")
+    with pytest.raises(InvalidRequest, match="swarmctl volume move g"):
+        cluster.roll_back_with_data()
+
+
+def test_release_without_a_snapshot_is_refused():
+    cluster = shop()
+    cluster.pools.error = "Input/output error"
+    cluster.deploy(db("g_data:/d"), app("v2"))
+    with pytest.raises(InvalidRequest, match="Release 1 has no snapshot"):
+        cluster.roll_back_with_data()
+    with pytest.raises(InvalidRequest, match="Release 2 is the newest"):
+        cluster.roll_back_with_data(to=2)
