@@ -333,11 +333,12 @@ class NodeVolumes:
         errors = [f"Node {view.node_name(key)} didn't list its snapshots." for key in {*silent}]
         return merge_snapshots(view, pooled, answers), sorted(errors)
 
-    @asynccontextmanager
-    async def reach_snapshot(self, snapshot: api.VolumeBackup) -> AsyncGenerator[VolumeNodeStub]:
-        """Yield the standby if it has the snapshot, so that production doesn't feel the reading."""
-        async with self._agents.reach(snapshot.node_ids[-1], "The snapshot") as channel:
-            yield VolumeNodeStub(channel)
+    async def dump_snapshot(
+        self, node_id: str, request: api.DumpBackupRequest
+    ) -> AsyncGenerator[api.ReadBackupResponse]:
+        async with self._agents.reach(node_id, "The snapshot") as channel:
+            async for piece in VolumeNodeStub(channel).DumpSnapshot(request):
+                yield piece
 
     async def find_copy_ages(self, view: View, datasets: Sequence[api.Dataset]) -> dict[str, int]:
         """Map each dataset's id to the age of its copy in nanoseconds, if its standby tells it."""

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 
 import grpc.aio
@@ -160,11 +161,13 @@ class BackupTargetMethods(ControlRequests):
         await self.read(context)
         found = [one for one in await self.find_saved(request) if self._may_see(context, one.owner)]
         backup, dump = restores.find_file(self.store, request, found)
+        # The standby comes last. If it reads the snapshot, production doesn't feel that.
+        reader_id = backup.node_ids[-1] if backup.is_snapshot else ""
         try:
-            if backup.is_snapshot:
+            if reader_id:
                 dump.dataset_id = backup.dataset_id
-                async with self.node_volumes.reach_snapshot(backup) as node:
-                    async for piece in node.DumpSnapshot(dump):
+                async with aclosing(self.node_volumes.dump_snapshot(reader_id, dump)) as pieces:
+                    async for piece in pieces:
                         yield piece
                 return
             origin = restores.find_origin(self.store, request.name, request.target)
@@ -173,7 +176,6 @@ class BackupTargetMethods(ControlRequests):
                 async for piece in VolumeNodeStub(channel).DumpBackup(dump):
                     yield piece
         except grpc.aio.AioRpcError as error:
-            reader_id = backup.node_ids[-1] if backup.is_snapshot else ""
             name = self.store.node_name(reader_id) if reader_id else self.manager.hostname
             raise FailedPrecondition(f"On {name}: {error.details()}") from None
 

@@ -112,7 +112,7 @@ def describe_loss(view: View, dataset: api.Dataset) -> str:
     """Say that the snapshot of the newest release has failed or is gone, or return ""."""
     snapshot, name = dataset.release_snapshot, dataset.owner.name
     newest = max((release.number for release in view.releases_of(name)), default=0)
-    if not snapshot.id or snapshot.release != newest or not keeps_snapshots(view, dataset):
+    if not snapshot.id or snapshot.release != newest or read_setting(view, dataset) is False:
         return ""
     if snapshot.state == api.SNAPSHOT_STATE_FAILED:
         return f"Release {newest} of {name} began without a snapshot. {snapshot.error}"

@@ -27,7 +27,8 @@ def request_snapshots(after: View, release: api.Release) -> Iterator[api.Dataset
             continue
         lack, changed = _find_lasting_lack(after, dataset), copy_with(dataset)
         changed.ClearField("release_snapshot")
-        if lack is None or lack.kind in (LackKind.UNAVAILABLE, LackKind.NO_ROOM):
+        is_passing = lack is not None and lack.kind in (LackKind.UNAVAILABLE, LackKind.NO_ROOM)
+        if lack is None or (is_passing and dataset.generation.is_in_pool):
             snapshot = changed.release_snapshot
             seed = f"snapshot {dataset.id} {after.incarnation} {after.store_version}"
             snapshot.id = derive_id(after, seed)[:SNAPSHOT_ID_LENGTH]
@@ -35,7 +36,7 @@ def request_snapshots(after: View, release: api.Release) -> Iterator[api.Dataset
             snapshot.needed_id = target.snapshot_ids.get(dataset.id, "")
             if lack is not None:
                 snapshot.state, snapshot.error = api.SNAPSHOT_STATE_FAILED, lack.text
-        if changed != dataset and (lack is None or dataset.generation.is_in_pool):
+        if changed != dataset:
             yield changed
 
 

@@ -113,7 +113,7 @@ def test_release_without_a_snapshot_says_so_first(harm, reason):
     warning = cluster.deploy(db("g_data:/d"), app("v2"))
     assert "Release 2 gets no snapshot of g_data" in warning
     assert reason in warning
-    assert "v2" in release_of(cluster)
+    assert not snapshots.holds_release(cluster.dataset())
 
 
 def test_label_brings_data_into_the_pool_before_the_release():
