@@ -5,6 +5,7 @@ from copy import deepcopy
 from swarm import api
 from swarm.manager.core.controlapi.data.transfers import plan_transfers
 from swarm.manager.core.controlapi.stacks import data_rollbacks, stack_rollback
+from swarm.manager.core.controlapi.warnings.snapshot_warnings import warn_of_snapshots
 from swarm.manager.core.datasets import standbys
 from swarm.manager.core.transfers import steps
 from swarm.manager.core.transfers.failovers import judge_standby
@@ -39,6 +40,10 @@ class StandbyCluster(DataCluster):
         report_path(self, name)
         self.change_node(name, lambda row: row.description.engine.allowed.append("host-network"))
         self.set_pool(name, is_supported=True)
+
+    def submit(self, transaction: api.Transaction) -> str:
+        warnings = list(warn_of_snapshots(self.store, transaction))
+        return "\n".join(filter(None, [super().submit(transaction), *warnings]))
 
     def set_pool(self, name: str, **fields) -> None:
         self.change_node(name, lambda row: row.description.pool.CopyFrom(api.PoolSupport(**fields)))

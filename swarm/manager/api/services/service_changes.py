@@ -10,6 +10,7 @@ from swarm.manager.core.controlapi.data import path_holders
 from swarm.manager.core.controlapi.networks import domains
 from swarm.manager.core.controlapi.warnings.data_warnings import warn_of_data
 from swarm.manager.core.controlapi.warnings.interruptions import warn_of_interruptions
+from swarm.manager.core.controlapi.warnings.snapshot_warnings import warn_of_snapshots
 
 
 class _NotAskedError(Exception):
@@ -47,6 +48,7 @@ class ServiceChanges(ControlRequests):
                 raise _NotAskedError(questions.values())
             path_holders.record_holders(self.store, transaction, questions, paths_by_node or {})
             warnings[:] = warn_of_data(self.store, transaction)
+            warnings.extend(warn_of_snapshots(self.store, transaction))
             warnings.extend(warn_of_interruptions(self.store, transaction))
             warnings.extend(domains.warn_of_changes(self.store, transaction))
             if defer is None:

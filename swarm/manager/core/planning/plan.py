@@ -20,6 +20,7 @@ from swarm.manager.core.controlapi.warnings.data_warnings import warn_of_data
 from swarm.manager.core.controlapi.warnings.interruptions import warn_of_interruptions
 from swarm.manager.core.controlapi.warnings.nodes import drain_warnings
 from swarm.manager.core.controlapi.warnings.services import find_warnings_of_all, warn_of_open_ports
+from swarm.manager.core.controlapi.warnings.snapshot_warnings import warn_of_snapshots
 from swarm.manager.core.datasets.rows import describe_dataset
 from swarm.manager.core.errors import InvalidRequest, rejection_error
 from swarm.manager.core.planning.dry_run import DryRun
@@ -206,6 +207,7 @@ def _apply_change(
             raise InvalidRequest("a change of a kind that this version can't plan")
     _record_old_spec(store, objects, service_id, node_id)
     objects.warnings += warn_of_data(store, transaction)
+    objects.warnings += warn_of_snapshots(store, transaction)
     objects.warnings += warn_of_interruptions(store, transaction)
     objects.warnings += domains.warn_of_changes(store, transaction)
     _commit_or_raise(dry_run, user, transaction)

@@ -100,6 +100,7 @@ async def test_new_image_shrinks_the_pool_before_a_cleanup(
     tmp_path: Path, percent: int, has_shrunk: bool, cleanups: int
 ) -> None:
     inventory = Mock()
+    inventory.agent.list_spare_snapshots.return_value = []
     inventory.store.pool.give_way = AsyncMock(return_value=has_shrunk)
     disk = DiskSpace(
         tmp_path, FakeRuntime(), Mock(), Mock(), inventory, {}, Mock(), lambda: percent

@@ -5,9 +5,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from swarm import api
 from swarm.manager.core.controlapi.data.visible_data import new_revisions, warn_of_freed
 from swarm.manager.core.controlapi.data.volumes import is_known
-from swarm.manager.core.controlapi.stacks.first_snapshots import warn_of_no_snapshot
 from swarm.manager.core.controlapi.warnings.failover_warnings import warn_of_failovers
-from swarm.manager.core.datasets import rows, snapshots
+from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.policy import (
     is_excluded,
     labelled_target,
@@ -15,7 +14,7 @@ from swarm.manager.core.datasets.policy import (
 )
 from swarm.manager.core.scheduler.colocation import has_common_data
 from swarm.manager.core.scheduler.demand import Demand, demand_of
-from swarm.manager.core.store import Draft, View
+from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_user
 from swarm.model.services.settings import BACKUP
 from swarm.model.stacks.external_volumes import list_external_volumes
@@ -36,16 +35,7 @@ def warn_of_data(view: View, transaction: api.Transaction) -> list[str]:
         *_describe_new_volumes(view, revisions),
         *(text for row in revisions for text in _describe_older_secrets(view, row)),
         *(text for row in revisions for text in _describe_lost_backups(view, row)),
-        *_describe_first_snapshots(view, transaction),
     ]
-
-
-def _describe_first_snapshots(view: View, transaction: api.Transaction) -> Iterator[str]:
-    for change in (one for one in transaction.changes if one.create.HasField("release")):
-        if snapshots.of_stack(view, change.create.release.stack):
-            after = Draft(view)
-            after.apply_changes(transaction.changes)
-            yield from warn_of_no_snapshot(after, change.create.release)
 
 
 def _describe_inherited(view: View, row: api.ServiceRevision) -> Iterator[str]:

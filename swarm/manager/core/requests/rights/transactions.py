@@ -224,8 +224,8 @@ def require_no_violation(
 
 
 def _check_transfer(view: View, user: api.User, transfer: api.Transfer) -> None:
-    is_restore = transfer.kind == api.TRANSFER_KIND_RESTORE
-    for owner in (transfer.owner, *([transfer.backup.owner] if is_restore else ())):
+    is_restore, source = transfer.kind == api.TRANSFER_KIND_RESTORE, transfer.backup.owner
+    for owner in (transfer.owner, *([source] if is_restore and source.name else ())):
         require_stack(user, stack_of_owner(owner), f"use the data of {describe_owner(owner)}")
     names = [volume.name for volume in transfer.volumes]
     if transfer.kind == api.TRANSFER_KIND_IMPORT:

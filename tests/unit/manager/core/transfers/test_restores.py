@@ -103,7 +103,7 @@ def test_restore_of_one_volume_names_the_others(cluster: DataCluster, name: str)
     ("fields", "error"),
     [
         ({"volumes": ["typo"]}, "The backup has no volume typo"),
-        ({"backup_id": "?"}, r"There is no backup \? of g"),
+        ({"backup_id": "?"}, r"There is no backup or snapshot \? of g"),
         ({"name": "h"}, "There is no backup of h. See `swarmctl backup ls`"),
         ({"name": "../x"}, "name '../x' is invalid"),
         ({"as_name": "../x"}, "name '../x' is invalid"),
@@ -437,11 +437,13 @@ def test_file_is_found_in_the_latest_backup(cluster: DataCluster, path: str, fou
         with pytest.raises(InvalidRequest, match=found):
             restores.find_file(cluster.store, request, cluster.repositories["g"])
     else:
-        dump = restores.find_file(cluster.store, request, cluster.repositories["g"])
+        _, dump = restores.find_file(cluster.store, request, cluster.repositories["g"])
         assert (dump.backup_id, dump.volume, dump.path) == (latest.id, *found)
 
 
-@pytest.mark.parametrize(("prefix", "why"), [("a", "2 backups begin with a"), ("b", "no backup b")])
+@pytest.mark.parametrize(
+    ("prefix", "why"), [("a", "2 backups begin with a"), ("b", "no backup or snapshot b")]
+)
 def test_prefix_must_match_exactly_one_backup(prefix: str, why: str) -> None:
     with pytest.raises(InvalidRequest, match=why):
         find_backup([api.VolumeBackup(id="a1"), api.VolumeBackup(id="a2")], prefix, "g")
@@ -570,7 +572,7 @@ def test_new_cluster_keeps_a_stacks_datasets_apart() -> None:
         assert old.warnings == []
         request = api.ReadBackupRequest(name="g", path=name)
         for one in (old, cluster):
-            dump = restores.find_file(one.store, request, old.repositories["g"])
+            _, dump = restores.find_file(one.store, request, old.repositories["g"])
             assert dump.backup_id == old.dataset(name).backup.last.id
 
 
@@ -640,7 +642,7 @@ def test_file_comes_from_the_named_backup(cluster: DataCluster) -> None:
     cluster.transfer("backup")
     found = cluster.repositories["g"]
     request = api.ReadBackupRequest(name="g", path="data/x", backup_id=found[0].id)
-    assert restores.find_file(cluster.store, request, found).backup_id == found[0].id
+    assert restores.find_file(cluster.store, request, found)[1].backup_id == found[0].id
     with pytest.raises(InvalidRequest, match="must be printable"):
         restores.find_file(cluster.store, copy_with(request, path="data/\n"), found)
 
