@@ -49,12 +49,12 @@ class TransferMethods(BackupTargetMethods):
                 planned = (
                     one.create.transfer for one in transaction.changes if one.HasField("create")
                 )
-                answer.transfers.extend(show_transfer(self.store, row) for row in planned)
+                answer.transfers.extend(to_transfer_view(self.store, row) for row in planned)
                 await self._add_copy_ages(answer.transfers)
                 return answer
             await self.commit(caller, request.request_id, build)
         created = find_created(self.store, request.request_id)
-        answer.transfers.extend(show_transfer(self.store, row) for row in created)
+        answer.transfers.extend(to_transfer_view(self.store, row) for row in created)
         return answer
 
     async def SendArchive(
@@ -82,7 +82,7 @@ class TransferMethods(BackupTargetMethods):
         store = self.store
         named = filter(None, (store.get(api.Transfer, key) for key in request.ids))
         rows = sorted(named if request.ids else store.rows(api.Transfer), key=_age_order)
-        views = [show_transfer(store, row) for row in rows]
+        views = [to_transfer_view(store, row) for row in rows]
         if request.with_progress:
             busy = [view for view in views if _keeps_nodes_busy(view.transfer)]
             await self._add_progress(busy, is_awaited=bool(request.ids))
@@ -160,7 +160,7 @@ def find_created(view: View, request_id: str) -> Iterator[api.Transfer]:
             yield row
 
 
-def show_transfer(view: View, transfer: api.Transfer) -> api.TransferView:
+def to_transfer_view(view: View, transfer: api.Transfer) -> api.TransferView:
     dataset = dataset_of(view, transfer)
     is_there = transfer.node_id == dataset.node_id or view.node(transfer.node_id) is None
     is_lost = bool(transfer.node_id) and is_down(view.node(transfer.node_id))

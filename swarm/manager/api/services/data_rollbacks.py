@@ -4,7 +4,7 @@ import time
 
 from swarm import api
 from swarm.manager.api.calls.requests import READ_TIMEOUT_S
-from swarm.manager.api.data.transfers import find_created, show_transfer
+from swarm.manager.api.data.transfers import find_created, to_transfer_view
 from swarm.manager.api.services.service_changes import ServiceChanges
 from swarm.manager.core.controlapi.stacks import data_rollbacks, releases, stack_rollback
 from swarm.manager.core.controlapi.stacks.release_result import specs_of
@@ -35,7 +35,7 @@ async def start_data_rollback(
         answer.CopyFrom(made)
         answer.warnings.extend(warnings)
         answer.release.CopyFrom(store.releases_of(request.name)[-1])
-        answer.transfers.extend(show_transfer(store, row) for row in planned)
+        answer.transfers.extend(to_transfer_view(store, row) for row in planned)
         return transaction
 
     def defer(checked: api.Transaction) -> api.Transaction:
@@ -64,5 +64,5 @@ def _answer_retry(
         rollback_to=rollback.to,
         release=by_number.get(rollback.newest),
         services=specs_of(store, by_number.get(rollback.to, api.Release())).values(),
-        transfers=[show_transfer(store, row) for row in created],
+        transfers=[to_transfer_view(store, row) for row in created],
     )

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from swarm import api
-from swarm.manager.api.data.transfers import TransferMethods, show_transfer
+from swarm.manager.api.data.transfers import TransferMethods, to_transfer_view
 from swarm.model.services.containers import new_container_spec
 from tests.support.cores.data_cluster import shop
 
@@ -53,11 +53,11 @@ def test_one_off_container_isnt_said_to_start_elsewhere() -> None:
     cluster, spec = shop(), new_container_spec()
     (dataset,) = cluster.store.rows(api.Dataset)
     transfer = api.Transfer(dataset_id=dataset.id, node_id="a")
-    user = cluster.store.service_by_name(show_transfer(cluster.store, transfer).services[0])
+    user = cluster.store.service_by_name(to_transfer_view(cluster.store, transfer).services[0])
     spec.task.container.mounts.extend(cluster.store.current_spec(user.id).task.container.mounts)
     cluster.create_service("once", spec)
     cluster.obey()
-    assert "once" in show_transfer(cluster.store, transfer).services
+    assert "once" in to_transfer_view(cluster.store, transfer).services
     cluster.lose("a")
-    assert user.name in show_transfer(cluster.store, transfer).services
-    assert "once" not in show_transfer(cluster.store, transfer).services
+    assert user.name in to_transfer_view(cluster.store, transfer).services
+    assert "once" not in to_transfer_view(cluster.store, transfer).services
