@@ -14,6 +14,7 @@ pytestmark = needs(*OCI, *POOL)
 
 WEB = {
     "image": IMAGE,
+    "environment": {"TASK_ID": "web"},
     "ports": ["8080:80"],
     "stop_signal": "SIGKILL",
     "volumes": ["/usr:/usr:ro", "rows:/rows", "./uploads:/uploads"],

@@ -25,6 +25,7 @@ from swarm.client.operations.stacks.domains import wait_for_certificates
 from swarm.client.operations.stacks.missing_inputs import check_inputs
 from swarm.client.operations.stacks.previews import (
     cloned_data,
+    discarding_builds,
     find_source,
     plan_clone,
     read_source,
@@ -166,25 +167,21 @@ def deploy_stack(
     _resolve_images(
         client, stack, running, options, observer, [spec.annotations.name for spec in pulled]
     )
-    if build_stack(client, stack, observer.on_image_step, observer.on_build_output) or pulled:
-        running = services_of(client, stack.name)  # Minutes may have passed.
-    request = _build_request(client, stack, running, options, copies)
-    before_send(stack)
-    if copies.decided:
-        _plan_request(client, stack, request)  # No choice is saved for a stack that is refused.
-        copies.save_choices(client)
-    if renewed := list_anonymous_volumes(client, options.renew):
-        _plan_request(client, stack, request)  # Nothing is renewed for a stack that is refused.
-        request.ClearField("check_index")
-        renew_volumes(client, renewed, observer.on_step)
-    request.MergeFrom(api.DeployStackRequest(commit=read_commit(stack.folder)))
-    with ExitStack() as clone:
+    with ExitStack() as undo:
+        if stack.data_from and not running:
+            undo.enter_context(discarding_builds(client, stack))
+        if build_stack(client, stack, observer.on_image_step, observer.on_build_output) or pulled:
+            running = services_of(client, stack.name)  # Minutes may have passed.
+        request = _build_request(client, stack, running, options, copies)
+        before_send(stack)
+        _prepare_volumes(client, stack, request, options, copies, observer)
         if stack.data_from and not running:
             with locate_errors(stack):  # Nothing is cloned for a stack that is refused.
                 client.stacks.deploy(copy_with(request, plan=True))
-            clone.enter_context(cloned_data(client, stack, observer.on_step, observer.on_warnings))
+            undo.enter_context(cloned_data(client, stack, observer.on_step, observer.on_warnings))
         if files.imports:
             _import_files(client, stack, request, files.imports, observer)
+        request.MergeFrom(api.DeployStackRequest(commit=read_commit(stack.folder)))
         for spec in request.services if options.sends_login else ():
             if auth := options.login(spec.task.container.image):
                 request.registry_auths[spec.annotations.name] = auth
@@ -193,6 +190,23 @@ def deploy_stack(
     observer.on_warnings(answer.warnings)
     observer.on_advice(answer.advice)
     return answer
+
+
+def _prepare_volumes(
+    client: Client,
+    stack: Stack,
+    request: api.DeployStackRequest,
+    options: DeployOptions,
+    copies: Copies,
+    observer: Observer,
+) -> None:
+    if copies.decided:
+        _plan_request(client, stack, request)  # No choice is saved for a stack that is refused.
+        copies.save_choices(client)
+    if renewed := list_anonymous_volumes(client, options.renew):
+        _plan_request(client, stack, request)  # Nothing is renewed for a stack that is refused.
+        request.ClearField("check_index")
+        renew_volumes(client, renewed, observer.on_step)
 
 
 def _import_files(

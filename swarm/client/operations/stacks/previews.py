@@ -77,6 +77,18 @@ def plan_clone(client: Client, stack: Stack) -> list[str]:
 
 
 @contextmanager
+def discarding_builds(client: Client, stack: Stack) -> Generator[None]:
+    """Remove a new preview's image names if the block is refused. No `stack rm` would find them."""
+    try:
+        yield
+    except SwarmError as error:
+        for build in () if isinstance(error, UnavailableError) else stack.builds:
+            with suppress(SwarmError):
+                client.images.remove(build.own_image)
+        raise
+
+
+@contextmanager
 def cloned_data(
     client: Client,
     stack: Stack,

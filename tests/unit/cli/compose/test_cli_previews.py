@@ -2,9 +2,11 @@
 
 from pathlib import Path
 
+import grpc
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi.images import images
 from swarm.manager.core.controlapi.ownership import find_source
 from swarm.manager.core.controlapi.stacks import stack
 from swarm.model.stacks.project_files import IMPORTED_LABEL, PATH_LABEL
@@ -26,7 +28,7 @@ class Managers(DeployingManagers):
     served_calls = (
         *DeployingManagers.served_calls,
         *("CreateTransfer", "ListTransfers", "ListGenerations", "RemoveVolumes", "RemoveStack"),
-        *("Watch", "ListTasks"),
+        *("RemoveImage", "Watch", "ListTasks"),
     )
 
     def __init__(self, swarmctl) -> None:
@@ -64,6 +66,13 @@ class Managers(DeployingManagers):
         transaction, changes = stack.remove(self.cluster.store, request.name, "me")
         self.cluster.apply([transaction])
         return api.RemoveStackResponse(changes=changes, data_from=source)
+
+    def RemoveImage(self, request, context):
+        if images.find(self.cluster.store, request.reference) is None:
+            context.abort(grpc.StatusCode.NOT_FOUND, "no such image")
+        removal = images.remove(self.cluster.store, request.reference, False, "me")
+        self.cluster.apply([removal.transaction])
+        return api.RemoveImageResponse()
 
     def Watch(self, _request, _context):
         yield api.WatchResponse(current=True)
@@ -108,10 +117,10 @@ def test_preview_pulls_nothing_and_needs_no_external_volume(managers):
     managers.published.add("postgres")
     db = "{image: postgres, pull_policy: always, volumes: ['pg:/d'], x-domains: ['a.test:80']}"
     Path("compose.yaml").write_text(f"services: {{db: {db}}}\nvolumes: {{pg: {{external: true}}}}")
-    images = len(managers.cluster.store.images())
+    count = len(managers.cluster.store.images())
     managers.run(*PREVIEW)
     assert [one.source for one in managers.container_of("pr-1_db").mounts] == ["pr-1_pg"]
-    assert len(managers.cluster.store.images()) == images
+    assert len(managers.cluster.store.images()) == count
 
 
 def test_imported_path_finds_its_clone(managers):
@@ -148,11 +157,13 @@ def test_manager_that_ignores_the_field_gets_no_deployment(managers):
     assert "needs this version's features" in managers.refuse(*PREVIEW)
 
 
-def test_refused_stack_gets_no_clone(managers):
-    secret = "secrets: {key: {external: true}}"
-    Path("compose.yaml").write_text(f"services: {{db: {{image: box, secrets: [key]}}}}\n{secret}")
-    assert "secret not found" in managers.refuse(*PREVIEW)
-    assert managers.clones == []
+def test_refused_stack_gets_no_clone_and_keeps_no_image(managers):
+    secret, before = "secrets: {key: {external: true}}", list(managers.cluster.store.images())
+    Path("Dockerfile").write_text("FROM python\nARG A\n")
+    Path("compose.yaml").write_text(f"services: {{db: {{build: ., secrets: [key]}}}}\n{secret}")
+    assert "secret not found" in managers.swarmctl(*PREVIEW).err
+    assert managers.built[-1].names == ["pr-1-db:latest"]
+    assert (managers.clones, list(managers.cluster.store.images())) == ([], before)
 
 
 def test_failed_clone_is_removed(managers):
