@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 import re
 import sys
+from pathlib import Path
 
 import pytest
 from ruamel.yaml import YAML
 
 from tests.support.https.site import DOMAIN, start_site
 from tests.support.needs import POOL, needs
-from tests.support.networks.lab import IMAGE, STATE
+from tests.support.networks.lab import IMAGE
 from tests.support.networks.power import boot_on_disk
 from tests.support.pages import DOCS, blocks_of
 from tests.support.waiting import WAIT_S, until
@@ -30,11 +31,11 @@ WEB = {
 }
 
 
-def test_job_makes_and_removes_a_protected_preview() -> None:
+def test_job_makes_and_removes_a_protected_preview(tmp_path: Path) -> None:
     _, override, workflow = re.findall(r"```yaml\n(.*?)```", PAGE.read_text(), re.DOTALL)
     *_, make, remove = YAML(typ="safe").load(workflow)["jobs"]["preview"]["steps"]
     with start_site(managers=1, workers=1, start_node=boot_on_disk) as site:
-        lab, folder = site.lab, site.lab.outside.path(STATE)
+        lab, folder = site.lab, tmp_path
         site.authority.start()
         site.point_domain(PREVIEW)
         site.deploy_traefik()
