@@ -199,7 +199,7 @@ def _describe_backups(view: View, now_ns: int) -> Iterator[str]:
         paths = (volume for volume in dataset.volumes if is_folder(volume.name))
         unused = {path.name for path in paths if not any(list_users(view, path))}
         for name, coverage in judge_volumes(view, dataset, now_ns).items():
-            if name in unused:
+            if name in unused or (dataset.cloned_from and coverage.is_excluded):
                 continue
             place = f"{short_volume_name(name)} on {coverage.hostname}"
             age = describe_backup(coverage.last, now_ns)
