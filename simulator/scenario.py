@@ -186,6 +186,9 @@ class Scenario:
     tick_late_s: float = 0.0
     # Most machines have a btrfs pool, if they also have a router.
     has_pools: bool = False
+    # Changed data gets a snapshot this often, which is kept for so long.
+    snapshot_period_s: float = 3600.0
+    snapshots_kept_s: float = 48 * 3600.0
     check_mutation: bool = False
     # A manager batches incoming events for up to this many seconds.
     turn_s: float = 0.0

@@ -39,6 +39,7 @@ from simulator.invariants.releases import ReleaseInvariants
 from simulator.invariants.rollbacks import RollbackInvariants
 from simulator.invariants.routers import check_start
 from simulator.invariants.schedules import ScheduleInvariants
+from simulator.invariants.snapshot_retention import RetentionInvariants
 from simulator.invariants.states import States
 from simulator.invariants.tasks import StatusInvariants, TaskInvariants
 from simulator.invariants.transfers import TransferInvariants
@@ -57,6 +58,7 @@ from swarm.manager.core import events as ev
 from swarm.manager.core.cluster.recovery import NewCluster
 from swarm.manager.core.consensus.consensus import AppliedEntry
 from swarm.manager.core.store import Store, StoreChange, View
+from swarm.worker.core.effects import DeleteSnapshots
 from swarm.worker.runtime.driver import TaskRun
 
 
@@ -85,6 +87,7 @@ class Invariants:
         self.members = MemberInvariants()
         self.transfers = TransferInvariants(mirror, cluster)
         self.backups = BackupInvariants(mirror)
+        self.retention = RetentionInvariants(mirror, cluster)
         self.ca = CaInvariants(cluster.machine_of)
         self.networks = NetworkInvariants()
         self.ports = PortInvariants(mirror)
@@ -177,6 +180,7 @@ class Invariants:
             self.volumes.check_transaction(made, is_requested=is_requested)
             self.transfers.check_transaction(made, is_requested=is_requested)
             self.backups.check_transaction(made)
+            self.retention.check_transaction(made)
             self.rollbacks.check_transaction(made)
             self.protections.check_transaction(made, is_requested=is_requested)
         check_quarantine(self._scenario, changes)
@@ -235,6 +239,9 @@ class Invariants:
 
     def on_deletion(self, generation_id: str, folder: Folder) -> None:
         self.volumes.on_deletion(generation_id, folder)
+
+    def on_snapshot_deletion(self, node_id: str, deletion: DeleteSnapshots) -> None:
+        self.retention.on_deletion(node_id, deletion)
 
     def on_request(self, view: View, transaction: api.Transaction) -> None:
         check_request(view, transaction)

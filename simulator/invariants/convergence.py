@@ -47,6 +47,7 @@ def why_not_converged(cluster: CheckedCluster) -> str | None:
         or _managers_problem(cluster, leader)
         or _tasks_problem(cluster, leader.store)
         or find_standby_problem(cluster, leader.store)
+        or cluster.invariants.retention.find_problem()
         or find_image_problem(cluster, leader.store)
         or release_problem(leader.store, leader.now_ns())
         or _leftovers_problem(cluster, leader.store)

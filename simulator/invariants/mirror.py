@@ -30,6 +30,7 @@ class Mirror:
         self.task_by_id: dict[str, api.Task] = {}
         # The tasks that should be running, oldest first, keyed by service ID and replica slot.
         self.desired: dict[str, dict[SlotKey, dict[str, api.Task]]] = defaultdict(dict)
+        self.datasets: dict[str, api.Dataset] = {}
 
     def spec_of(self, row: api.Task | api.Service) -> api.ServiceSpec:
         service_id = row.service_id if isinstance(row, api.Task) else row.id
@@ -66,6 +67,10 @@ class Mirror:
                 self.services[service.id] = service
             case api.Service() as service, None:
                 del self.services[service.id]
+            case _, api.Dataset() as dataset:
+                self.datasets[dataset.id] = dataset
+            case api.Dataset() as dataset, None:
+                del self.datasets[dataset.id]
             case _, api.Node() as node:
                 self.nodes[node.id] = [node, *self.nodes.get(node.id, ())][:2]
             case api.Node() as node, None:

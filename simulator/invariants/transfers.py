@@ -121,6 +121,8 @@ class TransferInvariants:
                 source = self._read_volumes(transfer.to_node_id, transfer.generation_id)
                 expected = {names[0]: source[transfer.sources[0]]}
                 self._import_by_service_id |= dict.fromkeys(transfer.writer_ids, transfer)
+            case api.TRANSFER_KIND_RESTORE if transfer.backup.is_snapshot:
+                return  # SnapshotInvariants checks it.
             case api.TRANSFER_KIND_RESTORE:
                 rule, history = (
                     "a restore gives the backup's data",

@@ -20,6 +20,7 @@ from simulator.world.ca import can_verify
 from simulator.world.containers import Containers
 from simulator.world.loop import Restartable
 from simulator.world.pools import Pool
+from simulator.world.snapshots import SnapshotKeeper
 from simulator.world.volume_steps import StepRunner
 from swarm import api
 from swarm.model.networks.networks import ip_of
@@ -173,6 +174,7 @@ class AgentHost(Restartable):
         self._rng = cluster.streams.of(f"agent/{machine.name}")
         self.steps = StepRunner(self)
         self.pool = Pool(self)
+        self.snapshots = SnapshotKeeper(self)
 
     def start(self, description: api.NodeDescription) -> None:
         self.epoch += 1
@@ -198,6 +200,8 @@ class AgentHost(Restartable):
         )
         self.pool = Pool(self)
         self.pool.report_copies()
+        self.snapshots = SnapshotKeeper(self)
+        self.snapshots.start()
         if self.containers.store.full_volume_by_generation_id:
             self.steps.report_full_volumes()
         if self.is_shutting_down:

@@ -19,7 +19,7 @@ from simulator.world.manager_host import ManagerHost
 from simulator.world.network import Network
 from simulator.world.repositories import Repositories
 from simulator.world.routers import Router
-from simulator.world.volumes import Folder
+from simulator.world.volumes import Folder, KeptSnapshot
 from swarm import api
 from swarm.manager.core.cluster.recovery import NewCluster
 from swarm.manager.core.consensus.consensus import AppliedEntry, Timing
@@ -27,6 +27,7 @@ from swarm.manager.core.controlapi.cluster import cluster as bootstrap
 from swarm.manager.core.effects import Effect
 from swarm.manager.core.events import Event
 from swarm.manager.core.store import Store, View
+from swarm.worker.core.effects import DeleteSnapshots
 from swarm.worker.runtime.driver import TaskRun
 
 
@@ -44,6 +45,7 @@ class Observer(Protocol):
     def on_renewal(self, node_id: str, view: View) -> None: ...
     def on_container_start(self, disk: Containers, task_id: str) -> None: ...
     def on_deletion(self, generation_id: str, folder: Folder) -> None: ...
+    def on_snapshot_deletion(self, node_id: str, deletion: DeleteSnapshots) -> None: ...
     def on_request(self, view: View, transaction: api.Transaction) -> None: ...
     def on_link_creation(self, router: Router, run: TaskRun) -> None: ...
     def committed_roots(self) -> list[bytes]: ...
@@ -67,6 +69,8 @@ class Cluster:
         self.starts: dict[str, str] = {}
         self.sent_at_by_request_id: dict[str, float] = {}
         self.repositories = Repositories()
+        # Every snapshot that a node has ever recorded as its own work.
+        self.taken_snapshots: list[KeptSnapshot] = []
         self.is_registry_down = False
         self.goals = CoverageGoals(scenario.workloads)
         self.check_mutation = scenario.check_mutation

@@ -63,6 +63,7 @@ class Pool:
                 self.incoming.pop(key, None)
                 copy.record = copy_with(copy.record, is_damaged=True)
                 self._agent.submit(events.CopyStored(copy.record))
+                self._agent.snapshots.drop_damaged(key)
 
     def _delete_copies(self, key: str) -> None:
         self.incoming.pop(key, None)
@@ -87,10 +88,11 @@ class Pool:
         while (key := step.label.dataset_id) in self._sending_ids:
             yield 0.05
         self._sending_ids.add(key)
+        peer = self._cluster.machine_of(step.to.node_id).agent
         try:
-            yield from self._stream_copy(
-                step.label, self._cluster.machine_of(step.to.node_id).agent
-            )
+            yield from self._agent.snapshots.send_new(step, peer)
+            yield from self._stream_copy(step.label, peer)
+            yield from self._agent.snapshots.send_older(step, peer)
         finally:
             self._sending_ids.remove(key)
 
@@ -141,13 +143,18 @@ class Pool:
     def sync_copy(self, copy: Copy) -> None:
         copy.is_synced = True
 
+    def find_copy(self, dataset_id: str, generation_id: str) -> Copy:
+        """End the dataset's incoming stream, and return its complete copy of this generation."""
+        self.incoming.pop(dataset_id, None)
+        copy = self._store.copies.get(dataset_id)
+        if copy is None or copy.record.label.generation_id != generation_id:
+            raise StepFailed("the standby has no complete copy")
+        return copy
+
     def take_over(self, step: api.VolumeStep) -> Work:
         """Make the step's next generation from the complete copy."""
         label = step.take_over.label
-        self.incoming.pop(label.dataset_id, None)
-        copy = self._store.copies.get(label.dataset_id)
-        if copy is None or copy.record.label.generation_id != label.generation_id:
-            raise StepFailed("the standby has no complete copy")
+        copy = self.find_copy(label.dataset_id, label.generation_id)
         yield self._rng.uniform(0.01, 0.3)
         volumes = {name: volume.copy_as(name) for name, volume in copy.volumes.items()}
         self._store.folders[step.next_id] = Folder(volumes, source=copy)

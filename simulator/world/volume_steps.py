@@ -52,6 +52,8 @@ class StepRunner:
                 # The step keeps running for a moment, and may even reach its end.
                 cancelled = api.StepResult(step_id=step_id, error="cancelled")
                 agent.call_later(10 * delay_s, self._end, cancelled)
+            case effects.TakeSnapshot() | effects.DeleteSnapshots():
+                agent.snapshots.perform_effect(effect)
             case _:
                 agent.pool.perform_effect(effect)
 
@@ -133,6 +135,8 @@ class StepRunner:
             case "take_over":
                 yield from self._agent.pool.take_over(step)
                 self._add_copy_time(step, result)
+            case "clone":
+                yield from self._agent.snapshots.clone(step)
             case "import_files":
                 asked = step.import_files
                 volumes = store.volumes_of(step.generation_id if asked.is_in_dataset else "")
@@ -202,7 +206,5 @@ class StepRunner:
         """Write the copies to the next generation. They are torn until the last byte is there."""
         for is_torn, delay_s in ((True, 0.001), (False, self._rng.uniform(0.05, 0.6))):
             yield delay_s
-            folder = store.folders.setdefault(next_id, Folder())
-            if folder.manifest is not None:
-                raise Violation("no step writes to a generation in force", f"one does to {next_id}")
+            folder = store.begin_folder(next_id)
             folder.volumes = {one.name: one.copy_as(one.name, is_torn=is_torn) for one in copies}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from simulator.violation import Violation
@@ -10,6 +10,8 @@ from swarm import api
 from swarm.worker.core.events import StoredGeneration
 
 RETIRED = "a retired generation is never used again"
+# A pool has this room unless a fault fills it. Each snapshot takes the same share of it.
+POOL_BYTES, SNAPSHOT_BYTES = 50 << 30, 400 << 20
 # A step yields the seconds that its next part takes.
 Work = Generator[float, None, None]
 
@@ -49,6 +51,23 @@ class Copy:
     dataset: api.Dataset | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class KeptSnapshot:
+    """A snapshot with its record. `taken_at` is the true time of `taken_at_ns`."""
+
+    record: api.VolumeBackup
+    volumes: Mapping[str, Volume]
+    taken_on: str
+    # It is empty on a node that has received the snapshot.
+    generation_id: str
+    taken_at: float
+
+    def matches(self, volumes: Mapping[str, Volume]) -> bool:
+        return self.volumes.keys() == volumes.keys() and all(
+            self.volumes[name].rows == volume.rows for name, volume in volumes.items()
+        )
+
+
 @dataclass(slots=True)
 class Folder:
     """A generation. Without a manifest, it is a transfer's unfinished work."""
@@ -76,6 +95,28 @@ class VolumeStore:
     # Maps a dataset's id to its latest recorded copy.
     copies: dict[str, Copy] = field(default_factory=dict[str, Copy])
     full_volume_by_generation_id: dict[str, str] = field(default_factory=dict[str, str])
+    # Maps an id to its snapshot.
+    snapshots: dict[str, KeptSnapshot] = field(default_factory=dict[str, KeptSnapshot])
+    # The machine has deleted these snapshots, has refused them, or was away for their streams.
+    missed_snapshot_ids: set[str] = field(default_factory=set[str])
+    # The pool would have this room without its snapshots.
+    unused_bytes: int = POOL_BYTES
+
+    @property
+    def pool_room_bytes(self) -> int:
+        return max(0, self.unused_bytes - SNAPSHOT_BYTES * len(self.snapshots))
+
+    def list_snapshots(self, dataset_id: str = "") -> list[KeptSnapshot]:
+        """Return a dataset's snapshots, or all of them, oldest first."""
+        own = (one for one in self.snapshots.values() if dataset_id in ("", one.record.dataset_id))
+        return sorted(own, key=lambda one: (one.record.taken_at_ns, one.record.id))
+
+    def begin_folder(self, next_id: str) -> Folder:
+        """Return the folder that a step writes the next generation to."""
+        folder = self.folders.setdefault(next_id, Folder())
+        if folder.manifest is not None:
+            raise Violation("no step writes to a generation in force", f"one does to {next_id}")
+        return folder
 
     def cut_power(self) -> None:
         for copy in self.copies.values():
