@@ -52,6 +52,7 @@ from swarm.client.operations.networks import (
 from swarm.client.operations.plans import diff_specs, plan_to_json
 from swarm.client.operations.runs import await_end, watch_container
 from swarm.client.operations.services import change_service, plan_change, scale_to, services_of
+from swarm.client.operations.stacks.data_rollbacks import plan_data_rollback, wait_for_data_rollback
 from swarm.client.operations.stacks.deployments import (
     DeployOptions,
     Observer,
@@ -76,10 +77,11 @@ __all__ = [
     "disconnect_container", "find_container", "find_differences", "find_generation",
     "find_networks", "follow_logs", "get_container", "inspect_network", "kill_task",
     "list_containers", "list_images", "list_lost", "list_volumes", "load_lines", "load_stack",
-    "log_options", "matcher", "pin_images", "plan_change", "plan_stack", "plan_to_json",
-    "prune_containers", "prune_images", "prune_networks", "prune_volumes", "read_verdict",
-    "remove_generation", "remove_volumes", "scale_to", "services_of", "start_container",
-    "stop_container", "stop_options", "stop_service", "system_info", "wait_for_deployment",
-    "wait_for_removal", "wait_for_restart", "wait_for_service", "wait_for_services",
-    "wait_for_stack", "wait_for_transfers", "watch_container",
+    "log_options", "matcher", "pin_images", "plan_change", "plan_data_rollback", "plan_stack",
+    "plan_to_json", "prune_containers", "prune_images", "prune_networks", "prune_volumes",
+    "read_verdict", "remove_generation", "remove_volumes", "scale_to", "services_of",
+    "start_container", "stop_container", "stop_options", "stop_service", "system_info",
+    "wait_for_data_rollback", "wait_for_deployment", "wait_for_removal", "wait_for_restart",
+    "wait_for_service", "wait_for_services", "wait_for_stack", "wait_for_transfers",
+    "watch_container",
 ]  # fmt: skip

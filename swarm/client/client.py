@@ -595,16 +595,35 @@ class Volumes(_Calls):
 class Backups(_Calls):
     """The content of the repositories. `client.transfers` makes and restores backups."""
 
-    def list(self, name: str, target: str = "") -> api.ListBackupsResponse:
-        request = api.ListBackupsRequest(name=name, target=target)
+    def list(
+        self,
+        name: str,
+        target: str = "",
+        *,
+        with_snapshots: bool = False,
+        deadline_s: float | None = None,
+    ) -> api.ListBackupsResponse:
+        """List the backups. With snapshots, the answer's `errors` say what couldn't be read."""
+        request = api.ListBackupsRequest(name=name, target=target, with_snapshots=with_snapshots)
+        work_s = REPOSITORY_WORK_S_MAX if deadline_s is None else 0.0
         return self._connection.call(
-            lambda s: s.control.ListBackups, request, work_s=REPOSITORY_WORK_S_MAX
+            lambda s: s.control.ListBackups, request, deadline_s, work_s=work_s
         )
 
-    def read(self, request: api.ReadBackupRequest) -> Iterator[bytes]:
-        """Yield a file or folder of a backup, as the chunks of a tar archive."""
-        pieces = self._connection.follow(lambda s: s.control.ReadBackup, request, resume=False)
-        return (piece.data for piece in pieces)
+    def read(
+        self,
+        request: api.ReadBackupRequest,
+        on_source: Callable[[api.VolumeBackup], object] = lambda _: None,
+    ) -> Iterator[bytes]:
+        """Yield a file or folder as the chunks of a tar archive.
+
+        `on_source` first gets the backup or snapshot that the managers have chosen.
+        """
+        for piece in self._connection.follow(lambda s: s.control.ReadBackup, request, resume=False):
+            if piece.HasField("source"):
+                on_source(piece.source)
+            if piece.data:
+                yield piece.data
 
     def prune(self, request: api.PruneBackupsRequest) -> Sequence[api.VolumeBackup]:
         """Delete the backups of ended series, and return them."""

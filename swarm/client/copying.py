@@ -10,7 +10,7 @@ import os
 import posixpath
 import stat
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from swarm import api
@@ -72,10 +72,16 @@ def copy_out(
 
 
 def copy_from_backup(
-    client: Client, request: api.ReadBackupRequest, target: str, *, keep_owner: bool = False
+    client: Client,
+    request: api.ReadBackupRequest,
+    target: str,
+    on_source: Callable[[api.VolumeBackup], object] = lambda _: None,
+    *,
+    keep_owner: bool = False,
 ) -> None:
-    """Copy a file or folder out of a backup, by the rules of `copy_out`."""
-    _unpack(client.backups.read(request), request.path, target, None, keep_owner=keep_owner)
+    """Copy a file or folder out of a backup or a snapshot, by the rules of `copy_out`."""
+    chunks = client.backups.read(request, on_source)
+    _unpack(chunks, request.path, target, None, keep_owner=keep_owner)
 
 
 def _unpack(

@@ -8,15 +8,15 @@ from tests.support.pages import DOCS
 PAGE = (DOCS / "reference" / "python.md").read_text()
 # Users' scripts import these. Add names, but never remove one.
 PROMISED = """
-    AmbiguousError Client DeployOptions InUseError NotFoundError Observer OutdatedError
-    RefusedError SwarmError api await_end await_lost back_up_stack build_image change_service
-    check_succeeded connect_container create_volume deploy_stack describe_release
-    describe_revision diff_specs disconnect_container find_container find_differences
-    find_generation find_networks follow_logs get_container inspect_network kill_task
-    list_containers list_images list_lost list_volumes load_lines load_stack log_options matcher
-    pin_images plan_change plan_stack plan_to_json prune_containers prune_images prune_networks
-    prune_volumes read_verdict remove_generation remove_volumes scale_to services_of
-    start_container stop_container stop_options stop_service system_info wait_for_deployment
+    AmbiguousError Client DeployOptions InUseError NotFoundError Observer OutdatedError RefusedError
+    SwarmError api await_end await_lost back_up_stack build_image change_service check_succeeded
+    connect_container create_volume deploy_stack describe_release describe_revision diff_specs
+    disconnect_container find_container find_differences find_generation find_networks follow_logs
+    get_container inspect_network kill_task list_containers list_images list_lost list_volumes
+    load_lines load_stack log_options matcher pin_images plan_change plan_data_rollback plan_stack
+    plan_to_json prune_containers prune_images prune_networks prune_volumes read_verdict
+    remove_generation remove_volumes scale_to services_of start_container stop_container
+    stop_options stop_service system_info wait_for_data_rollback wait_for_deployment
     wait_for_removal wait_for_restart wait_for_service wait_for_services wait_for_stack
     wait_for_transfers watch_container
 """

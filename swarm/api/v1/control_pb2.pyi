@@ -2812,10 +2812,13 @@ class ReleaseView(_message.Message):
     CHANGES_FIELD_NUMBER: _builtins.int
     IS_SERVING_FIELD_NUMBER: _builtins.int
     SERVES_PARTLY_FIELD_NUMBER: _builtins.int
+    HAS_SNAPSHOT_FIELD_NUMBER: _builtins.int
     is_serving: _builtins.bool
     """True if the stack's running tasks are this release's, whatever its result."""
     serves_partly: _builtins.bool
     """True if the release serves, and another release's tasks run too."""
+    has_snapshot: _builtins.bool
+    """True if a rollback to the release can return its data too, as far as the managers know."""
     @_builtins.property
     def release(self) -> _release_pb2.Release:
         """The release. Its result is always set."""
@@ -2831,10 +2834,11 @@ class ReleaseView(_message.Message):
         changes: _abc.Iterable[Global___StackChange] | None = ...,
         is_serving: _builtins.bool = ...,
         serves_partly: _builtins.bool = ...,
+        has_snapshot: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["release", b"release"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "is_serving", b"is_serving", "release", b"release", "serves_partly", b"serves_partly"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "has_snapshot", b"has_snapshot", "is_serving", b"is_serving", "release", b"release", "serves_partly", b"serves_partly"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Sequence
-from datetime import datetime
 from typing import Any
 
 import click
@@ -19,20 +19,35 @@ from swarm.cli.output.tables import Column, Columns, print_list, time_ago
 from swarm.cli.service.change_flags import plan_flag
 from swarm.cli.service.plan import EXIT_NOTHING_TO_DO
 from swarm.cli.volume import transfers
-from swarm.client import SwarmError
+from swarm.client import Client, SwarmError
 from swarm.client.copying import copy_from_backup
-from swarm.client.operations.data.transfer_previews import preview_transfers
+from swarm.client.operations.data.backups import list_newest_first, require_snapshots
+from swarm.client.operations.data.transfer_previews import (
+    describe_source,
+    name_saved,
+    preview_transfers,
+)
 from swarm.model.messages import copy_with
 from swarm.model.quantities import human_size
 from swarm.model.stacks.stacks import EMPTY_STACK_NAME
 from swarm.model.text import format_count, truncate_id
-from swarm.model.time.durations import NS_PER_SECOND
+from swarm.model.time.times import format_local_time, parse_past_time
 from swarm.model.transfers import STATE_REPOSITORY, name_volumes
+
+_TYPES = ("backup", "snapshot")
+
+
+def _describe_reason(saved: api.VolumeBackup) -> str:
+    if saved.before_release:
+        return f"before release {saved.before_release}"
+    return "hourly" if saved.is_snapshot else ""
+
 
 _COLUMNS: Columns[api.VolumeBackup] = (
     Column("ID", "ID", lambda one: one.id, truncate_id),
+    Column("Type", "TYPE", name_saved),
     Column("Stack", "STACK", lambda one: _name_of(one.owner)),
-    Column("TakenAt", "TAKEN AT", lambda one: _format_time(one.taken_at_ns)),
+    Column("TakenAt", "TAKEN AT", lambda one: format_local_time(one.taken_at_ns)),
     Column("TakenSince", "TAKEN", lambda one: time_ago(one.taken_at_ns)),
     Column("Size", "SIZE", lambda one: human_size(one.size_bytes, 3) if one.size_bytes else ""),
     Column("Release", "RELEASE", lambda one: one.release or ""),
@@ -41,6 +56,7 @@ _COLUMNS: Columns[api.VolumeBackup] = (
     Column("Series", "SERIES", lambda one: one.series, truncate_id, default=False),
 )
 _RARE_COLUMNS: Columns[api.VolumeBackup] = (
+    Column("Reason", "REASON", _describe_reason),
     Column("Lacks", "LACKS", lambda one: name_volumes(one.lacks) if one.lacks else ""),
     Column("Ended", "KEPT UNTIL PRUNED", lambda one: one.has_series_ended),
 )
@@ -50,6 +66,12 @@ target_flag = click.option(
     type=flags.TARGET,
     default="",
     help="Use this target (default: that of the stack's backups)",
+)
+at_flag = click.option(
+    "--at",
+    "at_ns",
+    type=flags.Value("time", lambda text: parse_past_time(text, time.time_ns())),
+    help="Take the last backup or snapshot before this time (e.g. 14:05)",
 )
 
 backup = DockerGroup(
@@ -118,10 +140,17 @@ def create(
 @backup.command(
     "ls",
     aliases=("list",),
-    help="List the backups of a stack, or the latest backup of each",
+    help="List a stack's backups and snapshots, or the latest backup of each stack",
     epilog=f"The name {STATE_REPOSITORY} stands for the cluster's state. If you have removed a "
     "stack's volumes, name the stack to see its backups. Backups of data that was restored, lost "
-    "or removed are kept until you prune them.",
+    "or removed are kept until you prune them. --target lists no snapshots.",
+)
+@flags.list_option(
+    "--filter",
+    "-f",
+    "filters",
+    type=flags.metavar("filter"),
+    help='Provide filter values ("type=backup" or "type=snapshot")',
 )
 @target_flag
 @flags.format_option()
@@ -132,25 +161,46 @@ def create(
 def ls(
     session: Session,
     name: str | None,
+    filters: Sequence[str],
     target: str,
     format: str | None,
     no_trunc: bool,
     quiet: bool,
 ) -> None:
+    client, types, errors = session.client, _read_types(filters), list[str]()
     if name is None:
-        coverage = session.client.backup_targets.list_coverage()
+        if "backup" not in types:
+            raise CliError("To list snapshots, name a stack.", EXIT_USAGE)
+        coverage = client.backup_targets.list_coverage()
         saved = (one for one in coverage if one.last_target and target in ("", one.last_target))
         latest = {one.last.id: one.last for one in saved}
-        found = sorted(latest.values(), key=lambda one: one.taken_at_ns)
+        found = sorted(latest.values(), key=lambda one: one.taken_at_ns)[::-1]
         problems = dict.fromkeys(one.problem for one in coverage if one.problem)
         print_warnings(() if quiet or format else problems)
     else:
-        found = session.client.backups.list(name, target).backups
-        coverage = () if found else session.client.backup_targets.list_coverage()
-        if not (found or any(name in (one.name, _name_of(one.owner)) for one in coverage)):
+        answer = client.backups.list(name, target, with_snapshots="snapshot" in types)
+        found, errors = list_newest_first(answer), list(answer.errors)
+        if not (found or errors or _is_known(client, name)):
             raise CliError(f"{name} has no backups. Name a stack that is or was backed up.")
+        found = [one for one in found if name_saved(one) in types]
     columns = (*_COLUMNS, *(column.hide_if_empty(found) for column in _RARE_COLUMNS))
-    print_list(reversed(found), columns, format=format, quiet=quiet, no_trunc=no_trunc)
+    print_list(found, columns, format=format, quiet=quiet, no_trunc=no_trunc)
+    if errors:
+        raise CliError("\n".join(["The list is incomplete.", *errors]))
+
+
+def _read_types(filters: Sequence[str]) -> Sequence[str]:
+    """Return the types that --filter asks for. Raise CliError if it asks for anything else."""
+    values_by_key = flags.parse_filters(filters)
+    types = values_by_key.pop("type", _TYPES)
+    if values_by_key or not set(types) <= set(_TYPES):
+        raise CliError("--filter takes type=backup or type=snapshot", EXIT_USAGE)
+    return types
+
+
+def _is_known(client: Client, name: str) -> bool:
+    coverage = client.backup_targets.list_coverage()
+    return any(name in (one.name, _name_of(one.owner)) for one in coverage)
 
 
 @backup.command(
@@ -192,7 +242,7 @@ def prune(
 @backup.command(
     "cp",
     usage="[OPTIONS] STACK:VOLUME/PATH DEST_PATH|-",
-    help="Copy a file or folder out of a backup",
+    help="Copy a file or folder out of a backup or a snapshot",
     epilog="PATH starts inside the volume, so leave out the container's mount point. For a file or "
     "folder of a node, write STACK:/PATH. Use '-' as the destination to stream a tar archive to "
     "stdout.",
@@ -203,8 +253,9 @@ def prune(
     "backup_id",
     type=flags.STRING,
     default="",
-    help="Read this backup (default: the latest)",
+    help="Read this backup or snapshot (default: the latest backup)",
 )
+@at_flag
 @target_flag
 @click.argument("source", metavar="STACK:VOLUME/PATH")
 @click.argument("destination", metavar="DEST_PATH")
@@ -213,24 +264,34 @@ def cp(session: Session, source: str, destination: str, archive: bool, **fields:
     name, _, path = source.partition(":")
     if not (name and path and destination):
         raise CliError("Name a source such as shop:uploads/a.png, and a destination.", EXIT_USAGE)
-    request = api.ReadBackupRequest(name=name, path=path, **fields)
+    client, request = session.client, api.ReadBackupRequest(name=name, path=path, **fields)
+    check_choice(request)
+    if request.at_ns:
+        require_snapshots(client)
+
+    def announce(saved: api.VolumeBackup) -> None:
+        if saved.is_snapshot or request.at_ns:
+            click.echo(f"Reading {describe_source(saved)}.", err=True)
+
     if destination == "-":
-        sys.stdout.buffer.writelines(session.client.backups.read(request))
+        sys.stdout.buffer.writelines(client.backups.read(request, announce))
     else:
-        copy_from_backup(session.client, request, destination, keep_owner=archive)
+        copy_from_backup(client, request, destination, announce, keep_owner=archive)
+
+
+def check_choice(request: api.CreateTransferRequest | api.ReadBackupRequest) -> None:
+    """Raise CliError if the user has chosen both by ID and by time."""
+    if request.backup_id and request.at_ns:
+        raise CliError("--at can't be used with the ID of a backup or a snapshot", EXIT_USAGE)
 
 
 def _describe_series(backups: Sequence[api.VolumeBackup]) -> str:
     last = backups[-1]
     return (
         f"  series {truncate_id(last.series)}: {format_count(len(backups), 'backup')} of "
-        f"{name_volumes(last.volumes)}, the newest from {_format_time(last.taken_at_ns)}"
+        f"{name_volumes(last.volumes)}, the newest from {format_local_time(last.taken_at_ns)}"
     )
 
 
 def _name_of(owner: api.DatasetOwner) -> str:
     return owner.name or STATE_REPOSITORY
-
-
-def _format_time(unix_ns: int) -> str:
-    return f"{datetime.fromtimestamp(unix_ns // NS_PER_SECOND).astimezone():%Y-%m-%d %H:%M:%S %Z}"

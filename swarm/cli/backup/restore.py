@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.backup.group import target_flag
+from swarm.cli.backup.group import at_flag, check_choice, target_flag
 from swarm.cli.compose.deploy import DeploymentDisplay
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import docker_command
@@ -28,9 +28,10 @@ _OUTBOUND = "The copy has the real secrets, and can send mail or write to outsid
 
 @docker_command(
     "restore",
-    help="Return a stack's volumes to its latest backup, or to BACKUP",
-    epilog="The services stop only after the download. The data that is replaced is kept, so you "
-    "can undo this. If its node is down, another node gets the volumes. You can also name a "
+    help="Return a stack's volumes to its latest backup, or to a backup or snapshot",
+    epilog="BACKUP is an ID from `backup ls`. Without a backup target, you get the latest "
+    "snapshot. The services stop only after the download. The data that is replaced is kept, so "
+    "you can undo this. If its node is down, another node gets the volumes. You can also name a "
     "service that has no stack, or one of the volumes.",
 )
 @click.option(
@@ -47,6 +48,7 @@ _OUTBOUND = "The copy has the real secrets, and can send mail or write to outsid
     default="",
     help="Restore on this node (default: the data's node)",
 )
+@at_flag
 @target_flag
 @transfers.force_flag
 @transfers.transfer_flags
@@ -78,6 +80,7 @@ def restore(
         _check_isolation(client)
     kind = api.TRANSFER_KIND_RESTORE
     request = api.CreateTransferRequest(kind=kind, name=name, as_name=as_name or "", **fields)
+    check_choice(request)
     preview = preview_transfers(client, request)
     if as_name:
         copy = copy_with(_copy_of(preview), allow_outbound=allow_outbound)

@@ -26,6 +26,7 @@ _NAMES_BY_KIND = {
     api.DISK_ITEM_KIND_IMAGE: ("image", "Images"),
     api.DISK_ITEM_KIND_CONTAINER: ("container", "Containers"),
     api.DISK_ITEM_KIND_VOLUME: ("volume", "Volumes"),
+    api.DISK_ITEM_KIND_SNAPSHOTS: ("snapshots", "Snapshots"),
     api.DISK_ITEM_KIND_BUILD_CACHE: ("build cache", "BuildCache"),
 }
 _NODE = key_column("Node", "NODE")
@@ -33,6 +34,7 @@ _SUMS = (
     key_column("Images", "IMAGES"),
     key_column("Containers", "CONTAINERS"),
     key_column("Volumes", "VOLUMES"),
+    key_column("Snapshots", "SNAPSHOTS"),
 )
 _NODE_COLUMNS = (
     _NODE,

@@ -134,18 +134,24 @@ class DeploymentDisplay(Observer):
         self.print_changes(answer.changes)
         return answer
 
-    def roll_back(self, request: api.RollbackStackRequest) -> api.RollbackStackResponse:
-        """Send a rollback, and print its changes."""
+    def roll_back(
+        self, request: api.RollbackStackRequest, shown: Collection[str] = ()
+    ) -> api.RollbackStackResponse:
+        """Send a rollback, and print its changes. The user has seen the texts in `shown`."""
         self._advice.load(keeps_notes=True)
         self._is_rollback = True
         answer = self._client.stacks.rollback(request)
         restored = copy_with(answer.release, number=answer.rollback_to)
-        if any(change.action != api.STACK_ACTION_UNCHANGED for change in answer.changes):
+        # With data, the answer has the release that is being replaced, and so the wrong commit.
+        if answer.transfers:
+            self.on_step(f"Returning stack {request.name} and its data to release {request.to}")
+        elif any(change.action != api.STACK_ACTION_UNCHANGED for change in answer.changes):
             self.on_step(f"Returning stack {request.name} to {name_release(restored)}")
         self.print_changes(answer.changes)
-        for note in answer.notes:
+        self._has_changes |= bool(answer.transfers)
+        for note in (text for text in answer.notes if text not in shown):
             click.echo(note, err=True)
-        self.on_warnings(answer.warnings)
+        self.on_warnings([text for text in answer.warnings if text not in shown])
         self.on_advice(answer.advice)
         return answer
 

@@ -13,6 +13,7 @@ from swarm.cli.framework.flags import BoolFlag
 from swarm.cli.framework.session import Session
 from swarm.client import SwarmError, contexts
 from swarm.model.stacks.stacks import RUN_LABEL, stack_of
+from swarm.model.text import truncate_id
 
 if TYPE_CHECKING:
     from swarm import api
@@ -63,6 +64,8 @@ def offer_names(command: click.Command) -> None:
         list_names = next((_NAMES[word] for word in _NAMES if word in words), None)
         if list_names is not None:
             _complete_with(parameter, list_names)
+        elif "BACKUP" in words:
+            parameter.shell_complete = _complete_backup
 
 
 def _words_of(command: click.Command, parameter: click.Parameter) -> set[str]:
@@ -85,6 +88,20 @@ def _complete_with(
         return [CompletionItem(prefix + comma + name) for name in names if name.startswith(start)]
 
     parameter.shell_complete = complete
+
+
+def _complete_backup(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+    """Offer the backups and snapshots of the stack that the user has typed."""
+
+    def list_ids(session: Session) -> list[str]:
+        name, target = ctx.params.get("name") or "", ctx.params.get("target") or ""
+        found = session.client.backups.list(
+            name, target, with_snapshots=True, deadline_s=_TIMEOUT_S
+        )
+        return [truncate_id(one.id) for one in (*found.backups, *found.snapshots)]
+
+    ids = sorted(_fetch_names(ctx, list_ids))
+    return [CompletionItem(key) for key in ids if key.startswith(incomplete)]
 
 
 def _fetch_names(ctx: click.Context, list_names: Callable[[Session], Iterable[str]]) -> list[str]:

@@ -17,7 +17,12 @@ from swarm.cli.service.change_flags import plan_flag, wait_limit_s
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO
 from swarm.cli.service.wait import explain_interrupt, new_display
 from swarm.client import Client, SwarmError
-from swarm.client.operations.data.transfer_previews import Preview, describe_data, list_warnings
+from swarm.client.operations.data.transfer_previews import (
+    Preview,
+    describe_data,
+    describe_source,
+    list_warnings,
+)
 from swarm.client.operations.data.transfers import (
     check_succeeded,
     describe_activity,
@@ -190,7 +195,9 @@ def describe_result(view: api.TransferView) -> str:
         return f"Moved {data} within {view.hostname}. The data {result}."
     if is_move(transfer):
         return f"Moved {data} from {view.hostname} to {view.to_hostname}."
-    text = f"Restored {data} on {view.to_hostname}."
+    is_snapshot = transfer.backup.is_snapshot and transfer.backup.id
+    source = f" from {describe_source(transfer.backup)}" if is_snapshot else ""
+    text = f"Restored {data} on {view.to_hostname}{source}."
     if transfer.kind == api.TRANSFER_KIND_RESET:
         text = f"Abandoned {data} on {view.hostname}."
     if undo := _name_undo(view):

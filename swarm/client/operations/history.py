@@ -71,7 +71,8 @@ def describe_release(
         names.append(short_name(release.stack, change.name))
     text = "; ".join(f"{', '.join(names)}: {change}" for change, names in names_by_change.items())
     if release.rollback_to:
-        return f"rollback to {release.rollback_to}{'; ' if text else ''}{text}"
+        data = " with data" if release.with_data else ""
+        return f"rollback to {release.rollback_to}{data}{'; ' if text else ''}{text}"
     if text:
         return text
     previous = release.number - 1

@@ -13,6 +13,7 @@ from swarm.client.operations.data.transfer_previews import preview_transfers
 from swarm.client.operations.images.digests import pin_new_image
 from swarm.client.operations.plans import plan_to_json
 from swarm.client.operations.services import services_of
+from swarm.client.operations.stacks.data_rollbacks import plan_data_rollback
 from swarm.client.operations.stacks.missing_inputs import check_inputs
 from swarm.client.operations.stacks.shared_volumes import share_unnamed_volumes
 from swarm.client.operations.stacks.stacks import (
@@ -125,7 +126,11 @@ def _end_canaries(client: Client, asked: Json) -> Change:
 
 def _roll_back_stack(client: Client, asked: Json) -> Change:
     request = api.RollbackStackRequest(name=asked["stack"], to=asked["release"])
-    return _plan_request(client, api.PlannedChange(rollback_stack=request))
+    if not asked.get("withData"):
+        return _plan_request(client, api.PlannedChange(rollback_stack=request))
+    plan = plan_data_rollback(client, request)
+    words = _describe_in_words(*plan.lines, *plan.notes, warnings=plan.warnings)
+    return Change(words, lambda client: client.stacks.rollback(plan.request))
 
 
 def _deploy_stack(client: Client, asked: Json) -> Change:

@@ -17,6 +17,7 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.errors import OutdatedPlanError
+from swarm.client.operations.data.backups import list_newest_first
 from swarm.client.operations.data.volumes import list_volumes
 from swarm.client.operations.history import author_of
 from swarm.client.operations.waiting.health import read_verdict
@@ -190,9 +191,9 @@ def _sum_up_coverage(client: Client) -> Json:
 
 
 def _list_backups(call: Call) -> Iterator[Json]:
-    """Yield a stack's backups, newest first. This runs restic, so the page must not poll it."""
-    found = call.client.backups.list(call.request["stack"]).backups
-    yield {"backups": list(map(backup_row, reversed(found)))}
+    """Yield a stack's backups and snapshots. This runs restic, so the page must not poll it."""
+    found = call.client.backups.list(call.request["stack"], with_snapshots=True)
+    yield {"backups": list(map(backup_row, list_newest_first(found))), "errors": [*found.errors]}
 
 
 def _list_images(client: Client) -> Json:

@@ -263,6 +263,8 @@ def backup_row(backup: api.VolumeBackup) -> Json:
         "bytes": backup.size_bytes,
         "volumes": list(backup.volumes),
         "release": backup.release,
+        "isSnapshot": backup.is_snapshot,
+        "beforeRelease": backup.before_release,
     }
 
 
@@ -292,6 +294,8 @@ def release_row(view: api.ReleaseView) -> Json:
         "result": describe_result(release),
         "reason": release.result.reason,
         "rollbackTo": release.rollback_to,
+        "withData": release.with_data,
+        "hasSnapshot": view.has_snapshot,
         "commit": name_commit(release.commit),
         "role": describe_role(view),
         "isServing": view.is_serving,

@@ -1,14 +1,17 @@
-"""Parse the values of --since and --until, and format timestamps for logs and events."""
+"""Parse the values of --since, --until and --at, and format timestamps."""
 
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime
+from datetime import UTC, datetime, time, timedelta
 
 from swarm.model.time.durations import NS_PER_SECOND, parse_duration
 
 _SECONDS = r"([0-9]{1,10})(?:\.([0-9]+))?"
 _FRACTION = r"\.([0-9]+)"
+# Shorter numbers are more likely a time without its colon, or a date without its hyphens.
+_UNIX_TIME = r"[0-9]{9,10}(\.[0-9]+)?"
+_TIME_OF_DAY = r"[0-9]{1,2}(:[0-9]{2}){1,2}"
 _LAST_NS = 2**63 - 1
 
 
@@ -47,6 +50,62 @@ def _timestamp_ns(text: str) -> int:
     # `timestamp` fails for the years 1 and 9999. The limits are leap years, so any day is valid.
     seconds = moment.replace(year=min(max(moment.year, 1968), 2400)).timestamp()
     return int(seconds) * NS_PER_SECOND + ns
+
+
+def parse_past_time(text: str, now_ns: int) -> int:
+    """Parse a moment as a person types it into Unix nanoseconds.
+
+    Besides the values of `parse_time`, this takes a time of day within the last day, and the
+    results of `format_local_time`. Raise ValueError unless the text names exactly one past moment.
+    """
+    text, zone = text.strip(), ""
+    if named := re.fullmatch(r"(.*:[0-9]{2}) ([A-Za-z]{3,5})", text):
+        text, zone = named[1], named[2].upper()
+    try:
+        moment = _read_moment(text, now_ns, is_utc=zone == "UTC")
+        at_ns = parse_time("", text, now_ns) if moment is None else 0
+    except (ValueError, OverflowError):
+        raise ValueError('write a time such as 14:05, "2027-01-05 14:05" or 2h') from None
+    if moment is not None:
+        at_ns = _timestamp_ns(_with_zone(moment, zone).isoformat())
+    if at_ns > now_ns:
+        raise ValueError("that time is in the future")
+    return max(at_ns, 1)
+
+
+def _read_moment(text: str, now_ns: int, *, is_utc: bool) -> datetime | None:
+    """Return the date and time in the text, or None for a duration or a Unix time."""
+    if re.fullmatch(f"{_UNIX_TIME}|[0-9].*[hms]", text):
+        return None
+    zone = UTC if is_utc else None
+    if not re.fullmatch(_TIME_OF_DAY, text):
+        moment = datetime.fromisoformat(text)
+        moment.timestamp()  # This refuses a year that the local zone can't have.
+        return moment if moment.tzinfo else moment.replace(tzinfo=zone)
+    now = datetime.fromtimestamp(now_ns / NS_PER_SECOND, zone)
+    clock = time.fromisoformat(text if text[2] == ":" else f"0{text}")
+    today = datetime.combine(now, clock, zone)
+    return today if today.timestamp() <= now.timestamp() else today - timedelta(days=1)
+
+
+def _with_zone(moment: datetime, zone: str) -> datetime:
+    """Give a local time its offset. Raise ValueError if the clocks have skipped or repeated it."""
+    if moment.tzinfo:
+        return moment
+    readings = {moment.replace(fold=fold).astimezone() for fold in (0, 1)}
+    real = sorted(one for one in readings if one.replace(tzinfo=None) == moment)
+    if not real:
+        raise ValueError("that time doesn't exist here, because the clocks were put forward")
+    fitting = [one for one in real if zone in ("", one.tzname())]
+    if len(fitting) != 1:
+        why = "that time came twice here" if fitting else f"{zone} isn't this machine's zone"
+        raise ValueError(f"{why}. Write {' or '.join(one.isoformat() for one in real)}")
+    return fitting[0]
+
+
+def format_local_time(unix_ns: int) -> str:
+    """Return a text such as "2027-01-05 14:05:00 CET"."""
+    return f"{datetime.fromtimestamp(unix_ns // NS_PER_SECOND).astimezone():%Y-%m-%d %H:%M:%S %Z}"
 
 
 def fixed_nano(unix_ns: int) -> str:

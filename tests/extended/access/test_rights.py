@@ -381,7 +381,7 @@ def test_deployer_runs_the_shop_and_its_backups(
     assert read_title(cluster.address("manager-1"))
     assert "Building image" not in deployer.run(line)
     deployer.run("backup create shop_data")
-    assert len(deployer.run("backup ls -q shop_data").split()) == 1
+    assert len(deployer.run("backup ls -q -f type=backup shop_data").split()) == 1
     deployer.run("backup restore --force shop_data")
     for line in (
         "create bank_data",

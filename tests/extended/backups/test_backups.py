@@ -168,18 +168,21 @@ def test_backups_survive_faults(database: tuple[Database, S3], tmp_path: Path) -
         kill_agent_during_pause(db)
         assert not await_end(lab, lab.client.transfers.list()[-1].transfer.id).error
 
-        before = lab.swarmctl("backup ls -q db_data")
+        before = lab.swarmctl("backup ls -q -f type=backup db_data")
         with limit_upload(task.node, "4mbit"):
             transfer = start_upload(lab)
             s3.kill()
         assert "Can't reach backup target offsite" in await_end(lab, transfer.id).error
         assert "failed. On n4: Can't reach" in lab.swarmctl("volume ls 2>&1")
         s3.start()
-        assert lab.swarmctl("backup ls -q db_data") == before
+        assert lab.swarmctl("backup ls -q -f type=backup db_data") == before
 
         commits, newest = load.await_commit(), back_up(lab)
         assert "failed" not in lab.swarmctl("volume ls 2>&1")
-        assert lab.swarmctl("backup ls -q db_data").split() == [newest, before.split()[0]]
+        assert lab.swarmctl("backup ls -q -f type=backup db_data").split() == [
+            newest,
+            before.split()[0],
+        ]
         load.await_commit()
     assert (load.breaks, lab.wait_for_tasks("db", 1)[0].id) == (0, task.id)
     with s3.restored("db", newest) as folder:

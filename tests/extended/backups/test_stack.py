@@ -102,7 +102,9 @@ def test_every_row_has_its_file_in_each_backup(tmp_path: Path) -> None:
         lab.swarmctl("service scale -d blog_web=0 blog_db=0")
 
         counts: list[int] = []
-        for number, key in enumerate(reversed(lab.swarmctl("backup ls -q blog").split())):
+        for number, key in enumerate(
+            reversed(lab.swarmctl("backup ls -q -f type=backup blog").split())
+        ):
             lab.swarmctl(f"backup restore -q --force blog {key}")
             rows = read_rows(find_folder(lab, "blog_data"), tmp_path / str(number))
             files = {path.name for path in find_folder(lab, "blog_uploads").iterdir()}

@@ -231,7 +231,7 @@ def check_acks(lab: Lab, volume: str, acks: list[Ack]) -> None:
 
 
 def check_backups(lab: Lab, s3: S3) -> None:
-    backup_ids = lab.swarmctl("backup ls -q shop").split()
+    backup_ids = lab.swarmctl("backup ls -q -f type=backup shop").split()
     _note(f"{len(backup_ids)} backups")
     assert backup_ids
     for backup_id in backup_ids:

@@ -56,7 +56,7 @@ def test_failed_backups_say_why_and_send_notices(tmp_path: Path) -> None:
         older = ("crowded", "bare", "cutoff")
         for name, target in zip(older, ("small", "offsite", "offsite"), strict=True):
             lab.swarmctl(f"backup create --target {target} {name}")
-        backups = [lab.swarmctl(f"backup ls -q {name}") for name in older]
+        backups = [lab.swarmctl(f"backup ls -q -f type=backup {name}") for name in older]
         errors: dict[str, str] = {}
 
         s3.run_restic("locked", "init", password="the password of somebody else")
@@ -87,7 +87,7 @@ def test_failed_backups_say_why_and_send_notices(tmp_path: Path) -> None:
             assert (find_folder(lab, name) / "file").read_text() == name
         print(*read_notices(), sep="\n")
 
-        assert [lab.swarmctl(f"backup ls -q {name}") for name in older] == backups
+        assert [lab.swarmctl(f"backup ls -q -f type=backup {name}") for name in older] == backups
         home.shell(f"rm {large}")
         for name in older:
             assert lab.swarmctl(f"backup cp {name}:{name}/file - | tar -xO") == name

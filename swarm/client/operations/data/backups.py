@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.data.transfers import check_succeeded, wait_for_transfers
+from swarm.model.cluster.features import SNAPSHOT_LEVEL, level_of_cluster
 from swarm.model.time.durations import NS_PER_SECOND
 
 # A new leader needs some seconds to mark the nodes that don't answer as down.
@@ -21,6 +22,19 @@ def back_up_stack(client: Client, stack: str, *, target: str = "") -> Sequence[a
     views = wait_for_transfers(client, client.transfers.create(request).transfers)
     check_succeeded(views)
     return views
+
+
+def require_snapshots(client: Client) -> None:
+    """Raise SwarmError if an older manager might ignore a request's fields about snapshots."""
+    if level_of_cluster(client.cluster.get().cluster) < SNAPSHOT_LEVEL:
+        raise SwarmError(
+            "This needs a cluster with snapshots. Upgrade it with `swarmctl cluster upgrade`."
+        )
+
+
+def list_newest_first(answer: api.ListBackupsResponse) -> list[api.VolumeBackup]:
+    """Return the backups and the snapshots as one list."""
+    return sorted([*answer.backups, *answer.snapshots], key=lambda one: one.taken_at_ns)[::-1]
 
 
 def list_lost(client: Client) -> list[api.Coverage]:

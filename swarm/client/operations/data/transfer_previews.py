@@ -9,11 +9,13 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.client import Client, NotFoundError
+from swarm.client.operations.data.backups import require_snapshots
 from swarm.model.failover import describe_seconds
 from swarm.model.messages import copy_with
 from swarm.model.text import join_names, truncate_id
-from swarm.model.time.durations import NS_PER_SECOND
-from swarm.model.transfers import describe_backup, is_backup, name_volumes
+from swarm.model.time.durations import NS_PER_SECOND, human_duration
+from swarm.model.time.times import format_local_time
+from swarm.model.transfers import is_backup, name_volumes
 from swarm.model.volumes import describe_owner
 
 
@@ -28,6 +30,8 @@ class Preview(NamedTuple):
 
 def preview_transfers(client: Client, request: api.CreateTransferRequest) -> Preview:
     """Ask the managers what the request would do. Raise SwarmError if they would refuse it."""
+    if request.at_ns:
+        require_snapshots(client)
     answer = client.transfers.create(copy_with(request, dry_run=True, replace_silent=True))
     views = list(answer.transfers)
     lines = [line for view in views for line in _describe_plan(view)]
@@ -37,7 +41,7 @@ def preview_transfers(client: Client, request: api.CreateTransferRequest) -> Pre
     request = copy_with(request, replace_silent=bool(silent))
     if request.kind == api.TRANSFER_KIND_RESTORE and len(views) == 1:
         # A newer backup may be made while the user reads the preview.
-        request.backup_id = views[0].transfer.backup.id
+        request.backup_id, request.at_ns = views[0].transfer.backup.id, 0
         lines += _describe_release(client, views[0].transfer)
     return Preview(request, views, lines, warnings)
 
@@ -48,6 +52,18 @@ def describe_data(transfer: api.Transfer) -> str:
         return "the cluster's state and images"
     names = name_volumes(one.name for one in transfer.volumes) or "the data"
     return f"{names} of {describe_owner(transfer.owner)}"
+
+
+def name_saved(saved: api.VolumeBackup) -> str:
+    """Return "backup" or "snapshot"."""
+    return "snapshot" if saved.is_snapshot else "backup"
+
+
+def describe_source(backup: api.VolumeBackup) -> str:
+    """Return a text such as "snapshot 0123456789ab of 2027-01-05 14:05:00 CET"."""
+    return (
+        f"{name_saved(backup)} {truncate_id(backup.id)} of {format_local_time(backup.taken_at_ns)}"
+    )
 
 
 def _describe_plan(view: api.TransferView) -> Iterator[str]:
@@ -94,7 +110,9 @@ def _describe_replacement(view: api.TransferView) -> str:
         source = f"the older data {truncate_id(transfer.sources[0])}"
     else:
         backup = transfer.backup
-        source = f"{describe_backup(backup, time.time_ns())} ({truncate_id(backup.id)})"
+        which = f"{truncate_id(backup.id)}, taken {format_local_time(backup.taken_at_ns)}"
+        age = human_duration(time.time_ns() - backup.taken_at_ns).lower()
+        source = f"a {name_saved(backup)} from {age} ago ({which})"
     return f"Restore {data} on {view.to_hostname} from {source}."
 
 
@@ -103,7 +121,7 @@ def _describe_release(client: Client, restore: api.Transfer) -> list[str]:
     stack, number = restore.backup.owner.name, restore.backup.release
     if not number:
         return []
-    text = f"Release {number} of {stack} ran when the backup was taken."
+    text = f"Release {number} of {stack} ran when the {name_saved(restore.backup)} was taken."
     # A rollback gives a new number to the services of an earlier release.
     origin_by_number: dict[int, int] = {}
     current = 0

@@ -15,6 +15,8 @@ from swarm.cli.backup import restore
 from swarm.cli.backup.lost import restore_lost
 from swarm.client import Client, SwarmError
 from swarm.client.operations.data import backups
+from swarm.gateways.dashboard.methods import METHODS, Call
+from swarm.model.time.times import format_local_time
 
 TAKEN_AT_NS = time.time_ns() - 3 * 3600 * 10**9
 BACKUP, RESTORE = api.TRANSFER_KIND_BACKUP, api.TRANSFER_KIND_RESTORE
@@ -123,7 +125,7 @@ def test_restore_says_everything_before_it_asks(answers, manager, swarmctl):
     shown = swarmctl("backup", "restore", "blog")
     assert (shown.code, answers.started, shown.err.count("Doubt.")) == (1, [], 1)
     for text in (
-        "Restore blog_db of stack blog on beta from a backup from 3 hours ago (db).",
+        "Restore blog_db of stack blog on beta from a backup from 3 hours ago (db, taken ",
         "The present data stays on gone",
         "These services start on beta: db\n",
         "`swarmctl stack rollback --to 1 blog`",
@@ -490,3 +492,89 @@ def test_deployers_backup_of_everything_skips_the_state(answers, manager, swarmc
     answers.set_views(view_of(BACKUP, "db"))
     assert swarmctl("backup", "create").code == 0
     assert [one.name for one in answers.started] == ["blog"]
+
+
+SNAPSHOT = api.VolumeBackup(
+    id="5a" * 8, is_snapshot=True, taken_at_ns=TAKEN_AT_NS, owner=BLOG, before_release=3
+)
+SNAPSHOT_NAME = f"snapshot 5a5a5a5a5a5a of {format_local_time(TAKEN_AT_NS)}"
+
+
+def serve_saved(answers, *errors: str) -> None:
+    found = [{"id": "old", "taken_at_ns": 1}, {"id": "new", "taken_at_ns": TAKEN_AT_NS + 1}]
+    answers["ListBackups"] = lambda request: api.ListBackupsResponse(
+        backups=found, snapshots=[SNAPSHOT] if request.with_snapshots else [], errors=errors
+    )
+
+
+def test_snapshots_are_listed_among_the_backups(answers, manager, swarmctl):
+    serve_saved(answers)
+    rows = swarmctl("backup", "ls", "blog").out.splitlines()[1:]
+    assert [row.split()[1] for row in rows] == ["backup", "snapshot", "backup"]
+    assert rows[1].endswith("before release 3")
+
+
+@pytest.mark.parametrize(
+    ("flags", "ids"),
+    [("", "new 5a5a5a5a5a5a old"), ("-f type=backup", "new old"), ("-f type=snapshot", "5a" * 6)],
+)
+def test_filter_chooses_the_type(answers, manager, swarmctl, flags, ids):
+    serve_saved(answers)
+    assert swarmctl("backup", "ls", "-q", *flags.split(), "blog").out.split() == ids.split()
+
+
+def test_incomplete_list_is_printed_before_its_error(answers, manager, swarmctl):
+    serve_saved(answers, "Node n2 doesn't answer.")
+    shown = swarmctl("backup", "ls", "-q", "blog")
+    assert (shown.code, len(shown.out.split())) == (1, 3)
+    assert shown.err == "The list is incomplete.\nNode n2 doesn't answer.\n"
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("ls", "-f", "type=copy", "blog"),
+        ("ls", "-f", "name=blog", "blog"),
+        ("ls", "-f", "type=snapshot"),
+        ("restore", "-f", "--at", "", "blog"),
+        ("restore", "-f", "--at", "2h", "blog", "5a"),
+        ("cp", "--at", "", "blog:db", "-"),
+        ("cp", "--at", "2h", "--backup", "5a", "blog:db", "-"),
+    ],
+)
+def test_unclear_choice_sends_nothing(answers, manager, swarmctl, words):
+    assert (swarmctl("backup", *words).code, answers.requests) == (125, {})
+
+
+@pytest.mark.parametrize("command", ["restore -f --at 2h blog", "cp --at 2h blog:db -"])
+def test_older_cluster_isnt_asked_for_a_time(answers, manager, swarmctl, command):
+    manager.cluster.cluster.feature_level = 5
+    shown = swarmctl("backup", *command.split())
+    assert (shown.code, "cluster upgrade" in shown.err, answers.requests) == (1, True, {})
+
+
+def test_restore_at_a_time_takes_the_snapshot_shown(answers, manager, swarmctl):
+    (view := restore_of("db")).transfer.backup.CopyFrom(SNAPSHOT)
+    answers.set_views(view)
+    shown = swarmctl("backup", "restore", "-f", "--at", "2h", "blog")
+    asked, started = answers.requests["CreateTransfer"]
+    assert abs(time.time_ns() - asked.at_ns - 7200 * 10**9) < 60 * 10**9
+    assert (started.backup_id, started.at_ns) == (SNAPSHOT.id, 0)
+    assert "from a snapshot from 3 hours ago (5a5a5a5a5a5a, taken " in shown.out
+    assert f"Restored blog_db of stack blog on beta from {SNAPSHOT_NAME}." in shown.out
+
+
+def test_cp_names_its_snapshot_on_stderr(answers, manager, swarmctl):
+    pieces = [api.ReadBackupResponse(source=SNAPSHOT), api.ReadBackupResponse(data=b"tar")]
+    answers["ReadBackup"] = lambda _: iter(pieces)
+    shown = swarmctl("backup", "cp", "--at", "1700000000", "blog:db", "-")
+    assert (shown.out, shown.err) == ("tar", f"Reading {SNAPSHOT_NAME}.\n")
+    assert answers.requests["ReadBackup"][0].at_ns == 1700000000 * 10**9
+
+
+def test_dashboard_lists_snapshots_and_errors(answers, manager):
+    serve_saved(answers, "No answer.")
+    with Client.from_env() as client:
+        (page,) = METHODS["Backups"](Call(client, {}, None, {"stack": "blog"}, None))
+    rows = [(row["isSnapshot"], row["beforeRelease"]) for row in page["backups"]]
+    assert (rows, page["errors"]) == ([(False, 0), (True, 3), (False, 0)], ["No answer."])

@@ -66,6 +66,9 @@ def test_df_shows_stacks_and_names_a_silent_node(
             in_use=True,
         ),
         api.DiskItem(name="web:1", size_bytes=200, shared_bytes=50, stacks=["blog", "shop"]),
+        api.DiskItem(
+            kind=api.DISK_ITEM_KIND_SNAPSHOTS, name="s", size_bytes=30, stacks=["shop"], in_use=True
+        ),
     ]
     disks = [api.Disk(used_bytes=900, free_bytes=100, used_percent=90)]
     usages = [
@@ -76,11 +79,12 @@ def test_df_shows_stacks_and_names_a_silent_node(
     request.getfixturevalue("manager")
     done = swarmctl("system", "df", "-v")
     assert [" ".join(line.split()) for line in done.out.splitlines() if line.startswith("n1")] == [
-        "n1 900B (90%) 100B 200B 0B 500B 0B 200B 150B",
-        "n1 shop 100B 0B 500B 600B",
-        "n1 blog 100B 0B 0B 100B",
+        "n1 900B (90%) 100B 200B 0B 500B 30B 0B 170B 150B",
+        "n1 shop 100B 0B 500B 30B 630B",
+        "n1 blog 100B 0B 0B 0B 100B",
         "n1 volume data shop 500B true",
         "n1 image web:1 blog,shop 200B false",
+        "n1 snapshots s shop 30B true",
     ]
     assert done.code == 1
     assert "n2 (it is down)" in done.err

@@ -103,3 +103,13 @@ def test_unknown_shell_is_rejected(swarmctl) -> None:
     result = swarmctl("completion", "powershell")
     assert result.code == 125
     assert result.err.strip() == 'unknown shell "powershell": takes bash, fish, zsh'
+
+
+def test_restore_completes_backups_and_snapshots(manager_class, monkeypatch, request) -> None:
+    def list_backups(_manager, asked, _context):
+        assert (asked.name, asked.with_snapshots) == ("blog", True)
+        return api.ListBackupsResponse(backups=[{"id": "b" * 64}], snapshots=[{"id": "5" * 16}])
+
+    monkeypatch.setattr(manager_class, "ListBackups", list_backups)
+    request.getfixturevalue("manager")
+    assert bash("backup", "restore", "blog", "") == ["5" * 12, "b" * 12]

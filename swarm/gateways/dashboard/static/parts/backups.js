@@ -1,4 +1,4 @@
-// Whether all data is backed up, and the backups of one stack.
+// Whether all data is backed up, and the backups and snapshots of one stack.
 
 import { useState } from "preact/hooks";
 import { ago, bytes, dateAndTime, listWords } from "../format.js";
@@ -54,7 +54,7 @@ export function RestoreOffer({ stack, volumes }) {
 
 export function StackBackups({ stack }) {
   const [listing, setListing] = useState(/** @type {any} */ ({}));
-  const { backups, error, isLoading } = listing;
+  const { backups, error, errors = [], isLoading } = listing;
   // Each listing runs restic on a manager, so only a click starts one.
   const load = () => {
     setListing({ backups, isLoading: true });
@@ -67,15 +67,19 @@ export function StackBackups({ stack }) {
         <button disabled=${isLoading} onClick=${load}>${isLoading ? "Reading…" : backups ? "Read again" : "List the backups"}</button>
         ${canChangeStack(stack) && html`<${ChangeButton} title="Back up ${stack}" change=${{ kind: "backup", stack }}>Back up the stack<//>`}
       </div>
-      <${Notices} texts=${[error]} />
-      ${backups && html`<${Table} label="Backups" columns=${listColumns(stack)} rows=${backups} empty="This stack has no backup yet." />`}
+      <${Notices} texts=${[error, ...errors]} />
+      ${backups && html`<${Table} label="Backups" columns=${listColumns(stack)} rows=${backups} empty="This stack has no backup or snapshot yet." />`}
     </section>
   `;
 }
 
+const describeType = ({ isSnapshot, beforeRelease }) =>
+  isSnapshot ? `Snapshot${beforeRelease ? ` before release ${beforeRelease}` : ""}` : "Backup";
+
 const listColumns = (stack) => [
   { title: "Taken", width: "24%", cell: ({ takenAt }) => `${dateAndTime(takenAt)}, ${ago(takenAt)}` },
-  { title: "Size", width: "10%", cell: (backup) => bytes(backup.bytes) },
+  { title: "Type", width: "20%", cell: describeType },
+  { title: "Size", width: "10%", cell: (backup) => (backup.isSnapshot ? "" : bytes(backup.bytes)) },
   { title: "Release", width: "9%", cell: ({ release }) => release || "" },
   { title: "Volumes", cell: ({ volumes }) => volumes.join(", ") },
   {

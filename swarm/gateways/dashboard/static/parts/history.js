@@ -42,26 +42,35 @@ export function Releases({ stack, services }) {
   const round = isOpen.current ? Math.floor(Date.now() / POLL_MS) : 0;
   const releases = useAnswer("Releases", { stack }, `${state} ${round}`)?.releases;
   isOpen.current = releases?.[0]?.result === "in progress";
-  const entries = releases?.map(
-    ({ number, createdAt, author, result, reason, rollbackTo, commit, role, isServing, changes }, index) => ({
+  const entries = releases?.map((release, index) => {
+    const { number, createdAt, author, result, reason, commit, role, isServing, changes } = release;
+    return {
       title: `Release ${number}`,
       commit,
       badge: html`<${Badge} level=${LEVEL_BY_RESULT[result]}>${result}<//>`,
-      origin: `${rollbackTo ? `a rollback to release ${rollbackTo}, made` : "deployed"} ${ago(createdAt)} by ${author}`,
+      origin: `${describeOrigin(release)} ${ago(createdAt)} by ${author}`,
       reason,
       role: isServing && role,
       gist: summarizeChanges(changes),
       changes,
-      button:
-        index > 0 &&
-        canChangeStack(stack) &&
-        html`<${ChangeButton} class="small" title="Roll back to release ${number} of ${stack}"
-        change=${{ kind: "rollbackStack", stack, release: number }}>Roll back to this one<//>`,
-    }),
-  );
+      button: index > 0 && canChangeStack(stack) && html`<${Rollbacks} stack=${stack} ...${release} />`,
+    };
+  });
   return html`
     <${History} title="Releases" entries=${entries} />
     ${releases?.length === 0 && html`<p class="quiet">This stack has no releases, because Docker's own client doesn't record them.</p>`}
+  `;
+}
+
+const describeOrigin = ({ rollbackTo, withData }) =>
+  rollbackTo ? `a rollback to release ${rollbackTo}${withData ? " with its data" : ""}, made` : "deployed";
+
+function Rollbacks({ stack, number, hasSnapshot }) {
+  const title = `Roll back to release ${number} of ${stack}`;
+  const change = { kind: "rollbackStack", stack, release: number };
+  return html`
+    <${ChangeButton} class="small" title=${title} change=${change}>Roll back to this one<//>${" "}
+    ${hasSnapshot && html`<${ChangeButton} class="small" title="${title}, with its data" change=${{ ...change, withData: true }}>Roll back with data<//>`}
   `;
 }
 
