@@ -31,6 +31,8 @@ def describe_transfer(transfer: api.Transfer) -> str:
     """Return a text such as "move of stack shop" or "import of shop_data"."""
     if transfer.kind == api.TRANSFER_KIND_STATE_BACKUP:
         return "backup of the cluster's state"
+    if transfer.HasField("rollback"):
+        return f"rollback of {describe_owner(transfer.owner)}"
     if transfer.kind in (api.TRANSFER_KIND_IMPORT, api.TRANSFER_KIND_RESET):
         return f"{kind_name(transfer)} of {name_volumes(one.name for one in transfer.volumes)}"
     return f"{kind_name(transfer)} of {describe_owner(transfer.owner)}"
@@ -63,11 +65,16 @@ def describe_conflict(transfer: api.Transfer) -> str:
     )
 
 
+def name_saved(saved: api.VolumeBackup) -> str:
+    """Return "backup" or "snapshot"."""
+    return "snapshot" if saved.is_snapshot else "backup"
+
+
 def describe_backup(backup: api.VolumeBackup, now_ns: int) -> str:
     """Return a text such as "a backup from 9 hours ago", or "no backup" if it has no id."""
     if not backup.id:
         return "no backup"
-    return f"a backup from {human_duration(now_ns - backup.taken_at_ns).lower()} ago"
+    return f"a {name_saved(backup)} from {human_duration(now_ns - backup.taken_at_ns).lower()} ago"
 
 
 def has_ended(transfer: api.Transfer) -> bool:

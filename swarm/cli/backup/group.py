@@ -24,7 +24,6 @@ from swarm.client.copying import copy_from_backup
 from swarm.client.operations.data.backups import list_newest_first, require_snapshots
 from swarm.client.operations.data.transfer_previews import (
     describe_source,
-    name_saved,
     preview_transfers,
 )
 from swarm.model.messages import copy_with
@@ -32,7 +31,7 @@ from swarm.model.quantities import human_size
 from swarm.model.stacks.stacks import EMPTY_STACK_NAME
 from swarm.model.text import format_count, truncate_id
 from swarm.model.time.times import format_local_time, parse_past_time
-from swarm.model.transfers import STATE_REPOSITORY, name_volumes
+from swarm.model.transfers import STATE_REPOSITORY, name_saved, name_volumes
 
 _TYPES = ("backup", "snapshot")
 

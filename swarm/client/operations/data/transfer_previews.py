@@ -13,9 +13,9 @@ from swarm.client.operations.data.backups import require_snapshots
 from swarm.model.failover import describe_seconds
 from swarm.model.messages import copy_with
 from swarm.model.text import join_names, truncate_id
-from swarm.model.time.durations import NS_PER_SECOND, human_duration
+from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.time.times import format_local_time
-from swarm.model.transfers import is_backup, name_volumes
+from swarm.model.transfers import describe_backup, is_backup, name_saved, name_volumes
 from swarm.model.volumes import describe_owner
 
 
@@ -52,11 +52,6 @@ def describe_data(transfer: api.Transfer) -> str:
         return "the cluster's state and images"
     names = name_volumes(one.name for one in transfer.volumes) or "the data"
     return f"{names} of {describe_owner(transfer.owner)}"
-
-
-def name_saved(saved: api.VolumeBackup) -> str:
-    """Return "backup" or "snapshot"."""
-    return "snapshot" if saved.is_snapshot else "backup"
 
 
 def describe_source(backup: api.VolumeBackup) -> str:
@@ -111,8 +106,7 @@ def _describe_replacement(view: api.TransferView) -> str:
     else:
         backup = transfer.backup
         which = f"{truncate_id(backup.id)}, taken {format_local_time(backup.taken_at_ns)}"
-        age = human_duration(time.time_ns() - backup.taken_at_ns).lower()
-        source = f"a {name_saved(backup)} from {age} ago ({which})"
+        source = f"{describe_backup(backup, time.time_ns())} ({which})"
     return f"Restore {data} on {view.to_hostname} from {source}."
 
 

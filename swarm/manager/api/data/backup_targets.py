@@ -161,6 +161,7 @@ class BackupTargetMethods(ControlRequests):
         await self.read(context)
         found = [one for one in await self.find_saved(request) if self._may_see(context, one.owner)]
         backup, dump = restores.find_file(self.store, request, found)
+        yield api.ReadBackupResponse(source=backup)
         # The standby comes last. If it reads the snapshot, production doesn't feel that.
         reader_id = backup.node_ids[-1] if backup.is_snapshot else ""
         try:

@@ -11,7 +11,7 @@ from swarm.manager.core.cluster.ca_rotation import find_awaited
 from swarm.manager.core.cluster.quorum import advise_on_managers, count_voters
 from swarm.manager.core.controlapi.images.unused_images import suggest_removals
 from swarm.manager.core.controlapi.ownership import find_source
-from swarm.manager.core.datasets import rows, sole_writers, standbys
+from swarm.manager.core.datasets import rows, snapshots, sole_writers, standbys
 from swarm.manager.core.datasets.coverage import judge_coverage, judge_gaps, judge_state_coverage
 from swarm.manager.core.datasets.generations import describe_doubt
 from swarm.manager.core.datasets.policy import (
@@ -95,7 +95,7 @@ _ERROR_WIDTH_MAX = 300
 # The ids of these kinds of problems start with these words.
 DOWN, TASKS, UPDATE, SITE, STANDBY = "down", "tasks", "update", "site", "standby"
 BACKUP, CANARY, DNS, FAILED_OVER = "backup", "canary", "dns", "failed-over"
-_RUN = "run"
+SNAPSHOT, _RUN = "snapshot", "run"
 
 
 def problems_of_node(view: View, node: api.Node) -> list[api.Problem]:
@@ -133,6 +133,9 @@ def problems_of_data(view: View, owner_name: str, now_ns: int) -> list[api.Probl
         found.append(_problem("data", capitalize(describe_doubt(view, row)), summary=summary))
     found += (problem for row in datasets for problem in _examine_room(view, row))
     found += (problem for row in datasets for problem in _examine_standby(view, row))
+    for loss in filter(None, (snapshots.describe_loss(view, row) for row in datasets)):
+        summary = f"The newest release of {owner_name} has no snapshot"
+        found.append(_warning(SNAPSHOT, loss, summary=summary))
     transfers = view.find(api.Transfer, by_owner_name, owner_name)
     # Only the latest result counts, and a retry that is under way doesn't resolve it.
     by_age = sorted(transfers, key=lambda row: row.meta.version)  # A clock may have been wrong.

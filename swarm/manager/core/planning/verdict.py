@@ -14,13 +14,13 @@ from swarm.manager.core.controlapi.networks.certificates import list_uncertified
 from swarm.manager.core.controlapi.networks.isolation import is_isolated
 from swarm.manager.core.controlapi.ownership import find_source
 from swarm.manager.core.controlapi.stacks.release_result import result_of
-from swarm.manager.core.controlapi.stacks.releases import rollback_target
+from swarm.manager.core.controlapi.stacks.releases import may_have_changed_data, rollback_target
 from swarm.manager.core.controlapi.stacks.serving import (
     find_running_releases,
     list_missing_services,
 )
 from swarm.manager.core.controlapi.warnings.services import name_open_ports, warn_of_open_ports
-from swarm.manager.core.datasets import rows
+from swarm.manager.core.datasets import rows, snapshots
 from swarm.manager.core.datasets.coverage import (
     advise_on_backup,
     advise_on_missed,
@@ -55,7 +55,8 @@ _DRILLED_ROWS_MAX = 10_000
 _NAMES_SHOWN = 3
 # The other lines already say what a stack's problems of these kinds mean.
 _KINDS_OF_VISITORS = (kinds.TASKS, kinds.UPDATE, kinds.SITE, kinds.CANARY)
-_KINDS_OF_DATA = (kinds.STANDBY, kinds.BACKUP)
+_KINDS_OF_DATA = (kinds.STANDBY, kinds.BACKUP, kinds.SNAPSHOT)
+_ACCEPTED_LACKS = (snapshots.LackKind.OFF, snapshots.LackKind.UNSUITED)
 # The answers to "Survives a dead machine", worst first.
 _NO, _BY_HAND, _NOT_YET = "no", "only if you restore or move its data", "not yet"
 _ACCEPTED = "no, as you have accepted"
@@ -83,6 +84,7 @@ def judge_stack(
     missing = list_missing_services(view, stack, releases, now_ns)
     visitors = _judge_visitors(view, stack, health, releases, missing, now_ns)
     backups = _judge_backups(view, stack, health.problems, now_ns)
+    kept = _judge_snapshots(view, stack)
     exposure = _judge_exposure(view, stack)
     is_complete = bool(releases or not view.releases_of(stack)) and not missing
     survival = _judge_survival(view, stack, problems, begin_drill, is_complete=is_complete)
@@ -99,6 +101,7 @@ def judge_stack(
         copy_with(visitors, topic=stack),
         copy_with(survival, topic="Survives a dead machine"),
         copy_with(backups, topic="Last backup"),
+        *([copy_with(kept, topic="Snapshots")] if kept else ()),
         copy_with(exposure, topic="Open to the internet"),
         *_sum_up_problems(stack, problems, covered),
     ]
@@ -146,9 +149,8 @@ def _judge_visitors(
         head = _describe_service(releases, newest, health.sites)
     if newest and is_failed:
         because = "" if outcome.reason in reasons else f", because {outcome.reason}"
-        # A rollback would change nothing for visitors while earlier releases serve them.
-        can_undo = (reasons or newest in releases) and rollback_target(view, stack) is not None
-        undo = f"To go back, run `swarmctl stack rollback {stack}`." if can_undo else ""
+        # The old code would change nothing for visitors while earlier releases serve them.
+        undo = _advise_on_rollback(view, newest, needs_code=bool(reasons or newest in releases))
         return _line(_BAD, head, f"{capitalize(name_release(newest))} has failed{because}.", undo)
     if reasons or uncertified:
         return _line(_BAD, head)
@@ -159,6 +161,19 @@ def _judge_visitors(
         return _line(_GOOD, head)
     level = _BAD if result.state == api.RELEASE_STATE_FAILED else _WEAK
     return _line(level, head, f"But {result.reason}.")
+
+
+def _advise_on_rollback(view: View, failed: api.Release, *, needs_code: bool) -> str:
+    """Name the commands that undo a failed release, or return ""."""
+    stack, good = failed.stack, rollback_target(view, failed.stack)
+    if good is None:
+        return ""
+    advice = [f"To go back, run `swarmctl stack rollback {stack}`."] if needs_code else []
+    has_way_back = not failed.with_data and snapshots.can_return_to(view, good)
+    if has_way_back and may_have_changed_data(view, good):
+        command = f"swarmctl stack rollback --with-data {stack}"
+        advice.append(f"It may have changed the data. To undo that too, run `{command}`.")
+    return " ".join(advice)
 
 
 def _describe_service(
@@ -298,6 +313,27 @@ def _judge_backups(
     for problem in (one for one in problems if kinds.kind_of(one.id) == kinds.BACKUP):
         return _line(_WEAK if problem.is_warning else _BAD, text, problem.summary)
     return _line(level, text, remedy=remedy)
+
+
+def _judge_snapshots(view: View, stack: str) -> api.VerdictLine | None:
+    """Say whether the data gets snapshots. Return None for a stack that has no data to protect."""
+    datasets = [row for row in rows.of_stack(view, stack) if row.node_id]
+    for loss in filter(None, (snapshots.describe_loss(view, row) for row in datasets)):
+        return _line(_WEAK, loss)
+    # A copy's data can be had again from its original.
+    if not datasets or is_isolated(view, stack) or find_source(view, stack):
+        return None
+    lacks = [(row, lack) for row in datasets if (lack := snapshots.find_lack(view, row))]
+    if not lacks:
+        return _line(_GOOD, "every hour, and before each release.")
+    # The user can do nothing about data that is unsuited, so another lack comes first.
+    lack = min((lack for _, lack in lacks), key=lambda lack: lack.kind in _ACCEPTED_LACKS)
+    names = sorted({short_volume_name(one.name) for row, _ in lacks for one in row.volumes})
+    # A full disk or a dead node prevents only new snapshots, and the old ones may still be there.
+    has_old = any(snapshots.keeps_snapshots(view, row) for row, _ in lacks)
+    text = "no new ones" if has_old else "none"
+    text += "." if len(lacks) == len(datasets) else f" of {join_names(names, _NAMES_SHOWN)}."
+    return _line(_GOOD if lack.kind in _ACCEPTED_LACKS else _WEAK, text, lack.text, lack.remedy)
 
 
 def _judge_exposure(view: View, stack: str) -> api.VerdictLine:

@@ -16,7 +16,10 @@ from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.verdicts import Shop, check_stack
 
 URL = "https://shop.example.com"
-UNDO = "To go back, run `swarmctl stack rollback g`."
+UNDO = (
+    "To go back, run `swarmctl stack rollback g`. It may have changed the data. To undo that too, "
+    "run `swarmctl stack rollback --with-data g`."
+)
 PAUSED = "Release 2 has failed, because the update of g_web paused."
 SERVES = f"g: release 1 serves {URL}."
 SURVIVES = (
@@ -24,6 +27,7 @@ SURVIVES = (
     "10 s of writes."
 )
 BACKUP = "Last backup: 9 hours ago, in offsite."
+SNAPSHOTS = "Snapshots: every hour, and before each release."
 OPEN = "Open to the internet: shop.example.com."
 
 
@@ -48,13 +52,13 @@ def fail_backup(shop: Shop) -> None:
 STORIES = {
     "good release": (
         lambda shop: shop.release("v2"),
-        [f"g: release 2 serves {URL}.", SURVIVES, BACKUP, OPEN],
+        [f"g: release 2 serves {URL}.", SURVIVES, BACKUP, SNAPSHOTS, OPEN],
         "good",
         True,
     ),
     "mistyped image": (
         lambda shop: shop.release("mistyped"),
-        [f"g: release 1 still serves {URL}. {PAUSED}", SURVIVES, BACKUP, OPEN],
+        [f"g: release 1 still serves {URL}. {PAUSED}", SURVIVES, BACKUP, SNAPSHOTS, OPEN],
         "bad",
         True,
     ),
@@ -64,6 +68,7 @@ STORIES = {
             f"g: doesn't work, because {URL} answers 502 and g_web isn't running. {PAUSED} {UNDO}",
             "Survives a dead machine: unknown until its services run.",
             "Last backup: never for g_files.",
+            SNAPSHOTS,
             OPEN,
         ],
         "bad",
@@ -75,6 +80,7 @@ STORIES = {
             f"g: doesn't work, because {URL} answers 500. Release 2 has failed. {UNDO}",
             SURVIVES,
             BACKUP,
+            SNAPSHOTS,
             OPEN,
         ],
         "bad",
@@ -86,6 +92,7 @@ STORIES = {
             SERVES,
             "Survives a dead machine: no. The volume g_data has no current standby. The copy on a",
             BACKUP,
+            SNAPSHOTS,
             OPEN,
         ],
         "bad",
@@ -97,6 +104,7 @@ STORIES = {
             f"g: doesn't work, because {URL} answers 500 and g_db isn't running.",
             "Survives a dead machine: b is down. The data is failing over to a, which takes over",
             BACKUP,
+            "Snapshots: no new ones. Node b, which has the data, is down.",
             OPEN,
             "2 other problems: Node b: This node went down. See `swarmctl explain cluster`.",
         ],
@@ -105,7 +113,7 @@ STORIES = {
     ),
     "failed backup": (
         fail_backup,
-        [SERVES, SURVIVES, f"{BACKUP} The backup of the volume g_data failed.", OPEN],
+        [SERVES, SURVIVES, f"{BACKUP} The backup of the volume g_data failed.", SNAPSHOTS, OPEN],
         "bad",
         True,
     ),

@@ -65,8 +65,10 @@ def plan_restores(
     if not planned:
         raise FailedPrecondition(_describe_lack(view, target, datasets))
     restored_ids = {transfer.dataset_id for transfer in planned}
-    others = (row for row in datasets if row.id not in restored_ids)
-    if names := [volume.name for row in others for volume in row.volumes]:
+    # A replica's own data has another owner than the stack.
+    used = (*datasets, *rows.of_stack(view, request.name))
+    others = (row for row in used if row.id not in restored_ids)
+    if names := sorted({volume.name for row in others for volume in row.volumes}):
         warnings.append(f"These volumes keep their present data: {name_volumes(names)}.")
     return planned, warnings
 

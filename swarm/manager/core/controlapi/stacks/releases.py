@@ -12,6 +12,7 @@ from swarm.manager.core.controlapi.stacks.release_result import (
     specs_of,
 )
 from swarm.manager.core.controlapi.stacks.serving import serving_releases
+from swarm.manager.core.datasets.snapshots import can_return_to
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.orchestrator.health.health_criteria import criteria_of
 from swarm.manager.core.orchestrator.jobs.job_code import choose_code
@@ -30,6 +31,7 @@ from swarm.model.text import blank_unprintable
 # Git names a commit by SHA-1 or by SHA-256.
 _COMMIT_ID = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 _NO_SPEC = api.ServiceSpec()
+_ENDED_BY_ITSELF = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED)
 _ALL_UP = (Phase.UPDATING, Phase.STOPPING, Phase.ON_TRIAL, Phase.CONVERGED)
 
 
@@ -182,6 +184,22 @@ def _has_not_crashed(view: View, release: api.Release) -> bool:
     )
 
 
+def may_have_changed_data(view: View, good: api.Release) -> bool:
+    """Return True if a later release has started a task with a spec that `good` doesn't have."""
+    later = (one for one in view.releases_of(good.stack) if one.number > good.number)
+    if (first := next(later, None)) is None:
+        return False
+    specs = specs_of(view, good)
+    return any(
+        not runs_alike(specs.get(row.name, _NO_SPEC), view.spec(row.id, task.revision) or _NO_SPEC)
+        for row in view.services_of_stack(good.stack)
+        for task in view.tasks_of_service(row.id)
+        if task.meta.created_at_ns >= first.meta.created_at_ns
+        # A quick migration may end before its node has reported that it runs.
+        if task.running_at_ns or task.status.state in _ENDED_BY_ITSELF
+    )
+
+
 def check_job_is_decided(view: View, service_id: str, now_ns: int) -> None:
     """Raise InvalidRequest if a release under way may still give a scheduled job other code.
 
@@ -219,6 +237,7 @@ def history(view: View, stack: str, now_ns: int) -> Iterator[api.ReleaseView]:
         specs = specs_by_number[release.number] = specs_of(view, release)
         previous = specs_by_number.get(release.number - 1)
         shown = _view_of(view, release, serving, now_ns)
+        shown.has_snapshot = can_return_to(view, release)
         shown.changes.extend(_changes_between(previous, specs) if previous is not None else ())
         yield shown
 

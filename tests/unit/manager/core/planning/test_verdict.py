@@ -71,7 +71,7 @@ def test_site_that_answers_without_its_database_is_down(shop):
     shop.deploy(crashing, site("g_web"))
     first = texts(shop, "g")[0]
     assert first.startswith("doesn't work, because g_db isn't running. Even so, https://shop")
-    assert first.endswith("`swarmctl stack rollback g`.")
+    assert "To go back, run `swarmctl stack rollback g`." in first
     assert not any(view.is_serving for view in check_stack(shop, "g").releases)
 
 
@@ -165,7 +165,7 @@ def test_only_ports_for_everybody_are_open(shop):
     cache.endpoint.ports.add(published_port=6379, target_port=6379)
     cache.endpoint.ports.add(published_port=6380, target_port=80, host_ip="127.0.0.1")
     shop.release("v1", cache)
-    assert texts(shop, "g")[3] == (
+    assert texts(shop, "g")[4] == (
         "shop.example.com, and port 6379 (g_cache), even behind a firewall such as ufw."
     )
 
@@ -193,7 +193,7 @@ def test_own_routers_and_the_host_network_are_open(shop):
     admin.annotations.labels.update(labels)
     agent.task.networks.add(network_id="host")
     shop.release("v1", admin, agent)
-    assert texts(shop, "g")[3] == (
+    assert texts(shop, "g")[4] == (
         "a.example.com, shop.example.com, and each port of g_agent that your firewall allows."
     )
 
@@ -233,11 +233,11 @@ def test_release_that_a_user_has_repaired_is_fine():
 
 def test_stacks_own_problem_appears_once(shop):
     shop.release("answers-500")
-    assert len(texts(shop, "g")) == 4
+    assert len(texts(shop, "g")) == 5
     shop.release("v2")
     shop.lose(shop.pair()[0])
     shop.pass_time(100)
-    assert texts(shop, "g")[4].startswith("Service g_db: g has failed over")
+    assert texts(shop, "g")[5].startswith("Service g_db: g has failed over")
 
 
 def test_advice_about_a_gap_outlasts_a_crash(shop):
