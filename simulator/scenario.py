@@ -50,10 +50,13 @@ FAILOVER_FAULTS = (
 )
 # Simulated clusters fail over after this wait, because each second of a run costs time.
 SHORT_WAIT = "40s"
+_HOUR_S, _SHORT_HOUR_S = 3600.0, 4.0
 # Maps a fault or workload to the workload that it needs.
 _NEEDS = {
     **dict.fromkeys(FAILOVER_FAULTS, "failovers"),
-    **dict.fromkeys(("failovers", "sites", "domains", "backups", *_ROUTER_FAULTS), "networks"),
+    "full_pool": "snapshots",
+    **dict.fromkeys(("failovers", "snapshots", "sites", "domains", "backups"), "networks"),
+    **dict.fromkeys(_ROUTER_FAULTS, "networks"),
 }
 # With this drift, the fastest clock is just under 10 % faster than the slowest, as leases allow.
 _LEASE_DRIFT = 0.047
@@ -94,6 +97,7 @@ FAULTS = {
     "agent_disk_full": 1,
     "disk_cleanup": 1,
     "full_worker": 2,
+    "full_pool": 1,
     "runtime_errors": 2,
     "pause": 1,
     "clock_skew": 1,
@@ -136,6 +140,7 @@ WORKLOADS = {
     "transfers": 4,
     "backups": 1,
     "failovers": 1,
+    "snapshots": 1,
     "secrets": 4,
     "ports": 4,
     "placement": 4,
@@ -187,8 +192,8 @@ class Scenario:
     # Most machines have a btrfs pool, if they also have a router.
     has_pools: bool = False
     # Changed data gets a snapshot this often, which is kept for so long.
-    snapshot_period_s: float = 3600.0
-    snapshots_kept_s: float = 48 * 3600.0
+    snapshot_period_s: float = _HOUR_S
+    snapshots_kept_s: float = 48 * _HOUR_S
     check_mutation: bool = False
     # A manager batches incoming events for up to this many seconds.
     turn_s: float = 0.0
@@ -235,12 +240,16 @@ def draw_scenario(
     if "failovers" in workloads:
         has_pools, managers, workers = True, 3, max(workers, 2)
         drift = streams.of("drift").choice((drift, _LEASE_DRIFT))
+    has_pools |= "snapshots" in workloads
+    # In most runs with snapshots, an hour takes a few seconds, and two days take four of those.
+    has_short_hours = "snapshots" in workloads and streams.of("hours").random() < 0.7
     hostile = faults.intersection(_HOSTILE)
     skewed = "clock_skew" in faults
     fault_period_s, clients = rng.uniform(8.0, 20.0), rng.randint(1, 3)
     election_ticks = rng.choice((5, 7, 7, 10))
     # A run with only failovers has the time for two of them.
     is_dedicated = sorted(workloads) == ["failovers", "networks"]
+    is_only_snapshots = sorted(workloads) == ["networks", "snapshots"]
     snapshot_interval = rng.choice((15, 40, 40, 200))
     scale = _draw_scale(streams.of("scale"), managers + workers)
     return Scenario(
@@ -251,7 +260,7 @@ def draw_scenario(
         workloads=workloads,
         fault_rate=streams.of("fault rate").choice((1.0, 1.0, 2.0, 3.0)),
         fault_period_s=fault_period_s / 2 if "failovers" in workloads else fault_period_s,
-        clients=0 if is_dedicated else clients,
+        clients=0 if is_dedicated or is_only_snapshots else clients,
         aimed_faults=2 if is_dedicated else 1,
         election_ticks=election_ticks,
         snapshot_interval=_NEVER if hostile else snapshot_interval,
@@ -261,6 +270,8 @@ def draw_scenario(
         message_bytes=rng.choice((1, 300, 1 << 20)),
         clock_drift=drift,
         has_pools=has_pools,
+        snapshot_period_s=_SHORT_HOUR_S if has_short_hours else _HOUR_S,
+        snapshots_kept_s=4 * _SHORT_HOUR_S if has_short_hours else 48 * _HOUR_S,
         clock_skew_s=3600.0 if skewed else 0.05,
         check_mutation=rng.random() < 0.05,
         turn_s=rng.choice((0.0, 0.0005, 0.003, 0.02)),

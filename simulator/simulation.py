@@ -34,16 +34,20 @@ from simulator.workloads.outcomes import Outcomes
 from simulator.workloads.releases import ReleaseUser
 from simulator.workloads.reports import check_reports
 from simulator.workloads.sites import SiteUser
+from simulator.workloads.snapshots import SnapshotUser
 from simulator.workloads.standalone import ContainerUser
 from simulator.workloads.transfers import TransferUser
 from simulator.workloads.users import Team
 from simulator.world.loop import spawn
+from simulator.world.remote_writes import write_remotely
+from simulator.world.snapshots import scaled_hours
 
 # How long the cluster may take to recover, and how long it must then stay idle (virtual seconds).
 CONVERGE_WITHIN_S = 90.0
 QUIET_S = 3.0
 _POLL_S = 0.25
 _TRACE_LINES = 40
+_WITH_DATA = {"volumes", "databases", "sites", "transfers", "backups", "failovers", "snapshots"}
 
 
 @dataclass(slots=True)
@@ -89,7 +93,7 @@ def simulate(scenario: Scenario, sink: Callable[[str], None] | None = None) -> R
     cluster = CheckedCluster(scenario, trace)
     nemesis = Nemesis(cluster)
     try:
-        with patched(Poison(scenario).patches()):
+        with patched(Poison(scenario).patches()), scaled_hours(scenario):
             _run_scenario(cluster, nemesis)
     except Violation as violation:
         result.invariant, result.detail = violation.invariant, violation.detail
@@ -136,6 +140,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         "transfers": transfer_user,
         "backups": BackupUser(cluster),
         "failovers": failover_user,
+        "snapshots": SnapshotUser(cluster),
     }
     admin = ProxyAdmin(cluster)
     runs = [
@@ -152,6 +157,8 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
     spawn(loop, files.watch_usage(cluster))
     if scenario.has_pools:
         spawn(loop, cluster.invariants.failovers.write_rows())
+    if "snapshots" in scenario.workloads:
+        spawn(loop, write_remotely(cluster))
     nemesis.start_faults()
     loop.run_until(scenario.fault_period_s)
     nemesis.stop_faults()
@@ -161,7 +168,7 @@ def _run_scenario(cluster: CheckedCluster, nemesis: Nemesis) -> None:
         return drains or any(client.busy for client in clients)
 
     awaited.append(spawn(loop, nemesis.make_satisfiable(is_busy)))
-    if scenario.workloads & {"volumes", "databases", "sites", "transfers", "backups", "failovers"}:
+    if scenario.workloads & _WITH_DATA:
         spawn(loop, follow_advice(cluster, awaited[-1].done))
     _await_convergence(cluster, lambda: all(process.done.is_set for process in awaited))
     if scenario.rebalance_after_ns:

@@ -11,6 +11,7 @@ from simulator.faults.clones import clone_machine
 from simulator.faults.disks import DiskFaults
 from simulator.faults.hostile import Hostile
 from simulator.faults.new_cluster import force_new_cluster
+from simulator.faults.pools import fill_pool
 from simulator.faults.routers import RouterFaults
 from simulator.invariants import CheckedCluster
 from simulator.scenario import FLAPPING_HEALTH, HOST_ACCESS
@@ -72,6 +73,7 @@ class Nemesis:
             "worker_rejoin": (5.0, self._rejoin_worker),
             "cloned_machine": (3.0, lambda: clone_machine(cluster, self._rng)),
             "force_new_cluster": (9.0, lambda: force_new_cluster(cluster, self._rng)),
+            "full_pool": (2.0, lambda: fill_pool(cluster, self._rng)),
             "hostile_worker": (3.0, hostile.act_as_worker),
             "hostile_client": (1.0, hostile.act_as_client),
             HOST_ACCESS: (1.0, lambda: change_allowed(cluster, access_rng)),

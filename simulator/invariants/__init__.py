@@ -14,6 +14,7 @@ from simulator.invariants.clones import check_machines
 from simulator.invariants.conditions import check_conditions
 from simulator.invariants.containers import ContainerInvariants
 from simulator.invariants.data import check_request
+from simulator.invariants.data_rollbacks import DataRollbackInvariants, is_data_rollback
 from simulator.invariants.delays import DelayInvariants
 from simulator.invariants.drains import DrainInvariants
 from simulator.invariants.failovers import FailoverInvariants
@@ -30,6 +31,7 @@ from simulator.invariants.outages import OutageInvariants
 from simulator.invariants.overlap import OverlapInvariants
 from simulator.invariants.placement import KeepInPlaceInvariants, PlacementInvariants
 from simulator.invariants.ports import PortInvariants
+from simulator.invariants.previews import PreviewInvariants
 from simulator.invariants.protections import ProtectionInvariants
 from simulator.invariants.quarantine import check_quarantine
 from simulator.invariants.raft import RaftInvariants
@@ -40,6 +42,7 @@ from simulator.invariants.rollbacks import RollbackInvariants
 from simulator.invariants.routers import check_start
 from simulator.invariants.schedules import ScheduleInvariants
 from simulator.invariants.snapshot_retention import RetentionInvariants
+from simulator.invariants.snapshots import SnapshotInvariants
 from simulator.invariants.states import States
 from simulator.invariants.tasks import StatusInvariants, TaskInvariants
 from simulator.invariants.transfers import TransferInvariants
@@ -51,7 +54,7 @@ from simulator.world.cluster import Cluster
 from simulator.world.containers import Containers
 from simulator.world.manager_host import ManagerHost
 from simulator.world.routers import Router
-from simulator.world.volumes import Folder
+from simulator.world.volumes import Folder, KeptSnapshot, Volume
 from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
@@ -88,6 +91,9 @@ class Invariants:
         self.transfers = TransferInvariants(mirror, cluster)
         self.backups = BackupInvariants(mirror)
         self.retention = RetentionInvariants(mirror, cluster)
+        self.snapshots = SnapshotInvariants(mirror, cluster)
+        self.data_rollbacks = DataRollbackInvariants(mirror, cluster)
+        self.previews = PreviewInvariants(mirror, cluster)
         self.ca = CaInvariants(cluster.machine_of)
         self.networks = NetworkInvariants()
         self.ports = PortInvariants(mirror)
@@ -175,12 +181,13 @@ class Invariants:
             for change in made:
                 self.mirror.apply_change(change)
             is_requested = made[0].store_version in requested
-            self.causes.check_transaction(made, is_requested=is_requested)
+            self.causes.check_transaction(made, is_requested=is_requested or is_data_rollback(made))
             self.failovers.check_transaction(made)
             self.volumes.check_transaction(made, is_requested=is_requested)
             self.transfers.check_transaction(made, is_requested=is_requested)
             self.backups.check_transaction(made)
-            self.retention.check_transaction(made)
+            for check in (self.previews, self.snapshots, self.data_rollbacks, self.retention):
+                check.check_transaction(made)
             self.rollbacks.check_transaction(made)
             self.protections.check_transaction(made, is_requested=is_requested)
         check_quarantine(self._scenario, changes)
@@ -234,14 +241,24 @@ class Invariants:
         self.ca.check_renewal(node_id, view)
 
     def on_container_start(self, disk: Containers, task_id: str) -> None:
+        self.snapshots.on_start(task_id)
+        self.data_rollbacks.on_start(task_id)
+        self.previews.on_start(disk, task_id)
         self.volumes.on_start(disk, task_id)
         self.containers.on_start(disk, task_id)
 
     def on_deletion(self, generation_id: str, folder: Folder) -> None:
+        self.data_rollbacks.on_deletion(generation_id, folder)
         self.volumes.on_deletion(generation_id, folder)
+
+    def on_snapshot(self, kept: KeptSnapshot) -> None:
+        self.snapshots.on_snapshot(kept)
 
     def on_snapshot_deletion(self, node_id: str, deletion: DeleteSnapshots) -> None:
         self.retention.on_deletion(node_id, deletion)
+
+    def on_remote_write(self, task_id: str, volume: Volume) -> None:
+        self.previews.on_write(task_id, volume)
 
     def on_request(self, view: View, transaction: api.Transaction) -> None:
         check_request(view, transaction)

@@ -18,6 +18,7 @@ from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job, is_scaled_to_zero, replicas_of
 from swarm.model.services.tasks import data_of, is_desired_running, is_terminal, slot_key
 from swarm.model.services.updates import has_canary, is_paused
+from swarm.model.stacks.stacks import stack_of
 
 
 class CauseInvariants:
@@ -84,7 +85,8 @@ class CauseInvariants:
         mirror, spec = self._mirror, self._mirror.spec_of(task)
         nodes = mirror.nodes.get(task.node_id)
         is_evicted = bool(mirror.task_by_id[task.id].evicted)
-        if not nodes or (data_of(task) and is_evicted):
+        is_rolled_back = stack_of(spec.annotations.labels) in mirror.stopped_stacks.values()
+        if not nodes or (is_evicted and (data_of(task) or is_rolled_back)):
             return False
         tasks = (t for t in mirror.task_by_id.values() if t.node_id == task.node_id)
         specs = (mirror.spec_of(other) for other in tasks if not is_terminal(other))

@@ -259,6 +259,8 @@ def _job_problem(service: api.Service, spec: api.ServiceSpec, view: View) -> str
     tasks = list(view.tasks_of_service(service.id))
     if any(is_desired_running(task) for task in tasks):
         return "still has something to run"
+    if service.run_skipped:
+        return None  # A rollback repeats no job that has succeeded.
     if is_scheduled(service):
         return f"hasn't ended run {service.run.number}" if is_run_active(service) else None
     slots = {

@@ -31,6 +31,8 @@ class Mirror:
         # The tasks that should be running, oldest first, keyed by service ID and replica slot.
         self.desired: dict[str, dict[SlotKey, dict[str, api.Task]]] = defaultdict(dict)
         self.datasets: dict[str, api.Dataset] = {}
+        # Maps the id of each transfer that has a whole stack stopped to that stack.
+        self.stopped_stacks: dict[str, str] = {}
 
     def spec_of(self, row: api.Task | api.Service) -> api.ServiceSpec:
         service_id = row.service_id if isinstance(row, api.Task) else row.id
@@ -71,6 +73,10 @@ class Mirror:
                 self.datasets[dataset.id] = dataset
             case api.Dataset() as dataset, None:
                 del self.datasets[dataset.id]
+            case _, api.Transfer() as transfer if transfer.HasField("rollback"):
+                self.stopped_stacks.pop(transfer.id, None)
+                if transfer.phase == api.TRANSFER_PHASE_STOPPING:
+                    self.stopped_stacks[transfer.id] = transfer.owner.name
             case _, api.Node() as node:
                 self.nodes[node.id] = [node, *self.nodes.get(node.id, ())][:2]
             case api.Node() as node, None:

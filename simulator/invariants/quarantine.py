@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from zlib import crc32
 
-from simulator.invariants import releases, transfers
+from simulator.invariants import previews, releases, transfers
 from simulator.scenario import POISON, Scenario
 from simulator.violation import Violation
 from swarm import api
@@ -19,7 +19,7 @@ _POISONED_SHARE = 0.1
 
 
 def is_poisoned(scenario: Scenario, place: str, service_name: str, revision: int) -> bool:
-    if service_name in (releases.MIGRATION, transfers.MIGRATION, PROXY):
+    if service_name in (releases.MIGRATION, transfers.MIGRATION, *previews.MIGRATIONS, PROXY):
         return False  # Other services would wait forever, and the cluster would never be at rest.
     number = crc32(f"{scenario.seed}/{place}/{service_name}/{revision}".encode())
     return POISON in scenario.faults and number < _POISONED_SHARE * (1 << 32)

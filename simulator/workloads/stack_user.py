@@ -23,10 +23,14 @@ class StackUser:
         self._requests = 0
 
     def _deploy(
-        self, services: list[api.ServiceSpec], *words: str, networks: Sequence[api.NetworkSpec] = ()
+        self,
+        services: list[api.ServiceSpec],
+        *words: str,
+        networks: Sequence[api.NetworkSpec] = (),
+        data_from: str = "",
     ) -> control.Steps:
         request = api.DeployStackRequest(
-            name=self._name, services=services, networks=networks, prune=True
+            name=self._name, services=services, networks=networks, prune=True, data_from=data_from
         )
         for used in (one for spec in services for one in spec.task.container.secrets):
             secret = request.secrets.add(data=SECRET_MARK + used.file.name.encode())

@@ -51,7 +51,14 @@ def remove_volumes(
     cluster: CheckedCluster, caller: control.Caller, rng: random.Random
 ) -> control.Steps:
     """Prune all volumes, or try to remove each of them by its name."""
-    found = yield from caller.read(rng.choice((_find_prunable, _find_removable)))
+    return remove_places(cluster, caller, rng.choice((_find_prunable, find_removable)))
+
+
+def remove_places(
+    cluster: CheckedCluster, caller: control.Caller, query: control.Query
+) -> control.Steps:
+    """Remove the volumes that the query lists, unless a container has them."""
+    found = yield from caller.read(query)
     removed: list[api.VolumeRemoval] = []
     for place in found.answer if isinstance(found, control.Done) else ():
         machine = cluster.machine_of(place.node_id)
@@ -87,7 +94,7 @@ def _find_prunable(view: View) -> list[api.VolumePlace]:
     return places
 
 
-def _find_removable(view: View) -> list[api.VolumePlace]:
+def find_removable(view: View) -> list[api.VolumePlace]:
     places: list[api.VolumePlace] = []
     for place in list_places(view):
         try:

@@ -24,6 +24,7 @@ STEPS_BY_WORKLOAD = {
     "transfers": ("backed up", "restored", "returned", "moved", "imported"),
     "backups": ("complete", "incomplete", "copy ran"),
     "failovers": ("struck",),
+    "snapshots": ("rolled back", "undone", "restored", "preview removed"),
     "secrets": ("ran", "removed"),
     "ports": ("ran",),
     "placement": ("ran",),

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Generator, Iterable, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING
+from unittest.mock import patch
 
+from simulator.scenario import Scenario
 from simulator.world.loop import Process, spawn
-from simulator.world.volumes import Copy, KeptSnapshot, StepFailed, Volume, Work
+from simulator.world.volumes import POOL_BYTES, Copy, KeptSnapshot, StepFailed, Volume, Work
 from swarm import api
 from swarm.model.failover import COPY_PERIOD_S
 from swarm.model.messages import copy_with
 from swarm.worker.core import effects, events
+from swarm.worker.core.data import retention, snapshots
 
 if TYPE_CHECKING:
     from simulator.world.agent_host import AgentHost
@@ -19,6 +23,16 @@ if TYPE_CHECKING:
 _DISK_BYTES = 100 << 30
 # After a copy, older snapshots begin for this long.
 _OLDER_S = COPY_PERIOD_S / 2
+
+
+@contextmanager
+def scaled_hours(scenario: Scenario) -> Generator[None]:
+    """Give the agents the scenario's times for snapshots, because no run lasts for an hour."""
+    with (
+        patch.object(snapshots, "_PERIOD_S", scenario.snapshot_period_s),
+        patch.object(retention, "SNAPSHOTS_KEPT_NS", int(scenario.snapshots_kept_s * 1e9)),
+    ):
+        yield
 
 
 class SnapshotKeeper:
@@ -29,7 +43,9 @@ class SnapshotKeeper:
         self._cluster = agent.cluster
         self._store = agent.containers.store
         self._rng = agent.cluster.streams.of(f"snapshots/{agent.name}/{agent.epoch}")
-        self._is_loaded = False
+        self.is_loaded = False
+        # These subvolumes have no record yet. After a crash, they are no snapshots.
+        self.unrecorded_ids: set[str] = set()
         # A standby must not be sent again what it has just deleted.
         self.deleted_ids: set[str] = set()
         # Maps a snapshot's id to the standby that its stream hasn't reached.
@@ -43,7 +59,7 @@ class SnapshotKeeper:
             self._load()
 
     def _load(self) -> None:
-        self._is_loaded = True
+        self.is_loaded = True
         self._report_snapshots()
         self.report_room()
 
@@ -54,7 +70,7 @@ class SnapshotKeeper:
         self._agent.submit(events.SnapshotsListed(listed))
 
     def report_room(self) -> None:
-        if self._is_loaded and self._store.has_pool:
+        if self.is_loaded and self._store.has_pool:
             room = events.Supply(self._store.pool_room_bytes, _DISK_BYTES)
             self._agent.submit(events.PoolMeasured(room))
 
@@ -91,11 +107,12 @@ class SnapshotKeeper:
         record.volumes[:] = sorted(folder.volumes)
         volumes = {name: volume.copy_as(name) for name, volume in folder.volumes.items()}
         kept = KeptSnapshot(record, volumes, agent.name, take.generation_id, loop.now)
-        # After a crash at this point, the subvolume has no record and so is no snapshot.
+        self.unrecorded_ids.add(record.id)
         yield self._draw_delay()
+        self.unrecorded_ids.remove(record.id)
         if agent.steps.is_failing():
             raise StepFailed("input/output error")
-        self._cluster.taken_snapshots.append(kept)
+        self._cluster.observer.on_snapshot(kept)
         self.add_record(kept)
 
     def add_record(self, kept: KeptSnapshot) -> None:
@@ -151,8 +168,10 @@ class SnapshotKeeper:
         if not has_parent or copy.record.is_damaged:
             return []
         core = peer.awake_core
-        if not (core and self._reaches(peer, label) and core.wants_snapshots(key)):
-            theirs.missed_snapshot_ids.update(kept.record.id for kept in own)
+        is_reached = self._reaches(peer, label)
+        if not (core and is_reached and core.wants_snapshots(key)):
+            if not (is_reached and peer.snapshots.is_loaded) or theirs.unused_bytes < POOL_BYTES:
+                theirs.missed_snapshot_ids.update(kept.record.id for kept in own)
             return []
         given_up = {one for one, name in self._given_up_by_id.items() if name == peer.name}
         unwanted = {*theirs.snapshots, *peer.snapshots.deleted_ids, *given_up}
