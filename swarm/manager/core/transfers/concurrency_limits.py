@@ -13,6 +13,7 @@ from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_involved_node, by_repository
 from swarm.model.services.modes import is_job
 from swarm.model.services.tasks import is_terminal
+from swarm.model.snapshots import is_awaited
 from swarm.model.transfers import describe_transfer, is_backup, is_running, used_node_ids
 
 # A node works for this many transfers at a time, and a manager opens this many repositories.
@@ -28,6 +29,9 @@ def waits_for(view: View, transfer: api.Transfer) -> str:
         is_next = needs_preparing(transfer)
         return "a manager that is free" if is_next and not choose_manager(view, transfer) else ""
     if transfer.HasField("rollback"):
+        # The rollback's own snapshot would take the place of this one, and an undo needs both.
+        if is_awaited(dataset_of(view, transfer).release_snapshot):
+            return "the snapshot of the newest release"
         return _name_unstopped(view, transfer)
     dataset = view.get(api.Dataset, transfer.dataset_id)
     # A node that is down is left to its old generation.

@@ -72,7 +72,9 @@ def _list_unmet_preconditions(view: View, nodes: NodeSet, transfer: api.Transfer
         yield from _check_replaced(view, transfer, dataset)
     if transfer.kind == api.TRANSFER_KIND_IMPORT:
         yield from imports.list_unmet_preconditions(view, transfer)
-    for service, _, _ in rows.list_replicas(view, dataset):
+    stopped = [replica.service for replica in rows.list_replicas(view, dataset)]
+    stopped += view.services_of_stack(transfer.owner.name) if transfer.HasField("rollback") else ()
+    for service in stopped:
         if service.HasField("quarantine"):
             yield f"Service {service.name} is {service.quarantine.reason}."
     if transfer.to_node_id or transfer.kind != api.TRANSFER_KIND_RESET:

@@ -24,6 +24,7 @@ from swarm.model.transfers import is_backup, is_running
 _DECISIONS_PER_PASS = 20
 # A node may have returned while there was no leader. It needs this long to reach a new one.
 RECONNECT_S = 15.0
+_STOPPING = api.TRANSFER_PHASE_STOPPING
 _DECISION_BY_TABLE = {
     api.TABLE_TRANSFER: phases.advance_transfer,
     api.TABLE_NODE: drains.move_next_dataset,
@@ -62,6 +63,8 @@ class TransferQueue(Controller):
                     self._mark_transfers(transfers_of(view, dataset.id))
             case api.Service():
                 self._mark_rows(api.TABLE_DATASET, rows.of_service(view, row))
+                if row.HasField("quarantine"):  # Its tasks will never stop.
+                    self._mark_transfers(view.find(api.Transfer, by_phase, _STOPPING))
             case api.ServiceRevision():
                 self._mark_rows(api.TABLE_DATASET, rows.of_owner(view, project_of(row.spec)))
             case api.Task() if row.volumes or row.status.data:

@@ -35,11 +35,13 @@ class Snapshots:
         # Running steps clone these snapshots.
         self._cloned_ids: Collection[str] = ()
         self._active: Mapping[str, api.Dataset] = {}
-        # The next four map a dataset's id.
+        # The next five map a dataset's id.
         self._taking: dict[str, effects.TakeSnapshot] = {}
         self._due_at: dict[str, float] = {}
         # A crash can hide changes, so only a snapshot of this agent shows that there are none.
         self._last_taken_id: dict[str, str] = {}
+        # If a release's snapshot gives way, a second one could have the release's writes.
+        self._last_release_id: dict[str, str] = {}
         self._failed: dict[str, api.SnapshotReport] = {}
         self._is_deleting = False
         # So many snapshots give way next. It doubles, because we can't tell how much each frees.
@@ -125,7 +127,7 @@ class Snapshots:
             return []
         pooled = (row for row in active.values() if row.generation.is_in_pool)
         own = {row.id: row for row in pooled if row.id in self._duties}
-        for by_id in (self._due_at, self._last_taken_id, self._failed):
+        for by_id in (self._due_at, self._last_taken_id, self._last_release_id, self._failed):
             for key in by_id.keys() - own.keys():
                 del by_id[key]
         out: list[effects.Effect] = [*self._delete_if_due(self._stored, now, now_ns)]
@@ -149,8 +151,10 @@ class Snapshots:
         if key in self._taking:
             return []
         asked, snapshot = duty.release_snapshot, api.VolumeBackup(dataset_id=key)
+        if self._has(key, asked.id):
+            self._last_release_id[key] = asked.id
         if is_awaited(asked) and self._find_result(duty) is None:
-            if self._room.is_full:
+            if self._room.is_full or self._last_release_id.get(key) == asked.id:
                 self._note_failure(key, asked.id, _NO_ROOM)
                 return []
             snapshot.id, snapshot.before_release = asked.id, asked.release

@@ -5,6 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.controlapi.stacks import data_rollbacks, stack_rollback
 from swarm.manager.core.errors import InvalidRequest
+from swarm.model.messages import copy_with
 from swarm.model.services.tasks import is_terminal
 from tests.support.cores.data_cluster import db
 from tests.support.cores.shop_releases import app, migration, release_of, shop
@@ -177,3 +178,38 @@ def test_release_without_a_snapshot_is_refused():
         cluster.roll_back_with_data()
     with pytest.raises(InvalidRequest, match="Release 2 is the newest"):
         cluster.roll_back_with_data(to=2)
+
+
+@pytest.mark.parametrize("first_has_data", [False, True])
+def test_rollback_right_after_another_can_be_undone(first_has_data):
+    cluster = after_bad_release()
+    cluster.pools.is_held = True
+    if first_has_data:
+        cluster.roll_back_with_data()
+    else:
+        cluster.roll_back_to(1)
+    cluster.rows().append("of release 3")
+    left = [*cluster.rows()]
+    cluster.roll_back_with_data(to=1)
+    assert cluster.is_running()
+    cluster.pools.is_held = False
+    cluster.pass_time(30)
+    assert state_of(cluster) == ({"v1"}, ["row"], 4)
+    cluster.roll_back_with_data(to=3)
+    assert state_of(cluster) == ({"v1"}, left, 5)
+    cluster.roll_back_with_data(to=2)
+    assert state_of(cluster)[0] == {"v2"}
+    assert cluster.rows()[0] == "migrated"
+
+
+def test_service_in_quarantine_leaves_no_stack_stopped():
+    cluster = after_bad_release()
+    cluster.stubborn.add(cluster.task("g_app").id)
+    transfer = cluster.roll_back_with_data()
+    row = copy_with(cluster.store.service_by_name("g_app"))
+    row.quarantine.reason = "in quarantine"
+    cluster.propose(lambda draft: draft.replace(row))
+    cluster.pass_time(12)
+    assert "Service g_app is in quarantine" in cluster.row_of(transfer).error
+    assert cluster.is_running()
+    assert cluster.rows() == ["migrated"]

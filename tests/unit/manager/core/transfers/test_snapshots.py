@@ -5,6 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.datasets import snapshots
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.transfers.steps import assignments_of_node
 from swarm.model.limits import STEP_STALL_S
 from tests.support.cores.data_cluster import add_target, db
 from tests.support.cores.shop_releases import app, release_of, shop
@@ -268,3 +269,18 @@ def test_preview_of_data_outside_the_pool_names_the_line():
     cluster.deploy(db("g_data:/d"))
     with pytest.raises(InvalidRequest, match=r"swarm\.snapshots"):
         clone(cluster)
+
+
+def test_node_with_old_news_takes_no_snapshot_twice():
+    cluster = shop()
+    cluster.pools.is_held = True
+    cluster.deploy(db("g_data:/d"), app("v2"))
+    old_news = assignments_of_node(cluster.store, "a")
+    cluster.pools.is_held = False
+    cluster.pass_time(12)
+    # The snapshot has given way, and the node hasn't heard that the release's tasks run.
+    cluster.pools.kept["a"].clear()
+    report = api.DataReport()
+    cluster.pools.follow_assignments("a", old_news, report)
+    assert not cluster.pools.kept["a"]
+    assert [one.has_release_snapshot for one in report.snapshots] == [False]
