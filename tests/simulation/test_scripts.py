@@ -49,6 +49,7 @@ from tests.support.simulation.planted_bugs import (
     SAME_ANSWER,
     STARTED_ONCE,
 )
+from tests.support.simulation.snapshot_scripts import SNAPSHOT_BUGS
 from tests.support.upgrades.old_labels import GENERATED, WHOLE_SITE
 
 SECOND_NS = 1_000_000_000
@@ -492,5 +493,5 @@ def test_new_key_at_reboot_would_cut_the_node_off(monkeypatch: pytest.MonkeyPatc
 
 
 def test_every_planted_bug_has_a_recipe_or_a_script() -> None:
-    assert sorted([*BUGS, *SCRIPTED_BUGS]) == sorted(MUTANTS)
+    assert sorted([*BUGS, *SCRIPTED_BUGS, *SNAPSHOT_BUGS]) == sorted(MUTANTS)
     assert {name for bug in BUGS.values() for name in bug.recipe} <= {*FAULTS, *WORKLOADS}

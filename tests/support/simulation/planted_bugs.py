@@ -63,6 +63,7 @@ ACKNOWLEDGED = ("an acknowledged status is committed", CONVERGES)
 PAUSED = "a paused update reaches no further replica"
 CANARY = "an update with a canary reaches no further replica"
 MIGRATED = "no task of a release starts before its job has succeeded"
+SEPARATED = "no task of a replaced release runs on the returned data"
 UPDATED = ("an update respects its parallelism", CONVERGES)
 
 # The bugs that seeds rarely find are in tests/simulation/test_scripts.py.
@@ -224,6 +225,36 @@ BUGS = {
         "a copy of a stack reaches nothing outside of itself", recipe="backups"
     ),
     "full-volume-not-reported": Bug(CONVERGES, recipe="backups"),
+    "tasks-start-before-snapshot": Bug(
+        "no task of a release starts before its snapshot", recipe="snapshots"
+    ),
+    "undo-gets-returned-data": Bug(
+        "a release's snapshot has every earlier write", recipe="snapshots"
+    ),
+    "rollback-under-running-tasks": Bug(SEPARATED, recipe="snapshots"),
+    "rollback-keeps-waiting-tasks": Bug(SEPARATED, recipe="snapshots"),
+    "data-returns-before-code": Bug(
+        "a rollback changes the code and the data in one transaction", recipe="snapshots"
+    ),
+    "rollback-takes-newest-snapshot": Bug(
+        "a rollback returns the data that its release left", recipe="snapshots"
+    ),
+    "restore-clones-live-data": Bug("a restore gives the snapshot's data", recipe="snapshots"),
+    "replaced-data-counts-as-copied": Bug(
+        "the data that a rollback replaces stays", recipe="snapshots"
+    ),
+    "wrong-generation-deleted": Bug("nothing deletes the present generation", recipe="snapshots"),
+    "clone-shares-volumes": Bug("a preview never changes its source", recipe="snapshots"),
+    "preview-gets-old-copy": Bug(
+        "a preview gets every write from before its request", recipe="snapshots"
+    ),
+    "snapshots-expire-early": Bug(
+        "a snapshot stays until it expires or live data needs its room", recipe="snapshots"
+    ),
+    "snapshots-outlive-their-data": Bug(CONVERGES, recipe="snapshots"),
+    "release-snapshot-goes-first": Bug(
+        "snapshots give way oldest first, and the newest release's goes last", recipe="full_pool"
+    ),
     "image-on-one-node": Bug(CONVERGES, recipe="drills"),
     "takeover-without-wait": Bug(TWO_ANSWER, recipe="late_grants"),
     "cancelled-failover-counts": Bug(TWO_ANSWER, recipe="data_node_returns"),

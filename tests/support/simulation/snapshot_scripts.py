@@ -10,6 +10,7 @@ from simulator.faults.failovers import repair_all
 from simulator.invariants import CheckedCluster
 from simulator.invariants.convergence import why_not_converged
 from simulator.invariants.previews import PREVIEW, STACK
+from simulator.invariants.snapshots import UNTOUCHED
 from simulator.scenario import Scenario
 from simulator.trace import Trace
 from simulator.violation import Violation
@@ -124,6 +125,20 @@ STEPS: dict[str, dict[str, Callable[[Shop], object]]] = {
     },
 }
 
+# Only the data's node gets both durations, because its loss fails a snapshot or a transfer.
+ALL_CUTS = [
+    (operation, step, victim, off_s)
+    for operation, steps in STEPS.items()
+    for step in steps
+    for victim, off_s in [*((one, SHORT_CUT_S) for one in VICTIMS), ("node", LONG_CUT_S)]
+]
+GATE_CUTS = [
+    ("release", "subvolume", "node", SHORT_CUT_S),
+    ("rollback", "stopping", "leader", SHORT_CUT_S),
+    ("rollback", "committed", "all", SHORT_CUT_S),
+    ("preview", "cloning", "standby", SHORT_CUT_S),
+]
+
 
 def _await_step(shop: Shop, operation: str, step: str) -> Steps:
     while not STEPS[operation][step](shop):
@@ -181,12 +196,6 @@ def cut_power(operation: str, step: str, victim: str, off_s: float) -> None:
     run_on_shop(lambda shop: script[operation](shop, cut(shop)))
 
 
-def roll_back_and_undo(shop: Shop) -> Steps:
-    yield from shop.deploy()
-    yield from shop.expect_rollback(1)
-    yield from shop.expect_rollback(2)
-
-
 def roll_back_after_failover(shop: Shop) -> Steps:
     """Lose the data's node for good, and return to the snapshot that the standby has got."""
     yield from shop.deploy()
@@ -226,6 +235,7 @@ def lose_snapshot_unheard(shop: Shop) -> Steps:
     for stream in node.agent._streams.values():
         stream.to_agent = lambda _message: None
     yield from _await_step(shop, "release", "committed")
+    node.agent.is_cut_from_managers = True
     yield 2.5
     # A fast writer takes the snapshots away before the pool is full.
     for store.unused_bytes in (POOL_BYTES, POOL_BYTES // 2):
@@ -233,7 +243,16 @@ def lose_snapshot_unheard(shop: Shop) -> Steps:
     yield 4.0
     store.unused_bytes = POOL_BYTES
     node.agent.snapshots.report_room()
+    repair_all(shop.cluster)
     yield from shop.await_rest()
+
+
+# Maps a planted bug to its script and the invariant that it must violate.
+SNAPSHOT_BUGS = {
+    "snapshot-taken-twice": (lose_snapshot_unheard, UNTOUCHED),
+    "release-waits-forever": (Shop.deploy, CONVERGES),
+    "standby-gets-no-snapshots": (Shop.deploy, CONVERGES),
+}
 
 
 def run_on_shop(script: Script) -> None:
