@@ -128,10 +128,10 @@ class Customers:
         return lost
 
 
-def prepare_shop(lab: Lab) -> dict[str, Any]:
+def prepare_shop(lab: Lab, *programs: str) -> dict[str, Any]:
     """Load the images, and return a Compose project with PostgreSQL and uploads."""
     folder = lab.outside.path(STATE)
-    write_postgres_image(folder / "image.tar", "postgres:17", "psql")
+    write_postgres_image(folder / "image.tar", "postgres:17", "psql", *programs)
     lab.swarmctl(f"image load <{folder}/image.tar")
     (folder / "password").write_text("secret")
     db = {
