@@ -154,5 +154,6 @@ bench:  ## compare our speed with Docker Swarm, as root: ROUNDS=N [OUT=folder fo
 	$(BIN)/python -m benchmarks.sessions $(if $(OUT),--json $(OUT)/sessions.json)
 	$(BIN)/python -m benchmarks.standby --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/standby.json)
 	$(BIN)/python -m benchmarks.moves --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/moves.json)
+	$(BIN)/python -m benchmarks.way_back --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/way_back.json)
 	$(BIN)/python -m benchmarks.networks --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/networks.json)
 	$(BIN)/python -m benchmarks.entrance --rounds $(or $(ROUNDS),5) $(if $(OUT),--json $(OUT)/entrance.json)

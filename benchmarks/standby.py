@@ -1,4 +1,4 @@
-"""Measure copies to a standby, and pgbench in the pool and in a plain folder.
+"""Measure copies to a standby, and pgbench in a plain folder, in the pool and with snapshots.
 
 Both nodes run in this process, and share one disk. This needs root, btrfs and PostgreSQL. Set
 TMPDIR to choose the file system.
@@ -21,13 +21,17 @@ from pathlib import Path
 
 from benchmarks.report import OURS, Report, Row, run_benchmark
 from swarm.host.background import cancel_and_wait
+from swarm.host.trees import tree_bytes
 from swarm.worker.runtime.mounts import file_system_type
 from tests.support.volumes.nodes import StepNode, StepNodes
+from tests.support.volumes.snapshots import measure_kept, take_snapshot
 from tests.support.volumes.standbys import pair_up, send_copy
 
 _FILES, _FILE_BYTES = 50_000, 40_000
 _SCALE = 20  # pgbench's tables then take 300 MB.
 _PERIOD_S = 10
+# Two days have this many snapshots, and we put this many transactions between two of them.
+_HOURS, _PER_HOUR = 48, 2000
 _POOL_FREE_BYTES = 1 << 30
 _AS_NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
 
@@ -111,6 +115,41 @@ async def _run_postgres(data: Path) -> AsyncGenerator[Path]:
         shutil.rmtree(home)
 
 
+async def _measure_rate(home: Path, clients: int) -> float:
+    output = await _run_program(home, "pgbench", f"--client={clients}", "--time=8")
+    return float(re.findall(r"tps = ([\d.]+)", output)[0])
+
+
+async def _measure_snapshots(node: StepNode, data: Path, rounds: int, report: Report) -> None:
+    await node.store.put_in_pool("other")
+    (other := node.store.data_of("other", "data")).mkdir(parents=True)
+    async with _run_postgres(data) as kept, _run_postgres(other) as bare:
+        times = Row("one snapshot", OURS, "s", [])
+        for _ in range(_HOURS):
+            for home in (kept, bare):
+                await _run_program(home, "pgbench", "--client=4", f"--transactions={_PER_HOUR // 4}")
+                await _run_program(home, "psql", "--command=CHECKPOINT")
+            started = time.perf_counter()
+            await take_snapshot(node)
+            times.values.append(time.perf_counter() - started)
+        report.add(times)
+        started = time.perf_counter()
+        space = Row(f"space of {_HOURS} snapshots", OURS, "MB", [measure_kept(node) / 1e6])
+        space.extra = {"measured in s": time.perf_counter() - started}
+        space.extra["MB of live data"] = tree_bytes(data) / 1e6
+        report.add(space)
+        for clients in (1, 8):
+            what = f"pgbench with {clients} clients and snapshots"
+            rows = [Row(what, system, "transactions/s", []) for system in (OURS, "pool")]
+            for _ in range(rounds):
+                await take_snapshot(node)
+                for row, home in zip(rows, (kept, bare), strict=True):
+                    row.values.append(await _measure_rate(home, clients))
+            for row in rows:
+                report.add(row)
+            report.compare(what, OURS, "pool", more_is_better=True)
+
+
 async def _measure_database(node: StepNode, data: Path, rounds: int, report: Report) -> None:
     (plain := node.store.root / "plain").mkdir()
     async with _run_postgres(data) as pooled, _run_postgres(plain) as outside:
@@ -134,13 +173,12 @@ async def _measure_database(node: StepNode, data: Path, rounds: int, report: Rep
         for clients in (1, 8):
             what, kind = f"pgbench with {clients} clients", file_system_type(plain)
             for system, home in ((OURS, pooled), (kind, outside)):
-                output = await _run_program(home, "pgbench", f"--client={clients}", "--time=8")
-                rate = float(re.findall(r"tps = ([\d.]+)", output)[0])
+                rate = await _measure_rate(home, clients)
                 report.add(Row(what, system, "transactions/s", [rate]))
             report.compare(what, OURS, kind, more_is_better=True)
 
 
-_PARTS = {"small": _measure_small, "database": _measure_database, "files": _measure_files}
+_PARTS = {"small": _measure_small, "database": _measure_database, "files": _measure_files, "snapshots": _measure_snapshots}
 
 
 async def measure(arguments: argparse.Namespace, report: Report) -> None:

@@ -18,7 +18,7 @@ _LOOP_MAJOR = 7
 _EXT4_IOC_SHUTDOWN, _EXT4_GOING_FLAGS_NOLOGFLUSH = 0x8004587D, 2
 
 
-def boot_on_disk(node: Node, runtime: str) -> None:
+def boot_on_disk(node: Node, runtime: str, prefix: str = "") -> None:
     """Mount the node's disk, and start swarmd with a new boot id. The log isn't on that disk."""
     require("losetup", "mkfs.ext4", "mount")
     if not node.path(_IMAGE).exists():
@@ -26,7 +26,7 @@ def boot_on_disk(node: Node, runtime: str) -> None:
     until(lambda: not node.shell(f"losetup -j {_IMAGE}"), saying="the last boot has freed the disk")
     node.shell(f"mount -o loop,noinit_itable {_IMAGE} {_FOLDER}")
     node.shell(NEW_BOOT_ID)
-    node.start_swarmd(runtime)
+    node.start_swarmd(runtime, prefix)
 
 
 def expose_identity(node: Node) -> None:

@@ -175,7 +175,7 @@ def show(node: Node, arguments: str) -> str:
     return output
 
 
-def await_standby(lab: Lab) -> tuple[Node, Node]:
+def await_standby(lab: Lab, timeout_s: float = 3 * WAIT_S) -> tuple[Node, Node]:
     """Wait until the shop could fail over with a fresh copy. Return its node and its standby."""
 
     def find_pair() -> tuple[Node, Node] | None:
@@ -187,7 +187,7 @@ def await_standby(lab: Lab) -> tuple[Node, Node]:
         return node_by_name[volume.hostname], node_by_name[standby.hostname]
 
     lab.wait_for_nodes()
-    pair = until(find_pair, 3 * WAIT_S, "the standby has a fresh copy")
+    pair = until(find_pair, timeout_s, "the standby has a fresh copy")
     assert pair is not None
     return pair
 
