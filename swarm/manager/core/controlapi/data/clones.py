@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from swarm import api
 from swarm.manager.core.controlapi.annotations import check_name
 from swarm.manager.core.controlapi.data.restores import Restore, match_volumes
+from swarm.manager.core.controlapi.ownership import find_source
 from swarm.manager.core.datasets import rows, snapshots
 from swarm.manager.core.datasets.generations import describe_doubt
 from swarm.manager.core.errors import FailedPrecondition
@@ -92,11 +93,8 @@ def list_clones(
 
 def _check_is_preview(view: View, preview: str, source: str) -> None:
     """Raise FailedPrecondition if the name belongs to anything else than this source's preview."""
-    services, datasets = view.services_of_stack(preview), rows.of_owner(view, preview)
-    sources = {view.current_spec(row.id).data_from for row in services}
-    # A preview's later volumes are no clones.
-    sources = sources or {row.cloned_from for row in datasets if row.cloned_from} or {""}
-    if preview == source or ((services or datasets) and sources != {source}):
+    exists = view.services_of_stack(preview) or rows.of_owner(view, preview)
+    if preview == source or (exists and find_source(view, preview) != source):
         raise FailedPrecondition(
             f"Stack {preview} has its own services or data, and is no preview of {source}. Choose "
             "another name."
