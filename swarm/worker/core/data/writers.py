@@ -13,7 +13,7 @@ from swarm.worker.core.tasks.task import TaskStateMachine
 
 
 class WriterQueue:
-    """The tasks that are due to start, until their volumes and folders are free."""
+    """The tasks that are due to start, until their volumes, folders and own files are free."""
 
     def __init__(self) -> None:
         self._waiting: dict[str, TaskStateMachine] = {}
@@ -27,18 +27,20 @@ class WriterQueue:
     def pop_free(self, machines: Iterable[TaskStateMachine]) -> list[str]:
         """Remove the tasks that may start now, and return their ids."""
         waiting = self._waiting
-        has_data = any(data_of(machine.task) for machine in waiting.values())
+        has_data = any(data_of(m.task) or m.task.files_id for m in waiting.values())
         stopping = [m for m in machines if m.is_stopping] if has_data else []
         busy = {name for machine in stopping for name in machine.status.data}
-        free = [key for key, machine in waiting.items() if _may_start(machine, busy)]
+        files_ids = {machine.task.files_id for machine in stopping} - {""}
+        free = [key for key, machine in waiting.items() if _may_start(machine, busy, files_ids)]
         for task_id in free:
             del waiting[task_id]
         return free
 
 
-def _may_start(machine: TaskStateMachine, busy: set[str]) -> bool:
-    names = data_of(machine.task)
-    if machine.has_output or not names:  # A container that already runs is only adopted.
+def _may_start(machine: TaskStateMachine, busy: set[str], busy_files_ids: set[str]) -> bool:
+    if machine.has_output:  # A container that already runs is only adopted.
         return True
+    if machine.task.files_id in busy_files_ids:
+        return False
     shares = machine.spec is not None and MULTI_WRITER.value_in(machine.spec)
-    return shares or busy.isdisjoint(names)
+    return shares or busy.isdisjoint(data_of(machine.task))

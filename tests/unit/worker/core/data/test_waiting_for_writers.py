@@ -16,12 +16,15 @@ def world(world):
     return world
 
 
-def assign(world, task_id: str, volume: str = "old", *, shares: bool = False) -> None:
+def assign(
+    world, task_id: str, volume: str = "old", *, shares: bool = False, files_id: str = ""
+) -> None:
     spec = api.ServiceSpec()
     spec.annotations.labels[MULTI_WRITER.label] = str(shares).lower()
     session, world.manager.session = world.manager.session, None
     task = world.assign(task_id, spec)  # Without a session, nothing is sent yet.
     task.volumes.add(name=volume, writable=True)
+    task.files_id = files_id
     world.manager.session = session
     world.send_change([task])
     world.pass_time(1)
@@ -43,6 +46,17 @@ def test_task_waits_for_a_writer_that_the_managers_forgot(world):
     world.want("cancelled", api.TASK_STATE_SHUTDOWN)
     world.release(effects.Stop)
     assert list_started(world) == ["colocated", "new", "sharing", "unrelated"]
+
+
+def test_task_waits_for_the_container_whose_files_it_keeps(world):
+    assign(world, "first", "a", shares=True, files_id="kept")
+    world.held = {effects.Stop}
+    world.withdraw("first")
+    assign(world, "second", "b", shares=True, files_id="kept")
+    assign(world, "unrelated", "c", files_id="other")
+    assert list_started(world) == ["old", "first", "unrelated"]
+    world.release(effects.Stop)
+    assert "second" in list_started(world)
 
 
 def test_cancelled_tasks_leave_room_for_other_starts(world):
