@@ -123,4 +123,7 @@ def snapshots_expire_early(real: Real, found: Any, duty: api.SnapshotDuty, now_n
 
 stub("standby-gets-no-snapshots", Snapshots.wants_kept, returns=False)
 
+# With this planted bug, a new standby gets only the snapshots that are taken later.
+stub("move-leaves-snapshots", SnapshotKeeper.send_older, returns=())
+
 stub("snapshots-outlive-their-data", snapshots.list_obsolete, returns=())

@@ -238,9 +238,11 @@ class SnapshotUser(AppUser):
 
     def _undo_rollback(self) -> control.Steps:
         newest = self._find_newest()
-        outcome = yield from self.roll_back(newest.number - 1) if newest.with_data else ()
-        if not isinstance(outcome, control.Done):
-            yield from self._survive_bad_release()
+        if newest.with_data:
+            outcome = yield from self.roll_back(newest.number - 1)
+            if isinstance(outcome, control.Done):
+                return
+        yield from self._survive_bad_release()
 
     def _act_randomly(self) -> control.Steps:
         rng = self._rng

@@ -19,6 +19,7 @@ def test_power_cut_violates_nothing(cut) -> None:
 @pytest.mark.parametrize(
     "script",
     [
+        scripts.roll_back_after_move,
         scripts.roll_back_after_failover,
         scripts.fail_over_during_rollback,
         scripts.lose_snapshot_unheard,

@@ -10,6 +10,7 @@ from simulator.faults.failovers import repair_all
 from simulator.invariants import CheckedCluster
 from simulator.invariants.convergence import why_not_converged
 from simulator.invariants.previews import PREVIEW, STACK
+from simulator.invariants.snapshot_retention import FOLLOW
 from simulator.invariants.snapshots import UNTOUCHED
 from simulator.scenario import Scenario
 from simulator.trace import Trace
@@ -17,6 +18,7 @@ from simulator.violation import Violation
 from simulator.workloads.goal_steps import wait_for
 from simulator.workloads.snapshot_requests import build_clone, build_rollback
 from simulator.workloads.snapshots import AppUser, PreviewUser
+from simulator.workloads.volumes import build_transfers
 from simulator.world.control import Done, Steps
 from simulator.world.loop import spawn
 from simulator.world.remote_writes import write_remotely
@@ -196,6 +198,18 @@ def cut_power(operation: str, step: str, victim: str, off_s: float) -> None:
     run_on_shop(lambda shop: script[operation](shop, cut(shop)))
 
 
+def roll_back_after_move(shop: Shop) -> Steps:
+    """Move the data to a node that has never had it, and return to a snapshot there."""
+    yield from shop.deploy()
+    others = (m for m in shop.cluster.machines.values() if m not in (shop.node, shop.standby))
+    third = next(machine for machine in others if machine.containers.store.has_pool)
+    move = api.CreateTransferRequest(kind=api.TRANSFER_KIND_MOVE, name=STACK, to_node=third.name)
+    yield from shop.user._write(build_transfers(shop.cluster, move), "moves")
+    yield from shop.await_rest()
+    assert shop.node is third
+    yield from shop.expect_rollback(1)
+
+
 def roll_back_after_failover(shop: Shop) -> Steps:
     """Lose the data's node for good, and return to the snapshot that the standby has got."""
     yield from shop.deploy()
@@ -250,6 +264,7 @@ def lose_snapshot_unheard(shop: Shop) -> Steps:
 # Maps a planted bug to its script and the invariant that it must violate.
 SNAPSHOT_BUGS = {
     "snapshot-taken-twice": (lose_snapshot_unheard, UNTOUCHED),
+    "move-leaves-snapshots": (roll_back_after_move, FOLLOW),
     "release-waits-forever": (Shop.deploy, CONVERGES),
     "standby-gets-no-snapshots": (Shop.deploy, CONVERGES),
 }
