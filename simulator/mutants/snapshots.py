@@ -123,7 +123,13 @@ def snapshots_expire_early(real: Real, found: Any, duty: api.SnapshotDuty, now_n
 
 stub("standby-gets-no-snapshots", Snapshots.wants_kept, returns=False)
 
-# With this planted bug, a new standby gets only the snapshots that are taken later.
-stub("move-leaves-snapshots", SnapshotKeeper.send_older, returns=())
+
+@mutant(SnapshotKeeper.send_older)
+def move_leaves_snapshots(real: Real, self: SnapshotKeeper, step: api.CopyStep, peer: Any) -> Any:
+    """Plant a bug that sends older snapshots only to a standby that stays one."""
+    rows = (row for host in self._cluster.managers() for row in host.store.rows(api.Transfer))
+    is_move = any(row.to_node_id == peer.name and not row.ended_at_ns for row in rows)
+    return () if is_move else real(self, step, peer)
+
 
 stub("snapshots-outlive-their-data", snapshots.list_obsolete, returns=())
