@@ -167,6 +167,7 @@ class Generation(_message.Message):
     IS_RETIRED_FIELD_NUMBER: _builtins.int
     IS_FROM_TEST_FIELD_NUMBER: _builtins.int
     IS_IN_POOL_FIELD_NUMBER: _builtins.int
+    PROVED_REVISION_IDS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     incarnation: _builtins.int
     """The cluster's incarnation in which tasks may use the generation. After a recovery, the leader
@@ -194,6 +195,10 @@ class Generation(_message.Message):
     def copied_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The ancestors that this generation is a complete copy of. They are deleted once it has run."""
 
+    @_builtins.property
+    def proved_revision_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """After a rollback with data, the ids of the ServiceRevisions that have worked with this data."""
+
     def __init__(
         self,
         *,
@@ -208,10 +213,11 @@ class Generation(_message.Message):
         is_retired: _builtins.bool = ...,
         is_from_test: _builtins.bool = ...,
         is_in_pool: _builtins.bool = ...,
+        proved_revision_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "copied_ids", b"copied_ids", "created_at_ns", b"created_at_ns", "has_run", b"has_run", "id", b"id", "incarnation", b"incarnation", "is_from_test", b"is_from_test", "is_in_pool", b"is_in_pool", "is_retired", b"is_retired", "origin", b"origin", "takes", b"takes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "copied_ids", b"copied_ids", "created_at_ns", b"created_at_ns", "has_run", b"has_run", "id", b"id", "incarnation", b"incarnation", "is_from_test", b"is_from_test", "is_in_pool", b"is_in_pool", "is_retired", b"is_retired", "origin", b"origin", "proved_revision_ids", b"proved_revision_ids", "takes", b"takes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

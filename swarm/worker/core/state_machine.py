@@ -656,7 +656,8 @@ class AgentCore:
                 self._out.append(effects.Prepare(run))
             case effects.WatchHealth(task_id) if machine.spec is not None:
                 on_node = ((m.task, m.spec) for m in self._tasks.values() if m.spec is not None)
-                extra_checks = gets_extra_checks(machine.task, machine.spec, on_node)
+                proved_ids = self._usable.list_proved(_revision_key(machine.task))
+                extra_checks = gets_extra_checks(machine.task, machine.spec, on_node, proved_ids)
                 self._out.append(effects.WatchHealth(task_id, extra_checks))
             case _:
                 self._out.append(output)

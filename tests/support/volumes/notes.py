@@ -28,7 +28,7 @@ class Notes:
         web["depends_on"] = services["migrate"]["depends_on"] | {
             "migrate": {"condition": "service_completed_successfully"}
         }
-        web["healthcheck"] = {"test": "/bin/busybox wget -qO /dev/null 127.0.0.1:8000/"}
+        web["healthcheck"] = {"test": "/bin/busybox wget -qO- 127.0.0.1:8000/", "interval": "1s"}
 
     def write_project(self, schema: int, **environment: object) -> Path:
         values = {"PGHOST": "db", "PGUSER": "shop", "SCHEMA": schema, **environment}

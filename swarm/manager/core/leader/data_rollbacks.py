@@ -11,11 +11,13 @@ from swarm import api
 from swarm.manager.core.controlapi.data.visible_data import new_revisions
 from swarm.manager.core.controlapi.stacks import stack_rollback
 from swarm.manager.core.controlapi.stacks.releases import is_one_off
+from swarm.manager.core.datasets import rows
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
 from swarm.manager.core.orchestrator.updates.depends_on import begin_wait
-from swarm.manager.core.store import Draft, View
+from swarm.manager.core.scheduler.destinations import dataset_of
+from swarm.manager.core.store import Draft, View, revision_id
 from swarm.manager.core.store.kinds import by_phase
 from swarm.manager.core.transfers import outcomes
 from swarm.manager.core.transfers.phases import is_ready_to_end
@@ -64,6 +66,7 @@ def _commit_rollback(ctx: PassContext, transfers: Sequence[api.Transfer]) -> Non
         draft.apply_changes(release.changes)
         for transfer in transfers:
             outcomes.record_generation(ctx, transfer, 0)
+            _record_proof(draft, transfer)
         for service_id in dict.fromkeys(task.service_id for task in withdrawn):
             _start_in_order(ctx, service_id)
 
@@ -95,6 +98,18 @@ def _add_checked(release: api.Transaction, rollback: api.DataRollback) -> None:
         if checked := checked_by_name.get(service.name):
             service.node_id_by_path.update(checked.node_id_by_path)
             service.path_holder_ids[:] = checked.path_holder_ids
+
+
+def _record_proof(draft: Draft, transfer: api.Transfer) -> None:
+    """Tell the node which tasks find their data initialized, so that it checks them early."""
+    releases = draft.releases_of(transfer.owner.name)
+    target = next((one for one in releases if one.number == transfer.rollback.to), api.Release())
+    if target.result.state == api.RELEASE_STATE_SUCCEEDED:
+        dataset = copy_with(dataset_of(draft, transfer))
+        services = (replica.service for replica in rows.list_lasting(draft, dataset))
+        ids = {revision_id(service.id, service.task_revision) for service in services}
+        dataset.generation.proved_revision_ids[:] = sorted(ids)
+        draft.replace(dataset)
 
 
 def _start_in_order(ctx: PassContext, service_id: str) -> None:

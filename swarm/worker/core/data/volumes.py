@@ -37,6 +37,11 @@ class UsableData:
                 return ""  # The managers are about to remove the standby.
         return None
 
+    def list_proved(self, revision_id: str) -> set[str]:
+        """Return the ids of the generations whose data a service's revision has worked with."""
+        datasets = self.dataset_by_generation.items()
+        return {key for key, row in datasets if revision_id in row.generation.proved_revision_ids}
+
     def describe_volume(self, volume: api.TaskVolume) -> RunVolume:
         dataset = self.dataset_by_generation.get(volume.generation_id, api.Dataset())
         row = next((one for one in dataset.volumes if one.name == volume.name), api.DatasetVolume())

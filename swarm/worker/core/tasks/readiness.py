@@ -6,7 +6,7 @@ A task may get extra health checks while it starts. With a domain, it must also 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 
 from swarm import api
 from swarm.model.networks.domains import find_awaited_pages
@@ -40,20 +40,26 @@ TaskWithSpec = tuple[api.Task, api.ServiceSpec]
 
 
 def gets_extra_checks(
-    task: api.Task, spec: api.ServiceSpec, on_node: Iterable[TaskWithSpec]
+    task: api.Task,
+    spec: api.ServiceSpec,
+    on_node: Iterable[TaskWithSpec],
+    proved_ids: Container[str] = (),
 ) -> bool:
     """Return True if the task's health may be checked before its interval has passed.
 
     On an empty folder, PostgreSQL's image first runs a temporary server that passes the usual
-    check. So an earlier task on this node must have been healthy with the same data.
+    check. So an earlier task on this node must have been healthy with the same data. Or the
+    task is the first on generations in `proved_ids`, to which a rollback has returned it.
     """
     if spec.task.container.health_check.start_interval_ns or _may_start_empty(task, spec):
         return False
     if not (data := _list_data(task, spec)):
         return True
-    healthy = (pair for pair in on_node if pair[0].status.container.was_healthy)
-    earlier = (pair for pair in healthy if pair[0].service_id == task.service_id)
-    return task.by_update and any(data <= _list_data(*pair) for pair in earlier)
+    own = (pair for pair in on_node if pair[0].service_id == task.service_id)
+    earlier = [pair[0] for pair in own if pair[0] is not task and data <= _list_data(*pair)]
+    if not earlier:
+        return bool(task.volumes) and all(one.generation_id in proved_ids for one in task.volumes)
+    return task.by_update and any(one.status.container.was_healthy for one in earlier)
 
 
 def _may_start_empty(task: api.Task, spec: api.ServiceSpec) -> bool:

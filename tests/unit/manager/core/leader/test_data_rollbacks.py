@@ -39,6 +39,10 @@ def test_rollback_returns_both_and_can_be_undone():
     newest = cluster.store.releases_of("g")[-1]
     assert (newest.with_data, newest.rollback_to, newest.who) == (True, 1, "ann")
     assert newest.result.state == api.RELEASE_STATE_SUCCEEDED
+    task = cluster.task()
+    assert cluster.dataset().generation.proved_revision_ids == [
+        f"{task.service_id}.{task.revision}"
+    ]
     (older,) = cluster.list_generations()
     assert cluster.disks["a", older.id] == {"g_data": ["migrated"]}
 

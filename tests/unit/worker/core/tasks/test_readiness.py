@@ -37,6 +37,13 @@ def test_only_initialized_data_gets_extra_checks(mounts, volumes):
     assert not gets_extra_checks(*updated, [task(was_healthy=True, service_id="other")])
 
 
+def test_first_task_after_a_rollback_gets_extra_checks():
+    first, second = (database(VOLUME, volumes=[DECLARED], id=key) for key in "12")
+    assert gets_extra_checks(*first, [first], {DECLARED.generation_id})
+    assert not gets_extra_checks(*first, [first], {"other"})
+    assert not gets_extra_checks(*second, [first, second], {DECLARED.generation_id})
+
+
 @pytest.mark.parametrize(
     ("mount", "volume"),
     [
