@@ -127,7 +127,9 @@ async def _measure_snapshots(node: StepNode, data: Path, rounds: int, report: Re
         times = Row("one snapshot", OURS, "s", [])
         for _ in range(_HOURS):
             for home in (kept, bare):
-                await _run_program(home, "pgbench", "--client=4", f"--transactions={_PER_HOUR // 4}")
+                await _run_program(
+                    home, "pgbench", "--client=4", f"--transactions={_PER_HOUR // 4}"
+                )
                 await _run_program(home, "psql", "--command=CHECKPOINT")
             started = time.perf_counter()
             await take_snapshot(node)
@@ -178,7 +180,12 @@ async def _measure_database(node: StepNode, data: Path, rounds: int, report: Rep
             report.compare(what, OURS, kind, more_is_better=True)
 
 
-_PARTS = {"small": _measure_small, "database": _measure_database, "files": _measure_files, "snapshots": _measure_snapshots}
+_PARTS = {
+    "small": _measure_small,
+    "database": _measure_database,
+    "files": _measure_files,
+    "snapshots": _measure_snapshots,
+}
 
 
 async def measure(arguments: argparse.Namespace, report: Report) -> None:

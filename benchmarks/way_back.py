@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 
 from benchmarks.report import OURS, Report, Row, run_benchmark
-from tests.support.networks.lab import Lab, start_lab
+from tests.support.networks.lab import WITH_USUAL_POOL, Lab, Node, start_lab
 from tests.support.volumes.failovers import await_standby
 from tests.support.volumes.notes import Notes
 
@@ -40,7 +40,9 @@ def _time_start(notes: Notes, flags: str) -> float:
 
 def _measure_size(notes: Notes, size_mb: int, rounds: int, report: Report) -> None:
     lab, size = notes.lab, f"{size_mb} MB"
-    _run_in_database(lab, f"pgbench -iq -I dtGp -s {size_mb // _MB_PER_SCALE} && psql -c checkpoint")
+    _run_in_database(
+        lab, f"pgbench -iq -I dtGp -s {size_mb // _MB_PER_SCALE} && psql -c checkpoint"
+    )
     await_standby(lab, _COPY_TIMEOUT_S)
     names = ("release", "rollback", "rollback with data", "empty stack", "preview")
     rows = {name: Row(f"{name}, {size}", OURS, "s", []) for name in names}
@@ -57,7 +59,7 @@ def _measure_size(notes: Notes, size_mb: int, rounds: int, report: Report) -> No
     for row in rows.values():
         report.add(row)
     dump = "pg_dump -Fc -Z0 -f /tmp/dump"
-    restore = "psql -c \"create database copy\" && pg_restore -d copy /tmp/dump"
+    restore = 'psql -c "create database copy" && pg_restore -d copy /tmp/dump'
     for name, command in (("pg_dump", dump), ("pg_restore", restore)):
         took_s = _time_call(partial(_run_in_database, lab, command))
         report.add(Row(f"{name}, {size}", "PostgreSQL", "s", [took_s]))
@@ -74,7 +76,8 @@ def _measure_without(notes: Notes, rounds: int, report: Report) -> None:
 
 def measure(arguments: argparse.Namespace, report: Report) -> None:
     for size_mb in arguments.size_mb:
-        with start_lab("oci", workers=0) as lab:
+        start_node = partial(Node.start_swarmd, prefix=WITH_USUAL_POOL)
+        with start_lab("oci", workers=0, start_node=start_node) as lab:
             notes = Notes(lab, "pgbench", "pg_dump", "pg_restore")
             notes.project["services"]["web"]["ports"] = []
             notes.deploy(1)

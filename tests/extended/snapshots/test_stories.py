@@ -3,11 +3,12 @@
 import re
 import time
 from datetime import UTC, datetime
+from functools import partial
 
 import pytest
 
 from tests.support.needs import POOL, needs
-from tests.support.networks.lab import IMAGE, STATE, Node, start_lab
+from tests.support.networks.lab import IMAGE, STATE, WITH_USUAL_POOL, Node, start_lab
 from tests.support.networks.power import boot_on_disk, expose_identity
 from tests.support.volumes.failovers import await_standby, note, show, without_power
 from tests.support.volumes.notes import Notes, with_notes
@@ -79,7 +80,8 @@ def test_deleted_row_and_bad_release_return_after_a_failover() -> None:
 
 
 def test_writer_gets_the_space_of_the_snapshots() -> None:
-    with start_lab("oci", managers=1, workers=0, start_node=boot_on_disk) as lab:
+    boot = partial(boot_on_disk, prefix=WITH_USUAL_POOL)
+    with start_lab("oci", managers=1, workers=0, start_node=boot) as lab:
         (node,) = lab.nodes
         file = lab.outside.path(f"{STATE}/compose.yaml")
 

@@ -33,6 +33,8 @@ SLOW_HEARTBEAT = "10s"
 # These modules appear in the command lines of swarmd and of its agent.
 SWARMD, AGENT = "swarm.node.main", "swarm.worker.main"
 WITH_REGISTRY = "env SWARMD_REGISTRY_ADDR=0.0.0.0"
+# A lab's pools keep little free space, so a fast writer could outrun their growth.
+WITH_USUAL_POOL = "env -u SWARMD_POOL_FREE_BYTES"
 
 _DOCKERD_STARTS = 3
 _SOCKET = "/run/swarm/swarmd.sock"

@@ -11,6 +11,7 @@ from tests.support.volumes.failovers import place_customers, prepare_shop
 from tests.support.waiting import until
 
 APP = Path(__file__).with_name("notes_app.py")
+_OFTEN = {"interval": "1s", "retries": 300}
 
 
 class Notes:
@@ -21,14 +22,14 @@ class Notes:
         self.project = project = prepare_shop(lab, *programs)
         project["configs"]["app"]["file"] = str(APP)
         services = project["services"]
-        services["db"]["healthcheck"] = {"test": "pg_isready -q -h 127.0.0.1", "interval": "1s"}
+        services["db"]["healthcheck"] = {"test": "pg_isready -q -h 127.0.0.1", **_OFTEN}
         web = services["web"]
         services["migrate"] = {**web, "command": f"{web['command']} migrate", "ports": []}
         services["migrate"]["depends_on"] = {"db": {"condition": "service_healthy"}}
         web["depends_on"] = services["migrate"]["depends_on"] | {
             "migrate": {"condition": "service_completed_successfully"}
         }
-        web["healthcheck"] = {"test": "/bin/busybox wget -qO- 127.0.0.1:8000/", "interval": "1s"}
+        web["healthcheck"] = {"test": "/bin/busybox wget -qO- 127.0.0.1:8000/", **_OFTEN}
 
     def write_project(self, schema: int, **environment: object) -> Path:
         values = {"PGHOST": "db", "PGUSER": "shop", "SCHEMA": schema, **environment}
