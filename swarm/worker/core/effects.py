@@ -6,7 +6,7 @@ a failure or a restart of the agent.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
@@ -473,6 +473,8 @@ class DeleteSnapshots:
 
     snapshots: Sequence[api.VolumeBackup]
     frees_space: bool = False
+    # The tasks that write to these volumes would fill the disk first, so they wait for that room.
+    paused_volumes: Collection[str] = ()
 
 
 @dataclass(frozen=True, slots=True)

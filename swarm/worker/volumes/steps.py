@@ -79,7 +79,9 @@ class Steps:
         self._copies = CopyStore(self._store, dependencies.deliver)
         self._sender = copy_sender.CopySender(self._copies, dependencies.bundle)
         self._scrubber = Scrubber(self._copies, self.inventory, dependencies.deliver)
-        self._keeper = SnapshotKeeper(self._store, dependencies.deliver)
+        self._keeper = SnapshotKeeper(
+            self._store, dependencies.runtime.pauses, dependencies.deliver
+        )
         self._leases = LeaseCaller(dependencies.bundle, dependencies.deliver)
         self.receiver = Receiver(self.inventory, self._copies, dependencies.backups)
         self.importer = Importer(self.inventory)

@@ -50,7 +50,7 @@ def test_deleted_row_and_bad_release_return_after_a_failover() -> None:
             expose_identity(node)
         notes = Notes(lab)
         # Without a writer, PostgreSQL would leave the data unchanged.
-        ticker = "sh -c 'trap exit TERM; while :; do /bin/busybox date >/d/now; /bin/busybox sleep 1; done'"
+        ticker = "sh -c 'trap exit TERM; while :; do busybox date >/d/now; busybox sleep 1; done'"
         services = notes.project["services"]
         services["ticker"] = {"image": IMAGE, "command": ticker, "volumes": ["ticks:/d"]}
         notes.project["volumes"]["ticks"] = {}
@@ -63,7 +63,7 @@ def test_deleted_row_and_bad_release_return_after_a_failover() -> None:
         old, new = await_standby(lab)
         assert read_copy(new, at, "before") == ["body of anna", "body of ben"]
         assert new.swarmctl(f"backup cp --at {at} shop:uploads/anna - | tar xO") == "anna"
-        assert "napshots" in show(new, "system df")
+        assert "SNAPSHOTS" in show(new, "system df")
         notes.deploy(2)
         await_snapshot(lab)
 

@@ -159,6 +159,8 @@ def _describe_change(view: View, change: RowChange, new_specs: Mapping[str, Any]
         return f"advice of release {new.number}" if old.advice != new.advice else ""
     if row is None or isinstance(row, api.ServiceRevision | api.Release | api.Member):
         return ""
+    if isinstance(old, api.Dataset) and isinstance(new, api.Dataset) and _is_snapshot(old, new):
+        return ""
     if isinstance(row, api.Image):
         return _describe_image(change, row)
     if isinstance(row, api.RegistryLogin):
@@ -171,6 +173,11 @@ def _describe_change(view: View, change: RowChange, new_specs: Mapping[str, Any]
         return f"{name}: removed" if new is None else name
     said = ", ".join(_describe_row(view, old, new, new_specs))
     return f"{name}: {said}" if said else name
+
+
+def _is_snapshot(old: api.Dataset, new: api.Dataset) -> bool:
+    """Return True if the change only asks for a release's snapshot, as each release does."""
+    return set(_changed_fields(old, new)) == {"release_snapshot"}
 
 
 def _describe_image(change: RowChange, row: api.Image) -> str:

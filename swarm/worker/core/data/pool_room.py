@@ -9,9 +9,10 @@ from swarm.worker.core.machine.conditions import Limit
 
 # Older snapshots go before the node warns of its disk. The last ones go before a write can fail.
 _SHORT, _CRITICAL = Limit(4 << 30, 0.15), Limit(1 << 30, 0.05)
+_NOTHING = Limit(0, 0)
 # The kernel needs seconds to free a snapshot's blocks. So we expect a writer to keep its speed of
-# the last seconds for this many times as long.
-_WINDOW_S, _WINDOWS_AHEAD = 3.0, 2
+# the last seconds for some more of these windows.
+_WINDOW_S = 3.0
 # The managers store `is_full`, so it must not change with each write.
 _RECOVERY_FACTOR = 1.5
 
@@ -32,15 +33,21 @@ class PoolRoom:
         self.is_full = room.free < factor * _CRITICAL.amount_for(room)
 
     def is_short(self, now: float) -> bool:
-        return self._is_below(_SHORT, now)
+        return self._is_below(_SHORT, 2 * self._measure_fall(now))
 
     def is_critical(self, now: float) -> bool:
-        return self._is_below(_CRITICAL, now)
+        return self._is_below(_CRITICAL, self._measure_fall(now))
 
-    def _is_below(self, limit: Limit, now: float) -> bool:
+    def is_running_out(self, now: float) -> bool:
+        """Return True if the writers could take the last byte before the kernel has freed any."""
+        return self.is_critical(now) and self._is_below(_NOTHING, 4 * self._measure_fall(now))
+
+    def _measure_fall(self, now: float) -> int:
+        recent = [one.free for at, one in self._samples if at >= now - _WINDOW_S]
+        return max(recent) - recent[-1] if recent else 0
+
+    def _is_below(self, limit: Limit, expected_bytes: int) -> bool:
         if not self._samples:
             return False
         room = self._samples[-1][1]
-        recent = (one.free for at, one in self._samples if at >= now - _WINDOW_S)
-        fallen_bytes = max(recent, default=room.free) - room.free
-        return room.free - _WINDOWS_AHEAD * fallen_bytes < limit.amount_for(room)
+        return room.free - expected_bytes < limit.amount_for(room)

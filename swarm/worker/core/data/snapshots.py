@@ -9,6 +9,7 @@ from swarm import api
 from swarm.model.limits import TRANSFER_ERROR_MAX
 from swarm.model.snapshots import SNAPSHOT_ID_LENGTH, SNAPSHOT_PERIOD_NS, is_awaited
 from swarm.model.time.durations import NS_PER_SECOND
+from swarm.model.volumes import list_created
 from swarm.worker.core import effects, events
 from swarm.worker.core.data.pool_room import PoolRoom
 from swarm.worker.core.data.retention import Worth, list_expired, list_giving_way
@@ -43,7 +44,8 @@ class Snapshots:
         # If a release's snapshot gives way, a second one could have the release's writes.
         self._last_release_id: dict[str, str] = {}
         self._failed: dict[str, api.SnapshotReport] = {}
-        self._is_deleting = False
+        # The number of running deletions, and whether one of them pauses the writers.
+        self._deleting_count, self._is_pausing = 0, False
         # So many snapshots give way next. It doubles, because we can't tell how much each frees.
         self._batch_size = 1
         self._look_at: float | None = None
@@ -87,12 +89,12 @@ class Snapshots:
                 self._room.ingest_sample(room, now)
             case events.SnapshotEnded(dataset_id, error):
                 return self._end_snapshot(self._taking.pop(dataset_id).snapshot, error, now)
-            case events.SnapshotsDeleted(error) if error:
-                self._is_deleting = False
-                self._retries.note_failure(_DELETION, now)
-                return [effects.Warn(f"The node can't delete a snapshot: {error}")]
-            case events.SnapshotsDeleted():
-                self._is_deleting = False
+            case events.SnapshotsDeleted(error):
+                self._deleting_count -= 1
+                self._is_pausing &= self._deleting_count > 0
+                if error:
+                    self._retries.note_failure(_DELETION, now)
+                    return [effects.Warn(f"The node can't delete a snapshot: {error}")]
                 self._retries.note_success(_DELETION)
         return []
 
@@ -185,20 +187,28 @@ class Snapshots:
     def _delete_if_due(
         self, stored: Mapping[str, Sequence[api.VolumeBackup]], now: float, now_ns: int
     ) -> list[effects.DeleteSnapshots]:
-        if self._is_deleting or self._retries.is_paused(_DELETION):
+        must_pause = self._room.is_running_out(now) and not self._is_pausing
+        if (self._deleting_count and not must_pause) or self._retries.is_paused(_DELETION):
             return []
         giving_way = self._choose_giving_way(stored, now)
         unneeded = (one for key in stored for one in self._list_unneeded(key, stored[key], now_ns))
         chosen = giving_way or [one for one in unneeded if one.id not in self._cloned_ids]
-        self._is_deleting = bool(chosen)
-        return [effects.DeleteSnapshots(chosen, frees_space=bool(giving_way))] if chosen else []
+        if not chosen and not (must_pause and self._deleting_count):
+            return []
+        self._deleting_count += 1
+        self._is_pausing |= must_pause
+        pooled = (row for row in self._active.values() if row.generation.is_in_pool and must_pause)
+        paused = tuple(name for row in pooled for name in list_created(row))
+        return [effects.DeleteSnapshots(chosen, bool(giving_way) or must_pause, paused)]
 
     def _choose_giving_way(
         self, stored: Mapping[str, Sequence[api.VolumeBackup]], now: float
     ) -> list[api.VolumeBackup]:
         ordered = list_giving_way(stored, self._duties) if self._room.is_short(now) else []
         if ordered and self._room.is_critical(now):
-            return [one for worth, one in ordered if worth <= max(ordered[0][0], Worth.NEWEST)]
+            # A running deletion may still free enough to spare those that a rollback needs.
+            most = Worth.NEWEST if self._deleting_count else max(ordered[0][0], Worth.NEWEST)
+            return [one for worth, one in ordered if worth <= most]
         batch = [one for worth, one in ordered if worth is Worth.ORDINARY][: self._batch_size]
         self._batch_size = 2 * len(batch) or 1
         return batch

@@ -38,6 +38,7 @@ _SUBVOLUME_INODE = 256
 _SEARCH_BYTES = 1 << 20
 # These numbers are from linux/btrfs_tree.h.
 _INODE_ITEM_KEY, _EXTENT_DATA_KEY, _INODE_NODATASUM = 1, 108, 1
+_ROOT_TREE, _ORPHANS, _ORPHAN_ITEM_KEY = 1, 2**64 - 5, 48
 
 
 class Subvolume(NamedTuple):
@@ -188,6 +189,13 @@ def measure_unallocated(mount_point: Path) -> int:
 def start_cleaner(folder: Path) -> None:
     """Commit, and wake the kernel's thread that frees the blocks of deleted subvolumes."""
     _call(folder, _SYNC, b"")
+
+
+def has_dying_subvolumes(mount_point: Path) -> bool:
+    """Return True until the kernel has freed the blocks of all deleted subvolumes."""
+    ranges = (_ORPHANS, _ORPHANS, 0, 2**64 - 1, 0, 2**64 - 1, _ORPHAN_ITEM_KEY, _ORPHAN_ITEM_KEY)
+    answer = _call(mount_point, _TREE_SEARCH, struct.pack("7Q3I", _ROOT_TREE, *ranges, 1))
+    return struct.unpack_from("64xI", answer)[0] > 0
 
 
 def scrub(mount_point: Path) -> int:

@@ -40,6 +40,7 @@ log = logging.getLogger(__name__)
 _ERRORS = (StepFailed, OSError, NoSpaceError, FatalDiskError)
 _CHECK_S = 10.0
 _CLEANER_S = 1.0  # The kernel frees large files in this time. Many small ones take longer.
+_CLEANER_S_MAX = 60.0
 # The free space is read again before a writer of this speed could use it up.
 _POLL_BYTES_PER_S = 4 << 30
 _POLL_S_MIN, _POLL_S_MAX = 0.05, 2.0
@@ -169,6 +170,15 @@ class Pool:
         await asyncio.to_thread(btrfs.start_cleaner, self.root)
         await asyncio.sleep(_CLEANER_S)
         await asyncio.to_thread(btrfs.start_cleaner, self.root)  # Only a commit frees the blocks.
+
+    async def reclaim_all_space(self) -> None:
+        """Do what `reclaim_space` does, but wait for exactly as long as the kernel needs."""
+        await asyncio.to_thread(btrfs.start_cleaner, self.root)
+        for _ in range(int(_CLEANER_S_MAX / _POLL_S_MIN)):
+            if not await asyncio.to_thread(btrfs.has_dying_subvolumes, self.root):
+                break
+            await asyncio.sleep(_POLL_S_MIN)
+        await asyncio.to_thread(btrfs.start_cleaner, self.root)
 
     def read_clean_scrub(self) -> tuple[float, int]:
         """Return the Unix time of the last scrub without damage, and the error count after it."""

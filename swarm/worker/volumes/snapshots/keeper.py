@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import shutil
 import time
 from collections.abc import Callable
 from contextlib import suppress
 
+from swarm.host.background import cancel_and_wait
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.model.messages import copy_with
 from swarm.worker.core import effects, events
+from swarm.worker.runtime.pauses import PauseFailed, Pauses
 from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
 from swarm.worker.volumes.pool import btrfs
@@ -18,15 +21,22 @@ from swarm.worker.volumes.pool.pool import plan_poll_s
 from swarm.worker.volumes.pool.pool_file import measure_usable_bytes
 from swarm.worker.volumes.store import Store, check_no_nested, list_volumes
 
+log = logging.getLogger(__name__)
+
+_SAMPLE_S_MIN = 0.1
 _RETRY_S = 2.0  # A release may be waiting for the pool.
-_SAMPLE_S_MIN = 0.25
+# A pause is better than a failed write, but must be much shorter than clients' timeouts.
+_PAUSE_S_MAX = 10.0
 # A smaller change of the room isn't worth an event.
 _CHANGE_BYTES_MIN = 4 << 20
 
 
 class SnapshotKeeper:
-    def __init__(self, store: Store, deliver: Callable[[events.Event], None]) -> None:
+    def __init__(
+        self, store: Store, pauses: Pauses, deliver: Callable[[events.Event], None]
+    ) -> None:
         self._store = store
+        self._pauses = pauses
         self._pool = store.pool
         self._snapshots = store.snapshots
         self._snapshots.deliver = self._deliver = deliver
@@ -92,9 +102,21 @@ class SnapshotKeeper:
                 raise
 
     async def _delete(self, deletion: effects.DeleteSnapshots) -> None:
+        freeing = asyncio.create_task(self._free(deletion))
+        try:
+            if volumes := deletion.paused_volumes:
+                log.warning("The disk is about to fill, so tasks wait until snapshots are freed.")
+                with suppress(PauseFailed):
+                    async with self._pauses.pause_writers(volumes, _PAUSE_S_MAX):
+                        await asyncio.wait([freeing])
+            await freeing
+        finally:
+            await cancel_and_wait(freeing)
+
+    async def _free(self, deletion: effects.DeleteSnapshots) -> None:
         await self._snapshots.delete(deletion.snapshots)
         if deletion.frees_space:
-            await self._pool.reclaim_space()
+            await self._pool.reclaim_all_space()
             await self._report_room()
 
 
@@ -102,5 +124,5 @@ async def free_spare_snapshots(inventory: Inventory) -> bool:
     """Delete the older half of the snapshots that no rollback needs. Return False without any."""
     if spare := inventory.agent.list_spare_snapshots():
         await inventory.store.snapshots.delete(spare[: (len(spare) + 1) // 2])
-        await inventory.store.pool.reclaim_space()
+        await inventory.store.pool.reclaim_all_space()
     return bool(spare)

@@ -176,6 +176,27 @@ def test_fast_writer_makes_snapshots_give_way_sooner(after_s, count):
     assert sum(map(len, node.shed(6.5, after_s))) == count
 
 
+def test_writer_that_would_fill_the_disk_waits_for_the_room():
+    node = stocked()
+    node.active = {"g1": api.Dataset(id="d", volumes=[{"name": "db", "created": True}])}
+    node.active["g1"].generation.CopyFrom(DATASET.generation)
+
+    def measure(free_gib: float) -> list[effects.Effect]:
+        room = events.Supply(int(free_gib * GIB), 100 * GIB)
+        return node.give(events.PoolMeasured(room), after_s=1)
+
+    (first,) = measure(3)
+    assert (len(first.snapshots), first.paused_volumes) == (1, ())
+    assert measure(2.5) == []
+    (urgent,) = measure(1.5)
+    assert [one.id for one in urgent.snapshots] == [*"23456789"]
+    assert urgent.paused_volumes == ("db",)
+    assert measure(1.4) == []
+    node.stored = node.stored[:2]
+    assert node.give(node.listed(), events.SnapshotsDeleted()) == []
+    assert measure(20) == node.give(events.SnapshotsDeleted()) == []
+
+
 def test_failed_deletion_is_tried_again():
     node = Node(at(0), obsolete=["d"])
     assert node.give() == [effects.DeleteSnapshots([at(0)])]
