@@ -37,6 +37,7 @@ from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View, is_down
 from swarm.manager.manager import Manager
 from swarm.model.calls.message_limits import clamp_message
+from swarm.model.cluster.features import SNAPSHOT_LEVEL, level_of_cluster
 from swarm.model.limits import (
     AGENT_MESSAGE_BYTES_MAX,
     FROM_NODE,
@@ -317,6 +318,8 @@ class NodeVolumes:
         self, view: View, datasets: Sequence[api.Dataset]
     ) -> tuple[list[api.VolumeBackup], list[str]]:
         """Return the datasets' snapshots, oldest first, and an error if no node told of some."""
+        if level_of_cluster(view.cluster()) < SNAPSHOT_LEVEL:  # Older nodes can't answer.
+            return [], []
         pooled = [row for row in datasets if keeps_snapshots(view, row)]
 
         async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[api.VolumeBackup]:

@@ -29,7 +29,7 @@ from swarm.manager.core.datasets.coverage import (
     judge_volumes,
 )
 from swarm.manager.core.datasets.rows import list_users, of_owner
-from swarm.manager.core.errors import FailedPrecondition
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.requests import rights
 from swarm.manager.core.requests.requests import RequestIds
 from swarm.manager.core.requests.rights.callers import is_admin
@@ -140,11 +140,11 @@ class BackupTargetMethods(ControlRequests):
         if request.with_snapshots and not request.target:
             snapshots, answer.errors[:] = await self._list_snapshots(request.name)
             answer.snapshots.extend(one for one in snapshots if self._may_see(context, one.owner))
-            if not restores.has_origin(self.store, request.name):
+            if not restores.has_target(self.store):
                 return answer
         try:
             _, repository, found = await self._read_own(request, context)
-        except FailedPrecondition as error:
+        except InvalidRequest as error:
             if not answer.snapshots:
                 raise
             answer.errors.append(error.message)
@@ -188,20 +188,27 @@ class BackupTargetMethods(ControlRequests):
         A snapshot needs no target, so it can be had while the target is down.
         """
         snapshots: list[api.VolumeBackup] = []
-        has_origin = restores.has_origin(self.store, request.name)
-        if not request.target and (request.backup_id or request.at_ns or not has_origin):
+        has_target = restores.has_target(self.store)
+        if not request.target and (request.backup_id or request.at_ns or not has_target):
             snapshots, errors = await self._list_snapshots(request.name)
-            if errors and not (has_origin and request.backup_id):
-                raise FailedPrecondition(f"{errors[0]} Try again, or name a backup by its ID.")
-            if snapshots and (not has_origin or restores.names_snapshot(request, snapshots)):
+            if restores.names_snapshot(request, snapshots):
                 return snapshots
-        origin = restores.find_origin(self.store, request.name, request.target)
+            if errors and not (has_target and request.backup_id):
+                raise FailedPrecondition(f"{errors[0]} Try again, or name a backup by its ID.")
+            if snapshots and not has_target:
+                return snapshots
         try:
+            origin = restores.find_origin(self.store, request.name, request.target)
             backups = await self._read_repository(*origin)
-        except FailedPrecondition:
-            if not (request.at_ns and any(one.taken_at_ns <= request.at_ns for one in snapshots)):
+        except InvalidRequest as error:
+            if not (snapshots and request.at_ns):
                 raise
-            return snapshots
+            if restores.has_nearest(self.store, request.name, request.at_ns, snapshots):
+                return snapshots
+            raise FailedPrecondition(
+                f"{error.message.rstrip('.')}. A backup may be nearer to that time than any "
+                "snapshot. Try again, or name a snapshot by its ID."
+            ) from None
         return sorted([*backups, *snapshots], key=lambda one: one.taken_at_ns)
 
     async def _list_snapshots(self, name: str) -> tuple[list[api.VolumeBackup], list[str]]:

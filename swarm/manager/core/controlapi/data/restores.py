@@ -26,6 +26,7 @@ from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequ
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_mounted_volume
 from swarm.model.messages import copy_with
+from swarm.model.snapshots import SNAPSHOT_PERIOD_NS
 from swarm.model.text import join_names, truncate_id
 from swarm.model.volumes import (
     VOLUME_NAME,
@@ -65,13 +66,19 @@ def find_origin(view: View, reference: str, target_name: str) -> tuple[api.Backu
     return find_target(view, target_name or (policy.target_name if policy else "")), repository
 
 
-def has_origin(view: View, reference: str) -> bool:
-    """Return True if a target gets the backups of a stack, or has got some."""
-    try:
-        find_origin(view, reference, "")
-    except InvalidRequest:
-        return False
-    return True
+def has_target(view: View) -> bool:
+    """Return True if there may be backups. A new cluster doesn't know which target has some."""
+    return any(True for _ in view.rows(api.BackupTarget))
+
+
+def has_nearest(view: View, reference: str, at_ns: int, found: Sequence[api.VolumeBackup]) -> bool:
+    """Return True if these snapshots serve for a time, whatever backups a target has."""
+    earlier = [one for one in found if one.taken_at_ns <= at_ns]
+    return bool(earlier) and all(
+        max((one.taken_at_ns for one in earlier if one.dataset_id == row.id), default=0)
+        >= min(row.backup.last.taken_at_ns, at_ns - SNAPSHOT_PERIOD_NS)
+        for row in data_references.find_datasets(view, reference)
+    )
 
 
 def names_snapshot(
