@@ -22,6 +22,12 @@ def is_awaited(snapshot: api.ReleaseSnapshot) -> bool:
     return bool(snapshot.id) and snapshot.state == api.SNAPSHOT_STATE_AWAITED
 
 
+def holds_release(dataset: api.Dataset) -> bool:
+    """Return True if the stack's newest release can't start, because it lacks this snapshot."""
+    snapshot = dataset.release_snapshot
+    return is_awaited(snapshot) and not snapshot.replaced_generation_id
+
+
 def is_preview_clone(transfer: api.Transfer) -> bool:
     """Return True if the transfer gives a preview a clone of another stack's present data."""
     return transfer.backup.is_snapshot and not transfer.backup.id

@@ -11,10 +11,9 @@ from swarm.manager.core.datasets import rows, standbys
 from swarm.manager.core.datasets.generations import is_confirmed, may_lack_datasets
 from swarm.manager.core.datasets.policy import specs_of_owner
 from swarm.manager.core.store import View, is_down
-from swarm.manager.core.store.kinds import by_phase
+from swarm.manager.core.store.kinds import by_held_stack, by_phase
 from swarm.model.cluster.features import SNAPSHOT_LEVEL, level_of_cluster
 from swarm.model.services.settings import SNAPSHOTS
-from swarm.model.snapshots import is_awaited
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.volumes import list_created
 
@@ -112,7 +111,8 @@ def describe_loss(view: View, dataset: api.Dataset) -> str:
     """Say that the snapshot of the newest release has failed or is gone, or return ""."""
     snapshot, name = dataset.release_snapshot, dataset.owner.name
     newest = max((release.number for release in view.releases_of(name)), default=0)
-    if not snapshot.id or snapshot.release != newest or read_setting(view, dataset) is False:
+    # Releases in quick succession share the first one's snapshot.
+    if not 0 < snapshot.release <= newest or read_setting(view, dataset) is False:
         return ""
     if snapshot.state == api.SNAPSHOT_STATE_FAILED:
         return f"Release {newest} of {name} began without a snapshot. {snapshot.error}"
@@ -202,15 +202,8 @@ def waits_for_snapshot(view: View, task: api.Task) -> bool:
     # A revision that isn't committed yet has no version.
     return any(
         not 0 < row.meta.version <= dataset.release_snapshot.since_version
-        for dataset in rows.of_owner(view, stack)
-        if holds_release(dataset)
+        for dataset in view.find(api.Dataset, by_held_stack, stack)
     )
-
-
-def holds_release(dataset: api.Dataset) -> bool:
-    """Return True if the stack's newest release can't start, because it lacks this snapshot."""
-    snapshot = dataset.release_snapshot
-    return is_awaited(snapshot) and not snapshot.replaced_generation_id
 
 
 def _stack_of_task(view: View, task: api.Task) -> str:

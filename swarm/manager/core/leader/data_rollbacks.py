@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
+from swarm.manager.core.allocator.revision import runs_alike
 from swarm.manager.core.controlapi.data.visible_data import new_revisions
 from swarm.manager.core.controlapi.stacks import stack_rollback
 from swarm.manager.core.controlapi.stacks.releases import is_one_off
@@ -15,6 +16,7 @@ from swarm.manager.core.datasets import rows
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.controller import Controller
+from swarm.manager.core.orchestrator.jobs.runs import stop_run
 from swarm.manager.core.orchestrator.updates.depends_on import begin_wait
 from swarm.manager.core.scheduler.destinations import dataset_of
 from swarm.manager.core.store import Draft, View, revision_id
@@ -23,6 +25,7 @@ from swarm.manager.core.transfers import outcomes
 from swarm.manager.core.transfers.phases import is_ready_to_end
 from swarm.model.messages import copy_with
 from swarm.model.services.modes import is_job
+from swarm.model.services.schedules import is_run_active
 from swarm.model.services.tasks import is_desired_running, is_terminal
 
 
@@ -69,6 +72,7 @@ def _commit_rollback(ctx: PassContext, transfers: Sequence[api.Transfer]) -> Non
             _record_proof(draft, transfer)
         for service_id in dict.fromkeys(task.service_id for task in withdrawn):
             _start_in_order(ctx, service_id)
+        _stop_outdated_runs(ctx, stack)
 
 
 def _list_withdrawn(view: View, stack: str) -> list[api.Task]:
@@ -110,6 +114,16 @@ def _record_proof(draft: Draft, transfer: api.Transfer) -> None:
         ids = {revision_id(service.id, service.task_revision) for service in services}
         dataset.generation.proved_revision_ids[:] = sorted(ids)
         draft.replace(dataset)
+
+
+def _stop_outdated_runs(ctx: PassContext, stack: str) -> None:
+    """End the scheduled runs with other code, which would start again on the returned data."""
+    draft = ctx.draft
+    for job in [one for one in draft.services_of_stack(stack) if is_run_active(one)]:
+        code = draft.spec(job.id, job.task_revision) or api.ServiceSpec()
+        if not runs_alike(code, draft.current_spec(job.id)):
+            stop_run(stopped := copy_with(job), "its stack was rolled back with data", ctx.now_ns)
+            ctx.replace_service(stopped)
 
 
 def _start_in_order(ctx: PassContext, service_id: str) -> None:

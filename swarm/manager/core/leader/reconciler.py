@@ -16,7 +16,6 @@ from swarm.manager.core.cluster.ca_rotation import CaRotation
 from swarm.manager.core.cluster.feature_level import FeatureLevel
 from swarm.manager.core.cluster.roles import Membership, ProposeConfChange, TransferLeadership
 from swarm.manager.core.consensus.raft import Status
-from swarm.manager.core.datasets.snapshots import holds_release
 from swarm.manager.core.dispatcher.liveness import Liveness
 from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.leader.data_rollbacks import DataRollbacks
@@ -69,6 +68,7 @@ from swarm.model.services.modes import is_per_node
 from swarm.model.services.sites import Visit
 from swarm.model.services.tasks import SlotKey, is_terminal, slot_key
 from swarm.model.services.updates import in_progress
+from swarm.model.snapshots import holds_release
 from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.time.timers import Wakeups
 from swarm.model.transfers import is_locking

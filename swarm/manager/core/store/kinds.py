@@ -24,6 +24,7 @@ from swarm.model.networks.proxy import list_hosts, list_labelled_hosts
 from swarm.model.networks.routers import list_routers
 from swarm.model.services.tasks import slot_key_of
 from swarm.model.services.updates import awaited_to_complete, reserved_ports
+from swarm.model.snapshots import holds_release
 from swarm.model.stacks.project_files import list_files_images
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.volumes import is_local_volume
@@ -285,6 +286,11 @@ def by_owner_name(row: api.Dataset | api.Transfer) -> tuple[str]:
     return (row.owner.name,)
 
 
+def by_held_stack(dataset: api.Dataset) -> list[str]:
+    """Index a dataset under its stack, while the newest release waits for its snapshot."""
+    return [dataset.owner.name] if holds_release(dataset) else []
+
+
 def by_user(dataset: api.Dataset) -> list[Hashable]:
     """Index a dataset under each `VolumeUser.service`, alone and in a SlotKey."""
     users = (user for volume in dataset.volumes for user in volume.users)
@@ -407,7 +413,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.Dataset,
         api.TABLE_DATASET,
-        indexes=[by_volume_name, by_node, by_standby, by_owner_name, by_user],
+        indexes=[by_volume_name, by_node, by_standby, by_owner_name, by_held_stack, by_user],
     ),
     Kind(
         api.Release,

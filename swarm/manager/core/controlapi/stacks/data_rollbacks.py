@@ -16,6 +16,8 @@ from swarm.manager.core.datasets import rows, snapshots
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import Ids, View, is_down
 from swarm.manager.core.store.objects import replacement_of
+from swarm.model.messages import copy_with
+from swarm.model.stacks.stacks import project_of
 from swarm.model.transfers import name_volumes
 
 
@@ -55,13 +57,15 @@ def plan_restores(
     datasets = snapshots.of_stack(view, request.name)
     for dataset in datasets:
         if key := target.snapshot_ids.get(dataset.id):
-            _check_restorable(view, dataset, target, any(one.id == key for one in found))
+            snapshot = _require_snapshot(view, dataset, target, found)
+            snapshot.volumes[:] = [n for n in snapshot.volumes if not _is_foreign(view, dataset, n)]
             restore = api.CreateTransferRequest(
                 kind=api.TRANSFER_KIND_RESTORE, name=request.name, backup_id=key
             )
-            own = [one for one in found if one.dataset_id == dataset.id]
-            transfers, _ = plan_transfers(view, restore, ids, own)
-            planned += transfers
+            if snapshot.volumes:
+                transfers, left_out = plan_transfers(view, restore, ids, [snapshot])
+                planned += transfers
+                warnings += left_out
     if not planned:
         raise FailedPrecondition(_describe_lack(view, target, datasets))
     restored_ids = {transfer.dataset_id for transfer in planned}
@@ -73,20 +77,38 @@ def plan_restores(
     return planned, warnings
 
 
-def _check_restorable(
-    view: View, dataset: api.Dataset, target: api.Release, is_found: bool
-) -> None:
-    name = rows.node_name(view, dataset)
+def _is_foreign(view: View, dataset: api.Dataset, name: str) -> bool:
+    """Return True if only other stacks use the volume. A copy joins the dataset of its original."""
+    users = rows.list_users(view, rows.find_volume(dataset, name) or api.DatasetVolume())
+    stacks = {project_of(replica.spec) for _, replica in users}
+    return bool(stacks) and dataset.owner.name not in stacks
+
+
+def _require_snapshot(
+    view: View, dataset: api.Dataset, target: api.Release, found: Sequence[api.VolumeBackup]
+) -> api.VolumeBackup:
+    """Return a copy of the release's snapshot, or raise FailedPrecondition."""
+    name, wanted = rows.node_name(view, dataset), (dataset.id, target.snapshot_ids[dataset.id])
+    snapshot = next((one for one in found if (one.dataset_id, one.id) == wanted), None)
     if is_down(view.node(dataset.node_id)):
         raise FailedPrecondition(
             f"Node {name}, which has the data, is down. Bring it back, or first continue with the "
             f"standby's copy, with `swarmctl volume move {rows.reference_to(view, dataset)}`."
         )
-    if not is_found:
+    if snapshot is None:
         raise FailedPrecondition(
             f"The snapshot of release {target.number} is no longer on {name}. Nothing was changed. "
             f"{_advise(target)}"
         )
+    # On the standby, the replaced data would get no snapshot, so nothing could undo the rollback.
+    if dataset.node_id not in snapshot.node_ids:
+        standby = view.node_name(dataset.standby_node_id)
+        raise FailedPrecondition(
+            f"Only the standby {standby} lists the snapshot of release {target.number}. First move "
+            f"the data there, with `swarmctl volume move --to {standby} "
+            f"{rows.reference_to(view, dataset)}`."
+        )
+    return copy_with(snapshot)
 
 
 def _describe_lack(view: View, target: api.Release, datasets: Sequence[api.Dataset]) -> str:
@@ -94,6 +116,12 @@ def _describe_lack(view: View, target: api.Release, datasets: Sequence[api.Datas
         return f"Stack {target.stack} has no data on a node. Leave out --with-data."
     if target == view.releases_of(target.stack)[-1]:
         return f"Release {target.number} is the newest, so it has the present data."
+    if target.number + 1 in (one.number for one in view.releases_of(target.stack) if one.with_data):
+        return (
+            f"Release {target.number} has no snapshot, but the rollback has kept its data. Roll "
+            "back without --with-data, and then use that data from "
+            f"`swarmctl volume generation ls {target.stack}`."
+        )
     lack = next(filter(None, (snapshots.find_lack(view, row) for row in datasets)), None)
     return " ".join(
         [

@@ -11,7 +11,7 @@ from swarm.manager.core.datasets.generations import derive_id
 from swarm.manager.core.datasets.snapshots import Lack, LackKind
 from swarm.manager.core.store import View
 from swarm.model.messages import copy_with
-from swarm.model.snapshots import SNAPSHOT_ID_LENGTH
+from swarm.model.snapshots import SNAPSHOT_ID_LENGTH, holds_release
 
 
 def request_snapshots(after: View, release: api.Release) -> Iterator[api.Dataset]:
@@ -19,7 +19,7 @@ def request_snapshots(after: View, release: api.Release) -> Iterator[api.Dataset
     target = rollback_target(after, release.stack) or api.Release()
     for dataset in snapshots.of_stack(after, release.stack):
         # If the previous release hasn't started yet, both begin with its snapshot.
-        if snapshots.holds_release(dataset) and release.number > 1:
+        if holds_release(dataset) and release.number > 1:
             continue
         lack, changed = find_lasting_lack(after, dataset), copy_with(dataset)
         changed.ClearField("release_snapshot")

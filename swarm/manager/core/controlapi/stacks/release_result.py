@@ -7,11 +7,10 @@ from dataclasses import replace
 
 from swarm import api
 from swarm.manager.core.allocator.revision import runs_alike
-from swarm.manager.core.datasets import rows
-from swarm.manager.core.datasets.snapshots import holds_release
 from swarm.manager.core.orchestrator.health.health_criteria import criteria_of
 from swarm.manager.core.orchestrator.health.visits import plan_visit
 from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_held_stack
 from swarm.model.services.health import (
     Criteria,
     Phase,
@@ -85,7 +84,7 @@ class Judgement:
         if specs and all(map(is_scaled_to_zero, specs.values())):
             # `compose create` proves nothing, and a rollback to its release would stop the stack.
             self.result = _STARTED_NOTHING
-        if any(map(holds_release, rows.of_owner(view, self.release.stack))):
+        if view.find(api.Dataset, by_held_stack, self.release.stack):
             self.result = _worse(self.result, _in_progress("its data has no snapshot yet"))
         for entry in sorted(self.release.services, key=lambda entry: entry.name != first):
             service, released = view.service(entry.service_id), specs.get(entry.name)

@@ -35,7 +35,9 @@ def find_reasons(view: View, nodes: NodeSet, task: api.Task) -> Iterator[tuple[E
 
     Down and drained nodes need no sentence, because their status already shows it.
     """
-    if snapshots.find_stopping_rollback(view, task) is not None:
+    # A global service's next task has its node from the start, and waits in the scheduler.
+    is_placed = task.status.state >= api.TASK_STATE_ASSIGNED
+    if is_placed and snapshots.find_stopping_rollback(view, task) is not None:
         yield Eviction.VOLUME_LOCKED, "stopped for the rollback of its stack's data"
     if task.volumes:
         if reason := generations.why_outdated(view, task):

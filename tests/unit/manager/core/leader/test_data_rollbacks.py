@@ -217,3 +217,70 @@ def test_service_in_quarantine_leaves_no_stack_stopped():
     assert "Service g_app is in quarantine" in cluster.row_of(transfer).error
     assert cluster.is_running()
     assert cluster.rows() == ["migrated"]
+
+
+@pytest.mark.parametrize("mode", ["global_service", "global_job"])
+def test_global_service_waits_without_new_tasks(mode):
+    agent = app("v1")
+    agent.annotations.name = "g_agent"
+    getattr(agent, mode).SetInParent()
+    cluster = with_standby(db("g_data:/d"), app("v1"), agent)
+    cluster.deploy(db("g_data:/d"), app("v2"), agent)
+    cluster.stubborn.add(cluster.task("g_app").id)
+    transfer = cluster.roll_back_with_data(to=1)
+    version = cluster.store.store_version
+    cluster.pass_time(5)
+    assert (cluster.is_running("g_agent"), cluster.store.store_version) == (False, version)
+    cluster.stubborn.clear()
+    cluster.pass_time(30)
+    assert (cluster.row_of(transfer).error, release_of(cluster)) == ("", {"v1"})
+    assert len(cluster.running(cluster.store.service_by_name("g_agent").id)) == 2
+
+
+def test_snapshot_that_only_the_standby_has_needs_a_move_first():
+    cluster = after_bad_release()
+    cluster.pools.kept["a"].clear()
+    with pytest.raises(InvalidRequest, match="`swarmctl volume move --to b g`"):
+        cluster.roll_back_with_data()
+    cluster.transfer("move")
+    cluster.roll_back_with_data()
+    assert state_of(cluster) == ({"v1"}, ["row"], 3)
+    cluster.roll_back_with_data(to=2)
+    assert state_of(cluster) == ({"v2"}, ["migrated"], 4)
+
+
+def test_undo_without_a_snapshot_names_the_kept_generation():
+    cluster = after_bad_release()
+    cluster.pools.error = "No space left on device"
+    cluster.roll_back_with_data()
+    with pytest.raises(InvalidRequest, match="`swarmctl volume generation ls g`"):
+        cluster.roll_back_with_data(to=2)
+
+
+def test_copy_that_another_stack_uses_keeps_its_data():
+    cluster = shop()
+    cluster.transfer("import", name="g_data", as_name="copy")
+    cluster.deploy(db("copy:/d", name="h_db"), name="h")
+    assert cluster.dataset("copy") == cluster.dataset("g_data")
+    cluster.deploy(db("g_data:/d"), app("v1"))
+    cluster.deploy(db("g_data:/d"), app("v2"))
+    cluster.rows("h_db").append("order")
+    transfer = cluster.roll_back_with_data()
+    assert cluster.rows("h_db") == ["row", "order"]
+    assert transfer.warning == "These volumes keep their present data: copy."
+
+
+def test_run_of_the_bad_release_ends_with_the_rollback():
+    def hourly(version):
+        spec = migration(version)
+        spec.annotations.labels["swarm.schedule"] = "@hourly"
+        return spec
+
+    cluster = with_standby(db("g_data:/d"), app("v1"), hourly("j1"))
+    cluster.deploy(db("g_data:/d"), app("v2"), hourly("j2"))
+    cluster.skip_hours(1)
+    assert release_of(cluster, "g_migrate") == {"j2"}
+    assert cluster.roll_back_with_data().error == ""
+    assert all(map(is_terminal, list_tasks(cluster, "g_migrate")))
+    cluster.skip_hours(1)
+    assert release_of(cluster, "g_migrate") == {"j1"}

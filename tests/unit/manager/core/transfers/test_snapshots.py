@@ -7,6 +7,7 @@ from swarm.manager.core.datasets import snapshots
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.transfers.steps import assignments_of_node
 from swarm.model.limits import STEP_STALL_S
+from swarm.model.snapshots import holds_release
 from tests.support.cores.data_cluster import add_target, db
 from tests.support.cores.shop_releases import app, release_of, shop
 from tests.support.cores.standby_cluster import StandbyCluster, labelled, with_standby
@@ -114,7 +115,7 @@ def test_release_without_a_snapshot_says_so_first(harm, reason):
     warning = cluster.deploy(db("g_data:/d"), app("v2"))
     assert "Release 2 gets no snapshot of g_data" in warning
     assert reason in warning
-    assert not snapshots.holds_release(cluster.dataset())
+    assert not holds_release(cluster.dataset())
 
 
 def test_label_brings_data_into_the_pool_before_the_release():
@@ -284,3 +285,14 @@ def test_node_with_old_news_takes_no_snapshot_twice():
     cluster.pools.follow_assignments("a", old_news, report)
     assert not cluster.pools.kept["a"]
     assert [one.has_release_snapshot for one in report.snapshots] == [False]
+
+
+def test_failure_of_a_shared_snapshot_is_a_problem():
+    cluster = shop()
+    cluster.pools.is_held = True
+    cluster.deploy(db("g_data:/d"), app("v2"))
+    cluster.deploy(db("g_data:/d"), app("v3"))
+    cluster.pools.is_held, cluster.pools.error = False, "Input/output error"
+    cluster.pass_time(12)
+    (problem,) = cluster.list_problems()
+    assert problem.startswith("Release 3 of g began without a snapshot.")
