@@ -125,7 +125,7 @@ class SnapshotKeeper:
             if self._agent.steps.is_failing():
                 self._agent.submit(events.SnapshotsDeleted("input/output error"))
                 return
-            self.deleted_ids.add(one.id)
+            self.deleted_ids.update(() if deletion.are_obsolete else [one.id])
             self._delete([one.id])
         if deletion.frees_space:
             yield self._draw_delay()

@@ -475,6 +475,8 @@ class DeleteSnapshots:
     frees_space: bool = False
     # The tasks that write to these volumes would fill the disk first, so they wait for that room.
     paused_volumes: Collection[str] = ()
+    # The node no longer has a part in their dataset. If the data returns, it takes them again.
+    are_obsolete: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -191,7 +191,9 @@ class Snapshots:
         if (self._deleting_count and not must_pause) or self._retries.is_paused(_DELETION):
             return []
         giving_way = self._choose_giving_way(stored, now)
-        unneeded = (one for key in stored for one in self._list_unneeded(key, stored[key], now_ns))
+        obsolete_ids = [key for key in stored if key in self._obsolete_ids]
+        keys = obsolete_ids or stored
+        unneeded = (one for key in keys for one in self._list_unneeded(key, stored[key], now_ns))
         chosen = giving_way or [one for one in unneeded if one.id not in self._cloned_ids]
         if not chosen and not (must_pause and self._deleting_count):
             return []
@@ -199,7 +201,9 @@ class Snapshots:
         self._is_pausing |= must_pause
         pooled = (row for row in self._active.values() if row.generation.is_in_pool and must_pause)
         paused = tuple(name for row in pooled for name in list_created(row))
-        return [effects.DeleteSnapshots(chosen, bool(giving_way) or must_pause, paused)]
+        frees_space = bool(giving_way) or must_pause
+        are_obsolete = bool(obsolete_ids) and not giving_way
+        return [effects.DeleteSnapshots(chosen, frees_space, paused, are_obsolete)]
 
     def _choose_giving_way(
         self, stored: Mapping[str, Sequence[api.VolumeBackup]], now: float

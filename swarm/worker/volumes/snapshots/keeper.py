@@ -114,7 +114,7 @@ class SnapshotKeeper:
             await cancel_and_wait(freeing)
 
     async def _free(self, deletion: effects.DeleteSnapshots) -> None:
-        await self._snapshots.delete(deletion.snapshots)
+        await self._snapshots.delete(deletion.snapshots, is_wanted=deletion.are_obsolete)
         if deletion.frees_space:
             await self._pool.reclaim_all_space()
             await self._report_room()

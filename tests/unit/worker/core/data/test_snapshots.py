@@ -1,5 +1,7 @@
 """When an agent takes snapshots, when they expire, and in which order they give way."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from swarm import api
@@ -9,6 +11,8 @@ from swarm.worker.core import effects, events
 from swarm.worker.core.data.retention import list_expired
 from swarm.worker.core.data.snapshots import Snapshots
 from swarm.worker.core.retries import Retries
+from swarm.worker.volumes.pool.snapshot_store import SnapshotStore
+from swarm.worker.volumes.snapshots.keeper import SnapshotKeeper
 
 GIB = 1 << 30
 HOUR_S = 3600.0
@@ -199,9 +203,10 @@ def test_writer_that_would_fill_the_disk_waits_for_the_room():
 
 def test_failed_deletion_is_tried_again():
     node = Node(at(0), obsolete=["d"])
-    assert node.give() == [effects.DeleteSnapshots([at(0)])]
+    deletion = effects.DeleteSnapshots([at(0)], are_obsolete=True)
+    assert node.give() == [deletion]
     assert node.give(events.SnapshotsDeleted("busy")) == []
-    assert node.give(after_s=1) == [effects.DeleteSnapshots([at(0)])]
+    assert node.give(after_s=1) == [deletion]
 
 
 def test_snapshot_doesnt_expire_under_a_restore():
@@ -210,3 +215,13 @@ def test_snapshot_doesnt_expire_under_a_restore():
     assert node.give() == []
     node.assign()
     assert node.give() == [effects.DeleteSnapshots([at(0)])]
+
+
+@pytest.mark.parametrize(("obsolete", "refused"), [([], ["0"]), (["d"], [])])
+async def test_former_standby_takes_its_snapshots_again(tmp_path, obsolete, refused):
+    node = Node(at(0), at(1), hour=99, obsolete=obsolete)
+    node.active = {}
+    store = Mock(snapshots=SnapshotStore(Mock(exists=False), tmp_path))
+    (deletion,) = node.give()
+    await SnapshotKeeper(store, Mock(), Mock()).perform_effect(deletion)
+    assert store.snapshots.list_deleted("d") == refused
