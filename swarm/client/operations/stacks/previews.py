@@ -122,9 +122,13 @@ def remove_preview_data(client: Client, name: str) -> list[str]:
 
     The volumes go last, because only they still say that the stack is a preview.
     """
-    volumes = [one for one in client.volumes.list().volumes if one.owner.name == name]
+
+    def is_own(owner: api.DatasetOwner) -> bool:
+        return owner.is_stack and owner.name == name  # A service may have a stack's name.
+
+    volumes = [one for one in client.volumes.list().volumes if is_own(one.owner)]
     for found in client.volumes.list_generations(name) if volumes else ():
-        if found.owner.name == name and found.state != api.GENERATION_STATE_CURRENT:
+        if is_own(found.owner) and found.state != api.GENERATION_STATE_CURRENT:
             retry_while_in_use(lambda found=found: remove_generation(client, found))
     # A user may have copied a volume to keep it. Such a copy is in the dataset of its original.
     own = [one for one in volumes if one.name.startswith(f"{name}_") or is_anonymous_name(one.name)]

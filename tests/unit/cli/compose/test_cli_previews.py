@@ -53,8 +53,9 @@ class Managers(DeployingManagers):
         return api.ListTransfersResponse(transfers=[self.clone])
 
     def ListGenerations(self, request, _context):
-        older = api.GenerationView(id="older", owner={"name": request.name})
-        return api.ListGenerationsResponse(generations=[older])
+        older = api.GenerationView(id="older", owner={"name": request.name, "is_stack": True})
+        of_service = api.GenerationView(id="of a service", owner={"name": request.name})
+        return api.ListGenerationsResponse(generations=[older, of_service])
 
     def RemoveVolumes(self, request, _context):
         self.removed += (one.name or one.generation_id for one in request.volumes)
@@ -175,6 +176,7 @@ def test_failed_clone_is_removed(managers):
 
 def test_removal_frees_only_a_previews_data(managers):
     managers.volumes += [volume_of("shop", "shop_data"), volume_of("pr-1", "saved")]
+    managers.volumes.append(api.Volume(name="a" * 64, node_id="m1", owner={"name": "pr-1"}))
     managers.run(*PREVIEW)
     done = managers.swarmctl("stack", "rm", "pr-1", "shop")
     assert (done.code, managers.removed) == (0, ["older", "pr-1_data"])

@@ -57,7 +57,9 @@ def _overlaps(name: str, others: Collection[str]) -> bool:
 def _mark_data(view: View, transaction: api.Transaction, stack: str, source: str) -> None:
     """Mark the data that a preview has made by itself, which must stay a preview's data."""
     replaced = {one.replace.dataset.id: one.replace.dataset for one in transaction.changes}
-    for row in (one for one in rows.of_owner(view, stack) if not one.cloned_from):
+    for row in (
+        one for one in rows.of_owner(view, stack) if one.owner.is_stack and not one.cloned_from
+    ):
         if row.id in replaced:
             replaced[row.id].cloned_from = source
         else:

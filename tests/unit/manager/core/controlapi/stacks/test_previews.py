@@ -416,3 +416,12 @@ def test_stack_that_waits_for_the_clone_is_noticed(cluster):
     cluster.deploy(ROOT, "pr-2", spec_of("pr-2_web", mount("pr-1_data")))
     with pytest.raises(InvalidRequest, match="pr-2_web mounts pr-1_data"):
         cluster.preview(spec_of("pr-1_web", mount("pr-1_data")))
+
+
+def test_service_with_a_previews_name_keeps_its_data_unmarked(cluster):
+    cluster.preview()
+    row = data_of("pr-1", "notes")
+    row.owner.is_stack = False
+    cluster.add_rows(row)
+    cluster.remove("pr-1")
+    assert find_source(cluster.store, "pr-1") == ""
