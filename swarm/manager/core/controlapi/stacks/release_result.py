@@ -9,6 +9,7 @@ from swarm import api
 from swarm.manager.core.allocator.revision import runs_alike
 from swarm.manager.core.orchestrator.health.health_criteria import criteria_of
 from swarm.manager.core.orchestrator.health.visits import plan_visit
+from swarm.manager.core.scheduler.filters import Reason
 from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_held_stack
 from swarm.model.services.health import (
@@ -150,6 +151,8 @@ def _describe_health(
         return _failed(f"{name} was rolled back automatically")
     if phase is Phase.CONVERGED:
         return _SUCCEEDED
+    if phase is Phase.UNPLACED and Reason.TRANSFER in service.pending.filters:
+        return _in_progress(f"{name} waits for its data")
     if phase in _FAILURE_BY_PHASE:
         return _failed(_FAILURE_BY_PHASE[phase].format(name))
     if broken := next((replica for replica in health.replicas if replica.is_broken), None):

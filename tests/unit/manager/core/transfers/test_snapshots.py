@@ -3,9 +3,10 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi.stacks.release_result import result_of
 from swarm.manager.core.datasets import snapshots
 from swarm.manager.core.errors import InvalidRequest
-from swarm.manager.core.transfers.steps import assignments_of_node
+from swarm.manager.core.transfers.steps import assignments_of_node, steps_of
 from swarm.model.limits import STEP_STALL_S
 from swarm.model.snapshots import holds_release
 from tests.support.cores.data_cluster import add_target, db
@@ -134,6 +135,24 @@ def test_label_brings_data_into_the_pool_before_the_release():
     assert [files_of(cluster, one) for one in cluster.pools.list_snapshots()] == [
         {"g_data": ["row"]}
     ]
+
+
+def test_release_is_in_progress_while_its_data_moves():
+    cluster = one_machine()
+    cluster.deploy(db("g_data:/d"), app("v1"))
+    cluster.held.add("send")
+    asking = app("v1")
+    asking.annotations.labels["swarm.snapshots"] = "true"
+    cluster.deploy(db("g_data:/d"), asking)
+    ((_, step), *_) = steps_of(cluster.store, *cluster.list_transfers())
+    cluster.change_node("a", lambda node: node.description.step_results.add(step_id=step.id))
+    cluster.pass_time(12)
+    assert "is being moved" in cluster.store.service_by_name("g_db").pending.message
+    result = result_of(cluster.store, cluster.store.releases_of("g")[-1], cluster.now_ns)
+    assert result.state == api.RELEASE_STATE_IN_PROGRESS
+    cluster.release_steps()
+    cluster.pass_time(30)
+    assert cluster.store.releases_of("g")[-1].result.state == api.RELEASE_STATE_SUCCEEDED
 
 
 def test_failed_move_into_the_pool_ends_the_wait():
