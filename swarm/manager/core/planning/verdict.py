@@ -13,7 +13,7 @@ from swarm.manager.core.allocator.protections import list_bypasses
 from swarm.manager.core.controlapi.networks.certificates import list_uncertified
 from swarm.manager.core.controlapi.networks.isolation import is_isolated
 from swarm.manager.core.controlapi.ownership import find_source
-from swarm.manager.core.controlapi.stacks.release_result import result_of
+from swarm.manager.core.controlapi.stacks.release_result import result_of, specs_of
 from swarm.manager.core.controlapi.stacks.releases import may_have_changed_data, rollback_target
 from swarm.manager.core.controlapi.stacks.serving import (
     find_running_releases,
@@ -168,11 +168,19 @@ def _advise_on_rollback(view: View, failed: api.Release, *, needs_code: bool) ->
     stack, good = failed.stack, rollback_target(view, failed.stack)
     if good is None:
         return ""
-    advice = [f"To go back, run `swarmctl stack rollback {stack}`."] if needs_code else []
+    # A rollback changes nothing then. Its specs may differ from the target's, as it keeps domains.
+    is_back = failed.rollback_to == good.number or specs_of(view, failed) == specs_of(view, good)
+    offers_code = needs_code and not is_back
+    advice = [f"To go back, run `swarmctl stack rollback {stack}`."] if offers_code else []
     has_way_back = not failed.with_data and snapshots.can_return_to(view, good)
     if has_way_back and may_have_changed_data(view, good):
         command = f"swarmctl stack rollback --with-data {stack}"
-        advice.append(f"It may have changed the data. To undo that too, run `{command}`.")
+        advice.append(
+            f"The code is already that of release {good.number}. To return its data too,"
+            if is_back
+            else "The release may have changed the data. To undo that too,"
+        )
+        advice.append(f"run `{command}`.")
     return " ".join(advice)
 
 

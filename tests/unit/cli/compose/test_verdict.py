@@ -17,8 +17,8 @@ from tests.support.cores.verdicts import Shop, check_stack
 
 URL = "https://shop.example.com"
 UNDO = (
-    "To go back, run `swarmctl stack rollback g`. It may have changed the data. To undo that too, "
-    "run `swarmctl stack rollback --with-data g`."
+    "To go back, run `swarmctl stack rollback g`. The release may have changed the data. To undo "
+    "that too, run `swarmctl stack rollback --with-data g`."
 )
 PAUSED = "Release 2 has failed, because the update of g_web paused."
 SERVES = f"g: release 1 serves {URL}."

@@ -75,6 +75,20 @@ def test_site_that_answers_without_its_database_is_down(shop):
     assert not any(view.is_serving for view in check_stack(shop, "g").releases)
 
 
+def test_failed_rollback_is_not_advised_again(shop):
+    shop.forced_status = 500
+    shop.release("v2")
+    shop.roll_back_to(1)
+    shop.pass_time(80)
+    assert texts(shop, "g")[0].endswith(
+        "Release 3 has failed. The code is already that of release 1. To return its data too, run "
+        "`swarmctl stack rollback --with-data g`."
+    )
+    shop.roll_back_with_data()
+    shop.pass_time(80)
+    assert texts(shop, "g")[0].endswith("Release 4 has failed.")
+
+
 def test_stopped_site_is_down_but_a_stopped_worker_is_not(shop):
     shop.release("v1", spec("g_worker"))
     scale(shop, "g_worker", 0)
