@@ -22,6 +22,7 @@ from swarm.local import partition, processes, record
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
 from swarm.model.nodes.runtimes import RUNTIME_HELP
+from swarm.model.text import format_count
 
 _COLUMNS: Columns[clusters.NodeState] = (
     Column("Name", "NAME", lambda one: one.node.name),
@@ -91,7 +92,8 @@ def up(
             ",".join(allow),
             metrics=metrics,
         )
-    click.echo(f"The cluster is ready: {len(made.nodes)} nodes, runtime {made.runtime}")
+    nodes = format_count(len(made.nodes), "node")
+    click.echo(f"The cluster is ready: {nodes}, runtime {made.runtime}")
     click.echo(f"Published ports answer on {made.nodes[0].host}, and on localhost if free there")
     if metrics:
         click.echo(
