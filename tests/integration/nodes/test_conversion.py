@@ -107,7 +107,10 @@ def test_restored_cluster_has_its_passwords_and_its_key(machines: Machines) -> N
     n1, n2 = machines.all.values()
     start_swarmd(n1, n2)
     restore = "swarmctl cluster restore --advertise-addr eth0 --password-file passphrase"
-    run_script(n1, f"{restore} --volumes swarm.backup")
+    said = run_script(n1, f"{restore} --volumes swarm.backup 2>&1 || echo Exit code $?")
+    assert "Service site_web runs again." in said
+    # No proxy runs here, so the site fails as soon as it has domains.
+    assert ("Exit code 1" in said) == ("no service publishes port 443" in said), said
     check_chat(n1)
     is_labelled = read_routes(n1).get("traefik.http.routers.site_web-80.middlewares")
     assert is_labelled == "site_login" or has_protected_domains(n1)
