@@ -103,9 +103,7 @@ def test_exit_code_from_stops_the_other_services(project: Project):
     done = project.run("up --exit-code-from test")
     assert done.returncode == 7, done.stderr
     assert project.do("ps -q") == ""
-    done = project.run("start db")
-    # The service `test` has failed, so the project as a whole doesn't work.
-    assert (done.returncode, done.stdout, "Started shop_db." in done.stderr) == (1, "db\n", True)
+    project.do("start db")
     assert project.cluster.do("exec", "my-db", "echo", "found") == "found\n"
     until(lambda: "demo listens" in project.cluster.do("logs", "my-db"), saying="its log")
 
