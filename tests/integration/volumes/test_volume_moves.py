@@ -282,7 +282,9 @@ class RawPipe:
 
     async def open(self, **first: Any) -> grpc.StatusCode:
         self._calls.append(VolumePeerStub(self._channel).Pipe())
-        await self._calls[-1].write(api.PipeRequest(**first))
+        # A refusal can arrive before the first message has left. The call's code then has it.
+        with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
+            await self._calls[-1].write(api.PipeRequest(**first))
         try:
             await self._calls[-1].read()
         except grpc.aio.AioRpcError as error:
