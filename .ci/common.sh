@@ -12,13 +12,13 @@ set_up() {
   local debian conda downloads
   "$(deploy/python)" deploy/environment.py --dev
   { read -ra debian && read -ra conda; } < <(.venv/bin/python -m tests.support.needs)
-  { .venv/bin/python tools/ui/vendor.py --install && install_conda_packages "${conda[@]}"; } &
+  export PATH="$PATH:$PWD/.venv-tools/bin"
+  { install_conda_packages "${conda[@]}" && .venv/bin/python tools/ui/vendor.py --install; } &
   downloads=$!
   if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
     install_debian_packages "${debian[@]}"
   fi
   wait $downloads
-  export PATH="$PATH:$PWD/.venv-tools/bin"
 }
 
 install_debian_packages() (

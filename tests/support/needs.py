@@ -134,7 +134,8 @@ NEEDS = {
     "wg": Need("wireguard-tools"),
     "wireguard-go": Need("wireguard-go"),
     "zsh": Need("zsh"),
-    # Debian lacks Traefik, and has old versions of the other two.
+    # Debian lacks Traefik, and has old versions of the others.
+    "node": Need(conda="nodejs=26"),
     "caddy": Need(conda="caddy=2.11.2"),
     "docker-compose": Need(conda="docker-compose=5.5.1"),
     "traefik": Need(conda="traefik=3.7.1"),
