@@ -45,7 +45,7 @@ _IDLE_S = 20.0
 _COUNTED_RUNS, _COUNTING_S = 3, 8.0
 # Overlapping updates begin this far apart, so that their builds don't compete.
 _OVERLAP_PAUSE_S = 10.0
-_BASE = "python:3.13-slim"
+_BASE = "python:3.15-slim"
 _DOCKERFILE = f'FROM {_BASE}\nCOPY main.py /\nCMD ["python3", "-S", "/main.py"]\n'
 _PROGRAM = """import os, signal, socketserver, time
 

@@ -170,7 +170,7 @@ install_packages() {
 
 make_environment() {
     [ -z "$venv" ] || return 0
-    python=$("$here/python")
+    python=$("$here/python" --node)
     set -- "$python" "$here/environment.py"
     [ -z "$wheel" ] || set -- "$@" --wheel "$wheel"
     build=$("$@" --print-id)

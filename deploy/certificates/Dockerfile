@@ -1,6 +1,6 @@
 # The certificate service of deploy/traefik.yml.
 # `addon enable` sets this argument to the tag's newest digest.
-ARG BASE=docker.io/library/python:3.13-slim
+ARG BASE=docker.io/library/python:3.15-slim
 
 FROM ${BASE}
 WORKDIR /app

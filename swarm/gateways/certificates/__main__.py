@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import json
 import logging
 import os
@@ -145,8 +146,8 @@ def _trust_only(root: str) -> str | bool:
     """Return the `verify` with which `requests` trusts only these PEM certificates, if any."""
     if not root:
         return True
-    # The library needs a file, but our disk is read-only.
-    file = Path(f"/proc/self/fd/{os.memfd_create('root')}")
+    # The library needs a file, but our disk is read-only. Some Pythons lack os.memfd_create.
+    file = Path(f"/proc/self/fd/{ctypes.CDLL(None).memfd_create(b'root', 0)}")
     file.write_text(root)
     return str(file)
 

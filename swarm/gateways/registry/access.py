@@ -10,6 +10,7 @@ import time
 
 from swarm import api
 from swarm.client import Client, SwarmError
+from swarm.host.descriptors import memfd_create
 from swarm.security.certificates import REGISTRY_LIFETIME, create_request
 
 # The minimum time between requests for the registry's settings. Any unauthenticated connection
@@ -73,7 +74,7 @@ class Access:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         # The ssl module loads keys only from files. Use a memfd to keep the private key off the
         # disk.
-        with os.fdopen(os.memfd_create("registry-key"), "wb", buffering=0) as file:
+        with os.fdopen(memfd_create("registry-key"), "wb", buffering=0) as file:
             file.write(certificate_pem + keys.key_pem)
             context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
         return context

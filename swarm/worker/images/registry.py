@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from swarm import api
+from swarm.host.descriptors import memfd_create
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.insecure import InsecureRegistries, plain_http_message, untrusted_message
 from swarm.images.layout import MALFORMED, Descriptor, ImageDamaged, Layout
@@ -233,7 +234,7 @@ def _auth_file(logins: Mapping[str, Login]) -> Generator[str]:
         else {"auth": login.to_basic()}
         for registry, login in logins.items()
     }
-    descriptor = os.memfd_create("registry-logins")
+    descriptor = memfd_create("registry-logins")
     try:
         os.fchmod(descriptor, 0o600)
         os.write(descriptor, json.dumps({"auths": auths}).encode())

@@ -6,13 +6,13 @@ A process is identified by both its PID and its start time, because PIDs can be 
 from __future__ import annotations
 
 import os
-import signal
 from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from swarm.host.background import wait_readable
+from swarm.host.descriptors import pidfd_open, pidfd_send_signal
 
 
 class ProcessId(NamedTuple):
@@ -43,7 +43,7 @@ def is_paused(process: ProcessId) -> bool:
 def open_pidfd(process: ProcessId) -> int | None:
     """Return a pidfd that the caller must close, or None if the process has exited."""
     try:
-        descriptor = os.pidfd_open(process.pid)
+        descriptor = pidfd_open(process.pid)
     except OSError:
         return None
     if is_alive(process):
@@ -62,7 +62,7 @@ def send_signal(process: ProcessId, number: int) -> None:
         return
     try:
         with suppress(ProcessLookupError):
-            signal.pidfd_send_signal(descriptor, number)
+            pidfd_send_signal(descriptor, number)
     finally:
         os.close(descriptor)
 

@@ -29,6 +29,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm.host.background import cancel_and_wait
+from swarm.host.descriptors import memfd_create
 from swarm.host.uninterrupted import uninterrupted
 from swarm.model.containers.oom_scores import HELPER_OOM_SCORE
 from swarm.model.limits import PIPE_CHUNK_BYTES_MAX
@@ -189,7 +190,7 @@ class Sandbox:
                 passed.callback(os.close, writer)
                 fd_by_flag = {"--info-fd": writer}
                 if self.admin_ioctls:
-                    fd_by_flag["--seccomp"] = program = os.memfd_create("seccomp")
+                    fd_by_flag["--seccomp"] = program = memfd_create("seccomp")
                     passed.callback(os.close, program)
                     os.pwrite(program, compile_filter(self.admin_ioctls), 0)
                 flags = [word for flag, fd in fd_by_flag.items() for word in (flag, str(fd))]

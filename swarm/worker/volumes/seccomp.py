@@ -13,6 +13,7 @@ import platform
 from collections.abc import Collection
 from functools import cache
 
+from swarm.host.descriptors import memfd_create
 from swarm.worker.drivers.oci.seccomp import NAMESPACE_FLAGS
 from swarm.worker.drivers.oci.system_calls import ALLOWED_BY_MACHINE, ALWAYS_ALLOWED
 from swarm.worker.volumes.outcome import StepFailed
@@ -56,7 +57,7 @@ def compile_filter(ioctls: Collection[int]) -> bytes:
     library.seccomp_init.restype = ctypes.c_void_p
     # With ENOSYS, the C library falls back from clone3 to clone, whose flags a filter can see.
     context = ctypes.c_void_p(library.seccomp_init(_ERRNO | errno.ENOSYS))
-    with os.fdopen(os.memfd_create("seccomp"), "rb") as program:
+    with os.fdopen(memfd_create("seccomp"), "rb") as program:
         # A rule fails if the machine lacks its call. That call then stays forbidden.
         for name, comparison in rules:
             number = library.seccomp_syscall_resolve_name(name.encode())

@@ -108,7 +108,7 @@ def test_upgrade_brings_new_images_and_undoes_a_bad_one(site: SshSite, tmp_path:
 
     upgrade, good = "swarmctl cluster upgrade", release_traefik("/^accessLog/d")
     # A space gives the base a new digest.
-    kind, manifest = Registry.blobs[Registry.tags[base := "library/python:3.13-slim"]]
+    kind, manifest = Registry.blobs[Registry.tags[base := "library/python:3.15-slim"]]
     Registry.tags[base] = f"sha256:{sha256(manifest + b' ').hexdigest()}"
     Registry.blobs[Registry.tags[base]] = kind, manifest + b" "
     site.run(f"{upgrade} --plan", exit_code=2)

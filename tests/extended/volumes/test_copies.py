@@ -175,8 +175,9 @@ async def test_reflink_goes_back_to_the_old_node_as_a_change(pair: Pair):
     data = await take_over(new)
     await pair_up(new, old)
     # btrfs-progs 6.2 can't clone from a snapshot that its own node has taken.
-    with (data / "large").open("rb") as source, (data / "clone").open("wb") as target:
-        os.copy_file_range(source.fileno(), target.fileno(), MIB)
+    await asyncio.to_thread(
+        subprocess.check_call, ["cp", "--reflink=always", data / "large", data / "clone"]
+    )
     (data / "large").unlink()
     assert await send_copy(new) == ""
     assert describe_tree(find_copy(old)) == describe_tree(data)

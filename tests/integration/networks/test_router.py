@@ -25,6 +25,7 @@ import dns.query
 import pytest
 
 from swarm import api
+from swarm.host.descriptors import pidfd_open
 from swarm.model.cluster.scale import Scale
 from swarm.model.limits import (
     CONNECTIONS_OF_STRANGERS,
@@ -1002,7 +1003,7 @@ def destroy_wireguard(node: Node) -> None:
         return
     (pid,) = subprocess.check_output(["pgrep", "-f", f"^wireguard-go {control.stem}$"]).split()
     # A dying wireguard-go may lose its device before it frees the sockets that the next one needs.
-    descriptor, exited = os.pidfd_open(int(pid)), select.poll()
+    descriptor, exited = pidfd_open(int(pid)), select.poll()
     exited.register(descriptor, select.POLLIN)
     os.kill(int(pid), signal.SIGKILL)
     assert exited.poll(TIMEOUT_S * 1000)

@@ -78,7 +78,7 @@ def _write_python_image(archive: Path, root: str, is_bare: bool) -> None:
         "REQUESTS_CA_BUNDLE=/root.crt",
         *("PIP_BREAK_SYSTEM_PACKAGES=1", "PIP_NO_INDEX=1", f"PIP_FIND_LINKS={wheels}"),
     ]
-    write_image(archive, "python:3.13-slim", files, scripts, {"Env": variables})
+    write_image(archive, "python:3.15-slim", files, scripts, {"Env": variables})
 
 
 def _list_wheel_libraries() -> list[Path]:

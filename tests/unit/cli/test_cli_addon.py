@@ -29,7 +29,7 @@ from tests.support.https.own_certificates import INTERMEDIATE, ROOT, issue
 HTTPS = ("addon", "enable", "https")
 OWN_AUTHORITY = "https://ca.example.com/acme"
 UPGRADE = ("cluster", "upgrade")
-TRAEFIK, PYTHON = "traefik:v3.7", "docker.io/library/python:3.13-slim"
+TRAEFIK, PYTHON = "traefik:v3.7", "docker.io/library/python:3.15-slim"
 FIRST, GOOD, BAD = (f"sha256:{64 * digit}" for digit in "123")
 
 
@@ -461,7 +461,7 @@ def test_labels_of_a_deployer_give_no_values(managers):
 
 
 def test_exported_stack_is_replaced_only_with_consent(managers, swarmctl, monkeypatch):
-    managers.add_image("python:3.13-slim")
+    managers.add_image("python:3.15-slim")
     managers.run(*HTTPS, "--yes")
     _, *deploy = swarmctl("addon", "export", "https", "my/files").out.split("`")[1].split()
     assert "already exists" in managers.refuse("addon", "export", "https", "my/files")

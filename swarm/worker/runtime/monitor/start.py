@@ -14,6 +14,7 @@ import subprocess
 import termios
 from typing import Any, NamedTuple
 
+from swarm.host.descriptors import pidfd_open
 from swarm.worker.runtime.monitor.directory import Directory
 from swarm.worker.runtime.monitor.frames import READ_BYTES, STDERR, STDOUT
 from swarm.worker.runtime.monitor.identity import process_identity
@@ -161,7 +162,7 @@ def _start_container(directory: Directory, launch: dict[str, Any]) -> tuple[int,
 def _wait_for_runtime(process: subprocess.Popen[bytes], timeout_s: float | None) -> int:
     """Return the runtime's exit code. Removing the task kills what a timeout leaves behind."""
     # Popen's own timeout polls, which would delay every start.
-    descriptor = os.pidfd_open(process.pid)
+    descriptor = pidfd_open(process.pid)
     has_ended, _, _ = select.select([descriptor], [], [], timeout_s)
     os.close(descriptor)
     if not has_ended:

@@ -183,7 +183,7 @@ async def test_stop_error_explains_that_the_task_changed_user(
     await runtime.start("t1")
     before = open_files()
     with monkeypatch.context() as patched:
-        patched.setattr(signal, "pidfd_send_signal", refuse)
+        patched.setattr("swarm.worker.runtime.processes.pidfd_send_signal", refuse)
         with pytest.raises(
             RuntimeFailed, match="runs as another user now, for example through sudo"
         ):
