@@ -11,7 +11,7 @@ _SECONDS = r"([0-9]{1,10})(?:\.([0-9]+))?"
 _FRACTION = r"\.([0-9]+)"
 # Shorter numbers are more likely a time without its colon, or a date without its hyphens.
 _UNIX_TIME = r"[0-9]{9,10}(\.[0-9]+)?"
-_TIME_OF_DAY = r"[0-9]{1,2}(:[0-9]{2}){1,2}"
+_TIME_OF_DAY = r"([01]?[0-9]|2[0-3])(:[0-9]{2}){1,2}"
 _LAST_NS = 2**63 - 1
 
 
