@@ -80,7 +80,7 @@ class SignedUpdates:
 
 
 class _Settings(ConfigResolver):
-    """Has a TTL for each change. Lexicon's own class would replace a TTL of 0 with an hour."""
+    """Has a TTL for each change, which can be 0."""
 
     ttl: Any = None
 
