@@ -51,6 +51,8 @@ _SHRINK_DELAY_S = 15.0  # After a growth, a task has this long to try its write 
 _FAILED_SHRINK_DELAYS = 8  # A failed attempt may have moved much data.
 # The pool keeps this share of the node's free space, and less while an image needs the room.
 SHARE, _SHARE_WITH_IMAGE = 1 / 2, 1 / 16
+# Growing takes a commit, which a busy writer delays. So it gets room for this long, if possible.
+_BURST_S, _SHARE_IN_BURST = 5.0, 7 / 8
 _IMAGE_S = 120.0  # An image is unpacked soon after it has arrived.
 # The kernel frees deleted snapshots in one round, and their empty block groups in the next.
 # Until then, a shrink finds no free space or fails.
@@ -78,6 +80,8 @@ class Pool:
         self._shrink_at = 0.0
         self._gives_way_until = 0.0
         self._had_unallocated = False
+        # The time of the last look at the pool's size, and the bytes that were in use then.
+        self._last_use = (-math.inf, 0)
         self._resize_error = ""
 
     @property
@@ -240,14 +244,21 @@ class Pool:
                 self._shrink_at = time.monotonic() + _FAILED_SHRINK_DELAYS * _SHRINK_DELAY_S
                 return 0
 
+    def _measure_rate(self, used_bytes: int) -> float:
+        """Return the bytes per second by which the pool has filled since the last call."""
+        (then, old_bytes), now = self._last_use, time.monotonic()
+        self._last_use = (now, used_bytes)
+        return (used_bytes - old_bytes) / max(now - then, _POLL_S_MIN)
+
     def _adjust_size(self) -> int:
         if not self.file.is_in_use or self._is_read_only():
             return 0
         self.file.fill_holes()
         size_bytes, room = self.file.path.stat().st_size, room_bytes(self._store)
         limit = self.free_bytes_max or SIZE_BYTES_MIN
-        share = _SHARE_WITH_IMAGE if time.monotonic() < self._gives_way_until else SHARE
         free_bytes, had_unallocated = self.file.measure_free_bytes(), self._had_unallocated
+        share = choose_share(self._measure_rate(size_bytes - free_bytes), free_bytes + room)
+        share = _SHARE_WITH_IMAGE if time.monotonic() < self._gives_way_until else share
         change = plan_change(free_bytes, room, limit, share)
         self._had_unallocated = self._has_unallocated()
         if had_unallocated and not self._had_unallocated:
@@ -312,6 +323,11 @@ def _has_btrfs() -> bool:
 def plan_poll_s(free_bytes: float) -> float:
     """Return the seconds after which free space must be measured again."""
     return max(_POLL_S_MIN, min(free_bytes / _POLL_BYTES_PER_S, _POLL_S_MAX))
+
+
+def choose_share(bytes_per_s: float, total_bytes: int) -> float:
+    """Return the share of the node's free bytes that a pool keeps if it fills at this rate."""
+    return min(max(SHARE, bytes_per_s * _BURST_S / max(total_bytes, 1)), _SHARE_IN_BURST)
 
 
 def plan_change(free_bytes: int, room_bytes: int, limit_bytes: int, share: float) -> int:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarm.worker.volumes.pool.pool import SHARE, plan_change
+from swarm.worker.volumes.pool.pool import SHARE, choose_share, plan_change
 
 GIB = 1 << 30
 
@@ -21,3 +21,11 @@ def test_pool_settles_near_half_of_the_free_space(free_gib: int, room_gib: int, 
 
 def test_pool_never_takes_more_than_the_disks_room():
     assert plan_change(0, 10 << 20, GIB, SHARE) == 0
+
+
+@pytest.mark.parametrize(
+    ("gib_per_s", "total_gib", "share"),
+    [(0, 2, 1 / 2), (-1, 2, 1 / 2), (1, 100, 1 / 2), (1, 8, 5 / 8), (1, 2, 7 / 8), (1, 0, 7 / 8)],
+)
+def test_fast_writer_gets_more_of_the_last_free_space(gib_per_s, total_gib, share):
+    assert choose_share(gib_per_s * GIB, total_gib * GIB) == share
