@@ -21,6 +21,7 @@ from swarm.worker.runtime.driver import RuntimeFailed
 from swarm.worker.volumes.activation import store_manifest
 from swarm.worker.volumes.copying.passes import unsettle_volume
 from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.pool import btrfs
 from swarm.worker.volumes.pool import pool as pool_module
 from swarm.worker.volumes.pool.pool import Pool
 from swarm.worker.volumes.pool.pool_file import is_disk_full
@@ -250,6 +251,23 @@ async def test_pool_grows_to_the_reserve_and_shrinks(disk: Path, monkeypatch: py
             await asyncio.to_thread(run, "btrfs", "filesystem", "sync", pool.root)
         await asyncio.to_thread(until, lambda: pool.file.path.stat().st_size < 700 * MIB)
         assert await pool.check() == ""
+
+
+async def test_room_stays_the_same_during_a_resize(disk: Path, monkeypatch: pytest.MonkeyPatch):
+    async with open_pooled_store(disk / "store") as store:
+        file, resize, seen = store.pool.file, btrfs.resize, []
+
+        def resize_and_measure(*arguments) -> None:
+            seen.append(file.measure_usable_bytes())
+            resize(*arguments)
+            seen.append(file.measure_usable_bytes())
+
+        monkeypatch.setattr(btrfs, "resize", resize_and_measure)
+        monkeypatch.setattr(pool_module, "_SHRINK_DELAY_S", 0)
+        store.pool.free_bytes_max = POOL_FREE_BYTES_DEFAULT
+        await store.pool.adjust_size()
+        assert await store.pool.give_way()
+        assert max(seen) - min(seen) < 64 * MIB
 
 
 async def test_image_and_fallocate_each_get_most_of_the_disk(disk: Path):

@@ -181,9 +181,17 @@ def resize(mount_point: Path, size_bytes: int) -> None:
 
 def measure_unallocated(mount_point: Path) -> int:
     """Return the bytes of the first device that are set aside neither for data nor for metadata."""
-    answer = _call(mount_point, _DEV_INFO, struct.pack("Q", 1))
-    allocated_bytes, total_bytes = struct.unpack_from("24xQQ", answer)
+    allocated_bytes, total_bytes = _read_device(mount_point)
     return total_bytes - allocated_bytes
+
+
+def read_size(mount_point: Path) -> int:
+    """Return the first device's size. While it shrinks, that is already the new one."""
+    return _read_device(mount_point)[1]
+
+
+def _read_device(mount_point: Path) -> tuple[int, int]:
+    return struct.unpack_from("24xQQ", _call(mount_point, _DEV_INFO, struct.pack("Q", 1)))
 
 
 def start_cleaner(folder: Path) -> None:

@@ -127,6 +127,16 @@ class PoolFile:
     def measure_free_bytes(self) -> int:
         return shutil.disk_usage(self.mount_point).free
 
+    def measure_usable_bytes(self) -> int:
+        """Return the free bytes in the pool and around it. A resize doesn't change the sum."""
+        while True:
+            size_bytes = btrfs.read_size(self.mount_point)
+            free_bytes = self.measure_free_bytes() + room.room_bytes(self.path.parent)
+            # During a resize, some of the file belongs neither to the pool nor to the disk.
+            free_bytes += self.path.stat().st_size - size_bytes
+            if btrfs.read_size(self.mount_point) == size_bytes:
+                return free_bytes
+
     def measure_spare(self) -> dict[int, int]:
         """Map the device of the file's disk to the bytes that the pool could give back to it.
 
@@ -153,7 +163,7 @@ def measure_usable_bytes(folder: Path) -> int:
     """Return how many bytes a task can still write to a folder. In a pool, that includes growth."""
     if (file := _find_file(folder)) is None:
         return shutil.disk_usage(folder).free
-    return file.measure_free_bytes() + room.room_bytes(file.path.parent)
+    return file.measure_usable_bytes()
 
 
 def is_disk_full(folder: Path) -> bool:
