@@ -8,6 +8,7 @@ of the names on stdin, a unix socket. The server ends on SIGTERM, or when MARKER
 from __future__ import annotations
 
 import asyncio
+import importlib
 import os
 import pickle
 import signal
@@ -75,8 +76,9 @@ def main(namespace_prefix: str, *descriptors: str) -> None:
     prefer_this_session()
     prefer_this_process()
     task_sockets = TaskSockets(namespace_prefix)
-    # The user `nobody` may not be able to read the modules that dnspython loads on demand.
+    # The user `nobody` may not be able to read the modules that are loaded on demand.
     dns.rdata.load_all_types()
+    importlib.import_module("array")  # `socket.recv_fds` needs it.
     jail.become_nobody()
     asyncio.run(_serve(task_sockets, *map(int, descriptors)))
 
