@@ -6,6 +6,7 @@ examples/shop needs. `images.py FOLDER` writes the shop's two base images into t
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -103,7 +104,8 @@ def write_image(
     # ldd fails for a static program.
     linked = subprocess.run(["ldd", *programs], capture_output=True, text=True, check=False).stdout
     for library in set(re.findall(r"/\S+(?= \(0x)", linked)):
-        content_by_name[f"usr{library.removeprefix('/usr')}"] = Path(library).read_bytes()
+        name = re.sub(r"^lib", "usr/lib", os.path.normpath(library)[1:])
+        content_by_name[name] = Path(library).read_bytes()
     # Some programs need no library, but still need the dynamic loader.
     content_by_name |= {
         f"usr{path}": path.read_bytes() for path in Path("/").glob("lib*/ld-linux*")

@@ -16,7 +16,7 @@ from swarm.model.limits import IMAGE_BYTES_MAX
 if sys.version_info >= (3, 14):
     from compression import zstd
 else:
-    from backports import zstd
+    from backports import zstd  # pyright: ignore[reportMissingModuleSource]
 
 GZIP_MAGIC = b"\x1f\x8b"
 # Reading a damaged stream raises one of these, or an OSError.

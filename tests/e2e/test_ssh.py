@@ -5,7 +5,7 @@ import sysconfig
 from contextlib import closing
 from pathlib import Path
 
-from tests.support.linux.machines import Machines
+from tests.support.linux.machines import PYTHON, Machines
 from tests.support.needs import TRANSFERS, needs
 from tests.support.paths import ROOT
 from tests.support.ssh.faults import find_processes
@@ -14,7 +14,9 @@ from tests.support.ssh.site import SshSite
 pytestmark = needs("ssh", "sshd", "python3-venv", "dockerd", "skopeo", "wg", *TRANSFERS)
 
 # The gate downloads nothing, so the nodes borrow the Python packages of the tests.
-BORROW_PACKAGES = f"SetEnv PIP_NO_INDEX=1 PYTHONPATH={sysconfig.get_path('purelib')}\n"
+BORROW_PACKAGES = (
+    f"SetEnv PIP_NO_INDEX=1 PYTHON={PYTHON} PYTHONPATH={sysconfig.get_path('purelib')}\n"
+)
 
 
 def test_one_command_makes_a_cluster() -> None:

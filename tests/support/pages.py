@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from tests.support.linux.machines import Machine, Machines
+from tests.support.linux.machines import PYTHON, Machine, Machines
 from tests.support.paths import EXAMPLES, ROOT
 
 DOCS = ROOT / "docs"
@@ -100,7 +100,12 @@ class Shell:
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
-        environment = {"HOME": "/root", "PATH": os.environ["PATH"], "TERM": "dumb"}
+        environment = {
+            "HOME": "/root",
+            "PATH": os.environ["PATH"],
+            "TERM": "dumb",
+            "PYTHON": PYTHON,
+        }
         self._process = subprocess.Popen(
             machine.command("bash", "--norc"),
             stdin=subprocess.PIPE,

@@ -52,7 +52,7 @@ def write_keepalived_base(archive: Path) -> None:
 
 
 def _write_python_image(archive: Path, root: str, is_bare: bool) -> None:
-    python, library = Path(sys.executable).resolve(), Path(sysconfig.get_path("stdlib"))
+    python, library = Path(sys.executable).resolve(), Path(sysconfig.get_path("stdlib")).resolve()
     files = [python, *(p for p in library.rglob("*") if not UNUSED_PYTHON.search(str(p)))]
     installed, wheels = ["pip"], archive.with_name("wheels")
     if is_bare:
@@ -74,7 +74,6 @@ def _write_python_image(archive: Path, root: str, is_bare: bool) -> None:
     variables = [
         "PATH=/usr/local/bin:/bin",
         f"PYTHONPATH={sysconfig.get_path('purelib')}",
-        f"LD_LIBRARY_PATH=/usr{sys.base_prefix.removeprefix('/usr')}/lib",
         "REQUESTS_CA_BUNDLE=/root.crt",
         *("PIP_BREAK_SYSTEM_PACKAGES=1", "PIP_NO_INDEX=1", f"PIP_FIND_LINKS={wheels}"),
     ]

@@ -37,6 +37,8 @@ _NEEDED = shlex.join(sorted({str(ROOT), sys.prefix, sys.base_prefix}))
 _TEMPORARY = shlex.join(sorted({"/tmp", "/var/tmp", os.path.realpath(tempfile.gettempdir())}))
 # The host's init dies with the test process, and takes all the host's processes with it.
 _UNSHARE = ("setpriv", "--pdeathsig", "KILL", "--", "unshare", "--mount", "--net", "--uts", "--pid")
+# With this variable, the installer takes the Python for which the tests have packages.
+PYTHON = os.path.realpath(sys.executable)
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 NEW_BOOT_ID = (
     "cd /proc/sys/kernel/random && cat uuid >/run/boot_id && mount --bind /run/boot_id boot_id"
@@ -135,7 +137,7 @@ class Machine:
     def shell(self, script: str) -> str:
         """Run a script in a clean environment, and return its output. No command may fail."""
         env = ("HOME=/root", f"PATH={_PATH}", f"SWARMD_POOL_FREE_BYTES={POOL_FREE_BYTES}")
-        return self.run("env", "-i", *env, "bash", "-ec", script)
+        return self.run("env", "-i", *env, f"PYTHON={PYTHON}", "bash", "-ec", script)
 
     def path(self, path: str) -> Path:
         """Return the path at which this process sees a file of the host."""
