@@ -284,3 +284,24 @@ def test_run_of_the_bad_release_ends_with_the_rollback():
     assert all(map(is_terminal, list_tasks(cluster, "g_migrate")))
     cluster.skip_hours(1)
     assert release_of(cluster, "g_migrate") == {"j1"}
+
+
+def test_unchanged_service_starts_after_its_database(monkeypatch):
+    cluster = shop()
+    changed = db("g_data:/d")
+    changed.task.container.env.append("VERSION=2")
+    cluster.deploy(changed, app("v1"))
+    cluster.pass_time(12)
+    next_state = cluster._next_state
+
+    def start_no_database(task):
+        state = next_state(task)
+        return None if (task.service_name, state) == ("g_db", api.TASK_STATE_RUNNING) else state
+
+    with monkeypatch.context() as patched:
+        patched.setattr(cluster, "_next_state", start_no_database)
+        assert cluster.roll_back_with_data().error == ""
+        cluster.pass_time(12)
+        assert release_of(cluster) == set()
+    cluster.pass_time(12)
+    assert state_of(cluster) == ({"v1"}, ["row"], 3)

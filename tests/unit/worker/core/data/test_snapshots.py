@@ -225,3 +225,27 @@ async def test_former_standby_takes_its_snapshots_again(tmp_path, obsolete, refu
     (deletion,) = node.give()
     await SnapshotKeeper(store, Mock(), Mock()).perform_effect(deletion)
     assert store.snapshots.list_deleted("d") == refused
+
+
+def test_release_whose_snapshot_gave_way_gets_no_later_one():
+    node = Node(id="r", release=2)
+    node.finish(*node.give())
+    node.stored = []
+    assert node.give(node.listed()) == []
+    assert node.report().snapshots[0].error == "Its disk is almost full."
+
+
+def test_full_disk_refuses_a_releases_snapshot():
+    node = Node()
+    node.shed(1.4)
+    assert not node.report().lacks_snapshot_room
+    node.shed(0.9)
+    node.assign(id="r", release=2)
+    assert node.give() == []
+    assert node.report().snapshots[0].error == "Its disk is almost full."
+
+
+@pytest.mark.parametrize(("asked_id", "last"), [("missing", "1"), ("0", "0")])
+def test_nearest_way_back_gives_way_last(asked_id, last):
+    node = Node(at(0, 5), at(1, 6), at(2), hour=2, id=asked_id, state=api.SNAPSHOT_STATE_TAKEN)
+    assert node.shed(0.9)[-1] == [last]
