@@ -342,7 +342,7 @@ swarmctl stack abort shop
 swarmctl service update --label-add swarm.canary=1 --env-add COLOUR=green shop_site
 # Let all updates continue whose canaries wait
 swarmctl stack promote shop
-# Remove a stack. Its volumes stay
+# Remove a stack. Its volumes stay, unless it is a preview
 swarmctl stack rm shop
 # Serve your domains with certificates from Let's Encrypt
 swarmctl addon enable https DOMAIN_EMAIL=you@example.com
