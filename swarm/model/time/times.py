@@ -104,8 +104,9 @@ def _with_zone(moment: datetime, zone: str) -> datetime:
 
 
 def format_local_time(unix_ns: int) -> str:
-    """Return a text such as "2027-01-05 14:05:00 CET"."""
-    return f"{datetime.fromtimestamp(unix_ns // NS_PER_SECOND).astimezone():%Y-%m-%d %H:%M:%S %Z}"
+    """Return a text such as "2027-01-05 14:05:00 CET". It is rounded up, so `--at` finds it."""
+    moment = datetime.fromtimestamp(-(-unix_ns // NS_PER_SECOND)).astimezone()
+    return f"{moment:%Y-%m-%d %H:%M:%S %Z}"
 
 
 def fixed_nano(unix_ns: int) -> str:

@@ -51,6 +51,7 @@ def test_time_is_read_in_the_local_zone(text, moment):
 def test_printed_time_can_be_typed_again():
     assert format_local_time(NOW_NS) == "2027-01-06 10:00:00 CET"
     assert parse_past_time(format_local_time(NOW_NS), NOW_NS) == NOW_NS
+    assert parse_past_time(format_local_time(NOW_NS - 1), NOW_NS) == NOW_NS
 
 
 def test_yesterday_keeps_its_own_offset():
