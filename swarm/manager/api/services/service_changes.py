@@ -49,7 +49,8 @@ class ServiceChanges(ControlRequests):
             path_holders.record_holders(self.store, transaction, questions, paths_by_node or {})
             warnings[:] = warn_of_data(self.store, transaction)
             warnings.extend(warn_of_snapshots(self.store, transaction))
-            warnings.extend(warn_of_interruptions(self.store, transaction))
+            # A deferred change stops its whole stack, so no order of updates avoids a gap.
+            warnings.extend(() if defer else warn_of_interruptions(self.store, transaction))
             warnings.extend(domains.warn_of_changes(self.store, transaction))
             if defer is None:
                 return transaction

@@ -380,8 +380,11 @@ def find_file(
         return next((name for name in backup.volumes if _is_named(name, first, repository)), "")
 
     if not (having := [one for one in found if find_volume(one)]):
-        hint = f"Write VOLUME/PATH, with a volume from `swarmctl backup ls {repository}`."
-        raise InvalidRequest(f"No backup of {repository} has {path}. {hint}", ErrorCode.NOT_FOUND)
+        raise InvalidRequest(
+            f"No backup or snapshot of {repository} has a volume for {path}. Write "
+            f"{repository}:VOLUME/PATH, with a volume from `swarmctl backup ls {repository}`.",
+            ErrorCode.NOT_FOUND,
+        )
     if request.backup_id:
         backup = find_backup(having, request.backup_id, repository)
     else:

@@ -424,8 +424,8 @@ def test_backups_are_looked_for_where_they_went(cluster: DataCluster) -> None:
         ("g_data/a/b", ("g_data", "a/b")),
         ("files/", ("g_files", "")),
         ("/srv/x/../y", ("/srv", "y")),
-        ("typo/a", "No backup of g has typo/a"),
-        ("/srvx", "No backup of g has"),
+        ("typo/a", "of g has a volume for typo/a. Write g:VOLUME/PATH"),
+        ("/srvx", "No backup or snapshot of g has"),
         ("g_data/../../etc", "stay inside its volume"),
     ],
 )
