@@ -360,6 +360,9 @@ def use_machines(made: Machines) -> Generator[list[Node]]:
         for machine in (machine for machine in machines if machine.process.exists()):
             listed = machine.shell("cat /proc/[0-9]*/cgroup || true")
             groups.update(re.findall(r":(/swarm[-_]\S+|/docker/\S+)", listed))
+        for group in groups:  # On cgroup v1, a paused task can't die.
+            with suppress(OSError):
+                Path(f"/sys/fs/cgroup/freezer{group}/freezer.state").write_text("THAWED")
         made.close()
         for group in groups:
             remove_group(group)
