@@ -265,9 +265,12 @@ class Pool:
             # A fallocate that doesn't fit leaves no other trace, and the task will try it again.
             change = max(change, _round_down(min(free_bytes, room // 2)))
         new_bytes = max(SIZE_BYTES_MIN, size_bytes + change)
-        if new_bytes > size_bytes:
+        # A fast writer may soon be paused, and then needs the room that snapshots have freed.
+        if new_bytes > size_bytes or share > SHARE:
             self._shrink_at = time.monotonic() + _SHRINK_DELAY_S
-        elif new_bytes == size_bytes or time.monotonic() < self._shrink_at:
+        if new_bytes == size_bytes or (
+            new_bytes < size_bytes and time.monotonic() < self._shrink_at
+        ):
             return 0
         self.file.resize(new_bytes)
         self._had_unallocated = new_bytes > size_bytes or self._has_unallocated()
