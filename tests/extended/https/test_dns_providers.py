@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Iterator
 
 import pytest
-from lexicon._private.discovery import find_providers
+from lexicon._private.discovery import find_missing_extras, find_providers
 
 from swarm.client.operations.addons.dns_credentials import PROVIDERS
 from swarm.gateways.certificates.dns_check import AddressRecord
@@ -112,5 +112,5 @@ async def test_error_never_quotes_the_key(server: NameServer, provider: str, key
 
 
 def test_providers_are_those_that_the_image_can_use():
-    usable = {name for name, is_usable in find_providers().items() if is_usable}
+    usable = {name for name in find_providers() if not find_missing_extras(name)}
     assert set(PROVIDERS) == usable - {"auto", "ddns"} | {"rfc2136"}
