@@ -395,10 +395,10 @@ async def test_slow_copy_keeps_no_deleted_files(tmp_path: Path, monkeypatch, was
                 assert "has given way" in (await wait_for_copy(node)).error
             # The next copy can start from the last one, unless that has the deleted file.
             assert len(list_snapshots(node)) == (not was_copied)
-            await wait_until(
-                lambda: measure_usable_bytes(data) > (300 if was_copied else 700) * MIB
-            )
             (data / "new").touch()  # A write that finds no room changes the mtime only in memory.
+            # The writer has got all of its room, or only some, if the copy gave way too late.
+            written = (data / "new").stat().st_size
+            await wait_until(lambda: measure_usable_bytes(data) + written > 760 * MIB)
             await check_next_copy(Pair(node, standby, data))
         finally:
             await nodes.close()
