@@ -270,6 +270,22 @@ async def test_room_stays_the_same_during_a_resize(disk: Path, monkeypatch: pyte
         assert max(seen) - min(seen) < 64 * MIB
 
 
+async def test_pool_shrinks_only_after_a_fast_writer(disk: Path, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(pool_module, "_SHRINK_DELAY_S", 0)
+    async with open_pooled_store(disk / "store") as store:
+        pool = store.pool
+        pool.free_bytes_max = POOL_FREE_BYTES_DEFAULT
+        await pool.adjust_size()
+        grown_bytes, pool.free_bytes_max = pool.file.path.stat().st_size, 200 * MIB
+        with monkeypatch.context() as patch:
+            patch.setattr(pool_module, "_SHRINK_DELAY_S", 3600)
+            patch.setattr(pool, "_measure_rate", lambda _: 1000 * MIB)
+            assert await pool.adjust_size() == 0
+        pool._shrink_at = 0
+        await pool.adjust_size()
+        assert pool.file.path.stat().st_size < grown_bytes
+
+
 async def test_image_and_fallocate_each_get_most_of_the_disk(disk: Path):
     def reserve(path: Path) -> bool:
         return not subprocess.run(["fallocate", "-l", "800M", path], check=False).returncode

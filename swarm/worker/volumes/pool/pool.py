@@ -268,9 +268,8 @@ class Pool:
         # A fast writer may soon be paused, and then needs the room that snapshots have freed.
         if new_bytes > size_bytes or share > SHARE:
             self._shrink_at = time.monotonic() + _SHRINK_DELAY_S
-        if new_bytes == size_bytes or (
-            new_bytes < size_bytes and time.monotonic() < self._shrink_at
-        ):
+        shrinks_too_soon = new_bytes < size_bytes and time.monotonic() < self._shrink_at
+        if new_bytes == size_bytes or shrinks_too_soon:
             return 0
         self.file.resize(new_bytes)
         self._had_unallocated = new_bytes > size_bytes or self._has_unallocated()
