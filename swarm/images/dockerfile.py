@@ -309,7 +309,7 @@ def expand(text: str, values: Mapping[str, str]) -> str:
 
     def look_up(match: re.Match[str]) -> str:
         name = match[1] or match[4]
-        known = values[name] if name in values else ""
+        known = values[name] if name in values else ""  # `get` has no limit.
         is_set = name in values if match[2] in ("-", "+") else bool(known)
         if match[2] in ("-", ":-"):
             return known if is_set else expand(match[3], values)
