@@ -10,10 +10,10 @@ from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError, print_warnings
+from swarm.cli.framework.input_files import read_stdin
 from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import remove_command
 from swarm.cli.output.tables import Column, Columns, print_list, time_ago
-from swarm.model.limits import CHANNEL_URL_LENGTH_MAX
 from swarm.model.stacks.stacks import stack_of
 
 _COLUMNS: Columns[api.Channel] = (
@@ -43,10 +43,7 @@ notify = DockerGroup("notify", help="Manage where the cluster reports its proble
 @click.pass_obj
 def add(session: Session, name: str, stack: str | None) -> None:
     client = session.client
-    if sys.stdin.isatty():
-        url = click.prompt("URL", hide_input=True, err=True)
-    else:
-        url = sys.stdin.read(CHANNEL_URL_LENGTH_MAX + 1)
+    url = click.prompt("URL", hide_input=True, err=True) if sys.stdin.isatty() else read_stdin()
     if not url.strip():
         raise CliError(f"No URL was given. Run `swarmctl notify add {name} < FILE`.")
     click.echo(client.channels.create(name, url.strip(), stack=stack or "").name)

@@ -11,9 +11,9 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, TypeAlias, TypeVar, cast
 
 from swarm import api
-from swarm.compose.loading.yaml_text import dump_plain
 from swarm.compose.specs.domains import DOMAINS_KEY, write_domain
 from swarm.compose.specs.service_spec import CONDITIONS
+from swarm.compose.yaml_output import dump_plain
 from swarm.model.containers.security_options import format_security_options
 from swarm.model.docker import enum_names
 from swarm.model.networks.names import list_written_aliases
@@ -169,6 +169,7 @@ class _Writer:
 def _write_container(container: api.ContainerSpec) -> _Section:
     grace_ns = container.stop_grace_period_ns
     has_grace = grace_ns != _DEFAULTS.task.container.stop_grace_period_ns
+    variables = (entry.partition("=") for entry in container.env)
     hosts = (line.split() for line in container.hosts)
     privileges = format_security_options(container.privileges)
     has_profile = container.privileges.seccomp_mode == "custom"
@@ -176,7 +177,7 @@ def _write_container(container: api.ContainerSpec) -> _Section:
         image=container.image.partition("@")[0],
         entrypoint=list(container.command),
         command=list(container.args),
-        environment=dict(entry.split("=", 1) for entry in container.env if "=" in entry),
+        environment={name: value if equals else None for name, equals, value in variables},
         labels=_own_labels(container.labels),
         hostname=container.hostname,
         working_dir=container.dir,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias
 
@@ -12,6 +12,7 @@ Plain: TypeAlias = str | int | float | bool | None
 
 RESET = "!reset"
 OVERRIDE = "!override"
+_KEY_LENGTH_SHOWN = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +72,9 @@ class Mapping:
     def without(self, *keys: str) -> Mapping:
         return replace(self, entries={k: v for k, v in self.entries.items() if k not in keys})
 
+    def only(self, *keys: str) -> Mapping:
+        return replace(self, entries={k: v for k, v in self.entries.items() if k in keys})
+
 
 Node: TypeAlias = Scalar | Listing | Mapping
 
@@ -103,12 +107,24 @@ def locate_path(node: Node, path: list[str | int]) -> Place:
     return place
 
 
+def format_path(path: Iterable[str | int]) -> str:
+    """Return a text such as "services.web.ports[0]" for a message. Long keys are shortened."""
+    steps = (f"[{one}]" if isinstance(one, int) else f".{one[:_KEY_LENGTH_SHOWN]}" for one in path)
+    return "".join(steps).removeprefix(".")
+
+
 def at_path(node: Node, path: tuple[str, ...]) -> Node | None:
     """Return the node at a path of keys, or None if it doesn't exist."""
     found: Node | None = node
     for step in path:
         found = found.get(step) if isinstance(found, Mapping) else None
     return found
+
+
+def text_at(node: Node, key: str) -> str:
+    """Return the text of a mapping's key, or "" if there is no such scalar."""
+    value = node.get(key) if isinstance(node, Mapping) else None
+    return value.text if isinstance(value, Scalar) else ""
 
 
 def map_services(tree: Mapping, change: Callable[[str, Mapping], Mapping]) -> Mapping:

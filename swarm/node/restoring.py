@@ -21,7 +21,7 @@ from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.layout import ImageDamaged, Layout
 from swarm.manager.core.cluster.recovery import choose_backup
 from swarm.manager.core.controlapi.data.backup_targets import check_keys, check_s3_location
-from swarm.manager.storage.backup import Backup, BackupReader
+from swarm.manager.storage.backup import Backup, BackupReader, list_spellings
 from swarm.model.transfers import STATE_REPOSITORY
 from swarm.node.errors import NodeError
 from swarm.node.state import StateFolder
@@ -94,7 +94,7 @@ async def is_same_backup(
     if not settings.location:
         return (await _decrypt(settings, chunks, None)).id == backup_id
     with _as_node_errors():
-        found = await _open_target(settings).read_backups()
+        _, found = await _list_backups(settings)
     return backup_id.startswith(settings.backup_id) and any(one.id == backup_id for one in found)
 
 
@@ -112,9 +112,9 @@ async def _download(settings: api.RestoreSettings, work: Path) -> Source:
     from swarm.worker.images.archive import read_chunks
     from swarm.worker.volumes.backups.state import IMAGES, STATE, download_part
 
-    restic = _open_target(settings, work)
     with _as_node_errors():
-        stored = choose_backup(await restic.read_backups(), settings.backup_id)
+        restic, found = await _list_backups(settings, work)
+        stored = choose_backup(found, settings.backup_id)
         state = await download_part(restic, stored.id, STATE, work)
     backup = await _decrypt(settings, read_chunks(state), None)
     if backup.store.get_by_name(api.BackupTarget, stored.target_name) is None:
@@ -135,7 +135,22 @@ def _folder_of(settings: api.RestoreSettings) -> Path | None:
     return Path(settings.location).resolve() if settings.location.startswith("/") else None
 
 
-def _open_target(settings: api.RestoreSettings, cache: Path | None = None) -> Restic:
+async def _list_backups(
+    settings: api.RestoreSettings, cache: Path | None = None
+) -> tuple[Restic, list[api.VolumeBackup]]:
+    """Open the target with the spelling of the password that fits, and list its backups."""
+    from swarm.worker.volumes.backups.restic import WrongPassword
+
+    usual, other = (
+        _open_target(settings, one, cache) for one in list_spellings(settings.passphrase)
+    )
+    try:
+        return usual, await usual.read_backups()
+    except WrongPassword:
+        return other, await other.read_backups()
+
+
+def _open_target(settings: api.RestoreSettings, password: str, cache: Path | None) -> Restic:
     # Only a restore needs restic's modules in this process.
     from swarm.worker.volumes.backups.restic import Restic
     from swarm.worker.volumes.backups.state import with_state_key
@@ -143,7 +158,7 @@ def _open_target(settings: api.RestoreSettings, cache: Path | None = None) -> Re
     location = settings.location.rstrip("/")
     check_keys(settings.environment)
     repository = api.Repository(
-        name=STATE_REPOSITORY, password=settings.passphrase, environment=settings.environment
+        name=STATE_REPOSITORY, password=password, environment=settings.environment
     )
     if (folder := _folder_of(settings)) is None:
         check_s3_location(location, "a file or folder")

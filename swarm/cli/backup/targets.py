@@ -13,11 +13,10 @@ from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, act_on_each, print_warnings
+from swarm.cli.framework.input_files import read_env_files
 from swarm.cli.framework.passwords import password_file_flag, read_password
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, Columns, print_list, tabulate, time_ago
-from swarm.cli.service.create import read_env_files
-from swarm.cli.service.values import to_map
 from swarm.client import Client
 from swarm.model.quantities import human_size
 from swarm.model.services.settings import BACKUP, BACKUP_KEEP, BACKUP_SCHEDULE, NO_BACKUP
@@ -67,7 +66,7 @@ def add(
     session: Session, password_file: str | None, env_file: Sequence[str], **fields: Any
 ) -> None:
     request = api.CreateBackupTargetRequest(
-        environment=to_map(read_env_files(env_file, session.environment)),
+        environment=read_env_files(env_file, session.environment),
         password=read_password(password_file, confirm=True),
         **fields,
     )
@@ -90,7 +89,7 @@ def add(
 @click.argument("reference", metavar="TARGET")
 @click.pass_obj
 def update(session: Session, env_file: Sequence[str], **fields: Any) -> None:
-    environment = to_map(read_env_files(env_file, session.environment))
+    environment = read_env_files(env_file, session.environment)
     if env_file and not environment:
         raise CliError("The --env-file sets no variable, so nothing was changed.")
     request = api.UpdateBackupTargetRequest(environment=environment, **fields)

@@ -18,11 +18,10 @@ from swarm.cli.cluster.flags import advertise_addr_option, listen_addr_option
 from swarm.cli.framework.command import DockerGroup, LazyCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.flags import docker_bool_option, list_option
+from swarm.cli.framework.input_files import read_env_files
 from swarm.cli.framework.passwords import password_file_flag, read_password
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import time_ago
-from swarm.cli.service.create import read_env_files
-from swarm.cli.service.values import to_map
 from swarm.client import Client
 from swarm.host import regular_file
 from swarm.host.disk import FatalDiskError, fsync_folder, sync_file
@@ -169,7 +168,7 @@ def restore(
             listen_address=listen_addr or "",
             passphrase=read_password(password_file, confirm=False),
             location=location,
-            environment=to_map(read_env_files(env_file, session.environment)),
+            environment=read_env_files(env_file, session.environment),
             backup_id=backup_id,
             is_test_restore=rehearse,
             allow_outbound=allow_outbound,

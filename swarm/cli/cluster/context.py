@@ -14,6 +14,7 @@ import click
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, act_on_each
 from swarm.cli.framework.flags import STRING, docker_bool_option, format_option, quiet_option
+from swarm.cli.framework.input_files import read_stdin
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, Columns, print_list
 from swarm.cli.service.values import comma_separated
@@ -78,7 +79,7 @@ def _ask_for_token() -> str:
     if sys.stdin.isatty():
         token: str = click.prompt("Token", hide_input=True, err=True)
     else:
-        token = sys.stdin.read(TOKEN_BYTES_MAX)
+        token = read_stdin()[:TOKEN_BYTES_MAX]
     read_token(token, "stdin")
     return token.strip()
 

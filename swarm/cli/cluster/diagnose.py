@@ -24,6 +24,7 @@ from swarm import api
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING
+from swarm.cli.framework.input_files import read_text
 from swarm.cli.framework.session import Session
 from swarm.client import SwarmError
 from swarm.security.redaction import redact
@@ -64,7 +65,7 @@ def _collect_files(session: Session, log: str | None) -> dict[str, str]:
         "nodes.json": lambda: _to_json(_describe_nodes(session)),
         "services.json": lambda: _to_json(_describe_services(session)),
         "tasks.json": lambda: _to_json(_describe_tasks(session)),
-        "swarmd.toml": lambda: redact(_config_file().read_text()),
+        "swarmd.toml": lambda: redact(read_text(str(_config_file()), "file")),
         "swarmd.log": lambda: redact(_read_log(log)),
         "check.txt": _run_check,
     }

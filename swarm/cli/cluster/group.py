@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Mapping
 
 import click
@@ -23,6 +22,7 @@ from swarm.cli.framework.flags import (
     list_option,
     option_group,
 )
+from swarm.cli.framework.input_files import read_stdin_line
 from swarm.cli.framework.pruning import ask_at_terminal
 from swarm.cli.framework.session import Session
 from swarm.cli.service.values import int_between
@@ -204,7 +204,7 @@ def _print_join_line(role: str, token: str, address: str) -> None:
 @click.pass_obj
 def join(session: Session, remote: str, token: str | None, **addresses: str | None) -> None:
     if token == "-":  # noqa: S105 - where it comes from
-        token = sys.stdin.readline().strip()
+        token = read_stdin_line()
     if not token:
         raise CliError(
             "A join token is needed. Run 'swarmctl swarm join-token worker' on a manager, "

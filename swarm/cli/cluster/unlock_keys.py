@@ -4,12 +4,14 @@ import sys
 
 import click
 
+from swarm.cli.framework.input_files import read_stdin_line
+
 
 def read_unlock_key() -> str:
     if sys.stdin.isatty():
         key: str = click.prompt("Enter unlock key", prompt_suffix=": ", hide_input=True)
     else:
-        key = sys.stdin.readline()
+        key = read_stdin_line()
     return key.strip()
 
 

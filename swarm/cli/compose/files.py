@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache, cached_property
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -16,10 +16,8 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, list_option, option_group
 from swarm.cli.framework.session import Session
 from swarm.client import SwarmError
-from swarm.client.operations.images.builds import read_file
 from swarm.client.operations.services import services_of, stack_name
 from swarm.client.operations.stacks.stacks import (
-    Reader,
     as_swarm_error,
     new_loader,
     read_project,
@@ -63,14 +61,13 @@ def find_env_files(environment: Mapping[str, str], given: Sequence[str]) -> tupl
     return tuple(given or filter(None, environment.get("COMPOSE_ENV_FILES", "").split(",")))
 
 
-def find_files(
-    environment: Mapping[str, str], env_files: Sequence[str], flag: str = "-f"
-) -> list[str]:
+def find_files(session: Session, env_files: Sequence[str], flag: str = "-f") -> list[str]:
     """Find the Compose files via COMPOSE_FILE, or in the working directory and its parents."""
     from swarm.compose.loader import DEFAULT_FILES, OVERRIDE_FILES
 
     with as_swarm_error():
-        variables = new_loader(environment).read_variables(str(Path.cwd()), env_files)
+        loader = new_loader(session.environment, session.read_file)
+        variables = loader.read_variables(str(Path.cwd()), env_files)
     named = variables.get("COMPOSE_FILE", "")
     if named:
         return named.split(variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep)
@@ -103,7 +100,7 @@ class ComposeOptions:
         project = read_project(
             self._file_paths(),
             self.session.environment,
-            read=self._read,
+            read=self.session.read_file,
             env_files=self.env_files,
             profiles=self.profiles,
             project_folder=self.project_directory or "",
@@ -123,7 +120,7 @@ class ComposeOptions:
         named = self.project_name or self.session.environment.get("COMPOSE_PROJECT_NAME", "")
         if named:
             return named
-        loader = new_loader(self.session.environment, read=self._read)
+        loader = new_loader(self.session.environment, read=self.session.read_file)
         folder = self.project_directory or ""
         with as_swarm_error():
             files = self._file_paths()
@@ -147,7 +144,7 @@ class ComposeOptions:
         if self.ignores_files:
             return None
         with as_swarm_error():
-            return new_loader(self.session.environment, read=self._read).list_services(
+            return new_loader(self.session.environment, read=self.session.read_file).list_services(
                 self._file_paths(),
                 name=self.name,
                 env_files=self.env_files,
@@ -245,13 +242,8 @@ class ComposeOptions:
         except SwarmError:
             raise CliError(f"no such service: {service}") from None
 
-    @cached_property
-    def _read(self) -> Reader:
-        """A file reader with a cache, because a piped Compose file can be read only once."""
-        return cache(read_file)
-
     def _file_paths(self) -> Sequence[str]:
-        return self.files or find_files(self.session.environment, self.env_files)
+        return self.files or find_files(self.session, self.env_files)
 
 
 def _name_origin(view: api.ServiceView) -> str:

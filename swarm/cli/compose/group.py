@@ -272,7 +272,7 @@ def config(
     names_only: bool,
     volumes: bool,
 ) -> None:
-    from swarm.compose.loading.yaml_text import dump
+    from swarm.compose.yaml_output import dump
 
     project = options.load_project(services)
     stack = read_stack(project, project.name)

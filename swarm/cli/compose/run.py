@@ -252,7 +252,8 @@ def _apply_command(
 
 
 def _apply_settings(container: api.ContainerSpec, project: Project, flags: dict[str, Any]) -> None:
-    container.env[:] = merge_env([*container.env, *read_env_flags(flags, project.environment)])
+    given = read_env_flags(flags, project.environment, is_raw=False)
+    container.env[:] = merge_env([*container.env, *given])
     container.labels.update(to_map(flags["label"]))
     container.user = flags["user"] or container.user
     container.dir = flags["workdir"] or container.dir

@@ -118,7 +118,7 @@ def diff(session: Session, name: str, prune: bool, data_from: str | None, **sour
 @file_flags("--compose-file", "-c")
 @click.pass_obj
 def config(session: Session, **sources: Any) -> None:
-    from swarm.compose.loading.yaml_text import dump
+    from swarm.compose.yaml_output import dump
 
     project = _read_project(session, sources)
     print_notes(project.notes)
@@ -175,6 +175,6 @@ def _read_project(session: Session, flags: Mapping[str, Any], name: str = "") ->
         raise CliError(f"--compose-file: {error}") from None
     environment = session.environment
     env_files = find_env_files(environment, flags["env_files"])
-    files = files or find_files(environment, env_files, "-c")
-    profiles = flags["profiles"]
-    return read_project(files, environment, name=name, env_files=env_files, profiles=profiles)
+    files = files or find_files(session, env_files, "-c")
+    options = {"name": name, "env_files": env_files, "profiles": flags["profiles"]}
+    return read_project(files, environment, session.read_file, **options)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import sys
-from pathlib import Path
 
 import click
 
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING
+from swarm.cli.framework.input_files import read_text
 
 password_file_flag = click.option(
     "--password-file", type=STRING, help="Read the password from a file (default: ask for it)"
@@ -24,8 +24,4 @@ def read_password(path: str | None, *, confirm: bool) -> str:
             click.echo("Keep the password that you type now. A restore needs it.", err=True)
         prompt = "Password of the backup"
         return click.prompt(prompt, hide_input=True, confirmation_prompt=confirm, err=True)
-    try:
-        return Path(path).read_text().rstrip("\r\n")
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not a text file"
-        raise CliError(f"cannot read the password file {path}: {reason}") from None
+    return read_text(path, "password file").rstrip("\n")

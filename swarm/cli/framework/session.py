@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache, cached_property
 from typing import TYPE_CHECKING
 
 from swarm.cli.framework.errors import print_warnings
@@ -36,6 +37,13 @@ class Session:
                 warn=lambda warning: print_warnings([warning]),
             )
         return self._client
+
+    @cached_property
+    def read_file(self) -> Callable[[str], bytes]:
+        """A reader that keeps each file, because a pipe can be read only once."""
+        from swarm.client.operations.images.builds import read_file
+
+        return cache(read_file)
 
     def close(self) -> None:
         if self._client is not None:

@@ -10,6 +10,7 @@ import click
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option
+from swarm.cli.framework.input_files import read_stdin
 from swarm.cli.framework.session import Session
 from swarm.client import SwarmError
 from swarm.client.registry_logins import RegistryLogins
@@ -45,7 +46,7 @@ def login(
         warning = "WARNING! Using --password via the CLI is insecure. Use --password-stdin."
         click.echo(warning, err=True)
     if password_stdin:
-        password = sys.stdin.read().rstrip("\r\n")
+        password = read_stdin().rstrip("\n")
     logins = RegistryLogins(session.environment)
     key = server_of(server or "")
     known = None if username or password else logins.get(key)

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import click
 
 from swarm import api
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import CliError, print_warnings
+from swarm.cli.framework.errors import print_warnings
+from swarm.cli.framework.input_files import read_env_files
 from swarm.cli.framework.session import Session
 from swarm.cli.service.change_flags import plan_flags, waiting_flags
 from swarm.cli.service.flags import CREATE, UNSUPPORTED_IN_BOTH, spec_flags
@@ -21,8 +22,6 @@ from swarm.client.operations.images.digests import pin_images
 from swarm.client.operations.names import random_name
 from swarm.client.operations.stacks.domains import require_https
 from swarm.client.registry_logins import registry_auth
-from swarm.compose.loading import envfile
-from swarm.host import regular_file
 
 
 @docker_command(
@@ -56,23 +55,9 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
     return None
 
 
-def read_env_flags(flags: Mapping[str, Any], environment: Mapping[str, str]) -> list[str]:
+def read_env_flags(
+    flags: Mapping[str, Any], environment: Mapping[str, str], *, is_raw: bool = True
+) -> list[str]:
     """Return the variables from --env-file, followed by those from --env."""
-    return read_env_files(flags["env_file"], environment) + resolve_env(flags["env"], environment)
-
-
-def read_env_files(names: Iterable[str], environment: Mapping[str, str]) -> list[str]:
-    """Return the files' variables as NAME=value. Raise CliError if one can't be read or parsed."""
-    variables: list[str] = []
-    for name in names:
-        try:
-            variables += envfile.parse(regular_file.read(name).decode(), environment)
-        except OSError as error:
-            reason = (error.strerror or str(error)).lower()
-            raise CliError(f"open {name}: {reason}") from error
-        except UnicodeDecodeError as error:
-            line = error.object.count(b"\n", 0, error.start) + 1
-            raise CliError(f"env file {name} contains invalid utf8 bytes at line {line}") from error
-        except ValueError as error:
-            raise CliError(f"invalid env file ({name}): {error}") from error
-    return variables
+    found = read_env_files(flags["env_file"], environment, is_raw=is_raw)
+    return [*map("=".join, found.items()), *resolve_env(flags["env"], environment)]

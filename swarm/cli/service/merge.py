@@ -7,16 +7,15 @@ and the sort orders follow cli/command/service/update.go in docker/cli.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from itertools import chain
 from typing import TypeVar
 
 from swarm import api
 from swarm.cli.framework.errors import CliError
+from swarm.cli.service.port_flag import PortRange, join_ports
 from swarm.cli.service.values import to_map
 from swarm.model.containers.file_target import target_path
 from swarm.model.docker.enum_names import PROTOCOL, PUBLISH_MODE
 from swarm.model.networks.networks import parse_host_ip
-from swarm.model.networks.ports import merge_duplicates
 
 _Reference = TypeVar("_Reference", api.SecretReference, api.ConfigReference)
 _Texts = Sequence[str]
@@ -125,15 +124,15 @@ def _match_networks(
     return by_name or (by_id if len(by_id) == 1 else [])
 
 
-def ports(current: _Ports, added: Iterable[_Ports], removed: Iterable[_Ports]) -> _Ports:
+def ports(current: _Ports, added: Sequence[PortRange], removed: Sequence[PortRange]) -> _Ports:
     """Add and remove published ports.
 
     Removals match on protocol, target port and mode, and also on the host IP if one is given.
     """
-    gone = {(_target(port), parse_host_ip(port.host_ip)) for port in chain(*removed)}
+    gone = {(_target(port), parse_host_ip(port.host_ip)) for port in join_ports(removed)}
     kept = (p for p in current if gone.isdisjoint({(_target(p), ""), (_target(p), p.host_ip)}))
     by_text = {_port_text(port): port for port in kept}
-    for port in merge_duplicates(chain(*added)):
+    for port in join_ports(added):
         known = by_text.setdefault(_port_text(port), port)
         known.ipv4_only, known.open = port.ipv4_only, port.open
     return [by_text[text] for text in sorted(by_text)]

@@ -9,11 +9,11 @@ from __future__ import annotations
 import copy
 from collections.abc import Iterator, Mapping, Sequence
 from operator import attrgetter
-from pathlib import Path
 from typing import Any
 
 from swarm import api
 from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.input_files import read_text
 from swarm.cli.service import merge
 from swarm.cli.service.flags import CREATE, FLAGS, UPDATE, Flag, ListFlag
 from swarm.cli.service.values import effective_capabilities, to_map, updated_capabilities
@@ -186,10 +186,7 @@ def _read_privileges(options: Sequence[str]) -> api.Privileges | None:
 
 
 def _read_profile(path: str) -> bytes:
-    try:
-        return Path(path).read_bytes()
-    except OSError as error:
-        raise CliError(f"opening seccomp profile ({path}) failed: {error.strerror}") from None
+    return read_text(path, "seccomp profile").encode()
 
 
 def _any_given(flags: Flags, prefix: str) -> bool:

@@ -1,105 +1,128 @@
-"""The parser for Compose's dotenv format, used by `.env`, `--env-file` and `env_file`."""
+"""The parser for env files in Compose's format, which has quotes, comments and variables.
+
+It reads every env file, except those that Docker takes literally (raw_env.py).
+"""
 
 from __future__ import annotations
 
 import re
 from collections import ChainMap
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple, cast
 
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.loading import interpolation
-from swarm.compose.loading.envfile import lines_of
+from swarm.model.text_files import check_text
 
-_LINE = re.compile(r"\s*(?:export\s+)?([\w.\-\[\]]+)\s*(?:([=:])(.*))?", re.DOTALL)
+_BLANK = r"[^\S\n]"
+_NAME = rf"(?:export{_BLANK}++(?![=:]))?([\w.\-\[\]]++){_BLANK}*+"
+_COMMENTS = re.compile(r"(?:\s++|#.*+)*+")
+_START = re.compile(rf"{_NAME}(?:([=:]){_BLANK}*+|$)", re.MULTILINE)
+_UNQUOTED = re.compile(rf"(.*?)(?:{_BLANK}#.*)?$", re.MULTILINE)
+_QUOTED = {one: re.compile(rf"{one}((?:[^{one}\\]++|\\.)*+){one}", re.DOTALL) for one in "'\""}
+# A comment or the next variable may follow a closing quote. Other text is a part of the value.
+_AFTER_QUOTE = re.compile(rf"{_BLANK}*+$|{_BLANK}++(?:#|{_NAME}=)|#[^'\"\n]*+$", re.MULTILINE)
 _ESCAPES = {"n": "\n", "r": "\r", "t": "\t", '"': '"', "\\": "\\"}
 
 
-def parse(
-    text: str,
-    file: str,
-    variables: Mapping[str, str],
-    unset: dict[str, Place],
-    earlier: Mapping[str, str | None] | None = None,
-) -> dict[str, str | None]:
-    """Parse NAME=VALUE lines, mapping a bare NAME to None.
+class Entry(NamedTuple):
+    name: str
+    place: Place
+    # The value with its variables unexpanded. It is None for a name without a value.
+    literal: str | None
+    # The text to interpolate. It is empty if the value has no variables.
+    template: str = ""
 
-    Values can refer to `variables`, to previous lines and to the variables of `earlier` files.
-    A value that refers to an undefined variable is recorded in `unset`. Raise ComposeError for
-    invalid syntax.
+
+def parse(text: str, file: str) -> Iterator[Entry]:
+    """Yield a file's variables, or raise ComposeError or NotTextError. No error quotes a value.
+
+    `text` comes from `decode_commented`.
     """
-    found: dict[str, str | None] = {}
-    known: dict[str, str] = {}
-    before = {name: value for name, value in (earlier or {}).items() if value is not None}
-    seen = ChainMap(dict(variables), known, before)
-    lines = lines_of(text)
-    number = size = 0
-    while number < len(lines):
-        line, place = lines[number], Place(file, number + 1)
-        number += 1
-        if not line.strip() or line.lstrip().startswith("#"):
-            continue
-        match = _LINE.fullmatch(line)
-        if match is None:
+    start, end, line = 0, 0, 1
+    while (skipped := _COMMENTS.match(text, end)) and skipped.end() < len(text):
+        line += text.count("\n", start, skipped.end())
+        start, place = skipped.end(), Place(file, line)
+        if (named := _START.match(text, start)) is None:
+            check_text(text[start:].partition("\n")[0], file, line)
             raise ComposeError(place, "this line is not in the form NAME=VALUE")
-        name, separator, value = match[1], match[2], (match[3] or "").strip()
-        if not separator:
-            found[name] = None
-            known.pop(name, None)
-            continue
-        if value[:1] in ("'", '"'):
-            count = _lines_of_quotes(value, lines, number)
-            if count < 0:
-                raise ComposeError(place, f"the closing quote of {name} is missing")
-            value = "\n".join([value, *lines[number : number + count]])
-            number += count
-        found[name] = known[name] = _parse_value(name, value, seen, place, unset)
-        size += len(known[name])
-        if size > interpolation.CHARACTERS_MAX:
-            raise ComposeError(place, str(interpolation.TooLongError()))
-    return found
+        if named[2]:
+            entry, end = _parse_value(named[1], place, text, named.end())
+            check_text(entry.literal or "", file, line)
+        else:
+            entry, end = Entry(named[1], place, None), named.end()
+        yield entry
 
 
-def _lines_of_quotes(value: str, lines: Sequence[str], following: int) -> int:
-    """Count a quoted value's continuation lines. Return -1 if the quote is never closed."""
-    if _end_of_quotes(value, value[0], 1) >= 0:
-        return 0
-    for number in range(following, len(lines)):
-        if _end_of_quotes(lines[number], value[0], 0) >= 0:
-            return number + 1 - following
-    return -1
-
-
-def _end_of_quotes(text: str, quote: str, start: int) -> int:
-    position = start
-    while position < len(text):
-        if text[position] == "\\":
-            position += 1
-        elif text[position] == quote:
-            return position
-        position += 1
-    return -1
-
-
-def _parse_value(
-    name: str, value: str, variables: Mapping[str, str], place: Place, unset: dict[str, Place]
-) -> str:
-    if value.startswith("'"):
-        # Single-quoted values are literal, except for escaped quotes.
-        return value[1 : _end_of_quotes(value, value[0], 1)].replace("\\'", "'")
-    if value.startswith('"'):
-        inner = value[1 : _end_of_quotes(value, value[0], 1)]
-        # An escaped dollar sign becomes $$ so that interpolation leaves it alone.
-        value, literal = _decode_escapes(inner, "$$"), _decode_escapes(inner, "$")
+def _parse_value(name: str, place: Place, text: str, start: int) -> tuple[Entry, int]:
+    """Return the entry whose value begins at `start`, and the position after it."""
+    quote = text[start : start + 1]
+    match = _QUOTED.get(quote, _UNQUOTED).match(text, start)
+    if match is None:
+        raise ComposeError(place, f"the closing quote of {name} is missing")
+    if quote not in _QUOTED:
+        literal = template = match[1].rstrip()
+    elif not _AFTER_QUOTE.match(text, match.end()):
+        raise ComposeError(
+            place,
+            f"{name} has text after its closing quote. Write a {quote} inside the value as "
+            f"\\{quote}, and begin a comment with #.",
+        )
+    elif quote == "'":
+        literal, template = match[1].replace("\\'", "'"), ""
     else:
-        value = literal = re.split(r"\s#", value, maxsplit=1)[0].rstrip()
-    try:
-        return interpolation.expand_value(value, variables, place, name, unset)
-    except interpolation.TooLongError as error:
-        raise ComposeError(place, str(error)) from None
-    except interpolation.InvalidTemplateError:
-        return literal
+        # An escaped dollar sign becomes $$ so that interpolation leaves it alone.
+        literal, template = _decode_escapes(match[1], "$"), _decode_escapes(match[1], "$$")
+    return Entry(name, place, literal, template if "$" in template else ""), match.end()
 
 
 def _decode_escapes(text: str, dollar: str) -> str:
     escapes = _ESCAPES | {"$": dollar}
     return re.sub(r"\\(.)", lambda m: escapes.get(m[1], m[0]), text, flags=re.DOTALL)
+
+
+def evaluate(
+    entries: Iterable[Entry],
+    variables: Mapping[str, str],
+    unset: dict[str, Place],
+    earlier: Mapping[str, str] | None = None,
+) -> dict[str, str | None]:
+    """Return the values of a file's entries. A name that has none maps to None.
+
+    Values can refer to `variables`, to previous entries and to the variables of `earlier` files.
+    An undefined variable is recorded in `unset`. Raise ComposeError if a required one is missing.
+    """
+    found: dict[str, str | None] = {}
+    known: dict[str, str] = {}
+    seen = ChainMap(*cast("list[dict[str, str]]", [variables, known, earlier or {}]))
+    size = 0
+    for entry in entries:
+        if entry.literal is None:
+            found.setdefault(entry.name, None)
+            continue
+        value = entry.literal
+        try:
+            if entry.template:
+                value = interpolation.expand_value(
+                    entry.template, seen, entry.place, entry.name, unset
+                )
+            size += len(value)
+            if size > interpolation.CHARACTERS_MAX:
+                raise interpolation.TooLongError
+        except interpolation.TooLongError as error:
+            raise ComposeError(entry.place, str(error)) from None
+        except interpolation.InvalidTemplateError:
+            pass  # A password may contain "${".
+        found[entry.name] = known[entry.name] = value
+    return found
+
+
+def require_whole(values: Mapping[str, str | None]) -> None:
+    """Raise ComposeError if an unset variable has removed a part of a key or a password."""
+    for value in values.values():
+        for gap in interpolation.gaps_of(value)[:1]:
+            raise ComposeError(
+                gap.place,
+                f"{gap.key} uses a variable that isn't set. Set it, or put the value in single "
+                "quotes to keep its $.",
+            )

@@ -3,18 +3,28 @@
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Iterable
+from collections import ChainMap
+from collections.abc import Iterable, Sequence
 from collections.abc import Mapping as Variables
 from dataclasses import replace
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias, TypeVar, cast
 
 from swarm.compose.errors import ComposeError, Gap, GapKind, Place
-from swarm.compose.loading import dotenv, envfile
 from swarm.compose.loading.interpolation import gaps_of, to_scalar, with_gaps
-from swarm.compose.loading.reading import Files, MissingFileError
+from swarm.compose.loading.reading import Files, FolderError, MissingFileError
 from swarm.compose.loading.references import source_names
 from swarm.compose.project import Contents
-from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text, map_services
+from swarm.compose.specs.fields import Fields
+from swarm.compose.tree import (
+    Mapping,
+    Node,
+    Scalar,
+    as_listing,
+    as_mapping,
+    as_text,
+    map_services,
+    text_at,
+)
 from swarm.model.containers.security_options import seccomp_profile_of
 
 # Values of the environment variables used by included Compose files, keyed by (location, name).
@@ -24,20 +34,30 @@ _GIVEN = {"content", "external"}
 _N = TypeVar("_N", bound=Node)
 
 
+def read_project_variables(
+    files: Files, folder: str, env_files: Sequence[str], environment: Variables[str, str]
+) -> dict[str, str]:
+    """Return the variables of `env_files` or of the folder's `.env`, with the user's on top."""
+    try:
+        found = files.read_variables(env_files or [posixpath.join(folder, ".env")], environment)
+    except (MissingFileError, FolderError):
+        # Python's virtual environments are often named .env.
+        if env_files:
+            raise
+        found = {}
+    return found | dict(environment)
+
+
 class Environment:
     """Resolves a Compose project's references to environment variables and other files.
 
     Included Compose files have their own environment, so their variables are saved in `values`.
-    Undefined variables are recorded in `unset`.
     """
 
-    def __init__(
-        self, files: Files, variables: Variables[str, str], values: Values, unset: dict[str, Place]
-    ) -> None:
+    def __init__(self, files: Files, variables: Variables[str, str], values: Values) -> None:
         self._files = files
         self._variables = variables
         self._values = values
-        self._unset = unset
 
     def resolve_included(self, tree: Mapping) -> Mapping:
         """Resolve the variables in an included Compose file, using that file's environment."""
@@ -54,42 +74,53 @@ class Environment:
         Raise ComposeError if a file is unreadable or invalid.
         """
         own = as_mapping(service.get("environment"), "environment")
-        entries: dict[str, Node] = {}
-        nameless: list[Gap] = []
-        for item in as_listing(service.get("env_file"), "env_file"):
-            known = _scalar_texts(own.entries) | dict(self._variables)
-            found, gaps = self._env_file(
-                as_mapping(item, "env_file"), known, _scalar_texts(entries)
-            )
-            # Another file might have had other values, and other names too.
-            entries = {n: _add_gaps(v, gaps) for n, v in entries.items()} if gaps else entries
-            nameless += gaps
-            entries |= {n: v for n, v in found.items() if v.value is not None or n not in entries}
+        inherited, nameless = self._read_env_files(service, own)
+        # An env file's name without a value sets nothing. Only its key's place tells of it.
+        bare = {name: one.place for name, one in inherited.items() if one.value is None}
+        entries: dict[str, Node] = {n: one for n, one in inherited.items() if n not in bare}
         for name, value in own.entries.items():
-            if isinstance(value, Scalar) and value.value is None:
-                # A bare variable name inherits its value from the user's environment.
-                if name in self._variables or name not in entries:
-                    entries[name] = self._inherit(name, value.place)
-            else:
+            if not isinstance(value, Scalar) or value.value is not None:
                 entries[name] = value
-        # Only the place of its key tells of a bare name whose variable isn't set.
-        bare = {n: v.place for n, v in entries.items() if isinstance(v, Scalar) and v.value is None}
-        entries = {name: value for name, value in entries.items() if name not in bare}
+            elif name:
+                # If the variable isn't set, the value stays null, which removes the image's.
+                entries[name] = self._inherit(name, value.place)
+            else:
+                bare[name] = value.place
         if nameless:
             place = bare.get("", own.place)
             bare[""] = replace(place, gaps=(*place.gaps, *nameless))
+        bare = {name: place for name, place in bare.items() if not name or name not in entries}
         result = service.without("env_file", "label_file", "profiles")
         if entries or bare or "environment" in service.entries:
             mapping = Mapping(entries, own.place, "", own.keys | bare)
             result = result.with_key("environment", mapping)
         return self._with_labels(service, result)
 
+    def _read_env_files(
+        self, service: Mapping, own: Mapping
+    ) -> tuple[dict[str, Scalar], list[Gap]]:
+        """Return the entries of a service's env files, and the gaps of the files themselves."""
+        entries: dict[str, Scalar] = {}
+        nameless: list[Gap] = []
+        known = ChainMap(cast("dict[str, str]", self._variables), _scalar_texts(own.entries))
+        earlier: dict[str, str] = {}
+        for item in as_listing(service.get("env_file"), "env_file"):
+            found, gaps = self._env_file(as_mapping(item, "env_file"), known, earlier)
+            if gaps:
+                # Another file might have had other values, and other names too.
+                self._files.budget.spend(item.place, len(entries))
+                entries = {name: _add_gaps(value, gaps) for name, value in entries.items()}
+                earlier = _scalar_texts(entries)
+                nameless += gaps
+            entries |= {n: v for n, v in found.items() if v.value is not None or n not in entries}
+            earlier |= _scalar_texts(found)
+        return entries, nameless
+
     def _inherit(self, name: str, place: Place) -> Scalar:
         """Return the value of a bare name, which is null if its variable isn't set."""
         if name in self._variables:
             return to_scalar(self._variables[name], place)
-        gaps = [Gap(place, name, name, GapKind.BARE)] if name else []
-        return _add_gaps(Scalar(None, place), gaps)
+        return _add_gaps(Scalar(None, place), [Gap(place, name, name, GapKind.BARE)])
 
     def find_content_gaps(self, node: Mapping) -> tuple[Gap, ...]:
         """Return the gaps of the variable from which a secret or config takes its content."""
@@ -161,28 +192,18 @@ class Environment:
 
         Also return the gaps of the whole file, which may be missing or have one in its path.
         """
-        path_node = item.get("path")
-        if path_node is None:
-            raise ComposeError(item.place, "env_file needs a path")
+        path_node = item.entries["path"]
         path = as_text(path_node, "env_file.path")
-        form = item.get("format")
-        required = item.get("required")
-        optional = isinstance(required, Scalar) and required.text.lower() == "false"
-        place = Place(self._files.short_path(path))
+        place, is_raw = Place(self._files.short_path(path)), text_at(item, "format") == "raw"
         try:
-            text = self._files.read_text(path, path_node.place)
+            found = self._files.read_env_file(path, known, earlier, path_node.place, is_raw=is_raw)
         except MissingFileError:
-            if optional:
+            if Fields(item, "env_file").boolean("required") is False:
                 return {}, (Gap(path_node.place, place.file, kind=GapKind.FILE),)
-            raise ComposeError(path_node.place, f"env file {place.file} not found") from None
-        if isinstance(form, Scalar) and form.text == "raw":
-            try:
-                lines = envfile.parse(text, self._variables)
-            except ValueError as error:
-                raise ComposeError(place, str(error)) from None
-            split = (line.partition("=") for line in lines)
-            return {name: Scalar(value, place) for name, _, value in split}, path_node.place.gaps
-        found = dotenv.parse(text, place.file, known, self._unset, earlier)
+            raise ComposeError(
+                path_node.place,
+                f"env file {place.file} not found. Create it, or give it required: false.",
+            ) from None
         return {
             name: self._inherit(name, place) if value is None else to_scalar(value, place)
             for name, value in found.items()
@@ -192,8 +213,7 @@ class Environment:
         entries: dict[str, Node] = {}
         for item in as_listing(service.get("label_file"), "label_file"):
             path = as_text(item, "label_file")
-            text = self._files.read_text(path, item.place)
-            found = dotenv.parse(text, self._files.short_path(path), {}, self._unset)
+            found = self._files.read_env_file(path, {}, {}, item.place)
             entries |= {n: to_scalar(v or "", item.place) for n, v in found.items()}
         if not entries:
             return result

@@ -1,17 +1,18 @@
 """Rewrites Compose's alternative syntaxes into one canonical long form.
 
 The rest of the package only has to handle the long form. Paths are made absolute here, because each
-file's paths may be relative to a different folder.
+file's paths may be relative to a different folder. No schema has checked the file yet, so a form
+leaves a value of the wrong type as it is.
 """
 
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 from swarm.compose.errors import ComposeError, Place
-from swarm.compose.loading.short_forms import port_mappings, split_port_range, volume_mapping
+from swarm.compose.loading.short_forms import port_mapping, volume_mapping
 from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping
 from swarm.model.images.reference import IMAGE_CONTEXT, REMOTE_CONTEXT
 from swarm.model.volumes import binds_folder
@@ -32,9 +33,20 @@ def to_canonical(tree: Mapping, folder: str, home: str) -> Mapping:
         "services": _map_entries(_service_form(paths)),
         "secrets": named_file,
         "configs": named_file,
-        "volumes": _map_entries(_named_volume_form(paths)),
+        "volumes": _map_entries(_map_keys({"labels": _as_pairs})),
         "networks": _map_entries(_map_keys({"labels": _as_pairs})),
         "include": _includes_form(paths),
+        "version": _number_as_text,
+    }
+    return _apply_forms(tree, sections)
+
+
+def with_defaults(tree: Mapping, folder: str, home: str) -> Mapping:
+    """Fill in the values of a merged project that depend on keys from several files."""
+    paths = _Paths(folder, home)
+    sections: dict[str, _Form] = {
+        "services": _map_entries(_map_keys({"build": _default_context(paths)})),
+        "volumes": _map_entries(_map_keys({"driver_opts": _device_form(paths)})),
     }
     return _apply_forms(tree, sections)
 
@@ -117,18 +129,30 @@ def _as_pairs(node: Node) -> Node:
     if not isinstance(node, Listing):
         return _map_values(node, _keep_spelling)
     entries: dict[str, Node] = {}
-    for item in node:
-        if not isinstance(item, Scalar):
-            return node
+    for item in _list_words(node, "NAME=VALUE"):
         name, equals, value = item.text.partition("=")
         entries[name] = replace(item, value=value if equals else None, spelling="")
     return Mapping(entries, node.place, node.tag)
 
 
-def _keep_spelling(node: Node) -> Node:
-    if isinstance(node, Scalar) and node.spelling not in ("", node.text):
+def _list_words(node: Listing, form: str) -> Iterator[Scalar]:
+    """Yield a list's items. Raise ComposeError for one that isn't a string in this form."""
+    for item in node:
+        if not isinstance(item, Scalar) or item.value is None:
+            reason = f"each entry of this list must be a string. Write {form}."
+            raise ComposeError(item.place, reason)
+        yield item
+
+
+def _number_as_text(node: Node) -> Node:
+    if isinstance(node, Scalar) and node.spelling:
         return Scalar(node.spelling, node.place, node.tag)
     return node
+
+
+def _keep_spelling(node: Node) -> Node:
+    is_changed = isinstance(node, Scalar) and node.spelling != node.text
+    return _number_as_text(node) if is_changed else node
 
 
 def _as_list(node: Node) -> Node:
@@ -144,45 +168,35 @@ def _names_form(empty: Callable[[Place], Node]) -> _Form:
     def form(node: Node) -> Node:
         if not isinstance(node, Listing):
             return node
-        entries = {i.text: empty(i.place) for i in node if isinstance(i, Scalar)}
+        entries = {i.text: empty(i.place) for i in _list_words(node, "only a name")}
         return Mapping(entries, node.place, node.tag)
 
     return form
 
 
 def _started_condition(place: Place) -> Node:
-    return Mapping({"condition": Scalar("service_started", place)}, place)
+    """Return a dependency's settings. As in Docker, they replace those of an earlier file."""
+    entries = {"condition": Scalar("service_started", place), "required": Scalar(True, place)}
+    return Mapping(dict[str, Node](entries), place)
 
 
 def _expand_hosts(node: Node) -> Node:
     """Convert NAME=IP or NAME:IP entries to a mapping from names to lists of addresses."""
     if not isinstance(node, Listing):
         return _map_values(node, _as_list)
-    entries: dict[str, Node] = {}
-    for item in node:
-        if not isinstance(item, Scalar):
-            return node
+    addresses_by_name: dict[str, list[Node]] = {}
+    for item in _list_words(node, "NAME=IP"):
         separator = "=" if "=" in item.text else ":"
         name, found, address = item.text.partition(separator)
         if not found or not name or not address:
             raise ComposeError(item.place, f"invalid host {item.text}. Write NAME=IP.")
-        value = replace(item, value=address.strip("[]"))
-        before = entries.get(name)
-        known = before.items if isinstance(before, Listing) else ()
-        entries[name] = Listing((*known, value), item.place)
-    return Mapping(entries, node.place, node.tag)
+        addresses_by_name.setdefault(name, []).append(replace(item, value=address.strip("[]")))
+    entries = {name: Listing(tuple(one), one[-1].place) for name, one in addresses_by_name.items()}
+    return Mapping(dict[str, Node](entries), node.place, node.tag)
 
 
-def _expand_ports(node: Node) -> Node:
-    if not isinstance(node, Listing):
-        return node
-    items: list[Node] = []
-    for item in node:
-        if isinstance(item, Scalar):
-            items += port_mappings(item.text, item.place)
-        else:
-            items += split_port_range(item) if isinstance(item, Mapping) else [item]
-    return replace(node, items=tuple(items))
+def _expand_port(item: Node) -> Node:
+    return port_mapping(item.text, item.place) if isinstance(item, Scalar) else item
 
 
 def _volumes_form(paths: _Paths) -> _Form:
@@ -237,16 +251,26 @@ def _build_form(paths: _Paths) -> _Form:
     def form(node: Node) -> Node:
         if isinstance(node, Scalar) and node.value is not None:
             node = Mapping({"context": node}, node.place, node.tag)
-        if isinstance(node, Mapping) and "context" not in node.entries and not node.tag:
-            node = node.with_key("context", Scalar(".", node.place))
         return _map_keys(forms)(node)
+
+    return form
+
+
+def _default_context(paths: _Paths) -> _Form:
+    def form(build: Node) -> Node:
+        if not isinstance(build, Mapping):
+            return build
+        context = build.get("context") or Scalar("", build.place)
+        if not isinstance(context, Scalar) or context.text:
+            return build
+        return build.with_key("context", paths.make_absolute(replace(context, value=".")))
 
     return form
 
 
 def _extends_form(paths: _Paths) -> _Form:
     def form(node: Node) -> Node:
-        if isinstance(node, Scalar):
+        if isinstance(node, Scalar) and node.value is not None:
             return Mapping({"service": node}, node.place)
         return _map_keys({"file": paths.local_file})(node)
 
@@ -270,7 +294,7 @@ def _service_form(paths: _Paths) -> _Form:
             "label_file": lambda node: _map_items(paths.make_absolute)(_as_list(node)),
             "labels": _as_pairs,
             "networks": _names_form(lambda place: Scalar(None, place)),
-            "ports": _expand_ports,
+            "ports": _map_items(_expand_port),
             "secrets": _expand_sources,
             "sysctls": _as_pairs,
             "tmpfs": _as_list,
@@ -279,7 +303,7 @@ def _service_form(paths: _Paths) -> _Form:
     )
 
 
-def _named_volume_form(paths: _Paths) -> _Form:
+def _device_form(paths: _Paths) -> _Form:
     def resolve_device(options: Node) -> Node:
         if not isinstance(options, Mapping):
             return options
@@ -288,7 +312,7 @@ def _named_volume_form(paths: _Paths) -> _Form:
             return _apply_forms(options, {"device": paths.make_absolute})
         return options
 
-    return _map_keys({"driver_opts": resolve_device, "labels": _as_pairs})
+    return resolve_device
 
 
 def _includes_form(paths: _Paths) -> _Form:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 
 from swarm.compose.errors import ComposeError, Gap, GapKind, Place
-from swarm.compose.tree import Listing, Mapping, Node, Scalar
+from swarm.compose.tree import Listing, Mapping, Node, Scalar, format_path
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _OPERATORS = (":-", ":?", ":+", "-", "?", "+")
@@ -61,6 +61,7 @@ def substitute(text: str, variables: Variables[str, str], unset: _OnUnset, depth
         raise InvalidTemplateError(text)
     parts: list[str] = []
     start = size = 0
+    closing_by_opening = _pair_braces(text)
     while (dollar := text.find("$", start)) >= 0:
         parts.append(text[start:dollar])
         after = dollar + 1
@@ -68,7 +69,8 @@ def substitute(text: str, variables: Variables[str, str], unset: _OnUnset, depth
             parts.append("$")
             start = after + 1
         elif text.startswith("{", after):
-            end = _closing_brace(text, dollar)
+            if (end := closing_by_opening.get(after)) is None:
+                raise InvalidTemplateError(text)
             parts.append(_expand_braced(text[after + 1 : end], variables, unset, depth))
             start = end + 1
         elif match := _NAME.match(text, after):
@@ -84,18 +86,20 @@ def substitute(text: str, variables: Variables[str, str], unset: _OnUnset, depth
     return "".join([*parts, text[start:]])
 
 
-def _closing_brace(text: str, dollar: int) -> int:
-    """Return the index of the brace that closes the "${" at `dollar`.
+def _pair_braces(text: str) -> dict[int, int]:
+    """Map the index of each "{" to the index of the brace that closes it.
 
     A default may contain pairs of braces, as JSON does. If they don't pair up, only "${" opens one.
     """
-    for pattern in (_BRACE, _VARIABLE_BRACE):
-        depth = 0
-        for brace in pattern.finditer(text, dollar):
-            depth += -1 if brace[0] == "}" else 1
-            if not depth:
-                return brace.start()
-    raise InvalidTemplateError(text)
+    closing_by_opening: dict[int, int] = {}
+    for pattern in (_VARIABLE_BRACE, _BRACE):
+        unclosed: list[int] = []
+        for brace in pattern.finditer(text):
+            if brace[0] != "}":
+                unclosed.append(brace.end() - 1)
+            elif unclosed:
+                closing_by_opening[unclosed.pop()] = brace.start()
+    return closing_by_opening
 
 
 def _expand_braced(inner: str, variables: Variables[str, str], unset: _OnUnset, depth: int) -> str:
@@ -156,7 +160,8 @@ def gaps_of(value: str | None) -> tuple[Gap, ...]:
 
 def to_scalar(value: str, place: Place) -> Scalar:
     """Return the node for a variable's value."""
-    return Scalar(str(value), replace(place, gaps=gaps_of(value)))
+    gaps = gaps_of(value)
+    return Scalar(str(value), place if gaps == place.gaps else replace(place, gaps=gaps))
 
 
 class _WatchedVariables(Variables[str, str]):
@@ -217,26 +222,20 @@ class Interpolator:
     unset: dict[str, Place] = field(default_factory=dict[str, Place])
     _characters: int = 0
 
-    def expand_tree(self, node: Node, path: str = "") -> Node:
+    def expand_tree(self, node: Node, path: tuple[str | int, ...] = ()) -> Node:
         """Return the tree with all its strings interpolated, or raise ComposeError."""
         if isinstance(node, Mapping):
-            entries = {
-                key: self.expand_tree(value, f"{path}.{key}" if path else key)
-                for key, value in node.entries.items()
-            }
-            return replace(node, entries=entries)
+            entries = {k: self.expand_tree(value, (*path, k)) for k, value in node.entries.items()}
+            return Mapping(entries, node.place, node.tag, node.keys)
         if isinstance(node, Listing):
-            items = tuple(
-                self.expand_tree(item, f"{path}[{n}]") for n, item in enumerate(node.items)
-            )
-            return replace(node, items=items)
-        return self._expand_scalar(node, path)
+            items = tuple(self.expand_tree(item, (*path, n)) for n, item in enumerate(node.items))
+            return Listing(items, node.place, node.tag)
+        is_template = isinstance(node.value, str) and "$" in node.value
+        return self._expand_scalar(node, format_path(path)) if is_template else node
 
     def _expand_scalar(self, node: Scalar, path: str) -> Scalar:
-        if not isinstance(node.value, str) or "$" not in node.value:
-            return node
         try:
-            value = expand_value(node.value, self.variables, node.place, path, self.unset)
+            value = expand_value(node.text, self.variables, node.place, path, self.unset)
             self._characters += len(value)
             if self._characters > CHARACTERS_MAX:
                 raise TooLongError

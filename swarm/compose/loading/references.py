@@ -6,11 +6,12 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from swarm.compose.errors import ComposeError, Place
+from swarm.compose.loading.budget import Budget
 from swarm.compose.project import Project
 from swarm.compose.tree import Mapping, Scalar, as_listing, as_mapping
 
 
-def check_references(project: Project) -> Project:
+def check_references(project: Project, budget: Budget) -> Project:
     """Validate the project's references, and drop optional dependencies that are missing.
 
     Raise ComposeError for an undefined reference or a dependency cycle.
@@ -18,7 +19,7 @@ def check_references(project: Project) -> Project:
     services = {name: _check_dependencies(name, project) for name in project.services}
     dependency_order(services)  # Sorting the services raises an error for a dependency cycle.
     for name, service in services.items():
-        _check_named(name, service, project)
+        _check_named(name, service, project, budget)
     return replace(project, services=services)
 
 
@@ -82,24 +83,24 @@ def _check_dependencies(name: str, project: Project) -> Mapping:
 def dependency_order(services: dict[str, Mapping]) -> list[str]:
     """Return the service names with dependencies first. Raise ComposeError for a cycle."""
     done: dict[str, None] = {}
-
-    def visit(name: str, chain: tuple[str, ...]) -> None:
-        if name in done:
-            return
-        for other, place in dependencies_of(services[name]).items():
-            if other in (*chain, name):
-                cycle = (*chain, name)[(*chain, name).index(other) :]
-                shown = " -> ".join((*cycle, other))
+    for first, service in services.items():
+        # Maps each service on the current path to its dependencies that are still to be visited.
+        pending = {first: iter(dependencies_of(service).items())}
+        while pending:
+            name = next(reversed(pending))
+            other, place = next(pending[name], ("", None))
+            if place is None:
+                done[pending.popitem()[0]] = None
+            elif other in pending:
+                chain = [*pending, other]
+                shown = " -> ".join(chain[chain.index(other) :])
                 raise ComposeError(place, f"services depend on each other in a circle: {shown}")
-            visit(other, (*chain, name))
-        done[name] = None
-
-    for name in services:
-        visit(name, ())
+            elif other not in done:
+                pending[other] = iter(dependencies_of(services[other]).items())
     return list(done)
 
 
-def _check_named(name: str, service: Mapping, project: Project) -> None:
+def _check_named(name: str, service: Mapping, project: Project, budget: Budget) -> None:
     joined = as_mapping(service.get("networks"), "networks")
     networks = [(key, joined.place_of(key)) for key in joined.entries if key != "default"]
     for noun, references, known in (
@@ -112,3 +113,5 @@ def _check_named(name: str, service: Mapping, project: Project) -> None:
             if key not in known:
                 text = f"service {name} refers to undefined {noun} {key}. Define it under {noun}s."
                 raise ComposeError(place, text)
+            if noun == "volume":
+                budget.spend_tree(place, known[key])  # Each mount repeats its volume's settings.

@@ -1,20 +1,19 @@
-"""Validate Compose files against the official JSON schema, reporting line numbers."""
+"""Validate a Compose project against the official JSON schema, reporting line numbers."""
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from difflib import get_close_matches
-from functools import cache
+from functools import cache, partial
 from importlib.resources import files
-from typing import Any, cast
+from typing import Any
 
-from jsonschema import Draft202012Validator
-from jsonschema.exceptions import ValidationError
+from jsonschema_rs import Draft202012Validator, ValidationError
 
-from swarm.compose.errors import ComposeError
-from swarm.compose.tree import Mapping, locate_path, to_plain
+from swarm.compose.errors import ComposeError, Place
+from swarm.compose.tree import Mapping, format_path, locate_path, to_plain
 
 _UNKNOWN = ("additionalProperties", "unevaluatedProperties")
 _CHOICES = ("oneOf", "anyOf")
@@ -32,93 +31,115 @@ _KINDS = {
 
 
 def check(tree: Mapping) -> None:
-    """Raise ComposeError for the first schema violation in the file."""
-    found: list[ComposeError] = []
+    """Raise ComposeError for the schema violation with the lowest line number."""
+    found: list[tuple[Place, Callable[[], str]]] = []
     for error in _root_causes(_load_validator().iter_errors(to_plain(tree))):
-        path, name = [*error.absolute_path], _dotted_path(error)
-        if error.validator in _UNKNOWN and isinstance(error.instance, dict):
-            for key, reason in _describe_unknown_keys(error, name):
-                found.append(ComposeError(locate_path(tree, [*path, key]), reason))
-        else:
-            found.append(ComposeError(locate_path(tree, path), _describe_error(error, name)))
+        path = error.instance_path
+        if error.kind.name not in _UNKNOWN:
+            found.append((locate_path(tree, path), partial(_describe_error, error)))
+            continue
+        found += [
+            (locate_path(tree, [*path, key]), partial(_describe_key, error, key))
+            for key in _list_unknown_keys(error)
+        ]
     if found:
-        raise min(found, key=lambda error: error.place.line)
+        place, describe = min(found, key=lambda one: one[0].line)
+        raise ComposeError(place, describe())
+
+
+@cache
+def _load_schema() -> dict[str, Any]:
+    return json.loads((files("swarm.compose") / "vendor" / "compose-spec.json").read_bytes())
 
 
 @cache
 def _load_validator() -> Draft202012Validator:
-    vendored = files("swarm.compose") / "vendor" / "compose-spec.json"
-    return Draft202012Validator(json.loads(vendored.read_text(encoding="utf-8")))
+    return Draft202012Validator(_load_schema())
 
 
 def _root_causes(errors: Iterable[ValidationError]) -> Iterator[ValidationError]:
     """Yield the most specific schema errors, ignoring duplicate list items that Docker allows."""
     for error in errors:
-        if error.validator in _CHOICES and error.context:
-            best = _best_match(error)
-            yield from [error] if best is error else _root_causes([best])
-        elif error.validator != "uniqueItems" or error.absolute_path[-1] in _SETS:
+        if fitting := _list_fitting_branches(error):
+            yield from _root_causes(max(fitting, key=_measure_depth))
+        elif error.kind.name != "uniqueItems" or error.instance_path[-1] in _SETS:
             yield error
 
 
-def _best_match(error: ValidationError) -> ValidationError:
-    """Pick the most specific error from the schema branches that accept the value's type."""
-    branches: dict[Any, list[ValidationError]] = {}
-    for inner in error.context or []:
-        branches.setdefault(inner.schema_path[0], []).append(inner)
-    fitting = [
-        inner
-        for branch in branches.values()
-        if not any(i.validator == "type" and not i.path for i in branch)
-        for inner in branch
+def _list_branches(error: ValidationError) -> list[list[ValidationError]]:
+    """Return the errors of each alternative that the schema offers for a value."""
+    return error.kind.as_dict().get("context", []) if error.kind.name in _CHOICES else []
+
+
+def _list_fitting_branches(error: ValidationError) -> list[list[ValidationError]]:
+    """Return the errors of the alternatives that accept the value's type."""
+    return [
+        branch
+        for branch in _list_branches(error)
+        if branch and not any(_is_wrong_type(inner, error) for inner in branch)
     ]
-    return max(fitting, key=lambda inner: len(inner.path)) if fitting else error
 
 
-def _describe_unknown_keys(error: ValidationError, name: str) -> Iterator[tuple[str, str]]:
-    """Yield each key that the schema doesn't allow, with a text for the user."""
-    schema = cast("dict[str, Any]", error.schema)
-    known = _known_keys(schema)
-    patterns = ["^x-", *schema.get("patternProperties", {})]
-    where = f"{name}: " if name else ""
-    for key in cast("dict[str, Any]", error.instance):
-        if key in known or any(re.search(pattern, key) for pattern in patterns):
-            continue
-        if known:
-            # The schema lacks a service's x-domains, and would suggest domainname for it.
-            own = ["x-domains"] if "domainname" in known else []
-            near = get_close_matches(key, [*known, *own], 1)
-            reason = f"unknown key {key}{f'; did you mean {near[0]}?' if near else ''}"
-        else:
-            reason = f'"{key}" is not a valid name. Use only letters, digits, ".", "_" and "-".'
-        yield key, where + reason
+def _is_wrong_type(inner: ValidationError, outer: ValidationError) -> bool:
+    return inner.kind.name == "type" and inner.instance_path == outer.instance_path
 
 
-def _known_keys(schema: dict[str, Any]) -> set[str]:
-    root = cast("dict[str, Any]", _load_validator().schema)
-    known = set(schema.get("properties", {}))
-    parts: list[dict[str, Any]] = [*schema.get("allOf", [])]
-    if "$ref" in schema:
-        parts.append(schema)
-    for part in parts:
-        reference = str(part.get("$ref", "")).removeprefix("#/$defs/")
-        known |= _known_keys(root["$defs"][reference]) if reference else _known_keys(part)
+def _measure_depth(branch: list[ValidationError]) -> int:
+    return max(len(error.instance_path) for error in branch)
+
+
+def _find_rules(error: ValidationError) -> dict[str, Any]:
+    """Return the part of the schema that has the violated keyword."""
+    rules: Any = _load_schema()
+    for step in error.schema_path[:-1]:
+        rules = rules[step]
+    return rules
+
+
+def _list_unknown_keys(error: ValidationError) -> list[str]:
+    rules = _find_rules(error)
+    known, patterns = _known_keys(rules), ["^x-", *rules.get("patternProperties", {})]
+    if ".+" in patterns:
+        return []  # An unset variable has left an empty name in a list of NAME=VALUE.
+    return [
+        key
+        for key in error.kind.as_dict()["unexpected"]
+        if key not in known and not any(re.search(pattern, key) for pattern in patterns)
+    ]
+
+
+def _known_keys(rules: dict[str, Any]) -> set[str]:
+    known = set(rules.get("properties", {}))
+    for part in rules.get("allOf", []):
+        known |= _known_keys(part)
+    if "$ref" in rules:
+        known |= _known_keys(_load_schema()["$defs"][rules["$ref"].removeprefix("#/$defs/")])
     return known
 
 
-def _describe_error(error: ValidationError, name: str) -> str:
-    value = error.instance
-    match error.validator:
+def _describe_key(error: ValidationError, key: str) -> str:
+    where = f"{name}: " if (name := format_path(error.instance_path)) else ""
+    if not (known := _known_keys(_find_rules(error))):
+        return f'{where}"{key}" is not a valid name. Use only letters, digits, ".", "_" and "-".'
+    # The schema lacks a service's x-domains, and would suggest domainname for it.
+    own = ["x-domains"] if "domainname" in known else []
+    near = get_close_matches(key, [*known, *own], 1)
+    return f"{where}unknown key {key}{f'; did you mean {near[0]}?' if near else ''}"
+
+
+def _describe_error(error: ValidationError) -> str:
+    name, details = format_path(error.instance_path), error.kind.as_dict()
+    match error.kind.name:
         case "type":
             return f"{name} must be {' or '.join(_kinds_of([error]))}"
         case "oneOf" | "anyOf":
-            kinds = _kinds_of(i for i in error.context if i.validator == "type" and not i.path)
+            inner = (one for branch in _list_branches(error) for one in branch)
+            kinds = _kinds_of(one for one in inner if _is_wrong_type(one, error))
             return f"{name} must be {' or '.join(kinds)}" if kinds else f"{name} is not valid"
         case "enum":
-            words = ", ".join(str(word) for word in cast("list[Any]", error.validator_value))
-            return f"{name} is {value!r}. Use one of {words}."
+            return f"{name} is {error.instance!r}. Use one of {', '.join(details['options'])}."
         case "required":
-            return f"{name}: {error.message.replace('a required property', 'missing')}"
+            return f"{name}: {details['property']!r} is missing"
         case "uniqueItems":
             return f"{name} contains the same item twice"
         case _:
@@ -128,14 +149,7 @@ def _describe_error(error: ValidationError, name: str) -> str:
 def _kinds_of(type_errors: Iterable[ValidationError]) -> list[str]:
     kinds: dict[str, None] = {}
     for error in type_errors:
-        wanted = error.validator_value
-        for kind in [wanted] if isinstance(wanted, str) else cast("list[str]", wanted):
-            kinds[_KINDS.get(kind, kind)] = None
+        wanted = _find_rules(error)["type"]
+        for kind in [wanted] if isinstance(wanted, str) else wanted:
+            kinds[_KINDS[kind]] = None
     return list(kinds)
-
-
-def _dotted_path(error: ValidationError) -> str:
-    name = ""
-    for step in error.absolute_path:
-        name += f"[{step}]" if isinstance(step, int) else f".{step}" if name else step
-    return name

@@ -9,6 +9,7 @@ from swarm.compose.tree import Mapping, Node, Scalar
 from swarm.model.docker import enum_names
 from swarm.model.docker.mounts import PROPAGATIONS
 from swarm.model.limits import PORT_MAX
+from swarm.model.networks.ports import format_port_range
 
 _NUMBER = re.compile("[0-9]{1,5}")
 # Treat "c:/dir" as a Windows path only if a mount target follows. Otherwise "c" is a volume name.
@@ -17,65 +18,41 @@ _WINDOWS_PATH = re.compile(r"[A-Za-z]:(\\|/[^:]*:/)")
 _MISSING_COMMA = re.compile(r"(?<=\br[ow])(?=[zZ]\b)")
 
 
-def port_mappings(written: str, place: Place) -> list[Mapping]:
-    """Expand [[IP:]PUBLISHED:]TARGET[/PROTOCOL], in which ports may be ranges.
+def port_mapping(written: str, place: Place) -> Mapping:
+    """Rewrite [[IP:]PUBLISHED:]TARGET[/PROTOCOL] in the long form, which keeps its ranges.
 
     Raise ComposeError if the entry is invalid.
     """
-    ports, slash, protocol = written.partition("/")
-    protocol = protocol.lower() if slash else "tcp"
+    ports, _, protocol = written.partition("/")
+    protocol = protocol.lower() or "tcp"
     if protocol not in enum_names.PROTOCOL.all:
         raise ComposeError(place, f"port {written}: the protocol must be tcp, udp or sctp")
     address, _, target_text = ports.rpartition(":")
     host_ip, _, published_text = address.rpartition(":")
-    return [
-        _long_port(target, number, protocol, host_ip.strip("[]"), place)
-        for target, number in _pair_ports(target_text, published_text, written, place)
-    ]
+    targets, published = parse_ranges(target_text, published_text, written, place)
+    target = targets[0] if len(targets) == 1 else format_port_range(targets[0], targets[-1])
+    values: dict[str, int | str] = {"target": target, "protocol": protocol}
+    if published:
+        values["published"] = format_port_range(published[0], published[-1])
+    if host_ip:
+        values["host_ip"] = host_ip.strip("[]")
+    return Mapping({key: Scalar(value, place) for key, value in values.items()}, place)
 
 
-def split_port_range(port: Mapping) -> list[Mapping]:
-    """Expand a port in the long form if its target is a range, or raise ComposeError."""
-    target, published = (port.entries.get(key) for key in ("target", "published"))
-    if not isinstance(target, Scalar) or "-" not in target.text:
-        return [port]
-    published_text = published.text if isinstance(published, Scalar) else ""
-    written = f"{published_text}:{target.text}".removeprefix(":")
-    mappings: list[Mapping] = []
-    for inner, outer in _pair_ports(target.text, published_text, written, port.place):
-        numbers = {"target": Scalar(int(inner), port.place), "published": Scalar(outer, port.place)}
-        mappings.append(Mapping({**port.entries, **numbers}, port.place))
-    return mappings
-
-
-def _pair_ports(
+def parse_ranges(
     target_text: str, published_text: str, written: str, place: Place
-) -> list[tuple[str, str]]:
-    """Return each target port with its published port or range, or with "" if it has none."""
+) -> tuple[range, range]:
+    """Return the target ports and the published ports, or raise ComposeError."""
     targets = _parse_range(target_text, written, place)
     # If the published port is 0 or omitted, the cluster chooses one.
     if not published_text.strip("0"):
-        return [(str(target), "") for target in targets]
+        return targets, range(0)
     published = _parse_range(published_text, written, place)
-    if len(published) == len(targets):
-        return [(str(t), str(p)) for t, p in zip(targets, published, strict=True)]
-    if len(targets) == 1:
-        # If a range of ports maps to a single target, we publish the whole range. Docker would
-        # publish only one of the ports.
-        return [(str(targets[0]), f"{published[0]}-{published[-1]}")]
-    raise ComposeError(place, f"port {written}: the two ranges have different lengths")
-
-
-def _long_port(target: str, published: str, protocol: str, host_ip: str, place: Place) -> Mapping:
-    entries: dict[str, Node] = {
-        "target": Scalar(int(target), place),
-        "protocol": Scalar(protocol, place),
-    }
-    if published:
-        entries["published"] = Scalar(published, place)
-    if host_ip:
-        entries["host_ip"] = Scalar(host_ip, place)
-    return Mapping(entries, place)
+    # If a range of ports maps to a single target, we publish the whole range. Docker would
+    # publish only one of the ports.
+    if len(targets) not in (1, len(published)):
+        raise ComposeError(place, f"port {written}: the two ranges have different lengths")
+    return targets, published
 
 
 def _parse_range(text: str, written: str, place: Place) -> range:

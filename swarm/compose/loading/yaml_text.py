@@ -1,231 +1,226 @@
-"""YAML parsing that keeps line numbers and resolves scalars like Docker's go-yaml 3.
+"""Reads YAML as Docker does, and keeps the line of each value.
 
-Aliases are expanded only up to a size limit, because a few nested anchors could exhaust memory.
+Docker's go-yaml is a port of libyaml, so libyaml parses the text. This module resolves its events
+like go-yaml.
 """
 
 from __future__ import annotations
 
+import json
 import re
-from io import StringIO
-from typing import Any, cast
+from collections.abc import Iterator
+from hashlib import sha256
+from typing import Any
 
-from ruamel.yaml import YAML
-from ruamel.yaml.error import MarkedYAMLError, YAMLError
-from ruamel.yaml.nodes import MappingNode, ScalarNode, SequenceNode
-from ruamel.yaml.reader import ReaderError
+import yaml
 
 from swarm.compose.errors import ComposeError, Place
-from swarm.compose.tree import OVERRIDE, RESET, Listing, Mapping, Node, Plain, Scalar, to_plain
+from swarm.compose.loading.budget import Budget, check_depth
+from swarm.compose.tree import OVERRIDE, RESET, Listing, Mapping, Node, Plain, Scalar
+from swarm.model.text_files import check_text
 
 BYTES_MAX = 1 << 20
-VALUES_MAX = 100_000
-_NULL = ("", "~", "null", "Null", "NULL")
-_TRUE = ("true", "True", "TRUE")
-_FALSE = ("false", "False", "FALSE")
-_INT = re.compile(r"[-+]?(0o[0-7_]+|0x[0-9a-fA-F_]+|[0-9][0-9_]*)")
-_FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
-_TAGS = {RESET, OVERRIDE}
-_STRING_TAGS = ("tag:yaml.org,2002:str", "!", "tag:yaml.org,2002:binary")
+INTEGER = r"[-+]?(0o_*[0-7][0-7_]*|0x_*[0-9a-fA-F][0-9a-fA-F_]*|[0-9][0-9_]*)"
+FLOAT = r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?"
+_INTEGER, _FLOAT = re.compile(INTEGER), re.compile(FLOAT)
+# A longer number is a key or an id, and stays text. Converting it would take quadratic time.
+_NUMBER_LENGTH_MAX = 100
+_CONSTANTS: dict[str, Plain] = {
+    **dict.fromkeys(("", "~", "null", "Null", "NULL")),
+    **dict.fromkeys(("true", "True", "TRUE"), True),
+    **dict.fromkeys(("false", "False", "FALSE"), False),
+}
 _CORE = "tag:yaml.org,2002:"
+_STRING_TAGS = (f"{_CORE}str", f"{_CORE}binary", "!")
+# We take these texts, but libyaml refuses them. It gets a word in place of each matched group.
+_UNKNOWN_TO_LIBYAML = re.compile(
+    # go-yaml takes more characters in an anchor's name, as in &php8.2.
+    r"[&*](?<![^\s\[{,][&*])([\w-]*+[./@+][\w./@+-]*)"
+    # It also takes a colon at the start of a word in brackets, as in [-b, :8000].
+    r"|[\[,]\s*+(:)(?![\s,\[\]{}])"
+    # JSON writes an emoji as two escapes.
+    r"|(?<!\\)(\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2})"
+    # A comment may be in another encoding, or may have been converted twice.
+    r"|([\x7f-\x84\x86-\x9f\udc80-\udcff]+)"
+)
 
 
 def parse(text: str, file: str) -> list[Mapping]:
-    """Parse a file's YAML documents. Raise ComposeError if the file is invalid or empty."""
+    """Return the documents of a file, except the empty ones.
+
+    `text` comes from `decode_commented`. Raise ComposeError or NotTextError if it is invalid.
+    """
     if len(text) > BYTES_MAX:
-        raise ComposeError(Place(file), f"the file is larger than {BYTES_MAX >> 20} MiB")
-    documents = [_read_document(root, file) for root in _compose_nodes(text, file)]
-    if not documents:
-        raise ComposeError(Place(file), "the file is empty")
-    return documents
-
-
-def _compose_nodes(text: str, file: str) -> list[Any]:
-    """Return the root node of each non-empty YAML document."""
+        remedy = "Split it, and join the parts with include."
+        raise ComposeError(Place(file), f"the file is larger than {BYTES_MAX >> 20} MiB. {remedy}")
+    masked = _MaskedText(text)
     try:
-        roots: Any = YAML(typ="safe", pure=True).compose_all(text)  # pyright: ignore
-        return [root for root in roots if not _is_empty(root)]
-    except MarkedYAMLError as error:
-        said: Any = error
-        began = str(said.context).startswith("while scanning") and said.context_mark is not None
-        mark: Any = said.context_mark if began else said.problem_mark or said.context_mark
-        line = int(mark.line) + 1 if mark is not None else 0
-        reason = " ".join(str(part) for part in (said.problem, said.context) if part)
-        if reason.startswith("found undefined alias"):  # Its name may be a password.
-            reason = "found an undefined alias. Define its anchor above, or quote the value."
-        raise ComposeError(Place(file, line), f"this is not valid YAML: {reason}") from None
-    except ReaderError as error:
+        return list(_Reader(masked, file).read_documents())
+    except yaml.MarkedYAMLError as error:
+        line, reason = _explain_error(error, masked.text)
+    except yaml.reader.ReaderError as error:
         where: Any = error
-        line = text.count("\n", 0, where.position) + 1
+        line = masked.text.encode().count(b"\n", 0, where.position) + 1
         reason = f"the character #x{where.character:04x} is not allowed"
-        raise ComposeError(Place(file, line), f"this is not valid YAML: {reason}") from None
-    except (YAMLError, ValueError) as error:
-        reason = str(error).partition("\n")[0]
-        raise ComposeError(Place(file), f"this is not valid YAML: {reason}") from None
-    except RecursionError:
-        raise ComposeError(Place(file), "values are nested too deeply") from None
+    except UnicodeDecodeError:
+        line, reason = 0, "a tag has an invalid escape"
+    raise ComposeError(Place(file, line), f"this is not valid YAML: {reason}")
 
 
-def _is_empty(root: Any) -> bool:
-    return isinstance(root, ScalarNode) and root.style is None and root.value in _NULL
+def _explain_error(error: Any, text: str) -> tuple[int, str]:
+    """Return the line and the reason of a syntax error."""
+    mark = error.problem_mark
+    if text[mark.index : mark.index + 1] == "\t":
+        return mark.line + 1, "a tab indents this line. Use spaces."
+    if str(error.context).startswith("while scanning") and error.context_mark is not None:
+        mark = error.context_mark
+    return mark.line + 1, " ".join(filter(None, (error.problem, error.context)))
 
 
-def _read_document(root: Any, file: str) -> Mapping:
-    _Sizes(file).count_values(root)
-    node = _Reader(file).read_node(root)
-    if not isinstance(node, Mapping):
-        raise ComposeError(node.place, "the top level must be a mapping")
-    return node
+class _MaskedText:
+    """A file's text, in which plain words stand for the parts that libyaml would refuse."""
 
+    def __init__(self, text: str) -> None:
+        # No text can contain its own hash, so these words mean nothing else.
+        self._prefix = "z" + sha256(text.encode(errors="replace")).hexdigest()[:16]
+        self._word_by_part: dict[str, str] = {}
+        self.text = _UNKNOWN_TO_LIBYAML.sub(self._mask_match, text)
+        self._part_by_word = {word: part for part, word in self._word_by_part.items()}
 
-class _Sizes:
-    """Computes the size of a YAML node after alias expansion."""
+    def _mask_match(self, match: re.Match[str]) -> str:
+        part, words = match[match.lastindex or 0], self._word_by_part
+        return match[0].removesuffix(part) + words.setdefault(part, f"{self._prefix}{len(words)}z")
 
-    def __init__(self, file: str) -> None:
-        self._file = file
-        self._known: dict[int, int] = {}
-        self._open: set[int] = set()
+    def restore_scalar(self, event: Any, place: Place) -> str:
+        """Return a scalar's own text. Raise NotTextError if it isn't UTF-8."""
+        if self._prefix not in event.value:
+            return event.value
 
-    def count_values(self, node: Any) -> int:
-        key = id(node)
-        if key in self._known:
-            return self._known[key]
-        place = _locate_node(self._file, node)
-        if key in self._open:
-            raise ComposeError(place, "an alias refers to itself")
-        self._open.add(key)
-        size = 1
-        for child in _child_nodes(node):
-            size += self.count_values(child)
-            if size > VALUES_MAX:
-                raise ComposeError(
-                    place, f"aliases expand to more than {VALUES_MAX} values. Use fewer anchors."
-                )
-        self._open.discard(key)
-        self._known[key] = size
-        return size
+        def restore_part(word: re.Match[str]) -> str:
+            part = self._part_by_word[word[0]]
+            return json.loads(f'"{part}"') if event.style == '"' and part[0] == "\\" else part
 
-
-def _child_nodes(node: Any) -> list[Any]:
-    if isinstance(node, MappingNode):
-        return [part for pair in cast("list[tuple[Any, Any]]", node.value) for part in pair]
-    return _items_of(node) if isinstance(node, SequenceNode) else []
-
-
-def _items_of(node: Any) -> list[Any]:
-    return cast("list[Any]", node.value)
-
-
-def _locate_node(file: str, node: Any) -> Place:
-    return Place(file, node.start_mark.line + 1)
+        value = re.sub(f"{self._prefix}[0-9]+z", restore_part, event.value)
+        return check_text(value, place.file, place.line)
 
 
 class _Reader:
-    def __init__(self, file: str) -> None:
+    def __init__(self, masked: _MaskedText, file: str) -> None:
+        self._masked = masked
         self._file = file
+        self._events: Iterator[Any] = yaml.parse(masked.text, yaml.CBaseLoader)
+        self._budget = Budget()
+        # An anchor has no node until its value has ended.
+        self._node_by_anchor: dict[str, Node | None] = {}
 
-    def read_node(self, node: Any) -> Node:
-        place = _locate_node(self._file, node)
-        tag = str(node.tag)
-        own = tag if tag in _TAGS else ""
-        if not own and not tag.startswith(_CORE) and tag != "!":
+    def read_documents(self) -> Iterator[Mapping]:
+        for event in self._events:
+            if not isinstance(event, yaml.DocumentStartEvent):
+                continue
+            root = self._read_node(next(self._events), 0)
+            if isinstance(root, Mapping):
+                yield root
+            elif not isinstance(root, Scalar) or root.value is not None:
+                raise ComposeError(root.place, "the top level must be a mapping")
+
+    def _read_node(self, event: Any, depth: int) -> Node:
+        place = Place(self._file, event.start_mark.line + 1)
+        if isinstance(event, yaml.AliasEvent):
+            return self._follow_alias(event.anchor, place, depth)
+        check_depth(place, depth)
+        self._budget.spend(place, 1)
+        tag = event.tag or ""
+        own = tag if tag in (RESET, OVERRIDE) else ""
+        if not (own or tag in ("", "!") or tag.startswith(_CORE)):
             # The tag may be a password.
             raise ComposeError(place, "unknown tag. Use !reset or !override, or quote the value.")
-        if isinstance(node, ScalarNode):
-            value = _scalar_value(node, place)
-            written = _scalar_text(node, place) if type(value) in (int, float) else ""
-            return Scalar(value, place, own, written)
-        if isinstance(node, SequenceNode):
-            return Listing(tuple(self.read_node(item) for item in _items_of(node)), place, own)
-        return self._read_mapping(node, place, own)
+        if event.anchor:
+            self._node_by_anchor[event.anchor] = None
+        if isinstance(event, yaml.ScalarEvent):
+            text = self._masked.restore_scalar(event, place)
+            value = text if event.style or tag in _STRING_TAGS else _resolve_plain(text)
+            node = Scalar(value, place, own, text if type(value) in (int, float) else "")
+        elif isinstance(event, yaml.SequenceStartEvent):
+            items = (self._read_node(one, depth + 1) for one in self._read_until_end())
+            node = Listing(tuple(item for item in items if item.tag != RESET), place, own)
+        else:
+            node = self._read_mapping(place, own, depth + 1)
+        if own == RESET:
+            node = Scalar(None, place, RESET)
+        if event.anchor:
+            self._node_by_anchor[event.anchor] = node
+        return node
 
-    def _read_mapping(self, node: Any, place: Place, own: str) -> Mapping:
+    def _read_until_end(self) -> Iterator[Any]:
+        """Yield the first event of each item or key. The caller reads the rest of it."""
+        while not isinstance(event := next(self._events), yaml.CollectionEndEvent):
+            yield event
+
+    def _follow_alias(self, anchor: str, place: Place, depth: int) -> Node:
+        if anchor not in self._node_by_anchor:
+            # The alias may be a password.
+            reason = "found an undefined alias. Define its anchor above, or quote the value."
+            raise ComposeError(place, f"this is not valid YAML: {reason}")
+        if (node := self._node_by_anchor[anchor]) is None:
+            raise ComposeError(place, "an alias refers to itself")
+        self._budget.spend_tree(place, node, depth)
+        return node
+
+    def _read_mapping(self, place: Place, tag: str, depth: int) -> Mapping:
         entries: dict[str, Node] = {}
         keys: dict[str, Place] = {}
-        merged: list[Any] = []
-        for key_node, value_node in cast("list[tuple[Any, Any]]", node.value):
-            at = _locate_node(self._file, key_node)
-            if _child_nodes(key_node):
-                raise ComposeError(at, "a key must be a simple word")
-            key = _scalar_text(key_node, at)
-            if key == "<<" and key_node.style is None:
-                merged += (
-                    _items_of(value_node) if isinstance(value_node, SequenceNode) else [value_node]
-                )
-                continue
-            if key in entries:
+        merged: list[Node] = []
+        for event in self._read_until_end():
+            key, at = self._read_key(event, depth)
+            value = self._read_node(next(self._events), depth)
+            if key == "<<" and not getattr(event, "style", ""):
+                merged += value.items if isinstance(value, Listing) else [value]
+            elif key in entries:
                 raise ComposeError(
                     at, f"the key {key} appears twice, first in line {keys[key].line}"
                 )
-            entries[key] = self.read_node(value_node)
-            keys[key] = at
-        for source in merged:
-            below = self.read_node(source)
+            else:
+                entries[key], keys[key] = value, at
+        for below in merged:
             if not isinstance(below, Mapping):
                 raise ComposeError(below.place, "<< needs a mapping, or a list of mappings")
             for key, value in below.entries.items():
                 if key not in entries:
-                    entries[key] = value
-                    keys[key] = below.keys[key]
-        return Mapping(entries, place, own, keys)
+                    entries[key], keys[key] = value, below.keys[key]
+        return Mapping(entries, place, tag, keys)
+
+    def _read_key(self, event: Any, depth: int) -> tuple[str, Place]:
+        """Return a key as the file spells it, with its place."""
+        place = Place(self._file, event.start_mark.line + 1)
+        is_word = isinstance(event, yaml.ScalarEvent)
+        if not is_word or event.anchor:
+            node = self._read_node(event, depth)
+            if not isinstance(node, Scalar):
+                raise ComposeError(place, "a key must be a simple word")
+            if not is_word:
+                return node.spelling or node.text, place
+        return self._masked.restore_scalar(event, place), place
 
 
-def _scalar_text(node: Any, place: Place) -> str:
-    """Return a scalar's text, joining the surrogate pairs that ruamel leaves separate."""
-    written = str(node.value)
-    try:
-        return written.encode("utf-16", "surrogatepass").decode("utf-16")
-    except UnicodeDecodeError:
-        raise ComposeError(
-            place, "this text contains half of a character, from an escape such as \\ud83d"
-        ) from None
+def _resolve_plain(text: str) -> Plain:
+    if text in _CONSTANTS:
+        return _CONSTANTS[text]
+    if len(text) > _NUMBER_LENGTH_MAX:
+        return text
+    if _INTEGER.fullmatch(text):
+        return _parse_integer(text)
+    # A commit's id such as 12e4567 is too large for a float, so go-yaml leaves it as text.
+    if _FLOAT.fullmatch(text) and abs(float(text)) != float("inf"):
+        return float(text)
+    return text
 
 
-def _scalar_value(node: Any, place: Place) -> Plain:
-    written = _scalar_text(node, place)
-    if node.style is not None or str(node.tag) in _STRING_TAGS:
-        return written
-    try:
-        return _resolve_plain(written)
-    except ValueError:
-        raise ComposeError(place, f"the number {written[:40]} is too long") from None
-
-
-def _resolve_plain(written: str) -> Plain:
-    if written in _NULL:
-        return None
-    if written in _TRUE:
-        return True
-    if written in _FALSE:
-        return False
-    if _INT.fullmatch(written):
-        return _parse_integer(written)
-    if _FLOAT.fullmatch(written):
-        return float(written)
-    return written
-
-
-def _parse_integer(written: str) -> Plain:
-    sign = -1 if written.startswith("-") else 1
-    digits = written.lstrip("+-").replace("_", "")
+def _parse_integer(text: str) -> Plain:
+    sign = -1 if text.startswith("-") else 1
+    digits = text.lstrip("+-").replace("_", "")
     if digits.startswith(("0o", "0x")):
         return sign * int(digits, 0)
     if len(digits) > 1 and digits.startswith("0"):
         # File modes such as 0644 rely on the YAML 1.1 rule that a leading zero means octal.
-        return sign * int(digits, 8) if set(digits) <= set("01234567") else written
+        return sign * int(digits, 8) if set(digits) <= set("01234567") else text
     return sign * int(digits)
-
-
-def dump(tree: Node) -> str:
-    """Serialise the tree as YAML, escaping dollar signs so that it can be loaded again."""
-    return dump_plain(to_plain(tree, "$$"))
-
-
-def dump_plain(value: object) -> str:
-    """Serialise dicts, lists and scalars as YAML, with the keys in their order."""
-    out = StringIO()
-    writer: Any = YAML(typ="safe", pure=True)
-    writer.default_flow_style = False
-    writer.width = BYTES_MAX  # A huge width prevents line folding.
-    writer.sort_base_mapping_type_on_output = False
-    writer.dump(value, out)
-    return out.getvalue()

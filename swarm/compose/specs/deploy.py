@@ -30,15 +30,22 @@ _AMOUNTS: dict[str, Callable[[str], int]] = {
     "mem_reservation": parse_bytes,
 }
 _MICROSECONDS_MAX = 2**32 - 1
+# Docker Compose takes the same words for `restart` and for a policy's condition.
+_RESTART_BY_CONDITION = {"any": "always", "none": "no"}
+_CONDITIONS = enum_names.RESTART_CONDITION.by_name | {
+    "always": api.RESTART_CONDITION_ANY,
+    "unless-stopped": api.RESTART_CONDITION_ANY,
+    "no": api.RESTART_CONDITION_NONE,
+}
 _MODES = {m: m for m in ("replicated", "global", "replicated-job", "global-job")}
 
 
 def apply_restart(task: api.TaskSpec, fields: Fields) -> None:
     """Set a task's restart policy from the `restart` key. Raise ComposeError if it is invalid."""
-    if not (written := fields.text("restart")):
+    if not (written := fields.text("restart").lower()):
         return
     try:
-        task.restart.CopyFrom(parse_restart(written))
+        task.restart.CopyFrom(parse_restart(_RESTART_BY_CONDITION.get(written, written)))
     except ValueError as error:
         raise fields.error("restart", f"is {written}: {error}") from None
 
@@ -143,7 +150,7 @@ def _apply_restart_policy(task: api.TaskSpec, fields: Fields | None) -> None:
     policy.delay_ns = defaults.RESTART_DELAY_NS if delay is None else delay
     policy.max_attempts = fields.count("max_attempts") or 0
     policy.window_ns = fields.duration_ns("window") or 0
-    policy.condition = fields.enum_value("condition", enum_names.RESTART_CONDITION)
+    policy.condition = fields.one_of("condition", _CONDITIONS) or api.RESTART_CONDITION_ANY
     # The policy also asks to replace an unhealthy container, unless it forbids restarts.
     task.container.health_is_advisory = policy.condition == api.RESTART_CONDITION_NONE
 

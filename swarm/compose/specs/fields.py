@@ -71,7 +71,7 @@ class Fields:
 
     def integer(self, key: str, low: int = _INT64_MIN, high: int = _INT64_MAX) -> int | None:
         def parse_in_range(value: Plain) -> int:
-            number = int(str(value))
+            number = int(str(value).removesuffix(".0"))
             if not low <= number <= high:
                 raise ValueError
             return number
@@ -100,19 +100,19 @@ class Fields:
         return self._read_scalar(key, 'a size such as "512M"', lambda v: parse_bytes(str(v)))
 
     def nano_cpus(self, key: str) -> int | None:
-        return self._read_scalar(key, "a number of CPUs", lambda v: parse_cpus(str(v)))
+        return self._read_scalar(key, "a number of CPUs", _parse_cpus)
 
     def one_of(self, key: str, words: dict[str, _T]) -> _T | None:
-        """Look up the key's value in `words`. Raise ComposeError if it is not listed."""
+        """Look up the key's value in `words`, in any case. Raise ComposeError if it is missing."""
         node = self.pop_node(key)
         if node is None:
             return None
         written = as_text(node, self.path_of(key))
-        if written not in words:
+        if written.lower() not in words:
             raise ComposeError(
                 node.place, f"{self.path_of(key)} is {written}. Use one of {', '.join(words)}."
             )
-        return words[written]
+        return words[written.lower()]
 
     def enum_value(self, key: str, names: EnumNames[Member]) -> Member:
         """Parse the value at `key` as an enum, defaulting to the enum's zero value."""
@@ -209,6 +209,12 @@ def _parse_finite(value: Plain) -> float:
     if not isfinite(number):
         raise ValueError
     return number
+
+
+def _parse_cpus(value: Plain) -> int:
+    """Parse a number of CPUs. Compose takes more digits than the nine that `--cpus` allows."""
+    nine_digits = re.fullmatch(r"([0-9]*\.[0-9]{9})[0-9]+", str(value))
+    return (nine_digits and parse_cpus(nine_digits[1])) or parse_cpus(str(value))
 
 
 def _parse_duration(value: Plain) -> int:

@@ -108,12 +108,14 @@ def parse_networks(
 ) -> list[api.NetworkSpec]:
     """Return the networks to create. As in Docker, external and unused ones are left out."""
     references = [joined for spec in services for joined in spec.task.networks]
+    members_by_name: dict[str, list[api.NetworkReference]] = {}
+    for joined in references:
+        members_by_name.setdefault(joined.network_id, []).append(joined)
     spec_by_name: dict[str, api.NetworkSpec] = {}
     for key in dict.fromkeys([*project.networks, DEFAULT_NETWORK]):
         fields = _read_definition(project, key)
         name, is_external = names.of_resource(key, fields)
-        members = [joined for joined in references if joined.network_id == name]
-        if not members:
+        if not (members := members_by_name.get(name)):
             continue
         if not (is_external or name == BRIDGE):
             fixed = {joined.fixed_address for joined in members}

@@ -21,7 +21,7 @@ from swarm.compose.specs.names import Names
 from swarm.compose.specs.networks import parse_references
 from swarm.compose.specs.ports import apply_ports
 from swarm.compose.specs.secrets_configs import apply_files
-from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text
+from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text, to_plain
 from swarm.model.services.defaults import LOG_DRIVER
 from swarm.model.services.placeholders import escape_foreign_templates
 from swarm.model.services.settings import list_misplaced
@@ -85,7 +85,11 @@ def image_of(name: str, node: Mapping, stack: str) -> str:
         return written
     if node.get("build") is None:
         raise ComposeError(node.place, f"services.{name} needs an image or a build section")
-    return f"{stack}-{name}"
+    return name_own_image(stack, name)
+
+
+def name_own_image(stack: str, service: str) -> str:
+    return f"{stack}-{service}".lower()
 
 
 def _parse_container(name: str, fields: Fields, names: Names) -> api.ContainerSpec:
@@ -121,7 +125,11 @@ def _parse_container(name: str, fields: Fields, names: Names) -> api.ContainerSp
 
 def _parse_env(fields: Fields) -> list[str]:
     node = as_mapping(fields.pop_node("environment"), fields.path_of("environment"))
-    entries = (f"{k}={as_text(v, fields.path_of('environment'))}" for k, v in node.entries.items())
+    # A name without a value removes the image's variable.
+    entries = (
+        name if to_plain(value) is None else f"{name}={as_text(value, 'environment')}"
+        for name, value in node.entries.items()
+    )
     return list(map(escape_foreign_templates, entries))
 
 

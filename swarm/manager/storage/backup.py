@@ -62,6 +62,14 @@ class Backup:
     id: str
 
 
+def list_spellings(passphrase: str) -> tuple[str, str]:
+    """Return the passphrases with which a backup may be encrypted, if the user gives this one.
+
+    A stored passphrase may begin with the byte order mark of the file that it came from.
+    """
+    return passphrase, f"\ufeff{passphrase}"
+
+
 def check_passphrase(passphrase: str) -> None:
     """Raise BackupError if the passphrase is too short."""
     if len(passphrase) < PASSPHRASE_CHARACTERS_MIN:
@@ -153,11 +161,11 @@ class BackupReader:
             raise self._damage_error("its header is not valid", 0)
         if any(have > most for have, most in zip(cost, _SCRYPT_MAX, strict=True)):
             raise self._damage_error("its header is not valid", 0)
-        key = _derive_key(self._passphrase, salt, *cost)
-        if key_id_of(key) != key_id:
-            raise BackupError("The password is wrong. Nothing was changed.")
-        self._header = header
-        return Encrypter(key)
+        for passphrase in list_spellings(self._passphrase):
+            if key_id_of(key := _derive_key(passphrase, salt, *cost)) == key_id:
+                self._header = header
+                return Encrypter(key)
+        raise BackupError("The password is wrong. Nothing was changed.")
 
     def _read_frame(self, encrypter: Encrypter) -> bool:
         """Decode the next frame. Return False if the buffer holds no complete frame."""

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 
 from swarm import api
 from swarm.model.docker.enum_names import PROTOCOL
-from swarm.model.limits import PORT_MAX
+from swarm.model.limits import PORT_MAX, PORTS_PER_SERVICE_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks import proxy
 from swarm.model.networks.networks import format_host_port, parse_host_ip
@@ -24,6 +24,18 @@ def parse_port_range(text: str) -> range:
     match = _RANGE.fullmatch(text)
     first, last = (int(match[1]), int(match[2] or match[1])) if match else (1, 0)
     return range(first, last + 1) if last <= PORT_MAX else range(0)
+
+
+def check_port_count(ranges: Iterable[tuple[str, int]]) -> None:
+    """Raise ValueError if a service has too many ports. Pass each range's address and length."""
+    # A port that is listed for both IPv4 and IPv6 is published once.
+    count_by_is_ipv6 = {False: 0, True: 0}
+    for address, length in ranges:
+        count_by_is_ipv6[address == EVERY_IPV6_ADDRESS] += length
+    if max(count_by_is_ipv6.values()) > PORTS_PER_SERVICE_MAX:
+        raise ValueError(
+            f"more than {PORTS_PER_SERVICE_MAX} ports. Publish fewer, or use the network host."
+        )
 
 
 def set_address(port: api.PortConfig, text: str) -> None:

@@ -15,7 +15,7 @@ from datetime import datetime
 from functools import partial
 from pathlib import Path
 
-from ruamel.yaml import YAML
+import yaml
 
 from swarm.client.endpoints import parse_ssh_address
 from swarm.client.machines.machine import Machine
@@ -135,8 +135,8 @@ class Story:
     def write_project(self) -> None:
         shutil.copytree(EXAMPLES / "shop/app", self.laptop.project / "app")
         self.laptop.run(_PREPARE_FILES)
-        load = YAML(typ="safe").load
-        project = load(EXAMPLES / "shop/compose.yaml")
+        load = yaml.safe_load
+        project = load((EXAMPLES / "shop/compose.yaml").read_text())
         https = load(_read_blocks(_README, "yaml", "## From your laptop")[0])["services"]["web"]
         blog = load(_read_blocks(_LEAVING_PAGE, "yaml")[0])
         project |= {key: blog[key] for key in ("volumes", "secrets")}

@@ -3,8 +3,6 @@
 
 import pytest
 
-from swarm.compose.errors import ComposeError
-
 
 @pytest.mark.parametrize(
     ("text", "said"),
@@ -42,12 +40,12 @@ from swarm.compose.errors import ComposeError
         ("services:\n  web:\n    image: x\n    deploy: {update_config: {max_failure_ratio: .nan}}\n", ("compose.yml:4: services.web.deploy.update_config.max_failure_ratio is .nan, but it must be a number")),
         ("services:\n  web:\n    image: x\n    secrets: [{target: t}]\n", ("compose.yml:4: services.web.secrets[0].source is missing. Name a secret or config.")),
         ("services:\n  web:\n    image: x\n    ports: [{mode: host}]\n", "compose.yml:4: services.web.ports[0].published needs a target port"),
-        ("services:\n  web:\n    image: x\n    restart: 'a\\nb'\n    hostname: \"a\\nb\"\n    networks: [\"a\\nb\"]\n", ("compose.yml:6: service web refers to undefined network a\\nb. Define it under networks.")),
+        ("services:\n  web:\n    image: x\n    restart: 'a\\nb'\n    hostname: \"a\\nb\"\n    networks: [\"a\\nb\"]\n", ('compose.yml:6: services.web.networks: "a\\nb" is not a valid name. Use only letters, digits, ".", "_" and "-".')),
         ("services:\n  web:\n    image: x\n    env_file: \"a\\0b\"\n", "compose.yml:4: a\\x00b: invalid file name"),
         ("services:\n  web:\n    image: a\x07b\n", "compose.yml:3: this is not valid YAML: the character #x0007 is not allowed"),
         ("services:\n  web:\n    image: x\n    stop_grace_period: 10\n", "compose.yml:4: services.web.stop_grace_period must be a string"),
         ("services:\n  web:\n    image: x\n    restart: never\n", ("compose.yml:4: services.web.restart is never: use no, always, unless-stopped or on-failure[:COUNT]")),
-        ("services:\n  web:\n    image: x\n    env_file: none.env\n", "compose.yml:4: env file none.env not found"),
+        ("services:\n  web:\n    image: x\n    env_file: none.env\n", "compose.yml:4: env file none.env not found. Create it, or give it required: false."),
         ("services:\n  web: {image: x, secrets: [s]}\nsecrets:\n  s: {file: ./s.txt}\n", "compose.yml:4: s.txt: no such file or directory"),
         ("services:\n  web: {image: x, secrets: [s]}\nsecrets:\n  s: {environment: S}\n", "compose.yml:4: secrets.s.environment uses the variable S, which is not set"),
         ("web:\n  image: x\n", ("compose.yml:1: version 1 files are not supported. Put the services under a key `services`.")),
@@ -60,20 +58,6 @@ from swarm.compose.errors import ComposeError
 )  # fmt: skip
 def test_errors_name_location_and_problem(files, text, said):
     assert files.refused(text) == said
-
-
-def test_yaml_anchor_bomb(files):
-    lines = ["x0: &x0 [b, b, b, b, b, b, b, b, b]"]
-    lines += [f"x{n}: &x{n} [{', '.join([f'*x{n - 1}'] * 9)}]" for n in range(1, 30)]
-    text = "\n".join([*lines, "services: {web: {image: x}}"])
-    assert files.refused(text) == (
-        "compose.yml:6: aliases expand to more than 100000 values. Use fewer anchors."
-    )
-
-
-@pytest.mark.parametrize("text", ["a: " + "[" * 600, "a:\n" + "- " * 20_000], ids=["flow", "block"])
-def test_too_deep_nesting_is_rejected(files, text):
-    assert files.refused(text) == "compose.yml: values are nested too deeply"
 
 
 def test_service_of_an_inactive_profile(files):
@@ -102,42 +86,3 @@ def test_no_such_file(files):
     assert files.refused("include: [none.yml]\nservices: {a: {image: x}}\n") == (
         "compose.yml:1: none.yml: no such file or directory"
     )
-
-
-def test_exponential_includes_are_limited(files):
-    files.write("compose.yml", "include: [a0.yml]\n")
-    for number in range(20):
-        files.write(f"a{number}.yml", f"include: [a{number + 1}.yml, a{number + 1}.yml]\n")
-    files.write("a20.yml", "volumes: {}\n")
-    with pytest.raises(ComposeError, match="more than 500 files are read: include fewer"):
-        files.load()
-
-
-def test_chain_of_extends_is_limited(files):
-    chain = "".join(f"  a{n}: {{extends: a{n + 1}}}\n" for n in range(1500))
-    with pytest.raises(ComposeError, match="too many services extend each other"):
-        files.stack(f"services:\n{chain}  a1500: {{image: x}}\n")
-
-
-BOMB = "A0=aaaaaaaaaa\n" + "".join(f"A{n + 1}=" + f"$A{n}" * 10 + "\n" for n in range(12))
-
-
-@pytest.mark.parametrize("form", ["dotenv", "compose"])
-def test_exponential_variable_expansion_is_limited(files, form):
-    text = "services:\n  web: {image: x}\n"
-    if form == "dotenv":
-        files.write(".env", BOMB)
-    else:
-        files.environment["A"] = "a" * 1000
-        text += "x-a: [" + "'${A}'," * 5000 + "]\n"
-    with pytest.raises(ComposeError, match="the variables in this file expand to more than 4 MiB"):
-        files.stack(text)
-
-
-def test_env_file_with_20_000_lines_is_read(files):
-    files.write(".env", "".join(f"A{n}=1\n" for n in range(20_000)))
-    files.write("compose.yml", "services:\n  web: {image: x}\n")
-    assert files.load().environment["A19999"] == "1"
-    files.write(".env", 'A="' + "abc\n" * 20_000)
-    with pytest.raises(ComposeError, match="the closing quote of A is missing"):
-        files.load()

@@ -70,6 +70,10 @@ class SecretFile:
     variable: str = ""
     # If set, users can have several, as in CERTIFICATE and CERTIFICATE_BLOG.
     has_suffix: bool = False
+    # If set, `read` gets the result of `decode_commented`, and must drop or check its comments.
+    has_comments: bool = False
+    # This follows the error for a file that isn't text.
+    binary_hint: str = ""
 
     def has_key(self, key: str) -> bool:
         suffix = r"(_\w{1,30})?" if self.has_suffix else ""

@@ -9,6 +9,10 @@ import json
 import re
 from collections.abc import Mapping
 
+from swarm.compose.errors import ComposeError
+from swarm.compose.loading import dotenv
+from swarm.model.text_files import check_text
+
 _PROVIDERS = """
     aliyun arvancloud aurora azure cloudflare cloudns cloudxns conoha constellix desec devnomads
     digitalocean dinahosting directadmin dnsimple dnsmadeeasy dnspark dnspod dnsservices dreamhost
@@ -37,7 +41,8 @@ _REQUIRED_BY_PROVIDER = {
     "vultr": ("auth_token",),
 }
 # A token in base64 can end with "=", so an option's value doesn't start with one.
-_OPTION = re.compile(r"([\w-]+)\s*=\s*([^=\s].*)")
+_OPTION = re.compile(r"(export\s+)?[\w-]+\s*=\s*[^=\s].*")
+_FILE = "DNS_CREDENTIALS"
 
 
 def read_credentials(text: str, values: Mapping[str, str]) -> tuple[str, str]:
@@ -45,12 +50,21 @@ def read_credentials(text: str, values: Mapping[str, str]) -> tuple[str, str]:
     provider = values["DNS_PROVIDER"]
     lines = [line for line in map(str.strip, text.splitlines()) if line and line[0] != "#"]
     if len(lines) == 1 and not _OPTION.fullmatch(lines[0]):
-        lines = [f"auth_token={lines[0]}"]
-    found = [match for match in map(_OPTION.fullmatch, lines) if match]
-    options = {match[1].replace("-", "_"): match[2].strip("\"'") for match in found}
+        options = {"auth_token": check_text(lines[0], _FILE).strip("\"'")}
+    else:
+        options = _read_options(text)
     required = _REQUIRED_BY_PROVIDER.get(provider, ())
-    is_wellformed = len(found) == len(lines) > 0 and all(map(str.islower, options))
+    is_wellformed = bool(options) and all(options.values()) and all(map(str.islower, options))
     if not (is_wellformed and all(map(options.get, required))):
         example = ", ".join(f"{name}=VALUE" for name in required or ["auth_token"])
         raise ValueError(f"Write one line for each option of {provider}, as in {example}.")
     return json.dumps(options, sort_keys=True), ""
+
+
+def _read_options(text: str) -> dict[str, str]:
+    try:
+        found = dotenv.evaluate(dotenv.parse(text, _FILE), {}, {})
+        dotenv.require_whole(found)
+    except ComposeError as error:
+        raise ValueError(f"Line {error.place.line}: {error.reason}") from None
+    return {name.replace("-", "_"): value or "" for name, value in found.items()}

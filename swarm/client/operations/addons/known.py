@@ -9,7 +9,7 @@ from swarm.client import SwarmError
 from swarm.client.operations.addons import floating_ip
 from swarm.client.operations.addons.addon import Addon, SecretFile, Values, Variable
 from swarm.client.operations.addons.dns_credentials import PROVIDERS, read_credentials
-from swarm.client.operations.addons.own_certificate import read_certificate
+from swarm.client.operations.addons.own_certificate import BINARY_HINT, read_certificate
 from swarm.model.limits import PORT_MAX
 from swarm.model.networks.dns_providers import FAILOVER_PROVIDERS, has_dns_failover
 from swarm.model.networks.proxy import CERTIFICATE_SERVICE
@@ -45,8 +45,6 @@ def _check_failover(values: Values, given: Values) -> list[str]:
 
 
 def _read_page(text: str, _values: Values) -> tuple[str, str]:
-    if "\N{REPLACEMENT CHARACTER}" in text or "\0" in text:
-        raise ValueError("The file isn't text in UTF-8. Save the page with that encoding.")
     if not text.strip():
         raise ValueError("The file is empty. To return to our page, write OUTAGE_PAGE=.")
     return text, ""
@@ -102,9 +100,22 @@ HTTPS = Addon(
         ),
     },
     secret_files=(
-        SecretFile("CERTIFICATE", CERTIFICATE_SERVICE, read_certificate, has_suffix=True),
+        SecretFile(
+            "CERTIFICATE",
+            CERTIFICATE_SERVICE,
+            read_certificate,
+            has_suffix=True,
+            has_comments=True,
+            binary_hint=BINARY_HINT,
+        ),
         SecretFile("OUTAGE_PAGE", CERTIFICATE_SERVICE, _read_page),
-        SecretFile("DNS_CREDENTIALS", CERTIFICATE_SERVICE, read_credentials, "DNS_PROVIDER"),
+        SecretFile(
+            "DNS_CREDENTIALS",
+            CERTIFICATE_SERVICE,
+            read_credentials,
+            "DNS_PROVIDER",
+            has_comments=True,
+        ),
     ),
     secret="certificates-key",  # noqa: S106
     describe_terms=_describe_authority,

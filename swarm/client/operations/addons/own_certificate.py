@@ -17,6 +17,10 @@ from swarm.model.text import join_names
 
 _KEY = re.compile(r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----")
 _SERVER_AUTH = ExtendedKeyUsageOID.SERVER_AUTH
+BINARY_HINT = (
+    "Convert a .pfx file with `openssl pkcs12 -nodes`, and a binary one with `openssl x509 -inform "
+    "der`."
+)
 _RSA_BITS_MIN = 2048
 _CURVES = ("secp256r1", "secp384r1", "secp521r1")
 
@@ -24,12 +28,9 @@ _CURVES = ("secp256r1", "secp384r1", "secp521r1")
 def read_certificate(text: str, _values: Mapping[str, str]) -> tuple[str, str]:
     """Return the chain with its key as PEM, and a sentence about it, or raise ValueError."""
     try:
-        certificates = x509.load_pem_x509_certificates(_KEY.sub("", text).encode())
+        certificates = x509.load_pem_x509_certificates(_KEY.sub("", text).encode(errors="replace"))
     except ValueError:
-        raise ValueError(
-            "The files hold no certificate in PEM format. Convert a .pfx file with `openssl pkcs12 "
-            "-nodes`, and a binary one with `openssl x509 -inform der`."
-        ) from None
+        raise ValueError(f"The files hold no certificate in PEM format. {BINARY_HINT}") from None
     key = _read_key(text)
     fitting = (one for one in certificates if one.public_key() == key.public_key())
     if (leaf := max(fitting, key=lambda one: one.not_valid_after_utc, default=None)) is None:

@@ -13,6 +13,7 @@ from swarm.client import SwarmError
 from swarm.client.operations.addons.addon import Addon, Deployed, SecretFile, Values
 from swarm.client.operations.images.builds import read_file
 from swarm.compose.stack import Stack
+from swarm.model.text_files import NotTextError, decode_commented, decode_text
 
 # This is enough for a chain of ten certificates.
 _BYTES_MAX = 64 << 10
@@ -75,7 +76,8 @@ def _remove(name_by_key: dict[str, str], key: str, *, must_exist: bool) -> None:
 
 def _read(kind: SecretFile, key: str, paths: str, values: Values) -> tuple[str, str]:
     contents: list[bytes] = []
-    for number, path in enumerate(paths.split(","), 1):
+    names = paths.split(",")
+    for number, path in enumerate(names, 1):
         try:
             # A shell expands ~ only in the first path.
             contents.append(read_file(os.path.expanduser(path)))  # noqa: PTH111
@@ -87,7 +89,10 @@ def _read(kind: SecretFile, key: str, paths: str, values: Values) -> tuple[str, 
             ) from None
     if sum(map(len, contents)) > _BYTES_MAX:
         raise SwarmError(f"The files of {key} have more than {_BYTES_MAX >> 10} KiB.")
+    decode = decode_commented if kind.has_comments else decode_text
     try:
-        return kind.read("\n".join(one.decode("utf-8-sig", "replace") for one in contents), values)
+        return kind.read("\n".join(map(decode, contents, names)), values)
+    except NotTextError as error:
+        raise SwarmError(f"Can't use {key}. {error} {kind.binary_hint}".rstrip()) from None
     except ValueError as error:
         raise SwarmError(f"Can't use {key}. {error}") from None

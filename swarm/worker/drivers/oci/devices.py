@@ -155,15 +155,14 @@ def _name_devices(request: api.DeviceRequest, known_kinds: set[str]) -> list[str
 def _read_cdi_devices() -> dict[str, tuple[Json, Json]]:
     """Map the name of each CDI device on this machine to its file and its entry in that file."""
     # Import lazily, because most nodes have no GPU and never need the YAML parser.
-    from ruamel.yaml import YAML, YAMLError
+    import yaml
 
     known: dict[str, tuple[Json, Json]] = {}
     for folder in CDI_FOLDERS:
         for path in sorted([*folder.glob("*.json"), *folder.glob("*.yaml")]):
-            reader: Any = YAML(typ="safe")
             try:
-                content: Json = reader.load(path)
-            except YAMLError:
+                content: Json = yaml.load(path.read_bytes(), yaml.CSafeLoader)
+            except yaml.YAMLError:
                 raise ValueError(f"{path} is neither JSON nor YAML") from None
             for device in content["devices"]:
                 known[f"{content['kind']}={device['name']}"] = content, device

@@ -56,7 +56,7 @@ def test_an_included_file_has_variables_of_its_own(files):
     stack = files.stack("include: [sub/compose.yml]\nservices: {web: {image: 'x${TAG}'}}\n")
     db, web = (s.task.container for s in stack.services)
     assert (db.image, web.image) == ("d:1", "x")
-    assert list(db.env) == ["TAG=1"]
+    assert list(db.env) == ["TAG=1", "UNKNOWN"]
     assert stack.secrets[0].data == b"hush"
     assert "hush" not in str(to_plain(files.load().tree))
 

@@ -123,7 +123,7 @@ def test_raw_env_file_is_parsed_like_the_env_file_flag(files):
     stack = files.stack(form)
     assert list(stack.services[0].task.container.env) == ["A='$x' # y", "C=1", "B=mine"]
     files.write("web.env", "export A=1\n")
-    with pytest.raises(ComposeError, match=r"^web\.env: the variable name on line 1 contains"):
+    with pytest.raises(ComposeError, match=r"^web\.env:1: the variable's name contains"):
         files.stack(form)
 
 

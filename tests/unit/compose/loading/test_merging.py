@@ -129,6 +129,7 @@ def test_values_as_go_reads_them(files):
         "C": "0x10",
         "D": 1.5,
         "E": "2001-01-01",
+        "F": None,
         "G": "010",
     }
     assert web["secrets"][0]["mode"] == 0o440

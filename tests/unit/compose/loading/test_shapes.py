@@ -160,7 +160,7 @@ def test_characters_are_read_as_json_writes_them(files):
     stack = files.stack(text % r"\ud83d\ude00 \u00e9")
     assert list(stack.services[0].task.container.env) == ["A=\U0001f600 \u00e9"]
     assert files.refused(text % r"\ud83d").startswith(
-        "compose.yml:1: this text contains half of a character, from an escape such as \\ud83d"
+        "compose.yml:1: this is not valid YAML: found invalid Unicode character escape code"
     )
 
 
@@ -186,7 +186,7 @@ def test_pipeline_example_loads(files):
 def test_tracker_example_loads_without_its_variables(files):
     stack = files.stack(TRACKER)
     web = by_name(stack)["web"].task.container
-    assert sorted(web.env) == ["BUNDLE=/etc/ca.crt", "OTHER=/etc/ca.crt", "RATIO=0.3"]
+    assert sorted(web.env) == ["BUNDLE=/etc/ca.crt", "OTHER=/etc/ca.crt", "RATIO=0.3", "RETENTION"]
     assert list(web.args) == ["55 23 * * * gosu app cleanup"]
     store = by_name(stack)["store"].task.container
     assert [m.source for m in store.mounts] == ["data", "/app/conf"]
@@ -197,7 +197,7 @@ def test_conference_example_loads(files):
     files.environment = {"TZ": "UTC"}
     stack = files.stack(CONFERENCE)
     (web,) = stack.services
-    assert list(web.task.container.env) == ["TZ=UTC"]
+    assert list(web.task.container.env) == ["TZ=UTC", "UNSET"]
     assert list(web.task.networks[0].aliases) == ["web", "xmpp.meet.local"]
     assert [(p.published_port, p.target_port) for p in web.endpoint.ports] == [
         (8000, 8000),
