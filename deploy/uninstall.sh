@@ -68,18 +68,26 @@ purge_state_dir() (
     rmdir "$root$state_dir" 2>/dev/null || [ -z "$(ls -A)" ] || echo "Other files stay in $state_dir."
 )
 
+# Print a path as one word that the user can paste into a shell.
+quote() {
+    case $1 in
+        *[!A-Za-z0-9_./-]*) printf "'%s'" "$(printf %s "$1" | sed "s/'/'\\\\''/g")" ;;
+        *) printf %s "$1" ;;
+    esac
+}
+
 # The commands need only what every Linux has, because swarm's programs are gone.
 say_where_data_is() {
     store=$state_dir/worker/generations
     echo "Removed swarm. Its settings and data stay in /etc/swarm and $state_dir."
     if [ -e "$root$store/.pool.img" ]; then
         echo "Each volume is a folder NAME/_data, and may be inside a disk image. To list them, run:"
-        echo "    sudo mount -o loop $store/.pool.img /mnt"
-        echo "    sudo find $store /mnt -name _data -prune"
+        printf '    sudo mount -o loop %s /mnt\n' "$(quote "$store/.pool.img")"
+        printf '    sudo find %s /mnt -name _data -prune\n' "$(quote "$store")"
         echo "/mnt/live has this node's volumes, and /mnt/copies has copies of other nodes' volumes."
     elif [ -d "$root$store" ]; then
         echo "Each volume is a folder NAME/_data. To list them, run:"
-        echo "    sudo find $store -name _data -prune"
+        printf '    sudo find %s -name _data -prune\n' "$(quote "$store")"
     fi
 }
 

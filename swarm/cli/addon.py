@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import textwrap
 from contextlib import suppress
 from dataclasses import replace
@@ -39,6 +38,7 @@ from swarm.client.operations.addons.secret_files import merge_secrets
 from swarm.client.operations.stacks.deployments import DeployOptions, plan_stack
 from swarm.client.operations.waiting.health import list_broken_stacks, visit_sites, wait_for_sites
 from swarm.compose.stack import Stack
+from swarm.model.quoting import quote_word
 from swarm.model.services.sites import describe_answers, is_working
 
 # With the names of the add-ons, the lines of the help have at most 80 characters.
@@ -232,7 +232,7 @@ class _SafetyNet:
 def export(name: str, folder: str) -> None:
     chosen = _find_addon(name)
     write_files(chosen, Path(folder))
-    file = shlex.quote(str(Path(folder, chosen.paths[0])))
+    file = quote_word(str(Path(folder, chosen.paths[0])))
     click.echo(f"Deploy your changes with `swarmctl stack deploy -c {file} {chosen.stack}`.")
     if chosen.variables:
         click.echo("That command takes the values from your environment, and keeps none.")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import signal
 import sys
 from collections.abc import Callable, Generator
@@ -22,6 +21,7 @@ from swarm.local import partition, processes, record
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
 from swarm.model.nodes.runtimes import RUNTIME_HELP
+from swarm.model.quoting import quote_word
 from swarm.model.text import format_count
 
 _COLUMNS: Columns[clusters.NodeState] = (
@@ -99,7 +99,7 @@ def up(
         click.echo(
             f"The first node's metrics are at http://{made.nodes[0].metrics_address}/metrics"
         )
-    option = f" --dir {shlex.quote(folder)}" if folder else ""
+    option = f" --dir {quote_word(folder)}" if folder else ""
     click.echo(f'To use it: eval "$(swarmctl local env{option})"')
     click.echo("To watch it in your browser, then run: swarmctl ui")
     click.echo(f"To remove it:  swarmctl local down{option}")
@@ -144,15 +144,15 @@ def ps(format: str | None, quiet: bool, folder: str | None) -> None:
 @_dir_option
 def env(folder: str | None) -> None:
     cluster = _load_cluster(folder)
-    click.echo(f"export SWARM_HOST={shlex.quote(','.join(cluster.hosts))}")
-    click.echo(f"export SWARM_LOCAL_DIR={shlex.quote(str(cluster.folder))}")
+    click.echo(f"export SWARM_HOST={quote_word(','.join(cluster.hosts))}")
+    click.echo(f"export SWARM_LOCAL_DIR={quote_word(str(cluster.folder))}")
     # Docker's clients take only one address, so choose a manager that is running.
     manager = next(filter(processes.find_daemon, cluster.managers), cluster.managers[0])
-    click.echo(f"export DOCKER_HOST={shlex.quote(f'unix://{manager.docker_socket}')}")
+    click.echo(f"export DOCKER_HOST={quote_word(f'unix://{manager.docker_socket}')}")
     # With BuildKit enabled, `docker build` would use the buildx plugin, if installed, instead of
     # the cluster's builder.
     click.echo("export DOCKER_BUILDKIT=0")
-    option = f" --dir {shlex.quote(folder)}" if folder else ""
+    option = f" --dir {quote_word(folder)}" if folder else ""
     click.echo(f'# Run this: eval "$(swarmctl local env{option})"')
 
 

@@ -14,6 +14,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import remove_command
 from swarm.cli.output.tables import Column, Columns, print_list, time_ago
 from swarm.model.limits import CHANNEL_URL_LENGTH_MAX
+from swarm.model.quoting import quote_operand
 from swarm.model.stacks.stacks import stack_of
 
 _COLUMNS: Columns[api.Channel] = (
@@ -48,7 +49,7 @@ def add(session: Session, name: str, stack: str | None) -> None:
     else:
         url = sys.stdin.read(CHANNEL_URL_LENGTH_MAX + 1)
     if not url.strip():
-        raise CliError(f"No URL was given. Run `swarmctl notify add {name} < FILE`.")
+        raise CliError(f"No URL was given. Run `swarmctl notify add {quote_operand(name)} < FILE`.")
     click.echo(client.channels.create(name, url.strip(), stack=stack or "").name)
     stacks = (stack_of(view.spec.annotations.labels) for view in client.services.list())
     if stack and stack not in stacks:

@@ -28,6 +28,7 @@ from swarm.client.endpoints import Endpoint, parse_endpoints
 from swarm.client.errors import SwarmError
 from swarm.model.calls.acting import claimed_name
 from swarm.model.limits import HANG_TIMEOUT_S, NODE_WORK_S_MAX, REPOSITORY_WORK_S_MAX
+from swarm.model.quoting import quote_word
 
 Item = TypeVar("Item")
 Spec = TypeVar("Spec")
@@ -112,7 +113,7 @@ class Client(Connection):
             if name == DEFAULT and set(token.manager_addresses) != set(first_addresses):
                 warn(
                     "The managers have changed since SWARM_TOKEN was created. Create a new token, "
-                    f"or set SWARM_HOST={','.join(token.manager_addresses)}."
+                    f"or set SWARM_HOST={quote_word(','.join(token.manager_addresses))}."
                 )
 
         client._on_token_update = adopt_token

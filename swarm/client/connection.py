@@ -39,6 +39,7 @@ from swarm.client.errors import (
 from swarm.client.tokens import find_token_problem, is_from_former_root
 from swarm.model.calls.acting import Visitor
 from swarm.model.calls.rejections import ErrorKind
+from swarm.model.text import join_lines
 
 if TYPE_CHECKING:
     import grpc
@@ -588,7 +589,7 @@ def _is_not_manager(error: CallError) -> bool:
 
 def _reword(details: str) -> str:
     """Return an error's text on one line, and without gRPC's own words."""
-    text = " ".join(details.split())
+    text = join_lines(details)
     for beginning, reason in _REASON_BY_GRPC_TEXT.items():
         text = re.sub(rf"({beginning}).*?(?=\. |\.?$)", reason, text)
     return text

@@ -11,7 +11,6 @@ import math
 import os
 import pwd
 import re
-import shlex
 import shutil
 import subprocess
 import tempfile
@@ -25,6 +24,7 @@ from typing import TypedDict
 
 from swarm.client.endpoints import SshAddress
 from swarm.client.errors import SwarmError, UnusableEndpointError
+from swarm.model.quoting import join_words
 from swarm.model.text import blank_unprintable
 
 # HOME and TMPDIR may be too long for the path of a socket.
@@ -166,7 +166,7 @@ class SshConnection:
 
     @contextmanager
     def _start_script(self, script: str) -> Generator[_Program]:
-        command = shlex.join([*_AS_ROOT, "sh", "-c", _WRAPPER, "sh", script])
+        command = join_words([*_AS_ROOT, "sh", "-c", _WRAPPER, "sh", script])
         assert self._folder is not None
         program = _Program(*through_master(self._folder, self.address), command)
         try:

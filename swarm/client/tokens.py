@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from swarm.client.endpoints import Endpoint
 from swarm.client.errors import InvalidTokenError
 from swarm.model.limits import TOKEN_RENEWAL_NS
+from swarm.model.quoting import quote_word
 from swarm.model.time.durations import NS_PER_SECOND
 from swarm.security.errors import SecurityError
 
@@ -86,7 +87,7 @@ def _advise_renewal(
         return f"{advice} Put it into SWARM_TOKEN."
     advice += f" Save it here with `swarmctl context create {context} --token-stdin`."
     for login in (one.ssh for one in endpoints if one.ssh):
-        init = f"swarmctl -c {context} init {login}"
+        init = f"swarmctl -c {context} init {quote_word(str(login))}"
         return f"{advice}\nIf you can become root on {login.host}, this does both: `{init}`"
     return advice
 

@@ -22,6 +22,7 @@ from threading import Lock
 from swarm.client import ssh
 from swarm.client.endpoints import SshAddress
 from swarm.client.errors import UnusableEndpointError
+from swarm.model.quoting import quote_word
 from swarm.model.text import blank_unprintable
 
 _LIFETIME_S = 600
@@ -96,7 +97,7 @@ class Tunnel:
             if "connect failed" in said:
                 return (
                     "Check that swarmd runs there as an unlocked manager. If it can't start, "
-                    f"repair it with `swarmctl cluster upgrade {self._address}`."
+                    f"repair it with `swarmctl cluster upgrade {quote_word(str(self._address))}`."
                 )
         return ""
 

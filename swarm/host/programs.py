@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
 from swarm.model.limits import HANG_TIMEOUT_S
+from swarm.model.quoting import join_words
 
 
 class ProgramFailed(OSError):  # noqa: N818 - like RuntimeFailed
@@ -39,10 +40,10 @@ def run_program(
     except FileNotFoundError:
         raise OSError(f"the program `{command[0]}` is not installed") from None
     except subprocess.TimeoutExpired:
-        raise OSError(f"`{' '.join(command)}` didn't end within {timeout_s:.0f} s") from None
+        raise OSError(f"`{join_words(command)}` didn't end within {timeout_s:.0f} s") from None
     if done.returncode != 0:
         reason = " ".join(done.stderr.split()) or f"exit code {done.returncode}"
-        raise ProgramFailed(f"`{' '.join(command)}` failed: {reason}", done.stderr)
+        raise ProgramFailed(f"`{join_words(command)}` failed: {reason}", done.stderr)
     return done.stdout
 
 

@@ -22,6 +22,7 @@ from swarm.local.record import MANAGER, WORKER, LocalCluster, LocalNode
 from swarm.model.docker.access import Access
 from swarm.model.limits import HANG_TIMEOUT_S
 from swarm.model.nodes.runtimes import PROCESS_RUNTIME
+from swarm.model.quoting import quote_word
 from swarm.model.text import format_count
 from swarm.node.addresses import METRICS_PORT
 from swarm.worker.drivers.monitored import power_failure
@@ -277,7 +278,7 @@ def _remove_unfinished(folder: Path) -> None:
     if record.exists(folder) and record.load(folder).complete:
         raise LocalError(
             f"There is already a local cluster in {folder}. Remove it with `swarmctl local "
-            f"down --dir {folder}`, or choose another --dir."
+            f"down --dir {quote_word(str(folder))}`, or choose another --dir."
         )
     _remove_cluster(folder)
 
@@ -306,7 +307,7 @@ def _remove_cluster(folder: Path) -> None:
     if problems:
         raise LocalError(
             f"Some tasks could not be removed: {'; '.join(problems)}. Fix that, then run "
-            f"`swarmctl local down --dir {folder}` again."
+            f"`swarmctl local down --dir {quote_word(str(folder))}` again."
         )
     if cluster and cluster.sockets:
         shutil.rmtree(cluster.sockets, ignore_errors=True)

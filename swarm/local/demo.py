@@ -19,6 +19,7 @@ from swarm.local import cluster as clusters
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
 from swarm.model.images.reference import DEMO_NAME
+from swarm.model.quoting import join_words
 
 T = TypeVar("T")
 
@@ -84,7 +85,7 @@ class Demo:
 
     def _swarmctl(self, *words: str) -> None:
         """Run a swarmctl command and show it with its output."""
-        self._say(f"\n$ swarmctl {' '.join(words)}")
+        self._say(f"\n$ swarmctl {join_words(words)}")
         done = subprocess.run(
             [sys.executable, "-P", "-m", "swarm.cli", *words],
             env={**os.environ, "SWARM_HOST": ",".join(self._cluster.hosts)},

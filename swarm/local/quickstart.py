@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import shlex
 import signal
 import sys
 from pathlib import Path
@@ -20,6 +19,7 @@ from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
 from swarm.model.images.reference import DEMO_NAME
 from swarm.model.nodes.runtimes import DEMO_RUNTIME, RUNTIME_HELP
+from swarm.model.quoting import quote_word
 from swarm.node.state import StateFolder
 from swarm.worker.runtime.builtin_images.demo import has_static_busybox
 from swarm.worker.volumes.store import DATA, POOLED
@@ -111,7 +111,7 @@ Watch the cluster in your browser:
 def _display_path(path: Path) -> str:
     """Return a shell-quoted path, made relative if it is under the current folder."""
     here = Path.cwd()
-    return shlex.quote(str(path.relative_to(here) if path.is_relative_to(here) else path))
+    return quote_word(str(path.relative_to(here) if path.is_relative_to(here) else path))
 
 
 def _say(line: str) -> None:

@@ -15,6 +15,7 @@ from typing import IO, Any
 from swarm.host.disk import write_durably
 from swarm.host.sockets.unix_path import docker_socket_of
 from swarm.local.errors import LocalError
+from swarm.model.quoting import quote_word
 
 MANAGER, WORKER = "manager", "worker"
 FILE, LOCK, LOCALHOST_LOCK = "cluster.json", "lock", "localhost.lock"
@@ -105,7 +106,7 @@ def load(folder: Path) -> LocalCluster:
     except (FileNotFoundError, NotADirectoryError):
         raise LocalError(
             f"{folder} contains no local cluster. Create one with `swarmctl local up --dir "
-            f"{folder}`."
+            f"{quote_word(str(folder))}`."
         ) from None
     except (ValueError, TypeError, KeyError) as error:
         raise LocalError(f"cannot read {folder / FILE}: {error!r}") from None

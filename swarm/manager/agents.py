@@ -47,7 +47,7 @@ from swarm.model.limits import (
 )
 from swarm.model.networks.networks import has_networks
 from swarm.model.services.sites import Visit
-from swarm.model.text import blank_unprintable
+from swarm.model.text import blank_unprintable, join_lines
 
 if TYPE_CHECKING:
     from swarm.api.v1.volume_pb2_grpc import VolumeNodeAsyncStub
@@ -145,7 +145,7 @@ class Agents:
                     answers[node_id] = await call(channel, node_id)
             except grpc.aio.AioRpcError as error:
                 # Collapse a multi-line error message into a single log line.
-                said = " ".join((error.details() or "").split())[:_ERROR_LENGTH_MAX]
+                said = join_lines(error.details() or "")[:_ERROR_LENGTH_MAX]
                 log.warning("node %s failed to do what a manager asked: %s", node_id, said)
 
         asking = [self._asking.spawn(ask(*place)) for place in addresses.items()]

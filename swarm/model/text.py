@@ -48,6 +48,11 @@ def blank_unprintable(text: str) -> str:
     return "".join(char if char.isprintable() else " " for char in text)
 
 
+def join_lines(text: str) -> str:
+    """Put a text on one line. Spaces inside a line stay, because a quoted path may have them."""
+    return " ".join(filter(None, map(str.strip, text.replace("\t", " ").splitlines())))
+
+
 def capitalize(text: str) -> str:
     """Begin a sentence. Unlike `str.capitalize`, this keeps the case of names."""
     return text[:1].upper() + text[1:]

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterable
 
 from swarm import api
+from swarm.model.quoting import quote_word
 from swarm.model.services.settings import BACKUP_EXCLUDE, SHARED_VOLUMES
 from swarm.model.text import join_names
 from swarm.model.time.durations import human_duration
@@ -40,7 +40,7 @@ def describe_transfer(transfer: api.Transfer) -> str:
 
 def advise_on_exclusion(*names: str) -> str:
     """Return a sentence that says how backups leave out the last of these volumes or paths."""
-    label = shlex.quote(f"{BACKUP_EXCLUDE.label}={','.join(names)}")
+    label = quote_word(f"{BACKUP_EXCLUDE.label}={','.join(names)}")
     return f"To leave it out, give its service the label {label}."
 
 
@@ -50,7 +50,7 @@ def name_sharing_labels(spec: api.ServiceSpec, path: str) -> str:
         f"{setting.label}={','.join(sorted({*setting.value_in(spec), path} - {''}))}"
         for setting in (SHARED_VOLUMES, BACKUP_EXCLUDE)
     )
-    return " and ".join(map(shlex.quote, labels))
+    return " and ".join(map(quote_word, labels))
 
 
 def name_volumes(names: Iterable[str]) -> str:

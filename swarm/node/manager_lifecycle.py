@@ -26,6 +26,7 @@ from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.manager import RemovedFromCluster
 from swarm.manager.storage.raft_disk import RaftDisk
 from swarm.model.calls.rejections import ErrorKind
+from swarm.model.quoting import quote_operand
 from swarm.node.addresses import Addresses
 from swarm.node.bootstrap import new_raft_id, recreate_cluster
 from swarm.node.errors import EXPECTED_ERRORS, NodeError, StateError
@@ -140,7 +141,7 @@ class ManagerLifecycle:
         """
         folder, raft_id = self._identity.folder, self._identity.state.raft_id
         if raft_id and not folder.has_log:
-            hostname = self._identity.config.hostname
+            hostname = quote_operand(self._identity.config.hostname)
             self._block_manager(
                 f"This manager's log is missing from {folder.raft}. Run `swarmctl node "
                 f"demote {hostname}` and then `swarmctl node promote {hostname}` on another "

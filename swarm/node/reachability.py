@@ -22,6 +22,7 @@ from swarm.manager.probes import payload_of
 from swarm.model import limits
 from swarm.model.cluster.features import FEATURE_LEVEL_MIN, OLDER_RELEASE_ADVICE, PEER_LEVEL_MIN
 from swarm.model.networks.networks import agent_port, join_host_port, partition_host_port
+from swarm.model.quoting import quote_word
 from swarm.node.addresses import Addresses, is_local_address
 from swarm.node.errors import JoinError
 from swarm.node.listeners import CHANNEL_OPTIONS
@@ -91,7 +92,7 @@ def _check_manager(manager: api.PrepareJoinResponse, typed_host: str, root: byte
     if typed_host != host and _is_manager_at(typed_host, port, root):
         remedy = (
             "If it is the only manager, run `swarmctl init --force-new-cluster --advertise-addr "
-            f"{typed_host}` there, which keeps your services. Otherwise {_USE_VPN}."
+            f"{quote_word(typed_host)}` there, which keeps your services. Otherwise {_USE_VPN}."
         )
     raise Unreachable(
         f"This node can't reach manager {manager.hostname} at its advertised address "

@@ -14,6 +14,7 @@ from swarm.cli.framework.session import Session
 from swarm.client import Client
 from swarm.client.operations.ca import follow_rotation
 from swarm.model.cluster.ca import issuer_of, root_id_of
+from swarm.model.quoting import quote_operand
 from swarm.model.text import join_names
 
 # Healthy nodes renew within this time, and aren't worth a line.
@@ -75,7 +76,7 @@ def _describe_wait(awaited: list[api.NodeView]) -> str:
     if names := sorted(view.node.description.hostname for view in lost):
         return (
             f"Waiting for manager {join_names(names)}, which can't be reached. Start or unlock it, "
-            f"or run `swarmctl node demote {names[0]}`."
+            f"or run `swarmctl node demote {quote_operand(names[0])}`."
         )
     names = sorted(view.node.description.hostname for view in awaited)
     return f"Waiting for new certificates on {join_names(names)}."

@@ -34,6 +34,7 @@ from swarm.model.networks.networks import (
     DEFAULT_DATA_PATH_PORT,
     DEFAULT_SUBNET_LENGTH,
 )
+from swarm.model.quoting import quote_word
 from swarm.model.services import defaults
 
 _UNITS = "(ns|us|ms|s|m|h)"
@@ -194,7 +195,7 @@ def _reject_settings(ctx: click.Context) -> None:
 
 def _print_join_line(role: str, token: str, address: str) -> None:
     click.echo(f"To add a {role} to this swarm, run the following command:\n")
-    click.echo(f"    swarmctl swarm join --token {token} {address}\n")
+    click.echo(f"    swarmctl swarm join --token {token} {quote_word(address)}\n")
 
 
 @swarm.command("join", help="Join a swarm as a node and/or manager")

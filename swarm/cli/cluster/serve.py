@@ -14,6 +14,7 @@ from swarm.cli.framework.flags import STRING
 from swarm.cli.framework.session import Session
 from swarm.client.endpoints import parse_endpoints
 from swarm.host.sockets.unix_path import check_path, listen_at
+from swarm.model.quoting import quote_word
 
 _SOCKET = "swarm-docker.sock"
 
@@ -32,7 +33,7 @@ def serve(session: Session, group: str, address: str | None) -> None:
     session.client.cluster.get()
     listening = _open_socket(path, group)
     try:
-        click.echo(f"export DOCKER_HOST=unix://{path}")
+        click.echo(f"export DOCKER_HOST={quote_word(f'unix://{path}')}")
         click.echo("Docker's clients now control this cluster, until you stop this.", err=True)
         asyncio.run(main.serve(session.client, listening, asyncio.Event()))
     finally:

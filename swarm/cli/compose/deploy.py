@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import shlex
 import shutil
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -41,6 +40,7 @@ from swarm.compose.files.copy_rules import FileChoices
 from swarm.compose.project import Note, merge_notes
 from swarm.compose.stack import Stack
 from swarm.model.messages import copy_with
+from swarm.model.quoting import join_words
 from swarm.model.services.health import Phase
 from swarm.model.services.sites import list_failed
 from swarm.model.stacks.releases import name_release
@@ -85,7 +85,7 @@ registry_auth_option = docker_bool_option(
 def read_options(session: Session, flags: Mapping[str, Any], **others: Any) -> DeployOptions:
     """Return the options for the flags that all deploying commands have."""
     # A flag after the command of `compose run` would be the container's.
-    command = "" if "entrypoint" in flags else shlex.join(["swarmctl", *session.words])
+    command = "" if "entrypoint" in flags else join_words(["swarmctl", *session.words])
     return DeployOptions(
         imports=flags["imports"],
         files=FileChoices(flags["keep"], flags["overwrite"], command),

@@ -21,6 +21,7 @@ from swarm.client import Client, SwarmError
 from swarm.client.port_forward import check_forwarding, forward_connection
 from swarm.host.sockets.listener import allow_many_connections, bind
 from swarm.model.networks.networks import join_host_port
+from swarm.model.quoting import quote_operand
 from swarm.model.services.tasks import is_desired_running
 
 # Each connection is a call on the managers. Further ones wait in the listening socket's queue.
@@ -127,6 +128,6 @@ def _choose_task(client: Client, reference: str) -> api.Task:
     if not tasks:
         raise CliError(
             f"{reference} has no running task. Find out why with `swarmctl explain service "
-            f"{reference.partition('.')[0]}`."
+            f"{quote_operand(reference.partition('.')[0])}`."
         )
     return max(tasks, key=lambda one: (is_desired_running(one), one.status.state))

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
-
 import click
 
 from swarm import api
@@ -11,6 +9,7 @@ from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.session import Session
+from swarm.model.quoting import join_words, quote_word
 
 # Podman, buildah and skopeo also read certificates from Docker's certificate folder.
 _TRUST_SCRIPT = """\
@@ -43,7 +42,7 @@ def trust(session: Session, certificate: bool) -> None:
     found = _require_registry(session)
     pem = found.root_certificate_pem.decode()
     script = _TRUST_SCRIPT.format(
-        addresses=shlex.join(found.addresses), certificate=shlex.quote(pem)
+        addresses=join_words(found.addresses), certificate=quote_word(pem)
     )
     click.echo(pem.rstrip() if certificate else script)
 

@@ -17,6 +17,7 @@ from swarm.cli.volume.transfers import describe_result, show_restart, show_trans
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.data.transfers import DrainMoves, check_succeeded
 from swarm.client.operations.names import natural_key
+from swarm.model.quoting import quote_operand, quote_word
 from swarm.model.services.modes import is_job
 from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.model.time.durations import NS_PER_SECOND, format_duration
@@ -86,7 +87,7 @@ def _poll_drain(
 def _continues(name: str) -> str:
     return (
         f"The drain continues. See `swarmctl node ps {name}`, or cancel it with `swarmctl node "
-        f"update --availability active {name}`."
+        f"update --availability active {quote_operand(name)}`."
     )
 
 
@@ -118,7 +119,7 @@ def _find_remaining(client: Client, node_id: str, name: str) -> tuple[list[api.T
         raise CliError(
             f"Node {name} is down, so {name_volumes(found.volumes_to_move)} can't move until it "
             "returns. If the node is lost, run `swarmctl backup restore "
-            f"{found.volumes_to_move[0]}`."
+            f"{quote_word(found.volumes_to_move[0])}`."
         )
     left = [view for view in client.tasks.list(node_ids=[node_id]) if not is_terminal(view.task)]
     keeps_stateful = spec.HasField("drain") and not spec.drain.stop_stateful
@@ -130,7 +131,7 @@ def _find_remaining(client: Client, node_id: str, name: str) -> tuple[list[api.T
         raise CliError(
             f"Node {name} isn't empty, because these tasks have their data there: {names}. To "
             f"stop them until the node is back, run `swarmctl node update --availability drain "
-            f"--stop-stateful {name}`. {other}"
+            f"--stop-stateful {quote_operand(name)}`. {other}"
         )
     return [view.task for view in left], list(found.volumes_to_move)
 

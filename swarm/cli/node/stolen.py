@@ -13,6 +13,7 @@ from swarm.cli.framework.errors import print_warnings
 from swarm.client import Client
 from swarm.client.operations.ca import remove_stolen_node
 from swarm.model.docker.certificate_configs import NAME_PREFIX
+from swarm.model.quoting import quote_operand
 from swarm.model.text import blank_unprintable
 
 # Maps each field of Exposure to its heading.
@@ -64,7 +65,8 @@ def _warn_of_absent_managers(client: Client) -> None:
             text = (
                 f"Manager {name} can't be reached, and still trusts the stolen machine. A thief "
                 "who reaches it first can take over the cluster. Keep the thief out of your "
-                f"network until it is back, or also run `swarmctl node rm --stolen {name}`."
+                f"network until it is back, or also run "
+                f"`swarmctl node rm --stolen {quote_operand(name)}`."
             )
             print_warnings([text])
 

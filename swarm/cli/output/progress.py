@@ -13,7 +13,7 @@ from typing import TextIO
 
 from swarm.client.operations.waiting.progress import ServiceProgress, SlotProgress
 from swarm.model.quantities import human_size
-from swarm.model.text import blank_unprintable, ellipsis
+from swarm.model.text import blank_unprintable, ellipsis, join_lines
 
 MAX_SLOTS_SHOWN = 20
 _LONGEST_ERROR = 75
@@ -48,7 +48,7 @@ def render(view: ServiceProgress, width: int = 80, *, bars: bool = True) -> list
     lines = _job_lines(view, bar_length) if view.job else [_overall_line(view)]
     slots = view.slots if len(view.slots) <= MAX_SLOTS_SHOWN else ()
     lines += [_slot_line(slot, view.job, bar_length, longest) for slot in slots]
-    message = " ".join(view.message.split())
+    message = join_lines(view.message)
     if message and all(_one_line(slot.error, longest) != message for slot in slots):
         # Wrap the message, because truncating it could cut off a hint at the end.
         lines += textwrap.wrap(f"pending: {message}", max(width, 1), subsequent_indent="  ")
@@ -184,5 +184,5 @@ def _draw_bar(current: int, total: int, length: int) -> str:
 
 
 def _one_line(text: str, longest: int) -> str:
-    flat = " ".join(text.split())
+    flat = join_lines(text)
     return flat if len(flat) <= longest else flat[: longest - 1] + "…"

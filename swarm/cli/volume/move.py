@@ -14,6 +14,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.volume import transfers
 from swarm.client.operations.data.transfer_previews import preview_transfers
 from swarm.client.operations.data.transfers import find_running
+from swarm.model.quoting import quote_operand
 from swarm.model.transfers import describe_transfer
 
 
@@ -67,5 +68,5 @@ def cancel(session: Session, name: str) -> None:
         session.client.transfers.cancel(view.transfer.id)
         click.echo(f"Cancelled the {describe_transfer(view.transfer)}.")
         if view.transfer.by_drain:
-            end = f"swarmctl node update --availability active {view.hostname}"
+            end = f"swarmctl node update --availability active {quote_operand(view.hostname)}"
             print_warnings([f"The drain will try again. To end the drain, run `{end}`."])

@@ -10,6 +10,7 @@ from swarm.client.machines.upgrades import is_up, name_of
 from swarm.model.calls.rejections import FOREIGN_MACHINE
 from swarm.model.networks.networks import agent_port, node_port_of
 from swarm.model.quantities import bytes_size
+from swarm.model.quoting import quote_operand
 from swarm.model.time.durations import NS_PER_SECOND, human_duration
 from swarm.security.certificates import BACKDATE
 
@@ -29,7 +30,7 @@ def warn_of_two_managers(nodes: Sequence[api.NodeView]) -> Iterator[str]:
     """Yield a warning if the cluster has two managers, as after replacing one with a worker."""
     if sum(view.node.spec.role == api.NODE_ROLE_MANAGER for view in nodes) == 2:
         workers = (v for v in nodes if v.node.spec.role != api.NODE_ROLE_MANAGER and is_up(v))
-        promotions = (f"promote {name_of(view)}" for view in workers)
+        promotions = (f"promote {quote_operand(name_of(view))}" for view in workers)
         third = next(promotions, "add --role manager ssh://USER@HOST")
         yield (
             "The cluster has two managers. If one fails, nothing can be changed and no task is "
@@ -83,7 +84,8 @@ def check_newcomer(
     ):
         yield (
             f"The cluster already has a node with the hostname {survey.hostname}. Rename this "
-            f"machine, or remove that node with `swarmctl node rm {survey.hostname}`."
+            "machine, or remove that node with "
+            f"`swarmctl node rm {quote_operand(survey.hostname)}`."
         )
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
@@ -14,6 +13,7 @@ from swarm.client.errors import SwarmError
 from swarm.client.machines import software
 from swarm.client.machines.survey import Port, Survey, parse_survey
 from swarm.client.ssh import ScriptError, get_connection
+from swarm.model.quoting import join_words
 
 SSH_LABEL = "swarm.ssh"
 """The node's label with its SSH address. Only an admin can set it, and the node itself can't."""
@@ -169,7 +169,7 @@ class Machine:
 
 
 def _to_script(script: str, *arguments: str) -> str:
-    return f"{_PRELUDE}set -- {shlex.join(arguments)}\n{script}"
+    return f"{_PRELUDE}set -- {join_words(arguments)}\n{script}"
 
 
 def _read(name: str) -> str:

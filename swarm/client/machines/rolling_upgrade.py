@@ -29,6 +29,7 @@ from swarm.client.tokens import cluster_id_of
 from swarm.model.calls.rejections import FOREIGN_MACHINE
 from swarm.model.cluster.features import FEATURE_LEVEL, is_upgrading, needs_upgrade
 from swarm.model.limits import HANG_TIMEOUT_S
+from swarm.model.quoting import quote_operand, quote_word
 from swarm.model.text import join_names
 
 _STEADY_S = 3.0  # a new agent needs a moment to report the tasks that it has lost
@@ -162,7 +163,7 @@ class RollingUpgrade:
                 self._failed_logins.append(
                     f"{address} leads to another machine than the node {name_of(view)}. Correct it "
                     f"with `swarmctl node update --label-add {SSH_LABEL}=ssh://USER@HOST "
-                    f"{name_of(view)}`."
+                    f"{quote_operand(name_of(view))}`."
                 )
         return found, problems
 
@@ -226,7 +227,7 @@ class RollingUpgrade:
             machine = self._machine_by_node_id.pop(view.node.id)
             problems = self._operator.run([machine], partial(self._switch_node, view, unlock_key))
             self.report_node(view, "failed" if problems else "ready")
-            again = f"run `swarmctl cluster upgrade {machine.address}`"
+            again = f"run `swarmctl cluster upgrade {quote_word(str(machine.address))}`"
             stop_at(problems, f"{_describe_stop(waiting[1:])} Repair {machine.name}, and {again}.")
 
     def await_feature_level(self) -> None:
@@ -271,8 +272,9 @@ class RollingUpgrade:
         now = (view.task for view in client.tasks.list(node_ids=[old.node.id]))
         if broken := join_names(upgrades.list_broken_tasks(before, now)):
             raise StepError(
-                f"{broken} failed after the restart. See `swarmctl node ps {machine.name}`. "
-                "Make sure that this version isn't the cause, because the next run continues."
+                f"{broken} failed after the restart. See `swarmctl node ps "
+                f"{quote_operand(machine.name)}`. Make sure that this version "
+                "isn't the cause, because the next run continues."
             )
         wait_for(machine, self._find_broken_stack)
 

@@ -10,6 +10,7 @@ from swarm.client import Client, SwarmError
 from swarm.client.connection import retry_on_conflict
 from swarm.client.machines.machine import SSH_LABEL, Machine
 from swarm.model.limits import HANG_TIMEOUT_S
+from swarm.model.quoting import quote_operand
 
 UNCHANGED = "No machine was changed."
 _POLL_S = 0.5
@@ -47,8 +48,8 @@ def wait_for(machine: Machine, find_missing: Callable[[], str], steady_s: float 
     """Poll as one of a machine's steps. Raise StepError if that takes too long."""
     if missing := poll(find_missing, HANG_TIMEOUT_S, machine.report, steady_s):
         raise StepError(
-            f"Gave up waiting for {missing}. Run `swarmctl explain node {machine.name}`, and "
-            "read `journalctl -u swarmd` on the machine."
+            f"Gave up waiting for {missing}. Run `swarmctl explain node "
+            f"{quote_operand(machine.name)}`, and read `journalctl -u swarmd` on the machine."
         )
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from swarm import api
 from swarm.model.cluster.features import FEATURE_LEVEL, OLDER_RELEASE_ADVICE, PEER_LEVEL_MIN
+from swarm.model.quoting import quote_operand
 from swarm.model.services.tasks import (
     has_failed,
     is_desired_running,
@@ -94,7 +95,7 @@ def find_unmet_preconditions(
     """Return why no working node may restart now."""
     problems = [
         f"{name_of(view)}: This manager is down. Start or unlock it, or run "
-        f"`swarmctl node demote {name_of(view)}`."
+        f"`swarmctl node demote {quote_operand(name_of(view))}`."
         for view in others
         if view.HasField("manager") and not is_up(view)
     ]

@@ -30,6 +30,7 @@ from swarm.model.networks.networks import (
     has_networks,
     predefined_network_of,
 )
+from swarm.model.quoting import quote_word
 from swarm.model.services.containers import Container
 from swarm.model.services.tasks import has_process
 from swarm.model.stacks.stacks import CONTAINER_NAME_LABEL
@@ -89,7 +90,9 @@ def connect_container(client: Client, container: str, reference: api.NetworkRefe
     The container keeps running if possible. Raise SwarmError if it is already connected.
     """
     network = client.networks.get(reference.network_id)
-    found, view = _find_member(client, container, f"--network-add {reference.network_id}")
+    found, view = _find_member(
+        client, container, f"--network-add {quote_word(reference.network_id)}"
+    )
     # A deployment in Docker ends a project's connections, so its programs connect again.
     connections = view.service.connections if found.is_standalone else ()
     if any(one.network_id == network.id for one in (*view.spec.task.networks, *connections)):
@@ -115,7 +118,7 @@ def connect_container(client: Client, container: str, reference: api.NetworkRefe
 def disconnect_container(client: Client, network: str, container: str) -> None:
     """Undo `connect_container`. Raise SwarmError if the container isn't on the network."""
     network_id = client.networks.get(network).id
-    found, view = _find_member(client, container, f"--network-rm {network}")
+    found, view = _find_member(client, container, f"--network-rm {quote_word(network)}")
     in_spec = [joined.network_id for joined in view.spec.task.networks] or [BRIDGE]
     is_connected = any(joined.network_id == network_id for joined in view.service.connections)
     if is_connected:

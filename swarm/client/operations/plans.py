@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shlex
 import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -20,6 +19,7 @@ from swarm.model.images.reference import UNBUILT_ID, image_key
 from swarm.model.messages import copy_with
 from swarm.model.networks.domains import location_of
 from swarm.model.quantities import bytes_size, format_cpus
+from swarm.model.quoting import join_words
 from swarm.model.stacks.project_files import list_sent_files, map_sent_images, sent_file_version
 from swarm.model.text import truncate_id
 from swarm.model.time.durations import format_duration
@@ -122,7 +122,7 @@ def _format_value(path: tuple[str, ...], value: object) -> str | None:
         fields = diff_specs({}, cast("Json", value))
         return ",".join(f"{field.path}={field.new}" for field in fields)
     if items := _as_list(value):
-        return shlex.join(_format_value(path, item) or "" for item in items)
+        return join_words(_format_value(path, item) or "" for item in items)
     return value if isinstance(value, str) else json.dumps(value)
 
 

@@ -15,6 +15,7 @@ from swarm.compose.files.path_volumes import PathVolumes
 from swarm.compose.files.persistent_paths import ClusterData
 from swarm.compose.project import IN_PROJECT, ON_NODE
 from swarm.compose.stack import Stack
+from swarm.model.quoting import escape_dollars, quote_word
 from swarm.model.stacks.project_files import PATH_LABEL, list_sent_paths
 from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.text import join_names, name_all
@@ -123,9 +124,10 @@ def _why_unclear(
     if not holders.hostnames or holders.is_everywhere:
         return ""
     first, short = holders.hostnames[0], stack.spell_path(path, anchor)
-    to_volume = f"run `swarmctl volume create --from {first}:{path} {volumes.name_after(short)}`"
+    source = quote_word(f"{first}:{path}")
+    to_volume = f"run `swarmctl volume create --from {source} {volumes.name_after(short)}`"
     return (
         f"exists only on {join_names(holders.hostnames)}, so the service could start without its "
         f"files. To use that folder, add the constraint node.hostname=={first}. To use a volume, "
-        f"{f'write {short}' if anchor == IN_PROJECT else to_volume}."
+        f"{f'write {escape_dollars(short)}' if anchor == IN_PROJECT else to_volume}."
     )

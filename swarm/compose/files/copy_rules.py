@@ -7,7 +7,6 @@ warnings. Paths are short, such as "./data". See docs/design/deployments.md.
 from __future__ import annotations
 
 import posixpath
-import shlex
 import stat
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -20,6 +19,7 @@ from swarm.compose.files.sent_files import Listing
 from swarm.compose.specs.sent_patterns import NEVER_SEND_KEY, SEND_KEY, suggest_line
 from swarm.compose.stack import Stack
 from swarm.model.images.file_trees import Entry
+from swarm.model.quoting import join_words, quote_word
 from swarm.model.stacks.path_patterns import is_covered
 from swarm.model.text import join_names
 from swarm.model.volumes import is_inside
@@ -42,7 +42,7 @@ class FileChoices:
 
     def suggest(self, flag: str, paths: Iterable[str]) -> str:
         """Return the end of a sentence that tells the user how to pass a flag for these paths."""
-        words = shlex.join(word for path in paths for word in (flag, path))
+        words = join_words(word for path in paths for word in (flag, path))
         return f"run `{self.command} {words}`" if self.command else f"deploy with `{words}`"
 
 
@@ -83,7 +83,7 @@ class CopyReport:
             total.MergeFrom(_Paths(names=(listing.move(name, top) for name in found.names)))
             total.count += found.count
         for name in answer.conflicts.names[: not self._download]:
-            self._download = shlex.quote(f"{volume}:{name}")
+            self._download = quote_word(f"{volume}:{name}")
         asked, added = self._stack.spell_patterns(self._stack.sent_patterns), set(answer.added)
         mount_points = self._files.data_by_path.keys() - {path}
         for position, entry in _list_written(listing, answer):

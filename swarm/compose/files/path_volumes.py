@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.compose.stack import Stack
+from swarm.model.quoting import quote_path
 from swarm.model.stacks.project_files import (
     ADOPTED_LABEL,
     FOLLOWS_LABEL,
@@ -101,7 +102,7 @@ class PathVolumes:
             if IMPORTED_LABEL not in labels:
                 raise ValueError(
                     f"would be stored in the volume {name}, but that name is taken. Rename one of "
-                    f"them, or pass --import {path} to get a volume with another name."
+                    f"them, or pass --import {quote_path(path)} to get a volume with another name."
                 )
             name = self._name_uniquely(path)
         return self._claim(path, name, labels)

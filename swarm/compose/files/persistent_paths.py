@@ -24,6 +24,7 @@ from swarm.compose.files.sent_files import list_files
 from swarm.compose.specs.sent_patterns import NEVER_SEND_KEY
 from swarm.compose.stack import Stack
 from swarm.model.images.file_trees import TOP
+from swarm.model.quoting import quote_path, quote_word
 from swarm.model.stacks.project_files import (
     ADOPTED_LABEL,
     FOLLOWS_LABEL,
@@ -142,10 +143,11 @@ class PersistentPaths:
         if not (hostname := self._cluster.hostname_by_folder.get(on_node.source)):
             return f"stays the node's path {on_node.source}. To send it instead, add :ro."
         name = self._volumes.name_after(self._stack.short_path(path))
+        source = quote_word(f"{hostname}:{on_node.source}")
         return (
             f"stays a folder of {hostname}. To store it in a volume, run `swarmctl volume "
-            f"create --from {hostname}:{on_node.source} {name}`, and deploy again. If it "
-            f"has no data, run `swarmctl volume abandon {on_node.source}` instead."
+            f"create --from {source} {name}`, and deploy again. If it "
+            f"has no data, run `swarmctl volume abandon {quote_word(on_node.source)}` instead."
         )
 
     def _find_volume(self, path: str) -> PathVolume | None:
@@ -156,8 +158,9 @@ class PersistentPaths:
             if is_wanted and has_files(self._disk, path):
                 return None
             raise ValueError(
-                f"has only partly been imported. Pass --import {short} again, on the machine that "
-                f"has the files. To give up, run `swarmctl volume rm {volume.name}`."
+                f"has only partly been imported. Pass --import {quote_path(short)} again, on the "
+                "machine that has the files. To give up, run "
+                f"`swarmctl volume rm {volume.name}`."
             )
         if not is_wanted:
             return self._resume(path, volume)
@@ -289,5 +292,5 @@ def check_no_placeholder(short_path: str) -> None:
     if placeholder:
         raise ValueError(
             "has a placeholder. Use a named volume, or store the folder above it with "
-            f"--import {posixpath.dirname(folder)}."
+            f"--import {quote_path(posixpath.dirname(folder))}."
         )

@@ -32,6 +32,7 @@ from swarm.compose.stack import Stack
 from swarm.model.images.file_trees import TOP
 from swarm.model.limits import SENT_SECRET_BYTES_MAX, SENT_SECRETS_MAX
 from swarm.model.quantities import bytes_size
+from swarm.model.quoting import quote_path
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.modes import is_per_node
 from swarm.model.stacks.project_files import FOLLOWS_LABEL, IMPORTED_LABEL
@@ -113,7 +114,7 @@ def _check_exists(stack: Stack, disk: Disk, paths: PersistentPaths, path: str) -
     if not is_known and is_missing_file(disk, path):
         raise ValueError(
             "doesn't exist. Create the file. If it is a folder, pass --import "
-            f"{stack.short_path(path)}."
+            f"{quote_path(stack.short_path(path))}."
         )
 
 
@@ -166,7 +167,7 @@ def _list_followed(stack: Stack, disk: Disk, paths: PersistentPaths, path: str) 
 
 
 def _offer_import(stack: Stack, path: str) -> str:
-    return f"To copy it into a volume once, pass --import {stack.short_path(path)}."
+    return f"To copy it into a volume once, pass --import {quote_path(stack.short_path(path))}."
 
 
 def _note_node_paths(stack: Stack, paths: PersistentPaths) -> Iterator[Note]:

@@ -11,6 +11,7 @@ from swarm.client.channel import CallError
 from swarm.gateways.engine_api.protocol import ConflictError, UnsupportedError
 from swarm.model.calls.rejections import ErrorKind
 from swarm.model.docker.json_values import ApiError, ForbiddenError
+from swarm.model.text import join_lines
 
 _OWN_STATUSES: dict[type[ApiError], int] = {
     UnsupportedError: 501,
@@ -55,7 +56,7 @@ _DOCKERS_COMMANDS = (
 def describe_error(error: SwarmError | ApiError) -> tuple[int, str]:
     """Return the HTTP status and the one-line message that Docker would use for this error."""
     status, message = _choose_answer(error)
-    message = " ".join(message.split())
+    message = join_lines(message)
     for pattern, dockers_command in _DOCKERS_COMMANDS:
         message = re.sub(pattern, dockers_command, message)
     return status, message

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from swarm.host.sockets.listener import BACKLOG
 from swarm.model.docker.access import Access
+from swarm.model.quoting import quote_operand
 
 # A socket path is limited to 104 bytes on macOS and 108 on Linux, including the trailing NUL.
 PATH_BYTES_MAX = 100
@@ -105,6 +106,6 @@ def _group_id(name: str) -> int:
         return grp.getgrnam(name).gr_gid
     except KeyError:
         raise OSError(
-            f"Group {name} doesn't exist. Create it with `groupadd --system {name}`, or "
-            "choose another with --group."
+            f"Group {name} doesn't exist. Create it with `groupadd --system "
+            f"{quote_operand(name)}`, or choose another with --group."
         ) from None

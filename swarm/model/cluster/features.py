@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm import api
+from swarm.model.quoting import quote_operand
 from swarm.model.text import blank_unprintable, name_all
 
 # This swarmd reads the levels from FEATURE_LEVEL_MIN to FEATURE_LEVEL, and creates clusters at
@@ -56,7 +57,7 @@ def advise_upgrade(nodes: Iterable[api.Node], cluster: api.Cluster | None) -> st
         return obstacle or "The last node has just been upgraded, so they turn on in a moment."
     advice = f"Upgrade {_name_nodes(old)} with `swarmctl cluster upgrade`."
     if down := [node for node in old if node.status.state == api.NODE_STATE_DOWN]:
-        remove = f"`swarmctl node rm {down[0].description.hostname or down[0].id}`"
+        remove = f"`swarmctl node rm {quote_operand(down[0].description.hostname or down[0].id)}`"
         advice += f" If {_name_nodes(down)} won't return, use {remove}."
     return advice
 

@@ -2,6 +2,7 @@
 
 from swarm import api
 from swarm.model.docker.enum_names import CONDITION_KIND
+from swarm.model.quoting import quote_operand
 
 # The managers and the agent give this reason, depending on which of them stops the task.
 SHUT_DOWN = "its machine shut down"
@@ -12,7 +13,7 @@ _ADVICE_BY_KIND = {
     api.CONDITION_KIND_RUNTIME: "Run `swarmd check` as root on {node}.",
     api.CONDITION_KIND_NETWORK: "Run `swarmctl network doctor`.",
     api.CONDITION_KIND_CLOCK: "Switch on NTP on both machines.",
-    api.CONDITION_KIND_SHUTDOWN: "See which tasks it waits for with `swarmctl node ps {node}`.",
+    api.CONDITION_KIND_SHUTDOWN: "See which tasks it waits for with `swarmctl node ps {operand}`.",
     api.CONDITION_KIND_POOL: "Run `swarmd check` as root on {node}, and look at its `dmesg`.",
     api.CONDITION_KIND_PYTHON: "Move it to the new Python with `swarmctl cluster upgrade`.",
     api.CONDITION_KIND_APPARMOR: "Run `swarmd check` as root on {node}.",
@@ -66,7 +67,8 @@ def list_kinds(node: api.Node) -> list[str]:
 
 def describe_condition(node: api.Node, condition: api.NodeCondition) -> str:
     """Return what is wrong, what follows from it and what to do. The text follows a node's name."""
-    advice = _ADVICE_BY_KIND[condition.kind].format(node=node.description.hostname)
+    name = node.description.hostname
+    advice = _ADVICE_BY_KIND[condition.kind].format(node=name, operand=quote_operand(name))
     return f"{summarize_condition(condition)}. {advice}"
 
 

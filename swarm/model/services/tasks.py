@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from swarm import api
+from swarm.model.text import join_lines
 
 # If a replica fails more often in a row, its service is the likelier cause. Its image may be too
 # large for every node.
@@ -58,7 +59,7 @@ def why_ended(status: api.TaskStatus) -> str:
     """Say how a task has ended by itself, on one line and without a full stop."""
     if status.state == api.TASK_STATE_COMPLETE:
         return "its command ended with exit code 0"
-    return " ".join(status.err.split()).rstrip(".") or "it failed"
+    return join_lines(status.err).rstrip(".") or "it failed"
 
 
 def is_interrupted(task: api.Task) -> bool:

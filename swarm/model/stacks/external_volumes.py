@@ -1,8 +1,7 @@
 """The volumes that a stack uses, but doesn't create."""
 
-import shlex
-
 from swarm import api
+from swarm.model.quoting import quote_word
 from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.volumes import is_local_volume
 
@@ -18,7 +17,7 @@ def list_external_volumes(spec: api.ServiceSpec) -> set[str]:
 
 
 def describe_missing_external(name: str) -> str:
-    word = shlex.quote(name)
+    word = quote_word(name)
     return (
         f"The external volume {name} doesn't exist. To fill it, run `swarmctl volume create --from "
         f"NODE:/FOLDER {word}`. To start empty, run `swarmctl volume create {word}`."

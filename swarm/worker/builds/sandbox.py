@@ -10,7 +10,6 @@ import asyncio
 import json
 import os
 import secrets
-import shlex
 import shutil
 import sys
 from asyncio.subprocess import PIPE, STDOUT, Process
@@ -25,6 +24,7 @@ from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.images.room import room_bytes
 from swarm.model.containers.oom_scores import HELPER_OOM_SCORE
+from swarm.model.quoting import quote_word
 from swarm.worker.builds import step_runtime
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.drivers.oci import bundle, cgroup
@@ -183,7 +183,7 @@ def _write_files(place: Path, program: str, env: Mapping[str, str]) -> list[Bind
     for folder in (files, place / "bundle", place / "socket", storage):
         folder.mkdir(parents=True, exist_ok=True)
     python = os.path.realpath(sys.executable)
-    script = _STEP_RUNTIME_SCRIPT.format(python=shlex.quote(python), program=shlex.quote(program))
+    script = _STEP_RUNTIME_SCRIPT.format(python=quote_word(python), program=quote_word(program))
     (files / "runc").write_text(script)
     (files / "runc").chmod(0o700)
     shutil.copy(step_runtime.__file__, files)

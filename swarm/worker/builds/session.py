@@ -23,6 +23,7 @@ from swarm.host.sockets.unix_path import short_path
 from swarm.model.images.login import Login
 from swarm.model.images.reference import server_of
 from swarm.model.limits import SSH_AGENT_MESSAGE_BYTES_MAX
+from swarm.model.quoting import quote_word, quote_yaml
 from swarm.worker.builds.folders import Folders
 from swarm.worker.images.registry import decode_logins
 from swarm.worker.runtime.driver import RuntimeRefused
@@ -113,7 +114,10 @@ async def _serve(inputs: Inputs, folder: Path) -> AsyncGenerator[str]:
     async def check_agent(request: bytes, context: grpc.aio.ServicerContext[Any, Any]) -> bytes:
         name = messages.BuildkitId.FromString(request).id or "default"
         if name not in settings.ssh_ids:
-            remedy = f"Add `ssh: [{name}]` to the service's build, or --ssh {name} to the command."
+            remedy = (
+                f"Add `ssh: [{quote_yaml(name)}]` to the service's build, or --ssh "
+                f"{quote_word(name)} to the command."
+            )
             await context.abort(grpc.StatusCode.NOT_FOUND, f"The step needs an SSH key. {remedy}")
         return b""
 

@@ -10,6 +10,7 @@ from contextlib import closing
 from swarm import api
 from swarm.host.programs import run_program
 from swarm.model.networks.networks import join_host_port
+from swarm.model.quoting import quote_word
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Fact, Peer, Port
 from swarm.worker.core.network.plan import Plan
@@ -134,9 +135,10 @@ class Doctor:
         # The padding hides the exact limit, and a device loses IPv6 below the minimum.
         if mtu + _PADDING_BYTES > _IPV6_MTU_MIN:
             mtu = max(mtu, _IPV6_MTU_MIN)
+        interface = quote_word(await self._name_interface())
         return api.NetworkFault(
             problem=f"Packets above about {mtu} bytes get lost, but the MTU is {own.mtu}.",
-            command=f"ip link set {await self._name_interface()} mtu {mtu} && {_RESTART}",
+            command=f"ip link set {interface} mtu {mtu} && {_RESTART}",
         )
 
     async def _name_interface(self) -> str:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import posixpath
-import shlex
 import socket
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
@@ -33,6 +32,7 @@ from swarm.compose.specs.sent_patterns import NEVER_SEND_KEY, suggest_line
 from swarm.compose.stack import Stack
 from swarm.model.images.reference import is_loopback
 from swarm.model.quantities import human_size
+from swarm.model.quoting import escape_dollars, quote_path, quote_word
 from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.stacks.path_patterns import is_covered, select_matching
 from swarm.model.stacks.project_files import (
@@ -112,7 +112,7 @@ def _check_choices(
         names = [*(one.path for one in listing.entries), *list_untracked_parts(deployed, short)]
         paths += (listing.move(name, short) for name in names)
     errors = [
-        f"{flag} {shlex.quote(written)} matches no file that this command sends or removes. "
+        f"{flag} {quote_word(written)} matches no file that this command sends or removes. "
         "Check the path, which is relative to the project's folder, or leave out the flag."
         for flag, values in (("--keep", choices.kept), ("--overwrite", choices.overwritten))
         for written, pattern in zip(values, stack.spell_patterns(values), strict=True)
@@ -151,7 +151,8 @@ def _check_same_volumes(
             path = posixpath.join(old.volume_labels[PATH_LABEL], old.volume_subpath).rstrip("/")
             raise SwarmError(
                 f"{place}: {stack.short_path(mount.source)} would be the volume {new.name}, but "
-                f"{service} has its data in {old.source}. Write the path as {path}."
+                f"{service} has its data in {old.source}. Write the path as "
+                f"{escape_dollars(path)}."
             )
 
 
@@ -281,7 +282,8 @@ def _find_imported(stack: Stack, written: str) -> str:
     for path in (stack.full_path(written), os.path.normpath(Path.cwd() / written)):
         if written and any(is_inside(mounted, path) for mounted in importable):
             return path
-    known = join_names(sorted(stack.spell_path(path, uses[path].anchor) for path in importable))
+    spelled = sorted(stack.spell_path(path, uses[path].anchor) for path in importable)
+    known = join_names([*map(quote_path, spelled)])
     hint = f"Choose one of {known}." if known else "Leave out --import."
     raise SwarmError(f"Can't import {written}, because no selected service mounts it. {hint}")
 

@@ -21,7 +21,7 @@ from swarm.model.services.modes import is_per_node
 from swarm.model.services.schedules import describe_schedule, is_scheduled
 from swarm.model.services.tasks import is_terminal, runs_unhealthy, slot_key, why_ended
 from swarm.model.services.updates import is_rolling_back
-from swarm.model.text import blank_unprintable, truncate_id
+from swarm.model.text import blank_unprintable, join_lines, truncate_id
 from swarm.model.time.durations import NS_PER_SECOND, format_duration
 
 _STILL_STOPPING = "waiting for the previous task to stop"
@@ -262,7 +262,7 @@ def describe_problem(progress: Convergence) -> str:
     unplaced = view.message if progress.health.phase is Phase.UNPLACED else ""
     paused = "the update is paused" if progress.health.phase is Phase.PAUSED else ""
     text = "rolling back" if view.rollback_message else progress.failure or paused or unplaced
-    return "" if progress.converged else blank_unprintable(" ".join(text.split()))
+    return "" if progress.converged else blank_unprintable(join_lines(text))
 
 
 def timeout_message(name: str, seen: Convergence, timeout_s: float) -> str:
@@ -273,7 +273,7 @@ def timeout_message(name: str, seen: Convergence, timeout_s: float) -> str:
     reason = view.message or next(iter(errors), seen.failure) or usual
     waited = format_duration(int(timeout_s * NS_PER_SECOND))
     done = "complete" if view.job else "running"
-    why = " ".join(reason.split()).rstrip(".")
+    why = join_lines(reason).rstrip(".")
     return (
         f"Service {name} is not ready after {waited}: {view.running} of {view.total} tasks "
         f"are {done}: {why}. It keeps trying. See `swarmctl explain service {name}`."

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 
@@ -44,6 +43,7 @@ from swarm.model.nodes.conditions import (
     summarize_condition,
     was_shut_down,
 )
+from swarm.model.quoting import quote_word
 from swarm.model.services.autoscaling import describe_autoscaling
 from swarm.model.services.containers import is_container
 from swarm.model.services.health import (
@@ -276,7 +276,7 @@ def _examine_tokens(view: View, now_ns: int) -> Iterator[api.Problem]:
             if is_lasting and abs(token.expires_at_ns - now_ns) < TOKEN_RENEWAL_NS:
                 day = datetime.fromtimestamp(token.expires_at_ns // NS_PER_SECOND, UTC).date()
                 name = user.spec.annotations.name
-                flag = token.description and f"--description {shlex.quote(token.description)} "
+                flag = token.description and f"--description {quote_word(token.description)} "
                 summary = f"Token {token.id} of user {name} is valid only until {day}."
                 text = f"{summary} Replace it with `swarmctl user token create {flag}{name}`."
                 yield _warning(f"token-{token.id}", text, summary=summary)

@@ -25,6 +25,7 @@ from swarm.model.networks.domains import (
 )
 from swarm.model.networks.proxy import list_proxy_labels
 from swarm.model.networks.routers import Router, can_match, list_routers
+from swarm.model.quoting import quote_yaml
 from swarm.model.services.settings import OPEN_ROUTERS
 from swarm.model.text import capitalize, join_names
 
@@ -197,6 +198,6 @@ def _advise_on_router(router: Router, name: str) -> str:
         )
     entry = f"{name}{router.path}:{router.port or 'PORT'}"
     return (
-        f"Replace the labels {router.prefix}.* with `x-domains: [{entry}]`. Or remove {name} from "
-        "x-domains, and write routers for all its paths and middlewares."
+        f"Replace the labels {router.prefix}.* with `x-domains: [{quote_yaml(entry)}]`. Or "
+        f"remove {name} from x-domains, and write routers for all its paths and middlewares."
     )

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from swarm.manager.core.datasets.rows import unique_name
 from swarm.manager.core.store import View, is_down
+from swarm.model.quoting import quote_operand
 
 
 class Voters(NamedTuple):
@@ -24,13 +25,13 @@ def advise_on_managers(view: View) -> str:
     for node in filter(is_down, filter(None, map(view.node, voter_ids))):
         name = unique_name(view, node)
         return (
-            f"Start {name} again. To replace it, run `swarmctl node demote {name}`, "
-            f"`swarmctl node rm {name}` and {add}."
+            f"Start {name} again. To replace it, run `swarmctl node demote {quote_operand(name)}`, "
+            f"`swarmctl node rm {quote_operand(name)}` and {add}."
         )
     if len(voter_ids) >= 3:
         return ""
     for node in (one for one in view.nodes() if one.id not in voter_ids and not is_down(one)):
-        promote = f"`swarmctl node promote {unique_name(view, node)}`"
+        promote = f"`swarmctl node promote {quote_operand(unique_name(view, node))}`"
         return f"Run three managers. Promote a worker, for example with {promote}."
     return f"Run three managers. Add one with {add}."
 

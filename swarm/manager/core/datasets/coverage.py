@@ -22,6 +22,7 @@ from swarm.manager.core.datasets.policy import (
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.model.messages import copy_with
+from swarm.model.quoting import quote_word
 from swarm.model.services.settings import BACKUP, BACKUP_EXCLUDE, BACKUP_FOLDERS, NO_BACKUP
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.time.cron import second_time_ns
@@ -170,9 +171,8 @@ def find_awaited(view: View, dataset: api.Dataset) -> api.AwaitedData | None:
 def advise_on_loss(view: View, dataset: api.Dataset) -> tuple[str, str]:
     """Return a text such as "from the last backup", and the sentence's end with the command."""
     reference = rows.reference_to(view, dataset)
-    abandon = (
-        f"volume abandon {reference.removesuffix(dataset.owner.name)}{dataset.volumes[0].name}"
-    )
+    volume = quote_word(dataset.volumes[0].name)
+    abandon = f"volume abandon {reference.removesuffix(dataset.owner.name)}{volume}"
     if standbys.has_living_copy(view, dataset):
         standby = view.node_name(dataset.standby_node_id)
         return f"from the copy on {standby}", f"`swarmctl volume move {reference}`."
@@ -194,7 +194,8 @@ def advise_on_backup(coverage: api.Coverage) -> str:
     if coverage.is_excluded:
         return f"Remove the label {BACKUP.label}={NO_BACKUP} or {BACKUP_EXCLUDE.label}."
     if is_system_path(coverage.name):
-        return f"Add the label {BACKUP_FOLDERS.label}={coverage.name} and a backup target."
+        label = quote_word(f"{BACKUP_FOLDERS.label}={coverage.name}")
+        return f"Add the label {label} and a backup target."
     return "Add a default target with `swarmctl backup target add`."
 
 
@@ -232,7 +233,8 @@ def _list_complaints(
     )
     target = view.get_by_name(api.BackupTarget, name)
     if target is None:
-        remedy = f"Add it with `swarmctl backup target add {name} LOCATION --password-file FILE`."
+        command = f"swarmctl backup target add {quote_word(name)} LOCATION --password-file FILE"
+        remedy = f"Add it with `{command}`."
         yield f"Nothing is backed up, because the target {name} doesn't exist.", remedy, True
         return
     if target.node_id and view.node(target.node_id) is None:

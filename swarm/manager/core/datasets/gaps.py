@@ -5,7 +5,6 @@ A backup with such a gap fails, although it saves the rest. See docs/design/back
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
@@ -14,6 +13,7 @@ from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.mounts import volume_name
 from swarm.manager.core.datasets.policy import is_left_out, is_listed, is_saved
 from swarm.manager.core.store import View
+from swarm.model.quoting import quote_word
 from swarm.model.services.containers import is_one_off
 from swarm.model.services.settings import BACKUP_EXCLUDE, BACKUP_FOLDERS, SHARED_VOLUMES
 from swarm.model.services.tasks import is_terminal
@@ -64,7 +64,7 @@ def describe_gaps(gaps: Sequence[Gap]) -> str:
     text = f"Service {spec.annotations.name} can write to {name}, which {reason}. {advice}"
     if may_be_listed:
         listed = ",".join([*sorted(BACKUP_FOLDERS.value_in(spec) - {""}), name])
-        text += f" To include it, add {shlex.quote(f'{BACKUP_FOLDERS.label}={listed}')}."
+        text += f" To include it, add {quote_word(f'{BACKUP_FOLDERS.label}={listed}')}."
     return text
 
 

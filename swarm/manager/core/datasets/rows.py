@@ -15,6 +15,7 @@ from swarm.manager.core.store.kinds import (
     by_volume_name,
 )
 from swarm.manager.core.store.objects import hostname_of
+from swarm.model.quoting import quote_word
 from swarm.model.services.containers import is_one_off, is_stopped
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.settings import SHARED_VOLUMES
@@ -227,4 +228,4 @@ def list_volumes(dataset: api.Dataset) -> str:
 def reference_to(view: View, dataset: api.Dataset) -> str:
     """Return the arguments that select only this dataset in a command."""
     has_others = len(view.find(api.Dataset, by_owner_name, dataset.owner.name)) > 1
-    return f"--node {node_name(view, dataset)} " * has_others + dataset.owner.name
+    return f"--node {quote_word(node_name(view, dataset))} " * has_others + dataset.owner.name

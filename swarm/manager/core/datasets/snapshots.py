@@ -13,6 +13,7 @@ from swarm.manager.core.datasets.policy import specs_of_owner
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_held_stack, by_phase
 from swarm.model.cluster.features import SNAPSHOT_LEVEL, level_of_cluster
+from swarm.model.quoting import quote_word
 from swarm.model.services.settings import SNAPSHOTS
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.volumes import list_created
@@ -91,7 +92,8 @@ def _list_lacks(view: View, dataset: api.Dataset) -> Iterator[Lack]:
             yield Lack(LackKind.NO_POOL, f"Node {name} can't have a btrfs pool{because}.")
         remedy = f'Add `{SNAPSHOTS.label}: "true"` to the deploy.labels of one of its services.'
         if setting:
-            remedy = f"Bring it in with `swarmctl volume move --to {name} {dataset.owner.name}`."
+            move = f"swarmctl volume move --to {quote_word(name)} {dataset.owner.name}"
+            remedy = f"Bring it in with `{move}`."
         yield Lack(LackKind.OUTSIDE_POOL, "Its data is outside the node's btrfs pool.", remedy)
     if not standbys.has_working_pool(node):
         yield Lack(LackKind.UNAVAILABLE, f"The btrfs pool of {name} doesn't work.")

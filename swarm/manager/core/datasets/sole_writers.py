@@ -12,6 +12,7 @@ from itertools import takewhile
 from swarm import api
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.store import View, is_down
+from swarm.model.quoting import quote_operand
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.containers import has_started
 from swarm.model.services.modes import is_job
@@ -82,6 +83,7 @@ def describe_wait(view: View, task: api.Task) -> str:
     name, what = rows.unique_name(view, node), describe_volume(find_exclusive_source(view, old))
     return (
         f"waits for {name}, where its old task may still write to {what}. To start it elsewhere, "
-        f"switch {name} off and run `swarmctl node update --availability drain {name}`. "
-        f"If two tasks can share these files, add the label {MULTI_WRITER.label}=true."
+        f"switch {name} off and run `swarmctl node update --availability drain "
+        f"{quote_operand(name)}`. If two tasks can share these files, add the label "
+        f"{MULTI_WRITER.label}=true."
     )

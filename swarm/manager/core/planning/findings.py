@@ -38,6 +38,7 @@ from swarm.model.failover import MANUAL, describe_seconds
 from swarm.model.images.reference import display_image, is_demo
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import fixed_addresses_of
+from swarm.model.quoting import quote_word
 from swarm.model.services.containers import is_container, is_one_off
 from swarm.model.services.modes import is_job, is_per_node
 from swarm.model.services.settings import DRILL, SHARED_VOLUMES
@@ -283,7 +284,7 @@ class Aftermath:
         if any(can_get_pulled(view, key, image, self.lost_ids) for key in takers):
             return None
         lacking = [n for n in filter(None, map(view.node, left)) if find_kept(n, image) is None]
-        pull = f"`swarmctl pull {display_image(image)}`"
+        pull = f"`swarmctl pull {quote_word(display_image(image))}`"
         remedy = f"Run a replica on another node, or add the image with {pull}."
         if lacking:
             remedy = (
@@ -323,10 +324,11 @@ class Aftermath:
                     _SYSTEM_PATHS
                 )
                 if mount.type == api.MOUNT_TYPE_BIND and not is_known:
+                    label = quote_word(f"{SHARED_VOLUMES.label}={path}")
                     return _gap(
                         f"a task moves to {self.after.node_name(task.node_id)}, and needs "
                         f"{path} there.",
-                        f"If every node has it, set the label {SHARED_VOLUMES.label}={path}.",
+                        f"If every node has it, set the label {label}.",
                     )
         return None
 

@@ -24,6 +24,7 @@ from swarm.manager.core.store import View, is_down
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.nodes.conditions import conditions_of, describe_condition, was_shut_down
 from swarm.model.quantities import bytes_size, format_cpus
+from swarm.model.quoting import quote_word
 from swarm.model.services.tasks import is_desired_running, slot_key
 from swarm.model.text import join_names
 
@@ -148,7 +149,8 @@ def _sharing_advice(
         return ""
     place = f"the {rows.describe_dataset(dataset)} is on {holders[0].node.description.hostname}"
     if node := next((one for one in fitting if suits_all(one, colocated.values())), None):
-        move = f"volume move --to {rows.unique_name(view, node)} {rows.reference_to(view, dataset)}"
+        target = quote_word(rows.unique_name(view, node))
+        move = f"volume move --to {target} {rows.reference_to(view, dataset)}"
         return f"{place}. Move it to a node that can run all its services with `swarmctl {move}`."
     others = (row.name for row in map(view.service, colocated) if row is not None)
     return (

@@ -28,6 +28,7 @@ from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NODES_PER_TASK, NodeInfo, NodeSet
 from swarm.manager.core.scheduler.sample import take_sample
 from swarm.manager.core.store import View
+from swarm.model.quoting import quote_word
 
 
 @dataclass(slots=True)
@@ -105,9 +106,10 @@ def _describe_outside(view: View, affinity: VolumeAffinity) -> str:
         for node in list_outside(view, need):
             if affinity.demand.meets_constraints(node) and (task.slot or task.node_id == node.id):
                 name = rows.unique_name(view, node)
+                source = quote_word(f"{name}:{need.name}")
                 return (
                     f"{name} has a volume {need.name} with files that isn't the cluster's. Copy it "
-                    f"in with `swarmctl volume create --from {name}:{need.name} {need.name}`, or "
+                    f"in with `swarmctl volume create --from {source} {need.name}`, or "
                     "remove it there to start empty."
                 )
     return ""

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
+from swarm.model.quoting import quote_word
 from swarm.model.volumes import describe_volume, short_volume_name
 from swarm.worker.core import effects, events
 from swarm.worker.runtime.driver import RuntimeRefused, RunVolume
@@ -62,7 +63,7 @@ def check_missing(volume: RunVolume, outside: Collection[str], node_id: str) -> 
         raise RuntimeRefused(
             f"The {describe_volume(name)} had data on this node, but is missing. Restore it with "
             f"`swarmctl backup restore {volume.owner}`, or start empty with "
-            f"`swarmctl volume abandon {name}`.",
+            f"`swarmctl volume abandon {quote_word(name)}`.",
             "mounts",
         )
     if volume.name in outside:

@@ -15,6 +15,7 @@ from typing import Any
 
 from swarm import api
 from swarm.model.networks.networks import HOST_GATEWAY
+from swarm.model.quoting import quote_word
 from swarm.model.volumes import clean_path
 from swarm.worker.drivers.oci import cgroup, user
 from swarm.worker.drivers.oci.container import (
@@ -275,7 +276,8 @@ def _check_propagation(source: Path, propagation: str) -> None:
     if holder and not (holder.is_shared or (kind == "slave" and holder.is_slave)):
         raise RuntimeRefused(
             f"path {source} is mounted on {holder.point} but it is not a shared mount, which "
-            f"{propagation} needs. Run `mount --make-rshared {holder.point}` on the node.",
+            f"{propagation} needs. Run `mount --make-rshared "
+            f"{quote_word(str(holder.point))}` on the node.",
             "mounts",
         )
 

@@ -1,5 +1,6 @@
 """The rule for a project's mounted paths, on a real folder with real Git."""
 
+import json
 import os
 import subprocess
 from collections.abc import Sequence
@@ -25,8 +26,15 @@ from swarm.model.limits import SECRET_BYTES_END, SENT_SECRETS_MAX
 from swarm.model.stacks.project_files import IMPORTING_LABEL, PATH_LABEL, hash_path, list_sent_files
 from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.needs import needs
+from tests.support.pasting import AWKWARD_NAMES, paste
 
 KEY = b"-----BEGIN PRIVATE KEY-----\nMC4CAQAw"
+
+
+def write_mounts(*paths: str) -> str:
+    """Return writable mounts of any paths. Spaces are escaped, as `resolve` splits at them."""
+    mounts = (f"{path}:/{number}".replace("$", "$$") for number, path in enumerate(paths))
+    return " ".join(json.dumps(mount).replace(" ", "\\x20") for mount in mounts)
 
 
 class Project:
@@ -674,6 +682,27 @@ def test_bad_path_is_refused_with_its_line_and_a_flag(project: Project, mount: s
     assert reason in error
     assert f"--import {path}" in error
     assert project.resolve(mount, imports=path)
+
+
+@pytest.mark.parametrize("name", AWKWARD_NAMES)
+def test_suggested_import_can_be_pasted(project: Project, name: str):
+    project.write(f"{name}/app.db")
+    flag = project.refuse(write_mounts(f"./{name}")).partition("pass ")[2].removesuffix(".")
+    assert paste(flag) == ["--import", f"./{name}"]
+
+
+@pytest.mark.parametrize("name", ["my data", "anna's", "cost$1", "a;b"])
+def test_commands_for_a_nodes_folder_can_be_pasted(project: Project, name: str):
+    path = f"/srv/{name}"
+    project.paths_by_node["n1"].add(path)
+    command = project.refuse(write_mounts(path)).split("`")[1]
+    assert paste(command)[3:5] == ["--from", f"n1:{path}"]
+
+    folder = f"{project.folder}/{name}"
+    project.cluster = ClusterData(hostname_by_folder={folder: "n1"})
+    project.resolve(write_mounts(f"./{name}"))
+    copy, abandon = map(paste, project.notes.split("`")[1::2])
+    assert (copy[3:5], abandon[3:]) == (["--from", f"n1:{folder}"], [folder])
 
 
 def test_checkout_is_the_project_unless_it_is_the_home(project: Project, monkeypatch):

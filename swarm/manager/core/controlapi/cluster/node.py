@@ -15,6 +15,7 @@ from swarm.manager.core.store.objects import deletion_of, hostname_of, replaceme
 from swarm.model.calls.rejections import NODE_TOO_OLD
 from swarm.model.cluster.features import is_too_old
 from swarm.model.messages import copy_with
+from swarm.model.quoting import quote_operand
 from swarm.model.text import join_names
 
 _DATASETS_SHOWN = 5
@@ -116,7 +117,7 @@ def remove(
         raise errors.FailedPrecondition(
             f"node {hostname_of(node)} is a cluster manager and is a member of the raft cluster. "
             "It must be demoted to worker before removal. Run `swarmctl node demote "
-            f"{hostname_of(node)}`."
+            f"{quote_operand(hostname_of(node))}`."
         )
     if node.status.state in (api.NODE_STATE_READY, api.NODE_STATE_RESTARTING) and not force:
         raise errors.FailedPrecondition(
@@ -138,7 +139,7 @@ def remove(
             f"Node {hostname_of(node)} has data, and services would start without it: "
             f"{names}. {advice} To give up the data, switch "
             "the machine off and run "
-            f"`swarmctl node rm --abandon-volumes {rows.unique_name(view, node)}`."
+            f"`swarmctl node rm --abandon-volumes {quote_operand(rows.unique_name(view, node))}`."
         )
     for target in () if abandon_volumes else find_targets(view, node_id):
         raise errors.FailedPrecondition(

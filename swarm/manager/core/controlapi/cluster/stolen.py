@@ -20,6 +20,7 @@ from swarm.manager.core.store.objects import deletion_of, hostname_of, replaceme
 from swarm.manager.core.store.retention import list_logins
 from swarm.model.limits import STOLEN_NODES_MAX
 from swarm.model.messages import copy_with
+from swarm.model.quoting import quote_operand
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +73,7 @@ def next_step(
             "run `swarmctl cluster restore` on another machine. Otherwise promote another node."
         )
     if record.was_manager:
-        command = f"node rm --stolen --force {record.hostname}"
+        command = f"node rm --stolen --force {quote_operand(record.hostname)}"
         ca.check_oldest_root(view, now_ns, command, force=request.force, except_node_id=stolen.id)
     if is_manager:
         spec = copy_with(stolen.spec, role=api.NODE_ROLE_WORKER)

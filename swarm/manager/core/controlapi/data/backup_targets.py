@@ -19,6 +19,7 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.objects import replacement_of
 from swarm.model.limits import BACKUP_TARGETS_MAX
 from swarm.model.messages import copy_with
+from swarm.model.quoting import quote_word
 from swarm.model.services.settings import (
     BACKUP,
     BACKUP_FOLDERS,
@@ -148,7 +149,7 @@ def find_target(view: View, name: str) -> api.BackupTarget:
     if not found:
         raise InvalidRequest(
             f"There is no backup target{f' {name}' if name else ''}. Add it with `swarmctl "
-            f"backup target add {name or 'NAME'} LOCATION --password-file FILE`.",
+            f"backup target add {quote_word(name or 'NAME')} LOCATION --password-file FILE`.",
             ErrorCode.NOT_FOUND,
         )
     return found[0]
@@ -163,7 +164,7 @@ def warn_of_idle_labels(view: View, spec: api.ServiceSpec) -> Iterator[str]:
     if name and view.get_by_name(api.BackupTarget, name) is None:
         yield (
             f"Nothing is backed up until you add the target {name} with `swarmctl backup target "
-            f"add {name} LOCATION --password-file FILE`."
+            f"add {quote_word(name)} LOCATION --password-file FILE`."
         )
     elif has_settings and not (is_excluded(spec) or policy_of(view, [spec, *others])):
         yield "Nothing is backed up until the cluster has a default target."

@@ -9,6 +9,7 @@ from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequ
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_volume_name
 from swarm.manager.core.store.objects import hostname_of
+from swarm.model.quoting import quote_operand
 from swarm.model.text import capitalize, ellipsis, join_names
 from swarm.model.transfers import STATE_REPOSITORY, describe_conflict
 from swarm.model.volumes import (
@@ -65,7 +66,8 @@ def find_volume(view: View, place: api.VolumePlace) -> tuple[api.Dataset, api.Da
         name = ellipsis(name, _QUOTED_LENGTH_MAX)
         raise FailedPrecondition(
             f"No node has a volume {name} on its own disk. See `swarmctl volume ls`. To fill a new "
-            f"volume, run `tar -c -C FOLDER . | swarmctl volume create --from - {name}`."
+            "volume, run `tar -c -C FOLDER . | swarmctl volume create --from - "
+            f"{quote_operand(name)}`."
         )
     found = _select_node(view, found, place.node_id) if place.node_id else found
     require_one_node(view, found, name)

@@ -26,6 +26,7 @@ from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequ
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_mounted_volume
 from swarm.model.messages import copy_with
+from swarm.model.quoting import quote_operand
 from swarm.model.snapshots import SNAPSHOT_PERIOD_NS
 from swarm.model.text import join_names, truncate_id
 from swarm.model.volumes import (
@@ -93,7 +94,7 @@ def find_backup(found: Sequence[api.VolumeBackup], prefix: str, name: str) -> ap
     """Return the backup whose id begins with `prefix`, or raise InvalidRequest."""
     fitting = [one for one in found if one.id.startswith(prefix)]
     if not fitting:
-        listing = f"swarmctl backup ls {name}" if found else "swarmctl backup ls"
+        listing = f"swarmctl backup ls {quote_operand(name)}" if found else "swarmctl backup ls"
         raise InvalidRequest(
             f"There is no backup {f'or snapshot {prefix} ' if prefix else ''}of {name}. See "
             f"`{listing}`.",

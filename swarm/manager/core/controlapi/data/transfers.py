@@ -23,6 +23,7 @@ from swarm.manager.core.transfers.new_rows import goes_to_pool, new_failover, ne
 from swarm.manager.core.transfers.preconditions import find_unmet_precondition
 from swarm.model.limits import TRANSFERS_MAX
 from swarm.model.messages import copy_with
+from swarm.model.quoting import quote_word
 from swarm.model.services.containers import is_container
 from swarm.model.transfers import (
     ARCHIVE_SOURCE,
@@ -181,7 +182,7 @@ class _Plan:
             other = rows.node_name(view, homes[0])
             row.warning = (
                 f"The other data of {owner.name} is on {other}. Bring it together with "
-                f"`swarmctl volume move --to {other} {name}`."
+                f"`swarmctl volume move --to {quote_word(other)} {name}`."
             )
         self.add_row(row)
 
@@ -350,7 +351,8 @@ def find_source(view: View, reference: str) -> tuple[str, str]:
     if not reference.isprintable():
         raise InvalidRequest("A source has only printable characters.")
     if is_folder(reference):
-        raise InvalidRequest(f"Name the folder's node too, as in --from NODE:{reference}.")
+        source = f"NODE:{quote_word(reference)}"
+        raise InvalidRequest(f"Name the folder's node too, as in --from {source}.")
     place, colon, rest = reference.partition(":")
     if not colon and "/" in reference:
         return _find_in_generation(view, *reference.split("/", 1))

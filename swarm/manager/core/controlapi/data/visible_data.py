@@ -20,6 +20,7 @@ from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import by_user
 from swarm.manager.core.store.objects import replacement_of
 from swarm.model.messages import copy_with
+from swarm.model.quoting import quote_word
 from swarm.model.services.containers import is_container
 from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.services.updates import is_withheld
@@ -257,7 +258,7 @@ class _Change:
 
     def _refuse(self, path: str, new_name: str, source: str = "") -> str:
         name, service = short_volume_name(self.volume.name), self._service_name
-        abandon = f"`swarmctl volume abandon --service {service} {name}`"
+        abandon = f"`swarmctl volume abandon --service {service} {quote_word(name)}`"
         if path in map_sent_targets(self.new.spec):
             return (
                 f"At {path}, service {service} would get your project's files instead of the "
@@ -265,7 +266,7 @@ class _Change:
                 f"{abandon}, and try again. That deletes nothing."
             )
         source = source or (f"{self.dataset.hostname}:{name}" if is_folder(name) else name)
-        copy = f"`swarmctl volume create --from {source} {new_name or 'NAME'}`"
+        copy = f"`swarmctl volume create --from {quote_word(source)} {new_name or 'NAME'}`"
         if new_name:
             remedy = f"To stop it and take the data along, run {copy} first."
         elif self.volume.is_unnamed:

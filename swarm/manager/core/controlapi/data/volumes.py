@@ -20,6 +20,7 @@ from swarm.manager.core.transfers.failovers import judge_standby, warn_of_quorum
 from swarm.model.calls.rejections import ErrorKind, volume_in_use_message
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
 from swarm.model.messages import copy_with
+from swarm.model.quoting import quote_word
 from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.model.stacks.external_volumes import describe_missing_external, list_external_volumes
 from swarm.model.stacks.stacks import ANONYMOUS_LABEL, SERVICE_LABEL
@@ -44,7 +45,7 @@ def create(view: View, wanted: api.Volume, ids: Ids, who: str) -> api.Transactio
     if wanted.driver not in ("", _LOCAL_DRIVER):
         raise InvalidRequest(
             f"The volume driver {wanted.driver} is not known to the managers. Name it where you "
-            f"mount the volume: --mount volume-driver={wanted.driver},...",
+            f"mount the volume: --mount volume-driver={quote_word(wanted.driver)},...",
             ErrorCode.NOT_FOUND,
         )
     check_labels("volume labels", wanted.labels)

@@ -17,6 +17,7 @@ from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import Ids, View, is_down
 from swarm.manager.core.store.objects import replacement_of
 from swarm.model.messages import copy_with
+from swarm.model.quoting import quote_word
 from swarm.model.stacks.stacks import project_of
 from swarm.model.transfers import name_volumes
 
@@ -105,7 +106,7 @@ def _require_snapshot(
         standby = view.node_name(dataset.standby_node_id)
         raise FailedPrecondition(
             f"Only the standby {standby} lists the snapshot of release {target.number}. First move "
-            f"the data there, with `swarmctl volume move --to {standby} "
+            f"the data there, with `swarmctl volume move --to {quote_word(standby)} "
             f"{rows.reference_to(view, dataset)}`."
         )
     return copy_with(snapshot)

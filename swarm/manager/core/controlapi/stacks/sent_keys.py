@@ -5,13 +5,13 @@ Git ignores most keys, so a colleague's checkout or a CI job may not have one.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection
 
 from swarm import api
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
 from swarm.model.containers.key_files import is_key
+from swarm.model.quoting import join_words
 from swarm.model.stacks.path_patterns import is_covered
 from swarm.model.stacks.project_files import COPY_FOLDER, list_sent_files, map_sent_targets
 from swarm.model.text import join_names
@@ -43,7 +43,7 @@ def check_keeps_keys(view: View, spec: api.ServiceSpec, dropped: Collection[str]
         and is_key(path, secret.spec.data, is_hidden=False)
     ]
     if lost:
-        flags = shlex.join(word for path in lost for word in ("--overwrite", path))
+        flags = join_words(word for path in lost for word in ("--overwrite", path))
         raise FailedPrecondition(
             f"Your project lacks {join_names(lost)}, so the service would lose a key. "
             f"Add the file. To remove it from the service, deploy with `{flags}`."

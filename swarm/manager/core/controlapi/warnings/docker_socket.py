@@ -16,6 +16,7 @@ from swarm.manager.core.scheduler.volume_affinity import VolumeAffinity, affinit
 from swarm.manager.core.store import View
 from swarm.manager.core.store.objects import hostname_of
 from swarm.model.docker.access import find_socket
+from swarm.model.quoting import quote_word
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.modes import is_per_node, is_scaled_to_zero
 from swarm.model.services.tasks import is_desired_running
@@ -73,7 +74,7 @@ def _why_unfit(view: View, info: NodeInfo, demand: Demand, affinity: VolumeAffin
             name = view.current_spec(service_id).annotations.name
             return f"can't run {name}, which needs the same volumes. {remedy}"
     if affinity.why_unfit_on(node.id):
-        move = f"swarmctl volume move --to {hostname_of(node)} VOLUME"
+        move = f"swarmctl volume move --to {quote_word(hostname_of(node))} VOLUME"
         return f"doesn't have the service's data. To see the whole cluster, run `{move}`."
     if not has_room_for_group(info, [demand], colocated):
         return f"has no room for all services that need the same volumes. {remedy}"

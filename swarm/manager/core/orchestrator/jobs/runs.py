@@ -20,7 +20,7 @@ from swarm.model.services.modes import is_per_node, replicas_in
 from swarm.model.services.restart import should_restart
 from swarm.model.services.schedules import is_of_current_run, is_run_active
 from swarm.model.services.tasks import has_failed, is_desired_running, slot_key, task_name
-from swarm.model.text import ellipsis
+from swarm.model.text import ellipsis, join_lines
 
 
 def begin_run(view: View, service: api.Service, now_ns: int, due_ns: int = 0) -> None:
@@ -95,7 +95,7 @@ def end_unless_working(view: View, service: api.Service, now_ns: int) -> None:
 
 def _end_run(service: api.Service, state: api.RunState.ValueType, reason: str, now_ns: int) -> None:
     service.run.state, service.run.ended_at_ns = state, now_ns
-    service.run.reason = ellipsis(" ".join(reason.split()).rstrip("."), RUN_REASON_LENGTH_MAX)
+    service.run.reason = ellipsis(join_lines(reason).rstrip("."), RUN_REASON_LENGTH_MAX)
     if state == api.RUN_STATE_FAILED:
         service.schedule.failed_run.CopyFrom(service.run)
     elif state == api.RUN_STATE_SUCCEEDED:

@@ -13,6 +13,7 @@ from swarm.manager.core.store.domains import Domains
 from swarm.manager.core.store.kinds import by_granted_domain, by_host
 from swarm.model.networks.domains import ANY_DOMAIN, is_domain, location_of, protections_of
 from swarm.model.networks.proxy import list_proxy_labels
+from swarm.model.quoting import quote_word
 from swarm.model.stacks.stacks import owns_stack, stack_of_annotations
 
 _ONCE = "let an admin deploy it once"
@@ -38,7 +39,8 @@ def find_domain_violations(
                 f"use the middleware {name} {place}", f"Remove it, or {_ONCE}.", subject
             )
         if not _may_have_domain(view, user, stack, domain.name):
-            remedy = f"Use one of your domains, or {ask_for(user, f'--domain-add {domain.name}')}"
+            flag = f"--domain-add {quote_word(domain.name)}"
+            remedy = f"Use one of your domains, or {ask_for(user, flag)}"
             yield Violation(f"use the {subject} {place}", remedy, subject)
         elif _is_guest(view, stack, domain.name) and not _is_kept(old, domain):
             remedy = f"Another stack has {domain.name}. Use a domain of your own, or {_ONCE}."

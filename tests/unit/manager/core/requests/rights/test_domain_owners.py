@@ -1,5 +1,7 @@
 """No deployer takes another stack's domain, or configures the proxy (docs/design/domains.md)."""
 
+import shlex
+
 import pytest
 
 from swarm import api
@@ -38,7 +40,7 @@ def test_narrowest_claim_to_a_domain_wins(cluster, grant: str, allowed: str, ref
     for name in refused.split():
         with pytest.raises(Refused) as raised:
             cluster.deploy(shop, "shop", site_of("shop_web", f"{name}:80"))
-        assert f"--domain-add {name} shop-ci" in str(raised.value)
+        assert f"--domain-add {shlex.quote(name)} shop-ci" in str(raised.value)
     for name in allowed.split():
         cluster.deploy(shop, "shop", site_of("shop_web", f"{name}:80"))
 
