@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
 
 from swarm import api
-from swarm.compose.errors import Gap, Place
+from swarm.compose.errors import ComposeError, Gap, Place
 from swarm.compose.gaps import Gaps, find_service_gaps, list_gaps, name_missing_files
 from swarm.compose.loading.forms import SERVICE_CONTEXT
 from swarm.compose.loading.references import dependency_order
@@ -226,6 +226,7 @@ def stack_of(project: Project, name: str) -> Stack:
         apply_volumes_from(spec.task.container, fields, sources, container_by_service)
         container_by_service[key] = spec.task.container
     check_unique_domains(domains)
+    _check_unique_images(project, name)
     secrets = owned_specs(api.SecretSpec, project, names, notes)
     configs = owned_specs(api.ConfigSpec, project, names, notes)
     networks = parse_networks(services, project, names, notes)
@@ -300,6 +301,20 @@ def _awaited_services(services: dict[str, Mapping]) -> set[str]:
 
 def _name_own_image(stack: str, service: str) -> str:
     return f"{stack}-{service}".lower()
+
+
+def _check_unique_images(project: Project, stack: str) -> None:
+    """Raise ComposeError if two builds would get one name, which is in lowercase."""
+    service_by_image: dict[str, str] = {}
+    for key, node in project.all_services.items():
+        if node.get("build") is not None and node.get("image") is None:
+            image = _name_own_image(stack, key)
+            if (other := service_by_image.setdefault(image, key)) != key:
+                raise ComposeError(
+                    node.place,
+                    f"The services {other} and {key} would both build the image {image}. Rename "
+                    "one of them.",
+                )
 
 
 def _parse_build(

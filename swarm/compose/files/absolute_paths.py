@@ -125,7 +125,7 @@ def _why_unclear(
         return ""
     first, short = holders.hostnames[0], stack.spell_path(path, anchor)
     source = quote_word(f"{first}:{path}")
-    to_volume = f"run `swarmctl volume create --from {source} {volumes.name_after(short)}`"
+    to_volume = f"run `swarmctl volume create --from {source} {volumes.choose_name(short)}`"
     return (
         f"exists only on {join_names(holders.hostnames)}, so the service could start without its "
         f"files. To use that folder, add the constraint node.hostname=={first}. To use a volume, "

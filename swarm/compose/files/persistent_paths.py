@@ -142,7 +142,7 @@ class PersistentPaths:
         """Return the rest of a sentence that says how a path can stop being a node's."""
         if not (hostname := self._cluster.hostname_by_folder.get(on_node.source)):
             return f"stays the node's path {on_node.source}. To send it instead, add :ro."
-        name = self._volumes.name_after(self._stack.short_path(path))
+        name = self._volumes.choose_name(self._stack.short_path(path))
         source = quote_word(f"{hostname}:{on_node.source}")
         return (
             f"stays a folder of {hostname}. To store it in a volume, run `swarmctl volume "

@@ -25,6 +25,7 @@ from swarm.model.images.file_trees import Entry
 from swarm.model.limits import SECRET_BYTES_END, SENT_SECRETS_MAX
 from swarm.model.stacks.project_files import IMPORTING_LABEL, PATH_LABEL, hash_path, list_sent_files
 from swarm.model.stacks.stacks import STACK_LABEL
+from swarm.model.volumes import VOLUME_NAME
 from tests.support.needs import needs
 from tests.support.pasting import AWKWARD_NAMES, paste
 
@@ -647,7 +648,7 @@ def test_interrupted_import_stops_all_but_another_import(project: Project):
     assert len(project.files.imports) == 1
 
 
-@pytest.mark.parametrize("mounts", ["./named:/a named:/b", "./a/b:/a ./a_b:/b", "./former:/a"])
+@pytest.mark.parametrize("mounts", ["./named:/a named:/b", "./former:/a"])
 def test_taken_volume_name_is_refused_unless_imported(project: Project, mounts: str):
     project.cluster = ClusterData(
         volumes=[api.Volume(name="shop_former", labels={STACK_LABEL: "shop"})]
@@ -659,6 +660,84 @@ def test_taken_volume_name_is_refused_unless_imported(project: Project, mounts: 
     assert len({one.split()[-1] for one in found}) == len(found)
     project.deploy_and_remove()
     assert project.resolve(mounts) == found
+
+
+NAMESAKES = [
+    ("./данные", "./файлы"),
+    ("./資料/db", "./写真/db"),
+    ("./café", "./cafè"),
+    ("./my data", "./my_data"),
+    ("./a+b", "./a&b"),
+    ("./a/b", "./a_b"),
+    ("./.data", "./data"),
+    ("../data", "./data"),
+    ("/srv/данные", "/srv/файлы"),
+    (f"./a{'x' * 110}", f"./b{'x' * 110}"),
+]
+
+
+def resolve_volumes(project: Project, *paths: str) -> list[str]:
+    return [one.split()[-1] for one in project.resolve(write_mounts(*paths))]
+
+
+@pytest.mark.parametrize("paths", NAMESAKES)
+def test_paths_with_alike_names_get_two_volumes(project: Project, paths: tuple[str, str]):
+    names = resolve_volumes(project, *paths)
+    assert len(set(names)) == 2
+    assert all(map(VOLUME_NAME.fullmatch, names))
+    # A restore brings the volumes back without labels.
+    project.cluster = ClusterData(volumes=[api.Volume(name=name) for name in names])
+    assert resolve_volumes(project, *paths) == names
+    assert not project.files.new_volumes
+
+
+@pytest.mark.parametrize("paths", [*NAMESAKES, *(pair[::-1] for pair in NAMESAKES)])
+def test_added_path_leaves_its_namesake_the_volume(project: Project, paths: tuple[str, str]):
+    (first,) = resolve_volumes(project, paths[0])
+    project.deploy_and_remove()
+    kept, added = resolve_volumes(project, *paths)
+    assert kept == first != added
+
+
+@pytest.mark.parametrize(("path", "name"), [("./файлы", "shop__"), ("./my data", "shop_my_data")])
+@pytest.mark.parametrize("known_from", ["volume", "service", "name"])
+def test_volume_without_a_hash_stays_attached(project: Project, path, name, known_from):
+    labels = {STACK_LABEL: "shop", PATH_LABEL: path}
+    spec = api.ServiceSpec()
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source=name, volume_labels=labels)
+    project.cluster = {
+        "volume": ClusterData(volumes=[api.Volume(name=name, labels=labels)]),
+        "service": ClusterData([spec]),
+        "name": ClusterData(volumes=[api.Volume(name=name)]),
+    }[known_from]
+    assert resolve_volumes(project, path) == [name]
+    project.cluster = project.cluster._replace(services=project.stack.services)
+    kept, added = resolve_volumes(project, path, "./данные")
+    assert kept == name != added
+
+
+def test_volume_without_labels_is_not_given_to_one_of_two(project: Project):
+    project.cluster = ClusterData(volumes=[api.Volume(name="shop__")])
+    error = project.refuse(write_mounts("./данные", "./файлы"))
+    assert "./файлы and ./данные both fit the volume shop__" in error
+
+
+@pytest.mark.parametrize("name", ["data", "данные"])
+def test_path_of_a_moved_compose_file_does_not_start_empty(project: Project, name: str):
+    (old,) = resolve_volumes(project, f"./{name}")
+    project.deploy_and_remove()
+    assert f"the volume {old} has the data of ./{name}" in project.refuse(f"../{name}:/d")
+    assert project.resolve(f"../{name}:/d", imports=f"../{name}") != [f"/d = {old}"]
+
+
+def test_folders_of_a_node_are_offered_two_volumes(project: Project):
+    paths = ("/srv/данные", "/srv/файлы")
+    project.paths_by_node["n1"].update(paths)
+    commands = project.refuse(write_mounts(*paths)).split("`")[1::2]
+    names = [paste(command)[-1] for command in commands]
+    project.cluster = ClusterData(volumes=[api.Volume(name=name) for name in names])
+    assert resolve_volumes(project, *paths) == names
+    assert len(set(names)) == 2
 
 
 @pytest.mark.parametrize(
