@@ -127,8 +127,7 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
     one_off = _one_off_spec(declared_spec, flags)
     _apply_command(one_off.task.container, command, flags["entrypoint"])
     _apply_settings(one_off.task.container, project, flags)
-    name = one_off.annotations.name
-    _check_name_free(client, name, declared)
+    name = one_off.annotations.name = _choose_name(client, original, flags["name"], declared)
     specs = [one_off if spec.annotations.name == original else spec for spec in stack.services]
     relative = _find_relative_paths(service, flags["volume"])
     # Without --remove-orphans, no service counts as an orphan.
@@ -202,7 +201,7 @@ def _spare_deployed(
 
 
 def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.ServiceSpec:
-    """Derive the spec of a one-off container from a service's spec.
+    """Derive the spec of a one-off container from a service's spec. The caller renames it.
 
     The container is never restarted. It gets the service's published ports and network aliases only
     if the flags ask for them. It never gets the service's domains or labels for a proxy.
@@ -211,9 +210,6 @@ def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.Servi
         annotations=original.annotations, task=original.task, depends_on=original.depends_on
     )
     service = original.annotations.name
-    spec.annotations.name = (
-        flags["name"] or f"{service[:_NAME_START_MAX]}-run-{secrets.token_hex(4)}"
-    )
     spec.annotations.labels.update({RUN_LABEL: "true", ONE_OFF_OF_LABEL: service})
     for labels in (spec.annotations.labels, spec.task.container.labels):
         for label in [one for one in labels if one.lower().startswith(_DROPPED_LABELS)]:
@@ -273,9 +269,12 @@ def _find_relative_paths(service: str, volumes: Sequence[str]) -> dict[str, Moun
     return {one.source: MountedPath(place, "" if one.read_only else service) for one in mounts}
 
 
-def _check_name_free(client: Client, name: str, declared: Sequence[str]) -> None:
-    """Raise CliError if a service has this name, because deploying would overwrite it."""
-    if name in declared or any(
-        view.service.name == name for view in client.services.get_existing([name])
-    ):
-        raise CliError(f"The name {name} is already in use. Choose another one with --name.")
+def _choose_name(client: Client, service: str, wanted: str | None, declared: Sequence[str]) -> str:
+    """Return a name that no service has, because deploying would overwrite that service."""
+    while True:
+        name = wanted or f"{service[:_NAME_START_MAX]}-run-{secrets.token_hex(4)}"
+        found = (view.service.name for view in client.services.get_existing([name]))
+        if name not in declared and name not in found:
+            return name
+        if wanted:
+            raise CliError(f"The name {name} is already in use. Choose another one with --name.")

@@ -26,7 +26,7 @@ from swarm.cli.service.spec import apply_flags
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.container_lookup import read_container
 from swarm.client.operations.containers import remove_if_exists
-from swarm.client.operations.names import random_name
+from swarm.client.operations.names import call_with_name
 from swarm.client.registry_logins import registry_auth
 from swarm.model.containers.detach_keys import DetachKeys
 from swarm.model.docker.mounts import parse_tmpfs
@@ -82,7 +82,6 @@ def run(
     if flags["tty"] and flags["interactive"] and not detach:
         check_terminal()
     flags["env"] = read_env_flags(flags, session.environment)
-    flags["name"] = flags["name"] or random_name()
     spec = _build_spec(image, command, flags)
     by_stream = not detach and bool(flags["tty"] or flags["interactive"])
     spec.task.container.attach_first = by_stream
@@ -96,7 +95,7 @@ def run(
             from swarm.client.operations.files.project_files import refuse_local_mounts
 
             refuse_local_mounts(client, spec, str(Path.cwd()))
-        answer = client.services.create(spec, registry_auth=auth)
+        answer = call_with_name(spec, lambda: client.services.create(spec, registry_auth=auth))
         print_warnings(answer.warnings)
         service_id = answer.service.service.id
     except SwarmError as error:

@@ -4,8 +4,13 @@ from __future__ import annotations
 
 import random
 import re
+import string
+from collections.abc import Callable
+from typing import TypeVar
 
-from swarm.client import Client
+from swarm import api
+from swarm.client import Client, SwarmError
+from swarm.model.calls.rejections import ErrorKind
 
 _ADJECTIVES = (
     "admiring", "agile", "amazing", "brave", "busy", "calm", "charming", "clever", "cool",
@@ -22,11 +27,39 @@ _PEOPLE = (
     "shannon", "thompson", "turing",
 )  # fmt: skip
 _DIGITS = r"([0-9]+)"
+# The last name has eleven random digits, so it is taken only if something else is wrong.
+_RETRIES_MAX = 11
+
+_Answer = TypeVar("_Answer")
 
 
 def random_name() -> str:
     """Return a name such as "brave-hopper". Docker's "brave_hopper" would be in a stack "brave"."""
     return f"{random.choice(_ADJECTIVES)}-{random.choice(_PEOPLE)}"
+
+
+def call_with_name(spec: api.ServiceSpec, create: Callable[[], _Answer]) -> _Answer:
+    """Return the answer of a call that creates the spec's service, or plans to.
+
+    A spec without a name gets a free one, in place. Only the managers can tell which name is free,
+    because another client may take it at any time.
+    """
+    if spec.annotations.name:
+        return create()
+    for retries in range(_RETRIES_MAX):
+        spec.annotations.name = _name_attempt(retries)
+        try:
+            return create()
+        except SwarmError as error:
+            if error.kind != ErrorKind.NAME_TAKEN:
+                raise
+    spec.annotations.name = _name_attempt(_RETRIES_MAX)
+    return create()
+
+
+def _name_attempt(retries: int) -> str:
+    """Return a random name with a digit for each retry, because the words alone can run out."""
+    return random_name() + "".join(random.choices(string.digits, k=retries))
 
 
 def hostnames(client: Client) -> dict[str, str]:

@@ -8,7 +8,7 @@ from swarm import api
 from swarm.client import Client, NotFoundError
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.images.digests import fall_back, is_pinned_to, needs_digest
-from swarm.client.operations.names import random_name
+from swarm.client.operations.names import call_with_name
 from swarm.client.operations.stacks.missing_inputs import find_missing_volumes
 from swarm.gateways.engine_api.protocol import Request, Response, Route
 from swarm.gateways.engine_api.registries import LOGIN_HEADER
@@ -52,13 +52,11 @@ def _service_for_clients(request: Request, view: api.ServiceView) -> Json:
 
 def _create_service(request: Request) -> Response:
     spec = _parse_spec(request.body)
-    # Docker's client expects the daemon to generate a name if none is given.
-    spec.annotations.name = spec.annotations.name or random_name()
     _check_external_volumes(request, spec, api.ServiceSpec())
     _pin_as_written(request.client, spec.task.container)
-    answer = request.client.services.create(
-        spec, registry_auth=request.headers.get(LOGIN_HEADER, "")
-    )
+    auth = request.headers.get(LOGIN_HEADER, "")
+    # Docker's client expects the daemon to generate a name if none is given.
+    answer = call_with_name(spec, lambda: request.client.services.create(spec, registry_auth=auth))
     return Response(
         201, {"ID": answer.service.service.id, "Warnings": list(answer.warnings) or None}
     )

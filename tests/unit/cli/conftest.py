@@ -321,7 +321,8 @@ class Manager(ControlServicer, DaemonServicer):
         name = request.spec.annotations.name
         known = request.request_id in self.cluster.answers
         if not known and name in (service.name for service in self.cluster.services.values()):
-            context.abort(CODES.ALREADY_EXISTS, f"service {name} already exists")
+            message, subject = f"service {name} already exists", f"service {name}"
+            reject(context, CODES.ALREADY_EXISTS, message, ErrorKind.NAME_TAKEN, subject)
 
         def act() -> api.CreateServiceResponse:
             service = self.cluster.create(request.spec)

@@ -19,7 +19,7 @@ from swarm.client.operations.containers import (
 )
 from swarm.client.operations.data.volumes import remove_anonymous_volumes
 from swarm.client.operations.images.images import find_image
-from swarm.client.operations.names import random_name
+from swarm.client.operations.names import call_with_name
 from swarm.client.operations.runs import REPORT_TIMEOUT_S, Runs, watch_briefly, watch_container
 from swarm.gateways.engine_api.containers.config import container_spec_from_json
 from swarm.gateways.engine_api.containers.lookup import (
@@ -56,8 +56,10 @@ def _create_container(request: Request) -> Response:
     if any(mount.type == api.MOUNT_TYPE_BIND for mount in container.mounts):
         # Bind mount paths refer to the node that the client is connected to, so pin to that node.
         spec.task.placement.constraints.append(f"node.id=={client.daemon.info().node_id}")
-    spec.annotations.name = _choose_name(client, request.query.get("name", ""))
-    service = client.services.create(spec).service.service
+    if name := request.query.get("name", "").removeprefix("/"):
+        _check_name_free(client, name)
+    spec.annotations.name = name
+    service = call_with_name(spec, lambda: client.services.create(spec)).service.service
     return Response(201, {"Id": container_id_of(service.id), "Warnings": warnings})
 
 
@@ -81,25 +83,17 @@ def _pin_image(reference: str, image: api.Image) -> str:
     return reference
 
 
-def _choose_name(client: Client, wanted: str) -> str:
-    """Return the requested container name, or an unused random name if none was requested.
-
-    Raise ConflictError if the requested name is in use.
-    """
-    name = wanted.removeprefix("/")
-    while True:
-        candidate = name or random_name()
-        holder = api.Service()
-        with suppress(SwarmError):  # Other errors recur when the name is used.
-            holder = client.services.get(candidate).service
-        if holder.name != candidate:
-            return candidate
-        if name:
-            raise ConflictError(
-                f'Conflict. The container name "/{name}" is already in use by container '
-                f'"{container_id_of(holder.id)}". You have to remove (or rename) that container '
-                "to be able to reuse that name."
-            )
+def _check_name_free(client: Client, name: str) -> None:
+    """Raise ConflictError, with Docker's message, if a container has this name."""
+    holder = api.Service()
+    with suppress(SwarmError):  # Other errors recur when the name is used.
+        holder = client.services.get(name).service
+    if holder.name == name:
+        raise ConflictError(
+            f'Conflict. The container name "/{name}" is already in use by container '
+            f'"{container_id_of(holder.id)}". You have to remove (or rename) that container '
+            "to be able to reuse that name."
+        )
 
 
 def _start_container(request: Request) -> Response:
@@ -174,14 +168,14 @@ def _remove_container(request: Request) -> Response:
 
 
 def _rename_container(request: Request) -> Response:
-    container, name = container_of(request), request.query.get("name")
+    container, name = container_of(request), request.query.get("name", "").removeprefix("/")
     require_standalone(container, "rename")
     if not name:
         raise ApiError("Neither old nor new names may be empty")
-    chosen = _choose_name(request.client, name)
+    _check_name_free(request.client, name)
 
     def rename(spec: api.ServiceSpec) -> None:
-        spec.annotations.name = chosen
+        spec.annotations.name = name
 
     request.client.services.edit(container.service.id, rename)
     return _DONE

@@ -2,6 +2,7 @@
 
 import shutil
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -105,6 +106,13 @@ def test_restart_names_the_edits_that_go_live(shop: Shop) -> None:
     sent = "Sent your version of ./conf, ./extra.conf, ./site."
     assert sent in shop.swarmctl("compose", "restart", "web").err
     assert "your version" not in shop.swarmctl("compose", "restart", "web").err
+
+
+def test_generated_name_is_not_a_taken_one(shop: Shop, monkeypatch) -> None:
+    endings = iter(["aa", "aa", "bb"])
+    monkeypatch.setattr(run, "secrets", Mock(token_hex=lambda _: next(endings)))
+    printed = [shop.swarmctl("compose", "run", "-d", "db").out for _ in range(2)]
+    assert printed == ["shop_db-run-aa\n", "shop_db-run-bb\n"]
 
 
 def test_run_may_use_the_volume_of_a_running_service(shop: Shop) -> None:
