@@ -343,10 +343,15 @@ def _parse_build(
         if value.startswith(SERVICE_CONTEXT):
             other, waiting = value.removeprefix(SERVICE_CONTEXT), (*chain, key)
             if other in waiting:
-                raise fields.error("additional_contexts", f"leads back to {other} in a circle")
+                raise fields.error(
+                    "additional_contexts", f"leads back to {other} in a circle. Remove one entry."
+                )
             service = project.all_services.get(other, Mapping({}, node.place))
             if not (needed := _parse_build(other, service, project, stack, notes, waiting)):
-                raise fields.error("additional_contexts", f"names {value}, which has no build")
+                raise fields.error(
+                    "additional_contexts",
+                    f"names {value}, which has no build. Add one, or write {IMAGE_CONTEXT}IMAGE.",
+                )
             needs.append(needed)
             contexts[name] = IMAGE_CONTEXT + needed.image
     gaps = find_service_gaps(node, project)
@@ -377,6 +382,8 @@ def _parse_build(
         filled_arguments=tuple(filled),
     )
     if build.dockerfile and build.inline:
-        raise fields.error("dockerfile_inline", "can't be used together with dockerfile")
+        raise fields.error(
+            "dockerfile_inline", "can't be used together with dockerfile. Remove one of them."
+        )
     notes += fields.unread_notes(unsupported.BUILD)
     return build

@@ -194,7 +194,8 @@ def _read_request(options: ComposeOptions, services: Sequence[str], flags: dict[
         spec = stack.services[stack.names.index(name)]
         if not spec.HasField("replicated"):
             raise CliError(
-                f"Service {service} can't be scaled, because its mode is not replicated."
+                f"Service {service} can't be scaled, because its mode is not replicated. "
+                "Leave out the number, or change deploy.mode."
             )
         spec.replicated.replicas = replicas
     return stack

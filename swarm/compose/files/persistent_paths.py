@@ -238,7 +238,10 @@ class PersistentPaths:
         status, is_filled = disk.read_status(path), self.has_own_files(path)
         is_unsent = self._stack.select_unsent(path)(TOP)
         if is_unsent and status.is_file:
-            raise ValueError(f"is in {NEVER_SEND_KEY}, so the service would lack this file.")
+            raise ValueError(
+                f"is in {NEVER_SEND_KEY}, so the service would lack this file. Remove it from "
+                "that list, or remove the mount."
+            )
         # A database's empty folder gets a volume of its own, because its files never follow.
         if outer and (is_filled or outer not in self.followed & self.new_volumes.keys()):
             return None

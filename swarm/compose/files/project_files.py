@@ -15,7 +15,14 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.compose.errors import ComposeError, PathsError, Place
-from swarm.compose.files.disk import SUDO_HINT, Disk, has_files, is_missing_file, list_tracked
+from swarm.compose.files.disk import (
+    SUDO_HINT,
+    Disk,
+    has_files,
+    is_in_project,
+    is_missing_file,
+    list_tracked,
+)
 from swarm.compose.files.path_volumes import PathVolume
 from swarm.compose.files.persistent_paths import (
     ClusterData,
@@ -111,17 +118,24 @@ def _check_exists(stack: Stack, disk: Disk, paths: PersistentPaths, path: str) -
     """Raise ValueError for a missing file, unless the cluster may have it."""
     outer = paths.find_enclosing(path)
     is_known = outer == path or (outer and outer not in paths.new_volumes)
-    if not is_known and is_missing_file(disk, path):
-        raise ValueError(
-            "doesn't exist. Create the file. If it is a folder, pass --import "
-            f"{quote_path(stack.short_path(path))}."
-        )
+    if is_known or not is_missing_file(disk, path):
+        return
+    flag = f"--import {quote_path(stack.short_path(path))}"
+    if is_in_project(disk, disk.read_status(path)):
+        raise ValueError(f"doesn't exist. Create the file. If it is a folder, pass {flag}.")
+    raise ValueError(
+        f"doesn't exist, and is outside the project. Create the file in {disk.root}, and mount it "
+        f"from there. If it is a folder, pass {flag}."
+    )
 
 
 def _list_path(stack: Stack, disk: Disk, paths: PersistentPaths, path: str) -> Listing:
     check_no_placeholder(stack.short_path(path))
     if (is_unsent := stack.select_unsent(path))(TOP):
-        raise ValueError(f"is in {NEVER_SEND_KEY}, so its read-only mount would be empty.")
+        raise ValueError(
+            f"is in {NEVER_SEND_KEY}, so its read-only mount would be empty. Remove it from that "
+            "list, or remove the mount."
+        )
     try:
         listing = list_files(disk, path, paths.by_path, is_copied=False, is_unsent=is_unsent)
     except ValueError as error:
@@ -278,7 +292,8 @@ class _Refusals:
         except PermissionError as error:
             self.add(path, f"can't be read at {error.filename}. {SUDO_HINT}")
         except OSError as error:
-            self.add(path, f"can't be read. {error.strerror}: {error.filename}")
+            reason = f"{error.strerror}: {error.filename}"
+            self.add(path, f"can't be read. {reason}. Correct that, or remove the mount.")
 
     def add(self, path: str, reason: str) -> None:
         # A refused path decides nothing, so errors about the paths inside it would mislead.

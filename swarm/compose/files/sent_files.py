@@ -130,7 +130,10 @@ def list_files(
         listing.entries.append(Entry(TOP, FOLDER_MODE))
         return listing
     if not is_in_project(disk, status):
-        raise ValueError(f"is outside the project, at {status.real_path}.")
+        raise ValueError(
+            f"is outside the project, at {status.real_path}. To send it with each deployment, "
+            f"put it into {disk.root}, and mount it from there."
+        )
     inner = {posixpath.relpath(path, top) for path in skipped} - {TOP}
     name = TOP if status.is_folder else posixpath.basename(top)
     file_count = total_bytes = 0
@@ -159,10 +162,12 @@ def _walk(
         name, status, folder_mode = pending.pop()
         entry = Entry(name, status.mode, status.uid, status.gid)
         if BAD_NAME_CHARACTER.search(name):
-            raise ValueError(f"has unprintable characters in the name {name!r}.")
+            raise ValueError(f"has unprintable characters in the name {name!r}. Rename that file.")
         if not (status.is_file or status.is_folder):
             part = "is" if name == top[0] else f"contains {name}, which is"
-            raise ValueError(f"{part} a socket, FIFO or device.")
+            raise ValueError(
+                f"{part} a socket, FIFO or device. Remove that, or mount another path."
+            )
         if status.is_file:
             yield from _read_file(disk, listing, entry, status, folder_mode)
             continue

@@ -16,6 +16,7 @@ from swarm.manager.core.store import Store
 from swarm.model.images.file_trees import TREE_LABEL, hash_tree
 from swarm.model.images.reference import scope_build_digest
 from tests.support.cores.small_cluster import SmallCluster
+from tests.support.fakes.rejections import reject
 
 
 class Builder:
@@ -123,7 +124,7 @@ class Builder:
         try:
             change, done = stack.deploy(cluster.store, request, cluster.ids, cluster.now_ns, "me")
         except InvalidRequest as error:
-            context.abort(grpc.StatusCode.FAILED_PRECONDITION, error.message)
+            _reject(context, error)
         if not request.plan:
             cluster.apply([change])
         source = request.data_from or find_source(cluster.store, request.name)
@@ -132,10 +133,18 @@ class Builder:
     def GetCaller(self, _request, _context):
         return api.GetCallerResponse(user=self.user)
 
-    def Plan(self, request, _context):
+    def Plan(self, request, context):
         self.planned_names = [*request.image_names]
         copy = Store.from_image(self.cluster.store.snapshot(0, 0, api.ConfState()))
-        return plan(copy, request.changes, self.cluster.ids, 1)
+        try:
+            return plan(copy, request.changes, self.cluster.ids, 1)
+        except InvalidRequest as error:
+            return _reject(context, error)
+
+
+def _reject(context, error: InvalidRequest):
+    code = grpc.StatusCode.FAILED_PRECONDITION
+    return reject(context, code, error.message, error.kind, error.subject)
 
 
 class DeployingManagers(Builder):

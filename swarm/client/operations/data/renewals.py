@@ -28,11 +28,15 @@ def renew_volumes(
     Their services are removed first, because they hold them.
     """
     if lost := next((one for one in volumes if one.is_lost), None):
-        raise SwarmError(f"Volume {lost.name} can't be renewed while node {lost.hostname} is down.")
+        raise SwarmError(
+            f"Volume {lost.name} can't be renewed while node {lost.hostname} is down. Start the "
+            "node, or leave out --renew-anon-volumes."
+        )
     mounted = list_mounted(client)
     if shared := next((one for one in volumes if one.name in mounted), None):
         raise SwarmError(
-            f"Volume {shared.name} can't be renewed while a service mounts it by name."
+            f"Volume {shared.name} can't be renewed while a service mounts it by name. Remove that "
+            "mount, or leave out --renew-anon-volumes."
         )
     for volume in volumes:
         client.volumes.renew(place_of(volume), dry_run=True)

@@ -107,7 +107,7 @@ class FilledVolumes:
                     continue
                 raise SwarmError(
                     f"Can't check whether your version of {short} would replace data in the volume "
-                    f"{name}. {error.reason}"
+                    f"{name}. {error.reason.rstrip('.')}. Deploy again when its node answers."
                 ) from None
             report.add(path, name, answer)
             copies.matched_patterns.update(answer.matched_patterns)

@@ -91,7 +91,9 @@ def resolve_files(
     except PathsError as error:
         raise SwarmError(str(error)) from None
     except OSError as error:
-        raise SwarmError(f"Can't read {error.filename}: {error.strerror}") from None
+        raise SwarmError(
+            f"Can't read {error.filename}: {error.strerror}. Check that path, and deploy again."
+        ) from None
     _check_choices(stack, files, copies, deployed, choices)
     return files, copies
 

@@ -35,7 +35,10 @@ def send_tree(
     except (FileNotFoundError, EOFError):
         has_changed = True
     except OSError as error:
-        raise SwarmError(f"Can't read {error.filename or top}: {error.strerror}") from None
+        raise SwarmError(
+            f"Can't read {error.filename or top}: {error.strerror}. Check that path, and run the "
+            "command again."
+        ) from None
     if has_changed:
         raise SwarmError(
             f"{source} has changed while it was copied. Stop the program that writes to it, and "

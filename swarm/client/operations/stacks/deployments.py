@@ -421,7 +421,10 @@ def _build_request(
             request.rerun_services.extend(() if name in recreate else [name])
         if not (options.starts or is_active):
             if not spec.HasField("replicated"):
-                raise SwarmError(f"Service {name} can't be created without being started.")
+                raise SwarmError(
+                    f"Service {name} can't be created without being started, because its mode is "
+                    "not replicated. Leave it out, or start it with `swarmctl compose up`."
+                )
             spec.replicated.replicas = 0
     return request
 

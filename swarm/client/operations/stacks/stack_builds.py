@@ -228,7 +228,10 @@ def _read_jobs(
     except CycleError as error:
         indexes: list[int] = error.args[1]
         circle = " -> ".join(jobs[index].names[0] for index in indexes)
-        raise SwarmError(f"The images are built from each other in a circle: {circle}") from None
+        raise SwarmError(
+            f"The images are built from each other in a circle: {circle}. Give one of them "
+            "another base image."
+        ) from None
 
 
 def _with_needs(builds: Sequence[Build]) -> list[Build]:
@@ -247,7 +250,10 @@ def _read_job(
     client: Client, remote: RemoteContexts, build: Build, arguments: Mapping[str, str]
 ) -> _Job:
     if not has_context(build):
-        raise SwarmError(f"{build.place}: the build context {build.context} is not a folder")
+        raise SwarmError(
+            f"{build.place}: the build context {build.context} is not a folder. Create it, or "
+            "correct the path, which is relative to the project's folder."
+        )
     with _locate_errors(build):
         settings = _to_settings(build, arguments)
         settings.names.extend(_choose_names(client, build))

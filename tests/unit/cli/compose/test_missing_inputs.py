@@ -55,6 +55,30 @@ def test_missing_external_volume_is_refused(managers, words):
     managers.run(*DEPLOY)
 
 
+@pytest.mark.parametrize("words", [DEPLOY, (*DEPLOY, "--plan"), ("compose", "up", "-d")])
+@pytest.mark.parametrize(
+    ("name", "command"),
+    [("edge", "network create --attachable edge"), ("traefik-public", "addon enable https")],
+)
+def test_missing_external_network_names_its_remedy(managers, words, name, command):
+    write(f"networks: [{name}]", f"networks: {{{name}: {{external: true}}}}")
+    error = managers.refuse(*words)
+    assert f"compose.yaml:2: The external network {name} doesn't exist." in error
+    assert f"`swarmctl {command}`" in error
+
+
+@pytest.mark.parametrize("name", ["bridge", "host"])
+def test_dockers_own_network_is_not_missing(managers, name):
+    write("networks: [own]", f"networks: {{own: {{external: true, name: {name}}}}}")
+    managers.run(*DEPLOY)
+    assert managers.cluster.store.service_by_name("shop_web") is not None
+
+
+def test_missing_external_secret_names_its_command(managers):
+    write("secrets: [key]", "secrets: {key: {external: true}}")
+    assert "`swarmctl secret create key FILE`" in managers.refuse(*DEPLOY)
+
+
 def test_external_volume_may_be_unused_or_another_stacks(managers):
     write("user: a", "volumes: {pg: {external: true}}")
     managers.run(*DEPLOY)

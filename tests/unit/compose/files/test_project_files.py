@@ -784,6 +784,16 @@ def test_commands_for_a_nodes_folder_can_be_pasted(project: Project, name: str):
     assert (copy[3:5], abandon[3:]) == (["--from", f"n1:{folder}"], [folder])
 
 
+@pytest.mark.parametrize("mode", ["ro", "rw"])
+def test_path_outside_the_project_is_told_where_to_go(project: Project, mode: str):
+    remedy = f"{project.folder}, and mount it from there."
+    assert f"Create the file in {remedy}" in project.refuse(f"../files/x.conf:/c:{mode}")
+    project.write("../files/x.conf")
+    assert f"put it into {remedy}" in project.refuse(f"../files/x.conf:/c:{mode}")
+    project.write("files/x.conf")
+    assert project.resolve(f"./files/x.conf:/c:{mode}")
+
+
 def test_checkout_is_the_project_unless_it_is_the_home(project: Project, monkeypatch):
     project.write("../.git/HEAD", "../shared.conf")
     assert project.resolve("../shared.conf:/c:ro") == ["/c <- ../shared.conf"]

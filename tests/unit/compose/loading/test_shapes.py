@@ -341,7 +341,8 @@ def test_a_build_may_hold_its_dockerfile(files):
     assert files.refused(
         "services:\n  web:\n    build:\n      dockerfile: D\n      dockerfile_inline: FROM x\n"
     ) == (
-        "compose.yml:5: services.web.build.dockerfile_inline can't be used together with dockerfile"
+        "compose.yml:5: services.web.build.dockerfile_inline can't be used together with "
+        "dockerfile. Remove one of them."
     )
 
 

@@ -14,7 +14,7 @@ from swarm.manager.core.allocator.subnets import (
 from swarm.manager.core.controlapi import objects, resolve
 from swarm.manager.core.controlapi.annotations import check_labels, check_name
 from swarm.manager.core.controlapi.networks import isolation
-from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
+from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import Draft, Ids, View
 from swarm.manager.core.store.address_index import network_conflict, subnets_overlap
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, by_route
@@ -29,6 +29,8 @@ from swarm.model.limits import (
 from swarm.model.messages import copy_with
 from swarm.model.networks import networks
 from swarm.model.networks.networks import BRIDGE, HOST, NONE
+from swarm.model.networks.proxy import ADDON_NETWORKS
+from swarm.model.quoting import quote_operand
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.updates import reserved_ports
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
@@ -129,10 +131,32 @@ def find_network(view: View, reference: str) -> api.Network:
     return resolve.find_object(view, api.Network, reference)
 
 
+def check_external(view: View, specs: Iterable[api.ServiceSpec]) -> None:
+    """Raise InvalidRequest if a stack's services join a network that nobody has created."""
+    joined = (one.network_id or one.network_name for spec in specs for one in spec.task.networks)
+    for name in dict.fromkeys(one for one in joined if one != BRIDGE):
+        try:
+            find_network(view, name)
+        except InvalidRequest as error:
+            if error.kind != ErrorKind.NO_SUCH_OBJECT:
+                continue  # `resolve_references` reports this, and names the service.
+            remedy = f"Create it with `swarmctl network create --attachable {quote_operand(name)}`"
+            if name in ADDON_NETWORKS:
+                remedy = "Get it with `swarmctl addon enable https`, as an admin"
+            raise InvalidRequest(
+                f"The external network {name} doesn't exist. {remedy}. To give the stack a network "
+                "of its own, remove `external` from the Compose file.",
+                ErrorCode.NOT_FOUND,
+                subject=f"network {name}",
+            ) from None
+
+
 def resolve_references(view: View, spec: api.ServiceSpec) -> None:
     """Resolve a service's network references and check that it may join each network."""
     if len(spec.task.networks) > NETWORKS_PER_SERVICE_MAX:
-        raise InvalidRequest(f"a service can join at most {NETWORKS_PER_SERVICE_MAX} networks")
+        raise InvalidRequest(
+            f"a service can join at most {NETWORKS_PER_SERVICE_MAX} networks. Remove some."
+        )
     joined: set[str] = set()
     has_bridge = _drop_bridge(spec)
     for reference in spec.task.networks:
@@ -140,7 +164,9 @@ def resolve_references(view: View, spec: api.ServiceSpec) -> None:
         reference.network_id, reference.network_name = network.id, network.spec.annotations.name
         reference.internal = network.spec.internal
         if network.id in joined:
-            raise InvalidRequest(f"service is already attached to network {reference.network_name}")
+            raise InvalidRequest(
+                f"service is already attached to network {reference.network_name}. List it once."
+            )
         joined.add(network.id)
         _check_joinable(network, spec)
         _check_aliases(reference)
@@ -313,13 +339,19 @@ def _check_joinable(network: api.Network, spec: api.ServiceSpec) -> None:
     name = network.spec.annotations.name
     if network.spec.ingress:
         raise InvalidRequest(
-            f'Service cannot be explicitly attached to the ingress network "{name}"'
+            f'Service cannot be explicitly attached to the ingress network "{name}". Remove it '
+            "from the service's networks, and publish a port instead."
         )
     if network.id in networks.PREDEFINED:
         if len(spec.task.networks) > 1:
-            raise InvalidRequest(f"network {name} can't be combined with other networks")
+            raise InvalidRequest(
+                f"network {name} can't be combined with other networks. Remove it, or the others."
+            )
         if network.id == networks.NONE and spec.endpoint.ports:
-            raise InvalidRequest("a service on the network none can't publish ports")
+            raise InvalidRequest(
+                "a service on the network none can't publish ports. Remove them, or join another "
+                "network."
+            )
     elif _is_standalone(spec) and not (network.spec.attachable or network.spec.bridge):
         raise FailedPrecondition(
             f"network {name} not manually attachable. Create it with --attachable, or use "
@@ -339,7 +371,7 @@ def _is_standalone(spec: api.ServiceSpec) -> bool:
 def _check_fixed_address(network: api.Network, ip: str, spec: api.ServiceSpec) -> None:
     name, subnet = network.spec.annotations.name, networks.parse_subnet(network.subnet)
     if subnet is None:
-        raise InvalidRequest(f"network {name} has no addresses of its own")
+        raise InvalidRequest(f"network {name} has no addresses of its own. Leave the address out.")
     if not networks.is_host_address(ip, subnet) or ip == network.gateway:
         raise InvalidRequest(
             f"the address on network {name} must be from {subnet[1]} to {subnet[-2]}, and not "

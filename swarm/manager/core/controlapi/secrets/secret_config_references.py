@@ -11,6 +11,7 @@ from swarm.manager.core.controlapi.secrets.stack_versions import newest
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.model.containers.file_target import FILE_PERMISSIONS, SECRETS_FOLDER, target_path
+from swarm.model.quoting import quote_word
 from swarm.model.services import defaults
 from swarm.model.stacks.stacks import STACK_LABEL
 
@@ -34,7 +35,7 @@ def resolve(view: View, container: api.ContainerSpec) -> None:
         plural = "" if len(names) == 1 else "s"
         raise InvalidRequest(
             f"{noun}{plural} not found: {', '.join(names)}. Create a {noun} before the "
-            "services that use it.",
+            f"services that use it, with `swarmctl {noun} create {quote_word(names[0])} FILE`.",
             ErrorCode.NOT_FOUND,
         )
 
@@ -64,7 +65,8 @@ def check(container: api.ContainerSpec) -> None:
         target = target_path(reference)
         if "\0" in target or target in ("/", SECRETS_FOLDER):
             raise InvalidRequest(
-                f"{noun} {name}: the target '{reference.file.name}' is not a valid file path"
+                f"{noun} {name}: the target '{reference.file.name}' is not a valid file path. "
+                "Give a file's name or its absolute path."
             )
         if target in taken:
             raise InvalidRequest(
@@ -75,7 +77,8 @@ def check(container: api.ContainerSpec) -> None:
     for mount in container.mounts:
         if (path := posixpath.normpath(mount.target)) in taken:
             raise InvalidRequest(
-                f"duplicate mount point: {taken[path]} is already mounted at {path}"
+                f"duplicate mount point: {taken[path]} is already mounted at {path}. Choose "
+                "another target for one of them."
             )
 
 

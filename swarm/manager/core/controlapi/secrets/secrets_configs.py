@@ -36,7 +36,10 @@ def create(
     _check_name(noun, row.spec.annotations.name)
     check_labels(f"{noun} labels", row.spec.annotations.labels)
     if not (spec.data or may_be_empty) or len(spec.data) >= bytes_end:
-        raise InvalidRequest(f"{noun} data must be larger than 0 and less than {bytes_end} bytes")
+        remedy = "Mount a larger file from your project" if spec.data else "Give it some content"
+        raise InvalidRequest(
+            f"{noun} data must be larger than 0 and less than {bytes_end} bytes. {remedy}."
+        )
     if row.spec.template_driver not in TEMPLATE_DRIVERS:
         raise InvalidRequest(
             f"Template driver '{row.spec.template_driver}' is not supported. Use golang."

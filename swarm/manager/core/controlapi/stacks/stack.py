@@ -96,6 +96,7 @@ def deploy(
         work.remove_services(orphans)
     else:
         renames.check_single_writer(view, specs, orphans)
+    networks.check_external(work.draft, specs)
     work.prepare_endpoints(specs)
     for spec in specs:
         with prefix_errors(f"service {spec.annotations.name}"):
@@ -233,7 +234,7 @@ class Deployment:
         """Create a network, or update the labels and `attachable` flag of an existing one."""
         name = spec.annotations.name
         if spec.ingress:
-            raise InvalidRequest("the ingress network can't be part of a stack")
+            raise InvalidRequest("the ingress network can't be part of a stack. Leave it out.")
         old = self.draft.get_by_name(api.Network, name)
         if old is None:
             assert self.ids is not None, "only a deployment creates"
@@ -585,7 +586,7 @@ def _check_dependencies(draft: Draft, stack: str, specs: Sequence[api.ServiceSpe
             if draft.service_by_name(dependency.service_name) is None:
                 raise InvalidRequest(
                     f"service {spec.annotations.name} depends on {dependency.service_name}, "
-                    "which doesn't exist",
+                    "which doesn't exist. Deploy that service too, or remove it from depends_on.",
                     ErrorCode.NOT_FOUND,
                     subject=f"service {spec.annotations.name}",
                 )
@@ -599,4 +600,7 @@ def _check_dependencies(draft: Draft, stack: str, specs: Sequence[api.ServiceSpe
         )
     cycle = find_cycle(specs)
     if cycle:
-        raise InvalidRequest(f"services depend on each other in a circle: {' -> '.join(cycle)}")
+        raise InvalidRequest(
+            f"services depend on each other in a circle: {' -> '.join(cycle)}. Remove one of "
+            "these entries from depends_on."
+        )
