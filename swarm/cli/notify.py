@@ -14,6 +14,7 @@ from swarm.cli.framework.input_files import read_stdin
 from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import remove_command
 from swarm.cli.output.tables import Column, Columns, print_list, time_ago
+from swarm.model.quoting import quote_operand
 from swarm.model.stacks.stacks import stack_of
 
 _COLUMNS: Columns[api.Channel] = (
@@ -45,7 +46,7 @@ def add(session: Session, name: str, stack: str | None) -> None:
     client = session.client
     url = click.prompt("URL", hide_input=True, err=True) if sys.stdin.isatty() else read_stdin()
     if not url.strip():
-        raise CliError(f"No URL was given. Run `swarmctl notify add {name} < FILE`.")
+        raise CliError(f"No URL was given. Run `swarmctl notify add {quote_operand(name)} < FILE`.")
     click.echo(client.channels.create(name, url.strip(), stack=stack or "").name)
     stacks = (stack_of(view.spec.annotations.labels) for view in client.services.list())
     if stack and stack not in stacks:

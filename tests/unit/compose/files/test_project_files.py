@@ -1,5 +1,6 @@
 """The rule for a project's mounted paths, on a real folder with real Git."""
 
+import json
 import os
 import subprocess
 from collections.abc import Sequence
@@ -24,9 +25,17 @@ from swarm.model.images.file_trees import Entry
 from swarm.model.limits import SECRET_BYTES_END, SENT_SECRETS_MAX
 from swarm.model.stacks.project_files import IMPORTING_LABEL, PATH_LABEL, hash_path, list_sent_files
 from swarm.model.stacks.stacks import STACK_LABEL
+from swarm.model.volumes import VOLUME_NAME
 from tests.support.needs import needs
+from tests.support.pasting import AWKWARD_NAMES, paste
 
 KEY = b"-----BEGIN PRIVATE KEY-----\nMC4CAQAw"
+
+
+def write_mounts(*paths: str) -> str:
+    """Return writable mounts of any paths. Spaces are escaped, as `resolve` splits at them."""
+    mounts = (f"{path}:/{number}".replace("$", "$$") for number, path in enumerate(paths))
+    return " ".join(json.dumps(mount).replace(" ", "\\x20") for mount in mounts)
 
 
 class Project:
@@ -639,7 +648,7 @@ def test_interrupted_import_stops_all_but_another_import(project: Project):
     assert len(project.files.imports) == 1
 
 
-@pytest.mark.parametrize("mounts", ["./named:/a named:/b", "./a/b:/a ./a_b:/b", "./former:/a"])
+@pytest.mark.parametrize("mounts", ["./named:/a named:/b", "./former:/a"])
 def test_taken_volume_name_is_refused_unless_imported(project: Project, mounts: str):
     project.cluster = ClusterData(
         volumes=[api.Volume(name="shop_former", labels={STACK_LABEL: "shop"})]
@@ -651,6 +660,84 @@ def test_taken_volume_name_is_refused_unless_imported(project: Project, mounts: 
     assert len({one.split()[-1] for one in found}) == len(found)
     project.deploy_and_remove()
     assert project.resolve(mounts) == found
+
+
+NAMESAKES = [
+    ("./данные", "./файлы"),
+    ("./資料/db", "./写真/db"),
+    ("./café", "./cafè"),
+    ("./my data", "./my_data"),
+    ("./a+b", "./a&b"),
+    ("./a/b", "./a_b"),
+    ("./.data", "./data"),
+    ("../data", "./data"),
+    ("/srv/данные", "/srv/файлы"),
+    (f"./a{'x' * 110}", f"./b{'x' * 110}"),
+]
+
+
+def resolve_volumes(project: Project, *paths: str) -> list[str]:
+    return [one.split()[-1] for one in project.resolve(write_mounts(*paths))]
+
+
+@pytest.mark.parametrize("paths", NAMESAKES)
+def test_paths_with_alike_names_get_two_volumes(project: Project, paths: tuple[str, str]):
+    names = resolve_volumes(project, *paths)
+    assert len(set(names)) == 2
+    assert all(map(VOLUME_NAME.fullmatch, names))
+    # A restore brings the volumes back without labels.
+    project.cluster = ClusterData(volumes=[api.Volume(name=name) for name in names])
+    assert resolve_volumes(project, *paths) == names
+    assert not project.files.new_volumes
+
+
+@pytest.mark.parametrize("paths", [*NAMESAKES, *(pair[::-1] for pair in NAMESAKES)])
+def test_added_path_leaves_its_namesake_the_volume(project: Project, paths: tuple[str, str]):
+    (first,) = resolve_volumes(project, paths[0])
+    project.deploy_and_remove()
+    kept, added = resolve_volumes(project, *paths)
+    assert kept == first != added
+
+
+@pytest.mark.parametrize(("path", "name"), [("./файлы", "shop__"), ("./my data", "shop_my_data")])
+@pytest.mark.parametrize("known_from", ["volume", "service", "name"])
+def test_volume_without_a_hash_stays_attached(project: Project, path, name, known_from):
+    labels = {STACK_LABEL: "shop", PATH_LABEL: path}
+    spec = api.ServiceSpec()
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source=name, volume_labels=labels)
+    project.cluster = {
+        "volume": ClusterData(volumes=[api.Volume(name=name, labels=labels)]),
+        "service": ClusterData([spec]),
+        "name": ClusterData(volumes=[api.Volume(name=name)]),
+    }[known_from]
+    assert resolve_volumes(project, path) == [name]
+    project.cluster = project.cluster._replace(services=project.stack.services)
+    kept, added = resolve_volumes(project, path, "./данные")
+    assert kept == name != added
+
+
+def test_volume_without_labels_is_not_given_to_one_of_two(project: Project):
+    project.cluster = ClusterData(volumes=[api.Volume(name="shop__")])
+    error = project.refuse(write_mounts("./данные", "./файлы"))
+    assert "./файлы and ./данные both fit the volume shop__" in error
+
+
+@pytest.mark.parametrize("name", ["data", "данные"])
+def test_path_of_a_moved_compose_file_does_not_start_empty(project: Project, name: str):
+    (old,) = resolve_volumes(project, f"./{name}")
+    project.deploy_and_remove()
+    assert f"the volume {old} has the data of ./{name}" in project.refuse(f"../{name}:/d")
+    assert project.resolve(f"../{name}:/d", imports=f"../{name}") != [f"/d = {old}"]
+
+
+def test_folders_of_a_node_are_offered_two_volumes(project: Project):
+    paths = ("/srv/данные", "/srv/файлы")
+    project.paths_by_node["n1"].update(paths)
+    commands = project.refuse(write_mounts(*paths)).split("`")[1::2]
+    names = [paste(command)[-1] for command in commands]
+    project.cluster = ClusterData(volumes=[api.Volume(name=name) for name in names])
+    assert resolve_volumes(project, *paths) == names
+    assert len(set(names)) == 2
 
 
 @pytest.mark.parametrize(
@@ -674,6 +761,37 @@ def test_bad_path_is_refused_with_its_line_and_a_flag(project: Project, mount: s
     assert reason in error
     assert f"--import {path}" in error
     assert project.resolve(mount, imports=path)
+
+
+@pytest.mark.parametrize("name", AWKWARD_NAMES)
+def test_suggested_import_can_be_pasted(project: Project, name: str):
+    project.write(f"{name}/app.db")
+    flag = project.refuse(write_mounts(f"./{name}")).partition("pass ")[2].removesuffix(".")
+    assert paste(flag) == ["--import", f"./{name}"]
+
+
+@pytest.mark.parametrize("name", ["my data", "anna's", "cost$1", "a;b"])
+def test_commands_for_a_nodes_folder_can_be_pasted(project: Project, name: str):
+    path = f"/srv/{name}"
+    project.paths_by_node["n1"].add(path)
+    command = project.refuse(write_mounts(path)).split("`")[1]
+    assert paste(command)[3:5] == ["--from", f"n1:{path}"]
+
+    folder = f"{project.folder}/{name}"
+    project.cluster = ClusterData(hostname_by_folder={folder: "n1"})
+    project.resolve(write_mounts(f"./{name}"))
+    copy, abandon = map(paste, project.notes.split("`")[1::2])
+    assert (copy[3:5], abandon[3:]) == (["--from", f"n1:{folder}"], [folder])
+
+
+@pytest.mark.parametrize("mode", ["ro", "rw"])
+def test_path_outside_the_project_is_told_where_to_go(project: Project, mode: str):
+    remedy = f"{project.folder}, and mount it from there."
+    assert f"Create the file in {remedy}" in project.refuse(f"../files/x.conf:/c:{mode}")
+    project.write("../files/x.conf")
+    assert f"put it into {remedy}" in project.refuse(f"../files/x.conf:/c:{mode}")
+    project.write("files/x.conf")
+    assert project.resolve(f"./files/x.conf:/c:{mode}")
 
 
 def test_checkout_is_the_project_unless_it_is_the_home(project: Project, monkeypatch):
