@@ -4,28 +4,28 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 
 from swarm import api
 from swarm.compose.errors import ComposeError, Gap, Place
 from swarm.compose.gaps import Gaps, find_service_gaps, list_gaps, name_missing_files
-from swarm.compose.loading.forms import SERVICE_CONTEXT
 from swarm.compose.loading.references import dependency_order
 from swarm.compose.project import IN_HOME, IN_PROJECT, MountedPath, Note, Project
-from swarm.compose.specs import unsupported, workflow
+from swarm.compose.specs import workflow
+from swarm.compose.specs.builds import Build, BuildReader, check_unique_images
 from swarm.compose.specs.deploy import apply_default_restart
 from swarm.compose.specs.domains import apply_domains, check_unique_domains, recommend_lbswarm
 from swarm.compose.specs.fields import Fields
 from swarm.compose.specs.mounts import apply_volumes_from
 from swarm.compose.specs.names import Names
 from swarm.compose.specs.networks import parse_networks
-from swarm.compose.specs.secrets_configs import build_secrets, owned_specs
+from swarm.compose.specs.secrets_configs import owned_specs
 from swarm.compose.specs.sent_patterns import NEVER_SEND_KEY, SEND_KEY, parse_patterns
-from swarm.compose.specs.service_spec import image_of, service_spec
+from swarm.compose.specs.service_spec import image_of, name_own_image, service_spec
 from swarm.compose.specs.workflow import Workflow
 from swarm.compose.tree import Mapping, Scalar, as_mapping
 from swarm.model.images.file_trees import TOP
-from swarm.model.images.reference import IMAGE_CONTEXT
+from swarm.model.limits import OBJECTS_PER_STACK_MAX
 from swarm.model.messages import copy_with
 from swarm.model.stacks.path_patterns import is_covered
 from swarm.model.stacks.project_files import move_path
@@ -33,46 +33,6 @@ from swarm.model.stacks.stacks import MISSING_FILES_LABEL, short_name
 from swarm.model.volumes import is_inside
 
 _COMPLETED = "service_completed_successfully"
-
-
-@dataclass(frozen=True, slots=True)
-class Build:
-    """An image to be built before the stack is deployed."""
-
-    service: str
-    image: str
-    # A name such as "shop-web", which belongs to the stack whatever the file calls the image.
-    own_image: str
-    # A folder, or the URL of a Git repository or of an archive. A URL may hold a password.
-    context: str = field(repr=False)
-    # The Dockerfile's path relative to the build context. It defaults to "Dockerfile".
-    dockerfile: str
-    # The text of `dockerfile_inline`, which replaces a Dockerfile on disk.
-    inline: str
-    target: str
-    arguments: dict[str, str]
-    labels: dict[str, str]
-    # Additional tags for the built image.
-    tags: list[str]
-    no_cache: bool
-    pull: bool
-    platform: str
-    # The content of each build secret, by the id under which the Dockerfile mounts it.
-    secrets: dict[str, bytes] = field(repr=False)
-    # Maps each id of `RUN --mount=type=ssh` to its key files. The user's own agent has none.
-    ssh: dict[str, list[str]]
-    # Maps the name of each additional context to a folder, a URL or `docker-image://NAME`.
-    contexts: dict[str, str]
-    # The builds of the services that these contexts name.
-    needs: list[Build]
-    place: Place
-    # A lazy build runs only if its inputs have changed, in spite of `no_cache` and `pull`. It keeps
-    # an image that `compose build --build-arg` has made from the same files. Others always run.
-    is_lazy: bool = False
-    # The arguments that have a value in which every variable is set.
-    filled_arguments: tuple[str, ...] = ()
-    # A preview's image gets only `own_image` as its name, because production uses the others.
-    is_of_preview: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,8 +157,12 @@ class Stack:
 
 def stack_of(project: Project, name: str) -> Stack:
     """Convert a project to a stack, or raise ComposeError if it can't be deployed."""
+    if len(project.services) > OBJECTS_PER_STACK_MAX:
+        reason = f"a stack has at most {OBJECTS_PER_STACK_MAX} services. Split the project."
+        raise ComposeError(project.tree.place_of("services"), reason)
     names = Names(name)
     notes = list(project.notes)
+    build_reader = BuildReader(project, name, notes)
     services: list[api.ServiceSpec] = []
     builds: list[Build] = []
     workflows: dict[str, Workflow] = {}
@@ -209,7 +173,7 @@ def stack_of(project: Project, name: str) -> Stack:
     completing = _awaited_services(project.all_services)
     for key in dependency_order(project.services):
         node = project.services[key]
-        if (build := _parse_build(key, node, project, name, notes)) is not None:
+        if (build := build_reader.read_build(key)) is not None:
             builds.append(build)
         fields = Fields(node, f"services.{key}")
         workflows[names.scoped(key)] = workflow.parse_workflow(key, node, notes)
@@ -226,7 +190,7 @@ def stack_of(project: Project, name: str) -> Stack:
         apply_volumes_from(spec.task.container, fields, sources, container_by_service)
         container_by_service[key] = spec.task.container
     check_unique_domains(domains)
-    _check_unique_images(project, name)
+    check_unique_images(project, name)
     secrets = owned_specs(api.SecretSpec, project, names, notes)
     configs = owned_specs(api.ConfigSpec, project, names, notes)
     networks = parse_networks(services, project, names, notes)
@@ -244,7 +208,7 @@ def stack_of(project: Project, name: str) -> Stack:
         configs,
         builds,
         {
-            image_of(key, node, name): _name_own_image(name, key)
+            image_of(key, node, name): name_own_image(name, key)
             for key, node in project.all_services.items()
             if node.get("build") is not None
         },
@@ -297,93 +261,3 @@ def _awaited_services(services: dict[str, Mapping]) -> set[str]:
             if isinstance(condition, Scalar) and condition.text == _COMPLETED:
                 found.add(name)
     return found
-
-
-def _name_own_image(stack: str, service: str) -> str:
-    return f"{stack}-{service}".lower()
-
-
-def _check_unique_images(project: Project, stack: str) -> None:
-    """Raise ComposeError if two builds would get one name, which is in lowercase."""
-    service_by_image: dict[str, str] = {}
-    for key, node in project.all_services.items():
-        if node.get("build") is not None and node.get("image") is None:
-            image = _name_own_image(stack, key)
-            if (other := service_by_image.setdefault(image, key)) != key:
-                raise ComposeError(
-                    node.place,
-                    f"The services {other} and {key} would both build the image {image}. Rename "
-                    "one of them.",
-                )
-
-
-def _parse_build(
-    key: str,
-    node: Mapping,
-    project: Project,
-    stack: str,
-    notes: list[Note],
-    chain: tuple[str, ...] = (),
-) -> Build | None:
-    """Return a service's build. `chain` names the services whose builds wait for this one."""
-    written = node.get("build")
-    if not isinstance(written, Mapping):
-        return None
-    fields = Fields(written, f"services.{key}.build")
-    arguments: dict[str, str] = {}
-    mapping = fields.pop_node("args")
-    for name, value in mapping.entries.items() if isinstance(mapping, Mapping) else ():
-        if isinstance(value, Scalar) and value.value is None:
-            if name in project.environment:
-                arguments[name] = project.environment[name]
-        elif isinstance(value, Scalar):
-            arguments[name] = value.text
-    contexts, needs = fields.text_map("additional_contexts"), list[Build]()
-    for name, value in contexts.items():
-        if value.startswith(SERVICE_CONTEXT):
-            other, waiting = value.removeprefix(SERVICE_CONTEXT), (*chain, key)
-            if other in waiting:
-                raise fields.error(
-                    "additional_contexts", f"leads back to {other} in a circle. Remove one entry."
-                )
-            service = project.all_services.get(other, Mapping({}, node.place))
-            if not (needed := _parse_build(other, service, project, stack, notes, waiting)):
-                raise fields.error(
-                    "additional_contexts",
-                    f"names {value}, which has no build. Add one, or write {IMAGE_CONTEXT}IMAGE.",
-                )
-            needs.append(needed)
-            contexts[name] = IMAGE_CONTEXT + needed.image
-    gaps = find_service_gaps(node, project)
-    filled = (n for n, value in arguments.items() if value and ("build", "args", n) not in gaps)
-    build = Build(
-        service=key,
-        image=image_of(key, node, stack),
-        own_image=_name_own_image(stack, key),
-        context=fields.text("context"),
-        dockerfile=fields.text("dockerfile"),
-        inline=fields.text("dockerfile_inline"),
-        target=fields.text("target"),
-        arguments=arguments,
-        labels=fields.text_map("labels"),
-        tags=fields.text_list("tags"),
-        # Docker's API can't skip the cache for single stages.
-        no_cache=any([fields.boolean("no_cache"), fields.text_list("no_cache_filter")]),
-        pull=bool(fields.boolean("pull")),
-        platform=Fields(node, f"services.{key}").text("platform"),
-        secrets=build_secrets(fields, project),
-        ssh={
-            name: paths.split(",") if paths else []
-            for name, paths in fields.text_map("ssh").items()
-        },
-        contexts=contexts,
-        needs=needs,
-        place=written.place,
-        filled_arguments=tuple(filled),
-    )
-    if build.dockerfile and build.inline:
-        raise fields.error(
-            "dockerfile_inline", "can't be used together with dockerfile. Remove one of them."
-        )
-    notes += fields.unread_notes(unsupported.BUILD)
-    return build

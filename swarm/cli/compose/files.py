@@ -15,6 +15,7 @@ from swarm import api
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, list_option, option_group
 from swarm.cli.framework.session import Session
+from swarm.cli.service.values import comma_separated
 from swarm.client import SwarmError
 from swarm.client.operations.services import services_of, stack_name
 from swarm.client.operations.stacks.stacks import (
@@ -77,6 +78,19 @@ def find_files(session: Session, env_files: Sequence[str], flag: str = "-f") -> 
             overrides = [folder / name for name in OVERRIDE_FILES if (folder / name).is_file()]
             return [str(path) for path in (files[0], *overrides[:1])]
     raise NoComposeFileError(f"No Compose file in this folder. Choose one with {flag}.")
+
+
+def read_given_project(session: Session, flags: Mapping[str, Any], name: str = "") -> Project:
+    """Load the files of --compose-file, or else those that `swarmctl compose` would find."""
+    try:
+        files = [file for text in flags["files"] for file in comma_separated(text)]
+    except ValueError as error:
+        raise CliError(f"--compose-file: {error}") from None
+    environment = session.environment
+    env_files = find_env_files(environment, flags["env_files"])
+    files = files or find_files(session, env_files, "-c")
+    options = {"name": name, "env_files": env_files, "profiles": flags["profiles"]}
+    return read_project(files, environment, session.read_file, **options)
 
 
 @dataclass(frozen=True)

@@ -31,7 +31,7 @@ from swarm.client.operations.stacks.stack_builds import build_images
 from swarm.client.operations.stacks.stack_pulls import is_published, warn_of_replaced_build
 from swarm.client.operations.waiting.service_states import read_states
 from swarm.client.registry_logins import registry_auth
-from swarm.compose.stack import Build
+from swarm.compose.specs.builds import Build
 from swarm.model.docker.image import size_of
 from swarm.model.gotemplate import to_json
 from swarm.model.images import reference

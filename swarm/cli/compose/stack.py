@@ -27,7 +27,7 @@ stack = DockerGroup(
     unsupported=("--orchestrator",),
     lazy=(
         LazyCommand("abort", "service.canary:abort_stack"),
-        LazyCommand("config", "compose.stack_deploy:config"),
+        LazyCommand("config", "compose.stack_config:config"),
         LazyCommand("deploy", "compose.stack_deploy:deploy", aliases=("up",)),
         LazyCommand("diff", "compose.stack_deploy:diff"),
         LazyCommand("history", "compose.releases:history"),

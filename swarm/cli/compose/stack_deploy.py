@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -15,7 +14,10 @@ from swarm.cli.compose.deploy import (
     read_options,
     registry_auth_option,
 )
-from swarm.cli.compose.files import file_flags, find_env_files, find_files, print_notes
+from swarm.cli.compose.files import (
+    file_flags,
+    read_given_project,
+)
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, print_warnings, try_each
 from swarm.cli.framework.flags import STRING, docker_bool_option, metavar
@@ -28,14 +30,12 @@ from swarm.cli.service.change_flags import (
     warn_of_unused_timeout,
 )
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, change_lines, print_plan
-from swarm.cli.service.values import comma_separated
 from swarm.client import NotFoundError, SwarmError
 from swarm.client.operations.plans import NOUN_BY_TABLE, find_changes, is_sent_file
 from swarm.client.operations.stacks.deployments import DeployOptions, plan_stack
 from swarm.client.operations.stacks.previews import remove_preview_data
-from swarm.client.operations.stacks.stacks import list_awaited_domains, read_project, read_stack
+from swarm.client.operations.stacks.stacks import list_awaited_domains, read_stack
 from swarm.client.operations.waiting.convergence import wait_for_removal
-from swarm.compose.project import Project
 
 _UPGRADE_HINT = "use `stack deploy --resolve-image always`"
 _data_from_option = click.option(
@@ -70,7 +70,7 @@ _data_from_option = click.option(
 def deploy(session: Session, name: str, resolve_image: str | None, **flags: Any) -> int:
     if resolve_image not in (None, "always", "changed", "never"):
         raise CliError(f"Invalid option {resolve_image} for flag --resolve-image")
-    stack = read_stack(_read_project(session, flags, name), name)
+    stack = read_stack(read_given_project(session, flags, name), name)
     pull, no_cache = flags["pull"], flags["no_cache"]
     builds = [
         replace(b, pull=b.pull or pull, no_cache=b.no_cache or no_cache) for b in stack.builds
@@ -100,7 +100,7 @@ def deploy(session: Session, name: str, resolve_image: str | None, **flags: Any)
 @click.argument("name", metavar="STACK")
 @click.pass_obj
 def diff(session: Session, name: str, prune: bool, data_from: str | None, **sources: Any) -> None:
-    stack = read_stack(_read_project(session, sources, name), name)
+    stack = read_stack(read_given_project(session, sources, name), name)
     display = DeploymentDisplay(session.client, name, quiet=True)
     options = DeployOptions(prune=prune, upgrade_hint=_UPGRADE_HINT, data_from=data_from)
     answer = plan_stack(session.client, stack, options, display)
@@ -108,21 +108,6 @@ def diff(session: Session, name: str, prune: bool, data_from: str | None, **sour
     lines = change_lines(answer, diffs, only_updates=True)
     click.echo("\n".join(lines) or f"Stack {name} is up to date.")
     raise click.exceptions.Exit(EXIT_CHANGES if lines else EXIT_NOTHING_TO_DO)
-
-
-@docker_command(
-    "config",
-    help="Outputs the final config file, after doing merges and interpolations",
-    unsupported=("--skip-interpolation",),
-)
-@file_flags("--compose-file", "-c")
-@click.pass_obj
-def config(session: Session, **sources: Any) -> None:
-    from swarm.compose.yaml_output import dump
-
-    project = _read_project(session, sources)
-    print_notes(project.notes)
-    click.echo(dump(project.tree), nl=False)
 
 
 @docker_command("rm", aliases=("remove", "down"), help="Remove one or more stacks")
@@ -165,16 +150,3 @@ def _remove_preview_data(session: Session, name: str, service_ids: list[str]) ->
     for volume in volumes:
         click.echo(f"Removing volume {volume}")
     click.echo(f"The preview {name} is removed, with its data and its own images.")
-
-
-def _read_project(session: Session, flags: Mapping[str, Any], name: str = "") -> Project:
-    """Load the files of --compose-file, or else those that `swarmctl compose` would find."""
-    try:
-        files = [file for text in flags["files"] for file in comma_separated(text)]
-    except ValueError as error:
-        raise CliError(f"--compose-file: {error}") from None
-    environment = session.environment
-    env_files = find_env_files(environment, flags["env_files"])
-    files = files or find_files(session, env_files, "-c")
-    options = {"name": name, "env_files": env_files, "profiles": flags["profiles"]}
-    return read_project(files, environment, session.read_file, **options)

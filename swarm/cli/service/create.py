@@ -19,7 +19,7 @@ from swarm.cli.service.spec import create_spec
 from swarm.cli.service.values import resolve_env
 from swarm.cli.service.wait import report_change
 from swarm.client.operations.images.digests import pin_images
-from swarm.client.operations.names import random_name
+from swarm.client.operations.names import call_with_name
 from swarm.client.operations.stacks.domains import require_https
 from swarm.client.registry_logins import registry_auth
 
@@ -39,7 +39,6 @@ from swarm.client.registry_logins import registry_auth
 @click.pass_obj
 def create(session: Session, image: str, command: tuple[str, ...], **flags: Any) -> int | None:
     flags["env"] = read_env_flags(flags, session.environment)
-    flags["name"] = flags["name"] or random_name()
     spec = create_spec(flags, image, command)
     if domains := [domain.name for domain in spec.domains]:
         require_https(session.client, "--domain")
@@ -48,11 +47,15 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
         print_warnings(pin_images(session.client, [spec], {}, lambda _: auth))
     if flags["plan"]:
         # Creating a service needs no --check-index, since a duplicate name is rejected anyway.
-        change = api.PlannedChange(create_service=api.CreateServiceRequest(spec=spec))
-        return show_plan(session.client, [change], flags["format"])
-    answer = session.client.services.create(spec, registry_auth=auth)
+        return call_with_name(spec, lambda: _show_creation(session, spec, flags["format"]))
+    answer = call_with_name(spec, lambda: session.client.services.create(spec, registry_auth=auth))
     report_change(session.client, answer.service.service.id, answer, flags, domains=domains)
     return None
+
+
+def _show_creation(session: Session, spec: api.ServiceSpec, format: str | None) -> int:
+    change = api.PlannedChange(create_service=api.CreateServiceRequest(spec=spec))
+    return show_plan(session.client, [change], format)
 
 
 def read_env_flags(

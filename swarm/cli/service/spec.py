@@ -16,6 +16,7 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.input_files import read_text
 from swarm.cli.service import merge
 from swarm.cli.service.flags import CREATE, FLAGS, UPDATE, Flag, ListFlag
+from swarm.cli.service.port_flag import PortRange
 from swarm.cli.service.values import effective_capabilities, to_map, updated_capabilities
 from swarm.client.operations.services import scale_to
 from swarm.model.containers.security_options import parse_security_options
@@ -241,11 +242,11 @@ def _set_mode(
             raise CliError(f"Unknown mode: {mode}, only replicated and global supported")
 
 
-def _removal_text(value: str | tuple[str, str] | list[api.PortConfig]) -> str:
+def _removal_text(value: str | tuple[str, str] | PortRange) -> str:
     if isinstance(value, str):
         return value
-    if isinstance(value, list):
-        targets = format_port_range(value[0].target_port, value[-1].target_port)
-        return f"{targets}/{PROTOCOL.name_of(value[0].protocol)}"
+    if isinstance(value, PortRange):
+        targets = format_port_range(value.targets[0], value.targets[-1])
+        return f"{targets}/{PROTOCOL.name_of(value.settings.protocol)}"
     host, address = value
     return f"{host}:{address}" if address else host

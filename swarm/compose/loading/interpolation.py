@@ -19,6 +19,10 @@ _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _OPERATORS = (":-", ":?", ":+", "-", "?", "+")
 _BRACE = re.compile(r"[{}]")
 _VARIABLE_BRACE = re.compile(r"\$\{|\}")
+# Passwords rarely have braces, and never around the whole text or next to a separator.
+_BRACED = r"\$\{(\w++)(?::?\?[^}]{0,200})?\}"
+_SEPARATE_VARIABLE = re.compile(rf"(?<![^\s=:/\"',])(?={_BRACED}(?![^\s=:/\"',@.]))")
+_WHOLE_VARIABLE = re.compile(f"^{_BRACED}$")
 _DEPTH_MAX = 30
 # One gap is enough to refuse a value, and an error names only a few.
 _GAPS_MAX = 20
@@ -209,9 +213,8 @@ def _is_surely_variable(name: str, text: str) -> bool:
     """Return False if the name may be the part of a password that follows its $."""
     if name.isupper() and ("_" in name or f"${{{name}:?" in text or f"${{{name}:+" in text):
         return f"${{{name}" in text
-    # Passwords rarely have braces, and never around the whole text or next to a separator.
-    before, after = (r"(?<![^\s=:/\"',])", r"(?![^\s=:/\"',@.])") if name.isupper() else ("^", "$")
-    return re.search(rf"{before}\$\{{{name}(:?\?[^}}]{{0,200}})?\}}{after}", text) is not None
+    pattern = _SEPARATE_VARIABLE if name.isupper() else _WHOLE_VARIABLE
+    return name in pattern.findall(text)
 
 
 @dataclass(slots=True)

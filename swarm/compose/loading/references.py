@@ -103,6 +103,10 @@ def dependency_order(services: dict[str, Mapping]) -> list[str]:
 def _check_named(name: str, service: Mapping, project: Project, budget: Budget) -> None:
     joined = as_mapping(service.get("networks"), "networks")
     networks = [(key, joined.place_of(key)) for key in joined.entries if key != "default"]
+    # Each network of a service repeats its links.
+    budget.spend(
+        service.place, len(networks) * len(as_listing(service.get("links"), "links").items)
+    )
     for noun, references, known in (
         ("volume", _list_sources(service, "volumes"), project.volumes),
         ("secret", _list_sources(service, "secrets"), project.secrets),

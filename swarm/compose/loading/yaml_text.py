@@ -20,6 +20,8 @@ from swarm.compose.tree import OVERRIDE, RESET, Listing, Mapping, Node, Plain, S
 from swarm.model.text_files import check_text
 
 BYTES_MAX = 1 << 20
+# Each document is merged with all earlier ones.
+_DOCUMENTS_MAX = 100
 INTEGER = r"[-+]?(0o_*[0-7][0-7_]*|0x_*[0-9a-fA-F][0-9a-fA-F_]*|[0-9][0-9_]*)"
 FLOAT = r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?"
 _INTEGER, _FLOAT = re.compile(INTEGER), re.compile(FLOAT)
@@ -55,7 +57,7 @@ def parse(text: str, file: str) -> list[Mapping]:
         raise ComposeError(Place(file), f"the file is larger than {BYTES_MAX >> 20} MiB. {remedy}")
     masked = _MaskedText(text)
     try:
-        return list(_Reader(masked, file).read_documents())
+        return _Reader(masked, file).read_documents()
     except yaml.MarkedYAMLError as error:
         line, reason = _explain_error(error, masked.text)
     except yaml.reader.ReaderError as error:
@@ -113,15 +115,20 @@ class _Reader:
         # An anchor has no node until its value has ended.
         self._node_by_anchor: dict[str, Node | None] = {}
 
-    def read_documents(self) -> Iterator[Mapping]:
+    def read_documents(self) -> list[Mapping]:
+        documents: list[Mapping] = []
         for event in self._events:
             if not isinstance(event, yaml.DocumentStartEvent):
                 continue
             root = self._read_node(next(self._events), 0)
             if isinstance(root, Mapping):
-                yield root
+                documents.append(root)
             elif not isinstance(root, Scalar) or root.value is not None:
                 raise ComposeError(root.place, "the top level must be a mapping")
+            if len(documents) > _DOCUMENTS_MAX:
+                reason = f"the file has more than {_DOCUMENTS_MAX} documents. Join them."
+                raise ComposeError(root.place, reason)
+        return documents
 
     def _read_node(self, event: Any, depth: int) -> Node:
         place = Place(self._file, event.start_mark.line + 1)

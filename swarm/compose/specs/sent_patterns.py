@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import posixpath
 import re
 from collections.abc import Iterable, Sequence
@@ -10,6 +9,7 @@ from dataclasses import replace
 
 from swarm.compose.errors import ComposeError
 from swarm.compose.tree import Mapping, Scalar, as_listing, as_text
+from swarm.model.quoting import quote_yaml
 
 # These files reach a volume although Git ignores them.
 SEND_KEY = "x-send"
@@ -50,9 +50,6 @@ def suggest_line(key: str, listed: Sequence[str], added: Iterable[str]) -> str:
 def _format_line(key: str, patterns: Iterable[str]) -> str:
     """Return the line of a Compose file that `parse_patterns` reads as these patterns."""
     words = (
-        one
-        if _PLAIN_YAML.fullmatch(one)
-        else json.dumps(one.replace("$", "$$"), ensure_ascii=False)
-        for one in dict.fromkeys(patterns)
+        one if _PLAIN_YAML.fullmatch(one) else quote_yaml(one) for one in dict.fromkeys(patterns)
     )
     return f"{key}: [{', '.join(words)}]"

@@ -35,7 +35,7 @@ def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def log_in(monkeypatch: pytest.MonkeyPatch, registry: str, password: str = "secret") -> int:
-    monkeypatch.setattr(sys, "stdin", io.StringIO(f"{password}\n"))
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(f"{password}\n".encode())))
     return main(["login", "-u", "me", "--password-stdin", registry])
 
 

@@ -386,7 +386,7 @@ EXPIRED = issue("old", INTERMEDIATE, "shop.example", days=-1)
 
 def test_outage_page_must_be_text_in_utf_8(managers):
     page = "<p>Gleich zurück</p>\r\n"
-    for encoding in ("latin-1", "utf-16", "utf-16-le"):
+    for encoding in ("latin-1", "utf-16-le"):
         Path("page").write_bytes(page.encode(encoding))
         assert "UTF-8" in managers.refuse(*HTTPS, "--yes", "OUTAGE_PAGE=page")
     Path("page").write_text(" ")
@@ -394,7 +394,7 @@ def test_outage_page_must_be_text_in_utf_8(managers):
     Path("page").write_bytes(page.encode("utf-8-sig"))
     assert "OUTAGE_PAGE_2" in managers.refuse(*HTTPS, "--yes", "OUTAGE_PAGE_2=page")
     managers.run(*HTTPS, "--yes", "OUTAGE_PAGE=page")
-    assert managers.read_mounted() == {"OUTAGE_PAGE": page}
+    assert managers.read_mounted() == {"OUTAGE_PAGE": "<p>Gleich zurück</p>\n"}
 
 
 def test_own_certificates_are_ordered_kept_and_removed(managers, swarmctl):

@@ -219,7 +219,9 @@ def test_advice_for_an_expired_context_works(node_listener, tmp_path, monkeypatc
     assert main(["-c", "shop", "service", "ls"]) == 1
     _, save, init = re.findall("`swarmctl (.*?)`", capsys.readouterr().err)
     assert init == "-c shop init ssh://root@n1"
-    monkeypatch.setattr("sys.stdin", io.StringIO(make_token(["unreachable:1"], root)))
+    monkeypatch.setattr(
+        "sys.stdin", io.TextIOWrapper(io.BytesIO(make_token(["unreachable:1"], root).encode()))
+    )
     assert main(save.split()) == 0
     assert main(["-c", "shop", "service", "ls"]) == 0
 

@@ -10,7 +10,7 @@ import sys
 # Each of these takes between 3 and 150 ms to import. gRPC itself imports asyncio and ssl.
 SLOW_MODULES = {
     "aiodocker", "aiohttp", "cryptography", "email", "fractions", "hashlib",
-    "importlib.metadata", "jsonschema", "rich", "ruamel", "tarfile", "tempfile",
+    "importlib.metadata", "jsonschema_rs", "rich", "tarfile", "tempfile", "yaml",
 }  # fmt: skip
 PROGRAM = """
 import sys

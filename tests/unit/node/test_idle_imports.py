@@ -11,8 +11,8 @@ import pytest
 
 # Only some nodes need these, or only the processes that a node starts on demand.
 OPTIONAL = {
-    "aiodocker", "aiohttp", "apprise", "dns", "jsonschema", "prometheus_client", "pyroute2",
-    "ruamel", "swarm.cli", "swarm.client", "swarm.compose", "swarm.gateways",
+    "aiodocker", "aiohttp", "apprise", "dns", "jsonschema_rs", "prometheus_client", "pyroute2",
+    "swarm.cli", "swarm.client", "swarm.compose", "swarm.gateways", "yaml",
 }  # fmt: skip
 
 

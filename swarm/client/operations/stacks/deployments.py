@@ -58,7 +58,8 @@ from swarm.compose.files.copy_rules import FileChoices
 from swarm.compose.files.persistent_paths import Import
 from swarm.compose.files.project_files import ProjectFiles
 from swarm.compose.project import Note
-from swarm.compose.stack import Build, Stack
+from swarm.compose.specs.builds import Build
+from swarm.compose.stack import Stack
 from swarm.model.images.reference import UNBUILT_ID
 from swarm.model.messages import copy_with
 from swarm.model.networks.ports import is_server

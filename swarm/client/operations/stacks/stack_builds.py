@@ -32,7 +32,8 @@ from swarm.client.operations.stacks.build_digests import (
     digest_context,
     mark_argument,
 )
-from swarm.compose.stack import Build, Stack
+from swarm.compose.specs.builds import Build
+from swarm.compose.stack import Stack
 from swarm.model.images.reference import (
     REMOTE_CONTEXT,
     UNBUILT_ID,

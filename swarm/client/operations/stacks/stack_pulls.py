@@ -12,7 +12,7 @@ from swarm import api
 from swarm.client import Client
 from swarm.client.operations.images.images import find_image, has_image
 from swarm.client.operations.stacks.stack_builds import stored_name
-from swarm.compose.stack import Build
+from swarm.compose.specs.builds import Build
 from swarm.model.images.reference import repository_of
 
 

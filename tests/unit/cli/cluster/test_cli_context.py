@@ -75,9 +75,9 @@ def test_invalid_context_is_rejected(home, swarmctl, words, error) -> None:
 
 
 def test_context_keeps_its_token_private(home, swarmctl, monkeypatch) -> None:
-    monkeypatch.setattr("sys.stdin", io.StringIO("password"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"password")))
     assert "must begin with SWMUSR-1-" in swarmctl("context", "create", "eu", "--token-stdin").err
-    monkeypatch.setattr("sys.stdin", io.StringIO(f"{TOKEN}\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(f"{TOKEN}\n".encode())))
     assert swarmctl("context", "create", "eu", "--token-stdin").code == 0
     endpoints, credentials = find_managers(os.environ, (), "eu")
     assert ([endpoint.name for endpoint in endpoints], credentials) == (["m:1"], CREDENTIALS)

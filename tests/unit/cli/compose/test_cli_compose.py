@@ -83,7 +83,10 @@ def test_config_shows_only_the_requested_parts(folder, swarmctl):
     assert swarmctl("compose", "config", "--images", "web").out == "db:1\nweb:1\n"
     assert swarmctl("compose", "config", "-q", "web").out == ""
     whole = swarmctl("compose", "config")
-    assert (whole.code, whole.err) == (1, "compose.yaml:10: env file not-there.env not found\n")
+    assert (whole.code, whole.err) == (
+        1,
+        "compose.yaml:10: env file not-there.env not found. Create it, or give it required: false.\n",
+    )
 
 
 @pytest.mark.parametrize("form", ["yaml", "json"])

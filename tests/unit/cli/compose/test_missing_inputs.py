@@ -186,7 +186,7 @@ def test_default_and_unrelated_edit_need_no_variable(managers):
     write("environment: ['A=${X_A:-}', 'B=${X_B-b}', 'C=${X_C:+c}', D]")
     done = managers.swarmctl(*DEPLOY)
     assert (done.code, "X_C" in done.err) == (0, False)
-    assert sorted(managers.spec_of("web").task.container.env) == ["A=", "B=b", "C="]
+    assert sorted(managers.spec_of("web").task.container.env) == ["A=", "B=b", "C=", "D"]
 
 
 @pytest.mark.parametrize(

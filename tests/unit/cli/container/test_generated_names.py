@@ -33,6 +33,12 @@ def test_run_finds_a_name_when_all_words_are_taken(swarmctl, manager, monkeypatc
     assert "already exists" in swarmctl("run", "-d", "--name", "brave-hopper", "box").err
 
 
+def test_service_without_a_name_gets_a_free_one(swarmctl, manager) -> None:
+    for _ in range(COUNT):
+        assert swarmctl("service", "create", "-d", "--no-resolve-image", "box").code == 0
+    assert len(set(list_names(manager))) == COUNT
+
+
 @pytest.mark.parametrize(
     ("create", "body"),
     [

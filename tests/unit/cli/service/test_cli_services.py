@@ -72,7 +72,7 @@ def test_variables_of_a_file_come_first(manager, cluster, swarmctl, tmp_path, mo
 
 def test_missing_env_file_is_an_error(manager, cluster, swarmctl) -> None:
     result = swarmctl("service", "create", "--env-file", "/nosuch", "nginx")
-    assert (result.code, result.err) == (1, "open /nosuch: no such file or directory\n")
+    assert (result.code, result.err) == (1, "/nosuch: this env file doesn't exist\n")
     assert not cluster.services
 
 

@@ -55,7 +55,10 @@ def test_raw_file_keeps_quotes_and_spaces():
 
 @pytest.mark.parametrize(
     ("line", "reason"),
-    [("=x", "is missing"), *((one, "contains whitespace") for one in ("A B=x", "A\t=x", "export A"))],
+    [
+        ("=x", "is missing"),
+        *((one, "contains whitespace") for one in ("A B=x", "A\t=x", "export A")),
+    ],
 )
 def test_invalid_raw_line_is_rejected(line, reason):
     said = refuse(f"A=1\n\n{line}", is_raw=True)

@@ -39,7 +39,12 @@ def test_aliases_of_a_long_text_are_limited(files):
 
 @pytest.mark.parametrize(
     "body",
-    ["extends: web", "image: x, env_file: a.env", "image: x, label_file: a.env", "image: x, volumes: ['v:/v']"],
+    [
+        "extends: web",
+        "image: x, env_file: a.env",
+        "image: x, label_file: a.env",
+        "image: x, volumes: ['v:/v']",
+    ],
 )
 def test_each_way_to_repeat_values_counts_them(files, monkeypatch, body):
     monkeypatch.setattr(budget, "VALUES_MAX", 1000)
@@ -50,6 +55,17 @@ def test_each_way_to_repeat_values_counts_them(files, monkeypatch, body):
     assert "the project has more than 1000 values" in files.refused(start + list_services(9, body))
 
 
+def test_each_network_repeats_the_links(files):
+    names, links = ([f"{start}{n}" for n in range(600)] for start in ("n", "db:a"))
+    text = f"{WEB}    networks: {names}\n    links: {links}\n  db: {{image: x}}\n"
+    assert TOO_MANY in files.refused(text)
+
+
+def test_documents_of_a_file_are_limited(files):
+    said = files.refused(f"---\n{WEB}" * 101)
+    assert said == "compose.yml:402: the file has more than 100 documents. Join them."
+
+
 def test_each_use_of_a_files_content_counts(files):
     files.write("big", "a" * (1 << 20))
     configs = "configs:\n" + list_services(20, "file: big")
@@ -58,7 +74,11 @@ def test_each_use_of_a_files_content_counts(files):
 
 @pytest.mark.parametrize(
     "ports",
-    [["1-65535:1-65535"] * 200, ["1-20000", "1-20000/udp"], [{"target": 80, "published": "1-40000"}]],
+    [
+        ["1-65535:1-65535"] * 200,
+        ["1-20000", "1-20000/udp"],
+        [{"target": 80, "published": "1-40000"}],
+    ],
 )
 def test_ports_of_a_service_are_limited(files, ports):
     assert files.refused(f"{WEB}    ports: {ports}\n") == (
