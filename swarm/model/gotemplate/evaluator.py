@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
 from inspect import signature
 from itertools import count
 from typing import Any
@@ -12,12 +12,15 @@ from swarm.model.gotemplate.errors import RenderAbortedError, TemplateError
 from swarm.model.gotemplate.formatting import Formatter
 from swarm.model.gotemplate.functions import GoFunction, Signature, standard_functions
 from swarm.model.gotemplate.limits import Limits
+from swarm.model.gotemplate.scope import Scope
 from swarm.model.text import quote
 
 MAX_DEPTH = 150
 """The maximum nesting of blocks, parentheses and template calls during rendering."""
 
 _LONGEST_QUOTE = 100
+# A function can read or copy its arguments without printing them, so long ones count as steps.
+_CHARACTERS_PER_STEP = 128
 _KINDS = {"s": "string", "i": "int", "l": "[]string"}
 _NOTHING: Any = object()
 
@@ -54,7 +57,7 @@ class Execution:
         self._formatter = Formatter(limits.characters)
         self._functions = standard_functions(self._formatter)
         self._functions |= {name: GoFunction(call) for name, call in functions.items()}
-        self._variables: list[tuple[str, Any]] = [("$", data)]
+        self._variables = Scope(data)
         self._output: list[str] = []
         self._data = data
 
@@ -82,9 +85,9 @@ class Execution:
         place = f":{line}:{column}: executing {quote(self._name)} at <{quoted}>"
         return kind(f"template: {place}: {reason}", node.position, line)
 
-    def _count_step(self, node: nodes.Node) -> None:
+    def _count_step(self, node: nodes.Node, steps: int = 1) -> None:
         self._current = node
-        self._steps += 1
+        self._steps += steps
         if self._steps > self._limits.steps:
             raise self._error(node, f"more than {self._limits.steps} steps", RenderAbortedError)
 
@@ -141,7 +144,7 @@ class Execution:
             elif control.otherwise is not None:
                 self._run_block(control.otherwise, dot)
         finally:
-            del self._variables[variables_before:]
+            self._variables.truncate(variables_before)
             self._depth = depth
 
     def _run_range(self, control: nodes.Control, value: Any, dot: Any) -> None:
@@ -159,7 +162,7 @@ class Execution:
             except _Continue:
                 continue
             finally:
-                del self._variables[variables_before:]
+                self._variables.truncate(variables_before)
                 self._depth = depth
         if is_empty and control.otherwise is not None:
             self._run_block(control.otherwise, dot)
@@ -182,16 +185,16 @@ class Execution:
         bound = (item,) if len(names) == 1 else (key, item)
         for name, value in zip(names, bound, strict=False):
             if pipeline.is_assignment:
-                self._set_variable(name, value)
+                self._variables.assign(name, value)
             else:
-                self._variables.append((name, value))
+                self._variables.declare(name, value)
 
     def _run_template(self, call: nodes.Call, dot: Any) -> None:
         body = self._tree.definitions.get(call.name)
         if body is None:
             raise self._error(call, f"template {quote(call.name)} not defined")
         value = values.MISSING if call.pipeline is None else self._eval_pipeline(call.pipeline, dot)
-        variables, self._variables = self._variables, [("$", value)]
+        variables, self._variables = self._variables, Scope(value)
         name, self._name = self._name, call.name
         self._enter_level(call)
         self._run_block(body, value)
@@ -207,9 +210,9 @@ class Execution:
         is_range = len(pipeline.variables) > 1
         for name in pipeline.variables if not is_range else ():
             if pipeline.is_assignment:
-                self._set_variable(name, value)
+                self._variables.assign(name, value)
             else:
-                self._variables.append((name, value))
+                self._variables.declare(name, value)
         return value
 
     def _eval_command(self, command: nodes.Command, dot: Any, final: Any) -> Any:
@@ -251,21 +254,15 @@ class Execution:
         return self._eval_command(command, dot, _NOTHING)
 
     def _get_variable(self, node: nodes.Variable) -> Any:
-        for name, value in reversed(self._variables):
-            if name == node.name:
-                return value
-        raise self._error(node, f"undefined variable: {node.name}")
-
-    def _set_variable(self, name: str, value: Any) -> None:
-        for index in range(len(self._variables) - 1, -1, -1):
-            if self._variables[index][0] == name:
-                self._variables[index] = (name, value)
-                return
+        if node.name not in self._variables:
+            raise self._error(node, f"undefined variable: {node.name}")
+        return self._variables[node.name]
 
     def _eval_chain(
         self, dot: Any, value: Any, names: tuple[str, ...], command: nodes.Command, final: Any
     ) -> Any:
         """Evaluate a chain of fields such as `.A.B`, passing any arguments to the last one."""
+        self._count_step(self._current, len(names) - 1)
         of_map = False
         for name in names[:-1]:
             value = self._eval_field(value, name, (), of_map=of_map)
@@ -334,8 +331,10 @@ class Execution:
         node: nodes.Node | None,
         name: str,
         function: Callable[..., Any],
-        arguments: Iterable[Any],
+        arguments: Sequence[Any],
     ) -> Any:
+        length = sum(len(argument) for argument in arguments if isinstance(argument, Sized))
+        self._count_step(self._current, length // _CHARACTERS_PER_STEP)
         try:
             return function(*arguments)
         except TemplateError as error:

@@ -6,6 +6,7 @@ instead of raising an error.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -15,7 +16,8 @@ from swarm.model.text import quote
 
 MAX_WIDTH = 1_000_000
 _MAX_DEPTH = 100
-_FLAGS = "+-# 0"
+_FLAGS = re.compile("[-+# 0]*")
+_DIGITS = re.compile("[0-9]*")
 _INTEGER_BASES = {"d": "d", "b": "b", "o": "o", "x": "x", "X": "X"}
 _PREFIXES = {"b": "0b", "o": "0", "x": "0x", "X": "0X"}
 
@@ -130,10 +132,7 @@ class _Printf:
         return "".join(pieces)
 
     def _run_directive(self) -> str:
-        start = self._position
-        while self._peek() and self._peek() in _FLAGS:
-            self._position += 1
-        flags = self._template[start : self._position]
+        flags = "".join(dict.fromkeys(self._read_run(_FLAGS)))
         good_index = self._read_index()
         width, flags = self._read_width(flags)
         precision = None
@@ -149,9 +148,9 @@ class _Printf:
         if verb == "%":
             return self._formatter.count_text("%")
         if not good_index:
-            return f"%!{verb}(BADINDEX)"
+            return self._formatter.count_text(f"%!{verb}(BADINDEX)")
         if self._next_operand >= len(self._operands):
-            return f"%!{verb}(MISSING)"
+            return self._formatter.count_text(f"%!{verb}(MISSING)")
         operand = self._operands[self._next_operand]
         self._next_operand += 1
         return self._formatter.format(operand, Directive(verb, flags, width, precision))
@@ -169,11 +168,14 @@ class _Printf:
         return abs(width), flags + "-" if width < 0 else flags
 
     def _read_number(self) -> int | None:
-        start = self._position
-        while self._peek().isdigit() and self._peek().isascii():
-            self._position += 1
-        digits = self._template[start : self._position]
+        digits = self._read_run(_DIGITS)
         return min(int(digits[:8]), MAX_WIDTH) if digits else None
+
+    def _read_run(self, pattern: re.Pattern[str]) -> str:
+        found = pattern.match(self._template, self._position)
+        run = found[0] if found else ""
+        self._position += len(run)
+        return run
 
     def _read_index(self) -> bool:
         """Read an optional argument index such as `[2]`. Return False if it is invalid."""

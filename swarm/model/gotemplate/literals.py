@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import sys
+from string import hexdigits, octdigits
 
 _SIMPLE_ESCAPES = {
     "a": "\a",
@@ -49,12 +51,13 @@ def _read_escape(body: str, position: int, quote: str) -> tuple[str, int]:
     else:
         start, base, length = position, 8, 3
     digits = body[start : start + length]
-    if len(digits) != length or not digits.isalnum():
+    if len(digits) != length or not set(digits) <= set(hexdigits if base == 16 else octdigits):
         raise ValueError("invalid syntax")
-    try:
-        return chr(int(digits, base)), start + length
-    except (ValueError, OverflowError) as error:
-        raise ValueError("invalid syntax") from error
+    code = int(digits, base)
+    # A surrogate can be neither printed nor stored in a message.
+    if code > (sys.maxunicode if base == 16 else 0xFF) or 0xD800 <= code < 0xE000:
+        raise ValueError("invalid syntax")
+    return chr(code), start + length
 
 
 def parse_number(text: str) -> int | float:

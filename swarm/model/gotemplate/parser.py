@@ -8,6 +8,7 @@ from swarm.model.gotemplate import nodes
 from swarm.model.gotemplate.errors import TemplateError
 from swarm.model.gotemplate.lexer import Kind, Token, tokenize
 from swarm.model.gotemplate.literals import parse_number, unquote
+from swarm.model.gotemplate.scope import Scope
 from swarm.model.text import quote
 
 MAX_NESTING = 60
@@ -46,7 +47,7 @@ class _Parser:
         self._last_position = 0
         self._nesting = 0
         self._range_depth = 0
-        self._variables = ["$"]
+        self._variables = Scope()
         self._definitions: dict[str, nodes.Block] = {}
         self._functions: dict[str, int] = {}
 
@@ -152,7 +153,7 @@ class _Parser:
         if end is not None and end.text == "else":
             otherwise, end = self._parse_else(keyword)
         self._parse_end(end)
-        del self._variables[variables_before:]
+        self._variables.truncate(variables_before)
         self._nesting -= 1
         return nodes.Control(pipeline.position, keyword, pipeline, body, otherwise)
 
@@ -189,7 +190,7 @@ class _Parser:
 
     def _parse_body(self, name: str, context: str) -> None:
         self._enter_level()
-        variables, self._variables = self._variables, ["$"]
+        variables, self._variables = self._variables, Scope()
         range_depth, self._range_depth = self._range_depth, 0
         body, end = self._parse_list()
         if end is None or end.text != "end":
@@ -253,7 +254,8 @@ class _Parser:
                 if is_assignment:
                     self._require_variable(variable.text)
                 else:
-                    self._variables.extend(names)
+                    for name in names:
+                        self._variables.declare(name)
                 return tuple(names), is_assignment
             if token.kind is Kind.COMMA and context == "range" and not names:
                 names.append(variable.text)

@@ -8,6 +8,8 @@ EXPENSIVE_TEMPLATES = [
     '{{printf "%1000000d%1000000d%1000000d" 1 1 1}}',
     '{{printf "%1000000v" (split (printf "%100000d" 1) "")}}',
     "{{join (split (printf `%1000d` 1) ``) (printf `%1000d` 1)}}",
+    "{{$x := printf `%100000d` 1}}{{range 3000}}{{$y := upper $x}}{{end}}",
+    "{{$x := `" + "%d" * 10000 + "`}}{{range 100}}{{$y := printf $x}}{{end}}",
     "{{pad `x` 999999999 999999999}}",
     "{{range 100000}}{{urlquery `                                        `}}{{end}}",
     "{{" + "(" * 1000 + "1" + ")" * 1000 + "}}",

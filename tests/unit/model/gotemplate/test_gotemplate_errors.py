@@ -228,3 +228,13 @@ def rendered_or_complaint(source: str) -> str:
         return Template.parse(source).render(DATA, limits=Limits(2000, 20_000))
     except TemplateError as error:
         return str(error)
+
+
+@pytest.mark.parametrize("escape", [r"\ud800", r"\U0000dfff", r"\U00110000", r"\777", r"\u0x41"])
+def test_escape_without_a_character_is_invalid(escape: str) -> None:
+    assert parse_error('{{"' + escape + '"}}') == "template: :1: invalid syntax"
+
+
+def test_each_field_of_a_chain_is_a_step() -> None:
+    with pytest.raises(TemplateError, match="more than 50 steps"):
+        Template.parse("{{" + ".a" * 100 + "}}").render({}, limits=Limits(50, 100))
