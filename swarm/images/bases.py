@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+from collections import defaultdict, deque
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import replace
+from itertools import groupby
 from typing import NamedTuple
 
 from swarm import api
@@ -20,6 +22,7 @@ from swarm.images.dockerfile import (
 from swarm.model.images.reference import image_key
 
 _PLATFORM_FLAG = "--platform="
+_COMMENT_OR_SOURCE = re.compile(r"""(?mi)^[ \t]*#.*|(\bfrom=["']?)([^\s,"'\\`]+)""")
 
 
 class BaseUse(NamedTuple):
@@ -75,20 +78,28 @@ def base_images(
 def rename_bases(text: str, names: Iterable[tuple[BaseUse, str]]) -> str:
     """Return the Dockerfile with new names for these uses. Each instruction keeps its line."""
     lines = split_lines(text)
-    for use, name in names:
-        one = use.instruction
+    changed = ((use, name) for use, name in names if name != use.name)
+    for one, pairs in groupby(changed, lambda pair: pair[0].instruction):
         place = slice(one.line - 1, one.last_line)
-        if name == use.name:
-            continue
         if one.keyword == "FROM":
-            words = ["FROM", *one.split_flags()[0], name, *_stage_words(one)[1:]]
+            words = ["FROM", *one.split_flags()[0], next(pairs)[1], *_stage_words(one)[1:]]
             lines[place] = [" ".join(words)] + [""] * (one.last_line - one.line)
         else:
-            # The flags come first, so the first match outside a comment is one of them.
-            flag = rf"""(?mi)^(?![ \t]*#)(.*?\bfrom=["']?){re.escape(use.name)}(?![^\s,"'\\`])"""
-            renamed = re.sub(flag, rf"\g<1>{name}", "\n".join(lines[place]), count=1)
-            lines[place] = renamed.split("\n")
+            lines[place] = _rename_sources("\n".join(lines[place]), pairs).split("\n")
     return "\n".join(lines) + "\n"
+
+
+def _rename_sources(text: str, names: Iterable[tuple[BaseUse, str]]) -> str:
+    """Rename each `from=` of one instruction. The flags come first, so later matches are kept."""
+    new_by_old: dict[str, deque[str]] = defaultdict(deque)
+    for use, name in names:
+        new_by_old[use.name].append(name)
+
+    def rename(found: re.Match[str]) -> str:
+        pending = new_by_old.get(found[2])
+        return found[1] + pending.popleft() if pending else found[0]
+
+    return _COMMENT_OR_SOURCE.sub(rename, text)
 
 
 def _replace_stages(instructions: list[Instruction], contexts: Container[str]) -> list[Instruction]:

@@ -39,7 +39,7 @@ class Folder:
     """A build context on this machine. If `paths` are given, the build reads nothing else."""
 
     root: Path
-    ignore: Ignore = field(default_factory=lambda: Ignore(""))
+    ignore: Ignore = field(default_factory=Ignore)
     paths: tuple[str, ...] = ()
 
     def list_files(self, paths: Iterable[str] = ()) -> list[ContextFile]:

@@ -7,10 +7,9 @@ import posixpath
 import re
 from collections.abc import Iterable
 from contextlib import suppress
-from itertools import accumulate
 
 from swarm.images.dockerfile import Instruction, sources_of, split_words
-from swarm.images.dockerignore import to_regex
+from swarm.images.path_patterns import BadPattern, PathPatterns
 from swarm.model.images.reference import image_key
 
 # Variables, escapes and wildcards across folders are left to the builder.
@@ -22,22 +21,20 @@ class ContextSources:
 
     def __init__(self, paths: Iterable[str]) -> None:
         cleaned = [posixpath.normpath(f"/{path}").lstrip("/") for path in paths]
-        self._inside, self._on_the_way = re.compile(".*", re.DOTALL), re.compile("")
+        # Without patterns, the build may read every file.
+        self._patterns: PathPatterns | None = None
         if all(cleaned) and not any(map(_UNCLEAR_PATH.search, cleaned)):
-            ways = (way for path in cleaned for way in accumulate(path.split("/"), posixpath.join))
-            with suppress(re.error):
-                self._inside, self._on_the_way = (
-                    re.compile(f"({'|'.join(map(to_regex, cleaned))})(/.*)?", re.DOTALL),
-                    re.compile("|".join(map(to_regex, ways))),
-                )
+            with suppress(BadPattern):
+                self._patterns = PathPatterns(cleaned)
 
     def includes(self, name: str) -> bool:
         """Return True if `name` is one of the paths or lies inside one."""
-        return self._inside.fullmatch(name) is not None
+        return self._patterns is None or self._patterns.find_last(name) is not None
 
     def leads_to(self, name: str) -> bool:
         """Return True if `name` is one of the paths or a parent of one."""
-        return self._on_the_way.fullmatch(name) is not None
+        patterns = self._patterns
+        return patterns is not None and (patterns.matches(name) or patterns.may_match_below(name))
 
 
 def list_sources(instructions: Iterable[Instruction], context: str = "") -> list[str]:
@@ -65,7 +62,7 @@ def _list_sources(one: Instruction, context: str) -> list[str]:
         ]
     if one.keyword not in ("COPY", "ADD") or not is_context("".join(sources_of(one, {}))):
         return []
-    with suppress(ValueError):
+    with suppress(ValueError, RecursionError):
         if arguments.startswith("["):
             return [str(path) for path in json.loads(arguments)[:-1]]
     return ["."] if "\\" in arguments else split_words(arguments)[:-1]

@@ -5,17 +5,15 @@ The builder validates everything else. Source: docs.docker.com/reference/dockerf
 
 from __future__ import annotations
 
-import glob
 import re
-import shlex
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from fnmatch import fnmatchcase
 from itertools import takewhile
 
 from swarm.model.images import reference
 from swarm.model.limits import DOCKERFILE_BYTES_MAX
+from swarm.model.text_files import NotTextError, check_text, decode_commented
 
 INSTRUCTIONS = frozenset(
     [
@@ -45,9 +43,16 @@ _SYNTAX_LINE = re.compile(r"#\s*syntax\s*=", re.IGNORECASE)
 # A heredoc marker must be a separate word, so that `$((1<<20))` doesn't match.
 _HEREDOC = re.compile(r"""[0-9]*<<(?P<dash>-?)(?P<quote>['"]?)(?P<name>[\w.-]+)(?P=quote)""")
 # Matches one shell word, which may contain spaces inside quotes.
-_WORD = re.compile(r"""(?:\\.|"(?:\\.|[^"\\])*"|'[^']*'|\S)+""")
-# Matches $A, ${A}, ${A:-word}, ${A:+word} and ${A:?word}, also without colons. Words can be nested.
-_VARIABLE = re.compile(r"\$(?:\{(\w+)(?:(:?[-+?])((?:\{[^{}]*\}|[^{}])*))?\}|(\w+))")
+_WORD = re.compile(r"""(?:[^\s\\"']+|\\.|"[^"\\]*(?:\\.[^"\\]*)*"|'[^']*'|\S)+""")
+# Matches blanks, an escape, a quoted or a plain part of a word, or else a quote that has no end.
+_WORD_PART = re.compile(
+    r"""(?P<blank>[ \t\r\n]+)|\\(?P<escaped>.)|"(?P<double>[^"\\]*(?:\\.[^"\\]*)*)\""""
+    r"""|'(?P<single>[^']*)'|(?P<plain>[^ \t\r\n\\"']+)|.""",
+    re.DOTALL,
+)
+# Matches $A, ${A}, the start of ${A:-word}, ${A:+word} or ${A:?word}, or the end of such a word.
+# The colons are optional.
+_VARIABLE_PART = re.compile(r"\$\{(\w+)(?:\}|(?P<operator>:?[-+?]))|\$(\w+)|\}")
 _FROM_FLAG = re.compile(r"(?:--|--mount=|--mount=.*,)from=([^,]+)", re.IGNORECASE)
 
 
@@ -93,7 +98,7 @@ class Instruction:
         return flags, ""
 
 
-class _LimitedValues(dict[str, str]):
+class LimitedValues(dict[str, str]):
     """Variables that can't be read without end. Each `ARG A=$A$A` doubles a value."""
 
     _read_length = 0
@@ -106,9 +111,35 @@ class _LimitedValues(dict[str, str]):
         return value
 
 
+def decode(content: bytes, name: str) -> str:
+    """Return the text of the Dockerfile `name`, or raise NotTextError or DockerfileError.
+
+    A comment that isn't UTF-8 loses its text, so the result can be stored in any message.
+    """
+    if len(content) > DOCKERFILE_BYTES_MAX:
+        raise DockerfileError(1, f"it is larger than {DOCKERFILE_BYTES_MAX} bytes. Shorten it.")
+    lines = decode_commented(content, name).split("\n")
+    error_by_line: dict[int, NotTextError] = {}
+    for number, line in enumerate(lines, start=1):
+        try:
+            check_text(line, name, number)
+        except NotTextError as error:
+            if not line.lstrip().startswith("#") or _SYNTAX_LINE.match(line.lstrip()):
+                raise
+            lines[number - 1], error_by_line[number] = "#", error
+    text = "\n".join(lines)
+    # In a here-document, such a line is no comment but a part of a file or a script.
+    for one in parse(text) if error_by_line else ():
+        length = sum(doc.content.count("\n") + 1 for doc in one.heredocs)
+        for number in range(one.last_line - length + 1, one.last_line):
+            if number in error_by_line:
+                raise error_by_line[number]
+    return text
+
+
 def split_lines(text: str) -> list[str]:
-    """Split a Dockerfile at LF and CRLF only. `str.splitlines` would also split at form feeds."""
-    return re.split(r"\r?\n", text.removeprefix("\ufeff").removesuffix("\n").removesuffix("\r"))
+    """Split the result of `decode`. `str.splitlines` would also split at form feeds."""
+    return text.removesuffix("\n").split("\n")
 
 
 def syntax_image(text: str) -> str:
@@ -137,17 +168,20 @@ def parse(text: str) -> list[Instruction]:
     found: list[Instruction] = []
     at = 0
     while at < len(lines):
-        start, logical = 0, ""
+        start = 0
+        parts: list[str] = []
         while at < len(lines):
             line = lines[at].strip()
             at += 1
             if not line or line.startswith("#"):
                 continue
-            start = at if not logical else start
+            start = start if parts else at
             # Keep leading whitespace, so that words don't run together when lines are joined.
-            logical += (lines[at - 1].rstrip() if logical else line).removesuffix(escape)
+            if part := (lines[at - 1].rstrip() if parts else line).removesuffix(escape):
+                parts.append(part)
             if not line.endswith(escape):
                 break
+        logical = "".join(parts)
         if logical.strip():
             found.append(_read_heredocs(_parse_instruction(start, at, logical), lines))
             at = found[-1].last_line
@@ -169,7 +203,7 @@ def global_arguments(
     An unset variable counts as empty here, as in Docker. `Variables` can't do the same, because
     in later lines the base image may set the variable.
     """
-    values = _LimitedValues({key: build_args.get(key, value) for key, value in automatic.items()})
+    values = LimitedValues({key: build_args.get(key, value) for key, value in automatic.items()})
     for one in takewhile(lambda one: one.keyword == "ARG", instructions):
         for name, equals, default in (word.partition("=") for word in split_words(one.rest)):
             if equals or name in build_args:
@@ -234,18 +268,28 @@ def line_of(instructions: list[Instruction], step: str) -> int:
         shown = _comparable(f"{one.keyword} {one.rest}")
         if shown == wanted or (len(wanted) > 12 and shown.startswith(wanted.removesuffix("..."))):
             return one.line
-    return next((one.line for one in instructions if _may_be_shown_as(one, wanted)), 0)
+    spaces = wanted.count(" ")
+    return next((one.line for one in instructions if _may_be_shown_as(one, wanted, spaces)), 0)
 
 
-def _may_be_shown_as(one: Instruction, step: str) -> bool:
+def _may_be_shown_as(one: Instruction, step: str, spaces: int) -> bool:
     """Allow for BuildKit expanding variables, and adding the first line of a here-document."""
     text = f"{one.keyword} {one.rest}"
     if one.keyword == "RUN" and one.heredocs:
         first, _, more = one.heredocs[0].content.strip().partition("\n")
         text += f" ({first}{'...' if more else ''})"
-    pattern = _VARIABLE.sub("*", glob.escape(_comparable(text)))
-    has_same_files = one.keyword == "RUN" or pattern.count(" ") == step.count(" ")
-    return has_same_files and fnmatchcase(step, pattern)
+    pattern = _substitute(_comparable(text), lambda _name, _operator: "\0")
+    if one.keyword != "RUN" and pattern.count(" ") != spaces:
+        return False  # It names other files.
+    if "\0" not in pattern:
+        return pattern == step
+    start, *middle, end = pattern.split("\0")
+    at = len(start)
+    for part in middle:
+        if (at := step.find(part, at)) < 0:
+            return False
+        at += len(part)
+    return step.startswith(start) and step.endswith(end, at)
 
 
 def _comparable(step: str) -> str:
@@ -277,7 +321,7 @@ def _parse_instruction(line: int, last_line: int, logical: str) -> Instruction:
     keyword, *others = logical.split(None, 1)
     rest = "".join(others)
     if keyword.upper() not in INSTRUCTIONS:
-        raise DockerfileError(line, f"unknown instruction: {keyword}")
+        raise DockerfileError(line, f"unknown instruction: {keyword:.80}")
     if not rest.strip():
         raise DockerfileError(line, f"{keyword.upper()} requires at least one argument")
     if keyword.upper() in ("ENV", "LABEL") and "=" not in rest and len(rest.split()) < 2:
@@ -287,10 +331,17 @@ def _parse_instruction(line: int, last_line: int, logical: str) -> Instruction:
 
 def split_words(text: str) -> list[str]:
     """Split the arguments of ARG, ENV or FROM, and remove their quotes."""
-    try:
-        return shlex.split(text)
-    except ValueError:
-        return text.split()
+    words: list[list[str]] = [[]]
+    for part in _WORD_PART.finditer(text):
+        if part.lastgroup is None:
+            return text.split()
+        if part.lastgroup == "blank":
+            words.append([])
+        elif part.lastgroup == "double":
+            words[-1].append(re.sub(r'\\([\\"])', r"\1", part["double"]))
+        else:
+            words[-1].append(part[part.lastgroup])
+    return ["".join(parts) for parts in words if parts]
 
 
 def _directives(lines: list[str]) -> dict[str, str]:
@@ -307,14 +358,41 @@ def _directives(lines: list[str]) -> dict[str, str]:
 def expand(text: str, values: Mapping[str, str]) -> str:
     """Expand the variables in `text`. Variables missing from `values` are treated as empty."""
 
-    def look_up(match: re.Match[str]) -> str:
-        name = match[1] or match[4]
+    def look_up(name: str, operator: str) -> str | None:
         known = values[name] if name in values else ""  # `get` has no limit.
-        is_set = name in values if match[2] in ("-", "+") else bool(known)
-        if match[2] in ("-", ":-"):
-            return known if is_set else expand(match[3], values)
-        if match[2] in ("+", ":+"):
-            return expand(match[3], values) if is_set else ""
+        is_set = name in values if operator in ("-", "+") else bool(known)
+        if operator.endswith("-"):
+            return known if is_set else None
+        if operator.endswith("+"):
+            return None if is_set else ""
         return known
 
-    return _VARIABLE.sub(look_up, text)
+    return _substitute(text, look_up)
+
+
+def _substitute(text: str, look_up: Callable[[str, str], str | None]) -> str:
+    """Replace each variable with `look_up(name, operator)`, or with its word if that is None.
+
+    Words can be nested to any depth. A `${A:-` that has no end stays as it is.
+    """
+    pieces: list[str] = []
+    # Each open word has the index of its first piece, and its variable's value.
+    open_words: list[tuple[int, str | None]] = []
+    at = 0
+    for part in _VARIABLE_PART.finditer(text):
+        pieces.append(text[at : part.start()])
+        at = part.end()
+        if part["operator"]:
+            open_words.append((len(pieces), look_up(part[1], part["operator"])))
+            pieces.append(part[0])
+        elif part[0] != "}":
+            pieces.append(look_up(part[1] or part[3], "") or "")
+        elif not open_words:
+            pieces.append("}")
+        else:
+            start, value = open_words.pop()
+            if value is None:
+                pieces[start] = ""
+            else:
+                pieces[start:] = [value]
+    return "".join(pieces) + text[at:]

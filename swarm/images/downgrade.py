@@ -25,6 +25,8 @@ from swarm.images.variables import Variables
 NEW_SYNTAX_API_VERSION = (1, 42)
 # A rewritten `COPY <<END` reads from the additional context with this name.
 HEREDOCS = "here-documents"
+# A here-document's file has the name of its delimiter, so that must be valid on a disk.
+_FILE_NAME_BYTES_MAX = 255
 # Matches the flags that Docker 20.10 can parse, or that are rewritten for it.
 _KNOWN_FLAG = re.compile(
     r"--(platform|from|chown|chmod|link|mount|interval|timeout|retries|start-period)(=.*)?"
@@ -120,7 +122,8 @@ def _inline_files(instructions: list[Instruction], variables: Variables) -> dict
         variables.apply(one)
         for doc in one.heredocs if one.keyword != "RUN" else ():
             content = variables.expand(doc.content) if doc.expands else doc.content
-            if content is not None:
+            is_name = doc.name not in (".", "..") and len(doc.name.encode()) <= _FILE_NAME_BYTES_MAX
+            if content is not None and is_name:
                 files[f"{one.line}/{doc.name}"] = content
     return files
 

@@ -11,16 +11,19 @@ import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from itertools import islice
 
 from swarm.images import dockerfile
 from swarm.model.containers.signals import signal_number
 from swarm.model.docker import json_values as values
 from swarm.model.docker.json_values import Json
+from swarm.model.limits import COMMIT_CHANGES_LENGTH_MAX, COMMIT_CHANGES_MAX, COMMIT_PORTS_MAX
 from swarm.model.time.durations import parse_duration
 
 _MAPS = ("Labels", "ExposedPorts", "Volumes")
 _PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?")
 _QUOTED = re.compile(r"""\\.|"(?:\\.|[^"\\])*"|'[^']*'""")
+_TOO_MANY_PORTS = f"the changes can expose at most {COMMIT_PORTS_MAX} ports"
 _HEALTH_KEY_BY_FLAG = {
     "--interval": "Interval",
     "--timeout": "Timeout",
@@ -55,18 +58,32 @@ def merge_settings(base: Json, own: Json) -> Json:
 
 def apply_changes(settings: Json, changes: Iterable[str]) -> Json:
     """Apply Dockerfile instructions, such as "ENV A=b". Raise ValueError if one is invalid."""
+    text = "\n".join(["FROM scratch", *changes])
+    if len(text) > COMMIT_CHANGES_LENGTH_MAX:
+        raise ValueError(f"the changes can have at most {COMMIT_CHANGES_LENGTH_MAX} characters")
     try:
-        instructions = dockerfile.parse("\n".join(["FROM scratch", *changes]))[1:]
+        return _apply_instructions(settings, dockerfile.parse(text)[1:])
     except dockerfile.DockerfileError as error:
         raise ValueError(error.reason) from None
+
+
+def _apply_instructions(settings: Json, instructions: list[dockerfile.Instruction]) -> Json:
+    if len(instructions) > COMMIT_CHANGES_MAX:
+        raise ValueError(f"a commit can have at most {COMMIT_CHANGES_MAX} changes")
+    variables = dockerfile.LimitedValues(_variables_of(settings))
+    ports = 0
     # An ENTRYPOINT instruction clears the command. Apply CMD afterwards, so that it isn't lost.
     for one in sorted(instructions, key=lambda one: one.keyword == "CMD"):
-        settings = merge_settings(settings, _parse_change(one, settings))
+        change = _parse_change(one, settings, _expand_words(one.rest, variables))
+        ports += len(change.get("ExposedPorts", ()))
+        if ports > COMMIT_PORTS_MAX:
+            raise ValueError(_TOO_MANY_PORTS)
+        variables.update(_variables_of(change))
+        settings = merge_settings(settings, change)
     return settings
 
 
-def _parse_change(one: dockerfile.Instruction, settings: Json) -> Json:
-    words = _expand_words(one.rest, _variables_of(settings))
+def _parse_change(one: dockerfile.Instruction, settings: Json, words: list[str]) -> Json:
     text = " ".join(words)
     match one.keyword:
         case "CMD" | "ENTRYPOINT":
@@ -78,7 +95,11 @@ def _parse_change(one: dockerfile.Instruction, settings: Json) -> Json:
         case "LABEL":
             return {"Labels": _parse_pairs(words)}
         case "EXPOSE":
-            return {"ExposedPorts": _to_set(port for word in words for port in _parse_ports(word))}
+            ports = (port for word in words for port in _parse_ports(word))
+            listed = list(islice(ports, COMMIT_PORTS_MAX + 1))
+            if len(listed) > COMMIT_PORTS_MAX:
+                raise ValueError(_TOO_MANY_PORTS)
+            return {"ExposedPorts": _to_set(listed)}
         case "VOLUME":
             return {"Volumes": _to_set(_parse_list(one.rest) or words)}
         case "USER":
@@ -120,7 +141,9 @@ def _parse_list(text: str) -> list[str] | None:
     """Parse a JSON list of strings, or return None if the text is something else."""
     with suppress(ValueError, RecursionError, values.ApiError):
         if text.startswith("["):
-            return values.get_texts({"words": json.loads(text)}, "words")
+            words = values.get_texts({"words": json.loads(text)}, "words")
+            # As in Go, an escape of half a surrogate pair becomes the replacement character.
+            return [re.sub("[\ud800-\udfff]", "\ufffd", word) for word in words]
     return None
 
 
@@ -153,6 +176,12 @@ def _parse_health_check(one: dockerfile.Instruction) -> Json:
     for flag, _, value in (flag.partition("=") for flag in flags):
         if flag not in _HEALTH_KEY_BY_FLAG:
             raise ValueError(f"unknown flag of HEALTHCHECK: {flag}")
-        parse = int if flag == "--retries" else parse_duration
+        parse = _parse_retries if flag == "--retries" else parse_duration
         check[_HEALTH_KEY_BY_FLAG[flag]] = parse(value)
     return check
+
+
+def _parse_retries(text: str) -> int:
+    if not re.fullmatch("[0-9]{1,9}", text):
+        raise ValueError(f"--retries of HEALTHCHECK needs a whole number, not {text:.80}")
+    return int(text)

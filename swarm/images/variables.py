@@ -19,6 +19,8 @@ from swarm.model.limits import DOCKERFILE_BYTES_MAX
 
 # Matches a backslash escape, a variable reference, or a `${...}` form that we can't expand.
 _SPECIAL = re.compile(r"\\.|\$\{(\w+)(?::[-+][^}$\\]*)?\}|\$(\w+)|\$\{", re.DOTALL)
+# A stage copies the variables of its base. Each takes at least this much memory.
+_ENTRY_BYTES = 32
 
 
 class Variables:
@@ -34,6 +36,7 @@ class Variables:
         if one.keyword == "FROM":
             words = one.split_flags()[1].lower().split() or [""]
             self._values = dict(self._values_by_stage.get(words[0], {}))
+            self._count_read(len(self._values) * _ENTRY_BYTES)
             if len(words) == 3:
                 self._values_by_stage[words[2]] = self._values
         elif one.keyword in ("ARG", "ENV"):
@@ -49,10 +52,13 @@ class Variables:
         for match in _SPECIAL.finditer(text):
             if match[0] != "\\$" and (match[1] or match[2]) not in self._values:
                 return None
-            self._read_length += len(self._values.get(match[1] or match[2], ""))
-            if self._read_length > DOCKERFILE_BYTES_MAX:
-                raise DockerfileError(1, VALUES_TOO_LONG)
+            self._count_read(len(self._values.get(match[1] or match[2], "")))
         return "$".join(expand(part, self._values) for part in text.split("\\$"))
+
+    def _count_read(self, length: int) -> None:
+        self._read_length += length
+        if self._read_length > DOCKERFILE_BYTES_MAX:
+            raise DockerfileError(1, VALUES_TOO_LONG)
 
     def _set(self, name: str, value: str | None) -> None:
         self._values.pop(name, None)

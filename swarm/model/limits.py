@@ -193,6 +193,12 @@ ROUTES_MAX = 100
 
 # A Dockerfile's size is capped because the whole file is parsed in memory.
 DOCKERFILE_BYTES_MAX = 8 << 20
+# Each file of a context is compared with all patterns of its .dockerignore.
+DOCKERIGNORE_BYTES_MAX = 1 << 20
+# Each instruction of `docker commit --change` copies the settings that the earlier ones have made.
+COMMIT_CHANGES_MAX = 500
+COMMIT_CHANGES_LENGTH_MAX = 1 << 20
+COMMIT_PORTS_MAX = 1 << 16
 # A build context is capped because the Engine API stores it in a temporary file during the build.
 BUILD_CONTEXT_BYTES_MAX = 16 << 30
 # BuildKit keeps an entry in memory for each file of a context.

@@ -174,6 +174,6 @@ def _build_from_stdin(start: Callable[..., api.Image], file: str | None) -> api.
         raise CliError("invalid argument: can't use stdin for both build context and dockerfile")
     with tempfile.TemporaryDirectory() as folder:
         root = Path(folder)
-        if text := save_context(sys.stdin.buffer, root):
-            return start(root, "-", inline=text)
+        if content := save_context(sys.stdin.buffer, root):
+            return start(root, "-", inline=content)
         return start(root, str(root / (file or "Dockerfile")))

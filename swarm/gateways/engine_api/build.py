@@ -21,11 +21,13 @@ from swarm.gateways.engine_api.protocol import Request, Route, Stream, Unsupport
 from swarm.images import dockerfile
 from swarm.images.archives import UnusableArchive, copy_as_root, open_archive, read_file
 from swarm.images.bases import base_images
+from swarm.images.dockerignore import check_uploaded_ignore
 from swarm.images.platforms import automatic_arguments
 from swarm.model.docker.json_values import ApiError, Json, get_object
 from swarm.model.images.login import Login
 from swarm.model.images.reference import parse, server_of
 from swarm.model.limits import BUILD_CONTEXT_BYTES_MAX, DOCKERFILE_BYTES_MAX
+from swarm.model.text_files import NotTextError
 
 _UNUSED_OPTIONS = (
     "cpuperiod",
@@ -124,13 +126,16 @@ def _receive_context(upload: IO[bytes], archive: IO[bytes], settings: api.BuildS
             if text is None and settings.dockerfile == "Dockerfile":
                 text = read_file(tar, "dockerfile", DOCKERFILE_BYTES_MAX)
                 settings.dockerfile = "Dockerfile" if text is None else "dockerfile"
+            check_uploaded_ignore(tar, settings.dockerfile)
         if text is None:
             raise ApiError(f"Cannot locate specified Dockerfile: {settings.dockerfile}")
-        instructions = dockerfile.parse(text.decode(errors="replace"))
+        instructions = dockerfile.parse(dockerfile.decode(text, settings.dockerfile))
         automatic = automatic_arguments(platform.machine(), settings.platform)
         settings.bases[:] = base_images(instructions, settings, automatic)
     except (UnusableArchive, OSError) as error:
         raise ApiError(f"The build context can't be used: {error}") from None
+    except NotTextError as error:
+        raise ApiError(str(error)) from None
     except dockerfile.DockerfileError as error:
         raise ApiError(f"dockerfile parse error line {error}") from None
     archive.seek(0)

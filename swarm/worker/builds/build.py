@@ -16,6 +16,7 @@ from swarm.images.bases import BaseUse, list_uses, rename_bases
 from swarm.images.platforms import automatic_arguments
 from swarm.model.limits import BUILD_OUTPUT_BYTES_PER_S
 from swarm.model.messages import copy_with
+from swarm.model.text_files import NotTextError
 from swarm.worker.builds.bases import Bases
 from swarm.worker.builds.buildkit import run_buildkit
 from swarm.worker.builds.folders import Folders, write_folder
@@ -27,6 +28,9 @@ from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 
 # An additional context becomes an image, because Docker's API can't name a second folder.
 _COPY_ALL = "FROM scratch\nCOPY . /\n"
+# The owner of a context has left out the ignored files. BuildKit prefers this file to the context's
+# .dockerignore, which it may be unable to read.
+_NO_IGNORED_FILES = {"Dockerfile.dockerignore": "#\n"}
 _CURRENT_API_VERSION = (1, 51)  # Docker 28.5 has this version.
 _PARSER_ARGUMENT = "BUILDKIT_SYNTAX"
 _OFFICIAL_PARSER = re.compile(
@@ -60,7 +64,7 @@ class Build:
         self._settings = settings
         self._folders = folders
         self._show = show
-        self._text = settings.dockerfile_text.decode(errors="surrogateescape")
+        self._text = _decode_dockerfile(settings)
         self._automatic = automatic_arguments(platform.machine(), settings.platform)
         self._hider = ArgumentHider(settings, self._text)
         self._written_name_by_tag: dict[str, str] = {}
@@ -179,7 +183,8 @@ class Build:
         progress = Progress(self._as_written)
         try:
             async with self._store.scratch_dir() as folder:
-                files = await finish_in_thread(write_folder, folder / "files", {"Dockerfile": text})
+                text_by_name = {"Dockerfile": text, **_NO_IGNORED_FILES}
+                files = await finish_in_thread(write_folder, folder / "files", text_by_name)
                 inputs = Inputs(settings, files, folders, context)
                 async with aclosing(run_buildkit(self._engine, inputs, tag, folder)) as updates:
                     async for update in updates:
@@ -200,3 +205,12 @@ class Build:
         for tag, name in self._written_name_by_tag.items():
             text = text.replace(tag, name)
         return self._hider.hide_values(text)
+
+
+def _decode_dockerfile(settings: api.BuildSettings) -> str:
+    try:
+        return dockerfile.decode(settings.dockerfile_text, settings.dockerfile or "Dockerfile")
+    except NotTextError as error:
+        raise RuntimeRefused(str(error)) from None
+    except dockerfile.DockerfileError as error:
+        raise RuntimeRefused(f"dockerfile parse error line {error}") from None

@@ -17,6 +17,7 @@ from swarm.api.v1.buildkit_pb2 import BuildkitPacket as Packet
 from swarm.host.background import cancel_and_wait
 from swarm.images.archives import UnusableArchive, open_archive, read_file, unpack
 from swarm.images.context import CAPABILITIES, GO_SPECIAL_BITS, GO_TYPES, ContextReader, Folder
+from swarm.images.dockerignore import check_uploaded_ignore
 from swarm.images.room import check_room
 from swarm.model.limits import BUILD_CONTEXT_ENTRIES_MAX, DOCKERFILE_BYTES_MAX
 from swarm.worker.runtime.driver import RuntimeRefused
@@ -159,7 +160,7 @@ def read_folder(root: Path) -> Folders:
 
     async def ask(query: api.ContextQuery) -> AsyncIterator[api.ContextAnswer]:
         if query.HasField("listing"):
-            # A Dockerfile chooses these patterns, and matching one can take hours.
+            # A Dockerfile chooses these patterns, and megabytes of them would keep the node busy.
             query = api.ContextQuery(listing=api.ContextQuery.Listing())
         answers = reader.answer(query)
         while answer := await asyncio.to_thread(next, answers, None):
@@ -172,7 +173,7 @@ def write_folder(root: Path, text_by_name: Mapping[str, str]) -> Folders:
     """Write text files, and return their folder as the main context."""
     for name, text in text_by_name.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_bytes(text.encode(errors="surrogateescape"))
+        (root / name).write_bytes(text.encode())
         (root / name).chmod(0o644)
     return read_folder(root)
 
@@ -187,6 +188,7 @@ def unpack_context(archive: Path, settings: api.BuildSettings) -> Folders:
     try:
         with archive.open("rb") as file:
             with open_archive(file) as tar:
+                check_uploaded_ignore(tar, name)
                 text = read_file(tar, name, DOCKERFILE_BYTES_MAX)
                 check_room(root, sum(member.size for member in tar), "the build context")
             file.seek(0)

@@ -36,7 +36,7 @@ _HEALTH = "grpc.health.v1.Health"
 _SERVING = b"\x08\x01"
 _COPY_BYTES = 1 << 20
 _SERVER_OPTIONS = (
-    # The headers hold each path of the Dockerfile and each line of .dockerignore.
+    # The headers hold each path of the Dockerfile.
     ("grpc.max_metadata_size", 1 << 20),
     # BuildKit measures the connection with many pings, for which gRPC would close it.
     ("grpc.http2.max_ping_strikes", 0),

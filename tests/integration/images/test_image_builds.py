@@ -205,3 +205,9 @@ async def test_prune_removes_the_tag_of_an_interrupted_build(builder: Builder) -
     assert await engine.has(tag)
     await builder.node_builder.prune()
     assert not await engine.has(tag)
+
+
+async def test_buildkit_does_not_read_the_ignore_file(builder: Builder) -> None:
+    (builder.context / ".dockerignore").write_bytes("schlüssel\n[\n".encode("utf-16"))
+    image = await builder.build("FROM scratch\nCOPY . /\n")
+    assert builder.read_files(image)["deep/file"][2] == b"content"

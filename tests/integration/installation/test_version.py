@@ -110,7 +110,7 @@ def test_docker_context_names_the_commit_without_git(
     checkout: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     version = commit(checkout)
-    ignore = Ignore((checkout / ".dockerignore").read_text())
+    ignore = Ignore((checkout / ".dockerignore").read_bytes())
     for path in checkout.rglob("*"):
         if path.is_file() and ignore.matches(str(path.relative_to(checkout))):
             path.unlink()

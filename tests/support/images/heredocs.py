@@ -2,7 +2,7 @@
 
 import subprocess
 
-from swarm.images.dockerfile import parse
+from swarm.images.dockerfile import decode, parse
 from swarm.images.downgrade import downgrade
 
 HEREDOCS = [
@@ -25,7 +25,8 @@ HEREDOCS = [
 
 def run_heredoc(shell: list[str], written: str) -> str:
     """Rewrite `RUN written` without heredocs, run it, and return its output."""
-    _, run = parse(downgrade(f"FROM a\nRUN {written}\n", {}).text)
+    text = decode(f"FROM a\nRUN {written}\n".encode(), "Dockerfile")
+    _, run = parse(downgrade(text, {}).text)
     assert not run.heredocs
     done = subprocess.run(
         [*shell, "-c", run.rest], input="", capture_output=True, text=True, check=True

@@ -32,7 +32,7 @@ def root(tmp_path: Path) -> Path:
     ],
 )
 def test_listing_has_the_wanted_files_and_their_parents(root, paths, ignored, listed):
-    files = Folder(root, Ignore(ignored)).list_files(paths)
+    files = Folder(root, Ignore(ignored.encode())).list_files(paths)
     assert [file.name for file in files] == listed.split()
 
 

@@ -36,3 +36,13 @@ def test_each_context_has_its_own_sources():
     text = "FROM root\nCOPY a /\nCOPY --from=lib b /\nRUN --mount=from=lib,source=c,dst=/c make\n"
     found = [list_sources(parse(text), name) for name in ("", "lib", "root", "unused")]
     assert found == [["a"], ["b", "c"], ["."], []]
+
+
+def test_deeply_nested_list_is_a_plain_word():
+    assert list_sources(parse(f"FROM x\nCOPY {'[' * 100_000} /\n")) == ["[" * 100_000]
+
+
+def test_only_the_parents_of_a_source_lead_to_it():
+    sources = ContextSources(["a/*/c", "*x" * 50 + "y"])
+    names = ["a", "a/b", "a/b/c", "a/b/c/d", "a/b/d", "b", "x" * 200]
+    assert list(filter(sources.leads_to, names)) == ["a", "a/b", "a/b/c"]

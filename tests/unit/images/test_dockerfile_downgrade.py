@@ -126,3 +126,16 @@ def test_newer_flags_are_dropped_only_from_unused_stages(last_stage, target, is_
 def test_variable_cannot_double_without_end():
     with pytest.raises(DockerfileError, match="too long"):
         downgrade("FROM a\nENV A=x\n" + "ENV A=$A$A\n" * 25, {})
+
+
+def test_stages_cannot_copy_variables_without_end():
+    names = " ".join(f"A{number}=" for number in range(1000))
+    with pytest.raises(DockerfileError, match="too long"):
+        downgrade(f"FROM a AS b\nENV {names}\n" + "FROM b\n" * 1000, {})
+
+
+@pytest.mark.parametrize("name", [".", "..", "E" * 256])
+def test_heredoc_that_cannot_name_a_file_is_unchanged(name):
+    text = f"FROM a\nCOPY <<{name} /file\n{name}\n"
+    older = downgrade(text, {})
+    assert (older.text, older.files) == (text, {})

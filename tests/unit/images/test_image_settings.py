@@ -12,6 +12,8 @@ BASE: Json = {"Env": ["PATH=/bin"], "Cmd": ["serve"], "WorkingDir": "/srv", "Lab
     ("text", "changed"),
     [
         ("ENV PATH=/opt:$PATH A='$B' C=\\$D", {"Env": ["PATH=/opt:/bin", "A=$B", "C=$D"]}),
+        ('CMD ["\\ud800"]', {"Cmd": ["\ufffd"]}),
+        ("ENV A=1\nENV B=$A", {"Env": ["PATH=/bin", "A=1", "B=1"]}),
         ("ENV DEBUG is on", {"Env": ["PATH=/bin", "DEBUG=is on"]}),
         ('LABEL b="x y"', {"Labels": {"a": "1", "b": "x y"}}),
         ("CMD echo $A", {"Cmd": ["/bin/sh", "-c", "echo $A"]}),
@@ -39,6 +41,11 @@ def test_change_edits_only_its_setting(text: str, changed: Json) -> None:
         ("ENV A=1 B", "NAME=VALUE"),
         ("EXPOSE 70000", "invalid containerPort"),
         ("HEALTHCHECK --nope=1 CMD true", "unknown flag"),
+        ("HEALTHCHECK --retries=x CMD true", "needs a whole number"),
+        pytest.param("ENV A=x" + "\nENV A=$A$A" * 50, "^the values .* too long", id="doubling"),
+        pytest.param("USER a\n" * 501, "at most 500 changes", id="many"),
+        pytest.param("USER " + "a" * 2**20, "characters", id="long"),
+        pytest.param("EXPOSE" + " 1-65535" * 9999, "at most 65536 ports", id="ranges"),
     ],
 )
 def test_invalid_change_is_refused(text: str, reason: str) -> None:

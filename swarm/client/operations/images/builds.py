@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import os
 import re
@@ -10,6 +11,7 @@ import tempfile
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from queue import SimpleQueue
 from typing import IO
@@ -30,7 +32,7 @@ from swarm.images.bases import base_images
 from swarm.images.context import ContextReader, Folder, describe_read_error
 from swarm.images.context_sources import list_sources
 from swarm.images.dockerfile import DockerfileError, Instruction
-from swarm.images.dockerignore import BadPattern, Ignore
+from swarm.images.dockerignore import IGNORE_FILE, Ignore, IgnoreError
 from swarm.images.downgrade import downgrade
 from swarm.images.platforms import automatic_arguments, uses_automatic_arguments
 from swarm.model.images.reference import (
@@ -40,6 +42,7 @@ from swarm.model.images.reference import (
     parse,
     server_of,
 )
+from swarm.model.text_files import NotTextError
 
 # Matches the line that starts a step.
 _STEP = re.compile(r"^#\d+ \[[^]\n]*\d+/\d+\] (.*)", re.MULTILINE)
@@ -59,12 +62,13 @@ class BuildError(SwarmError):
         self.output = output
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class BuildSource:
     """The Dockerfile that was read from `path`, and its folders. The main one has the name ""."""
 
     folder_by_name: dict[str, Folder]
     path: Path
+    # The text is in UTF-8 with LF, however the file was saved.
     text: bytes
     instructions: list[Instruction]
     # Says where the Dockerfile and the main folder are. It is the same in each run of a build.
@@ -72,16 +76,19 @@ class BuildSource:
     # Maps each id of `RUN --mount=type=ssh` to its key files.
     ssh: Mapping[str, Sequence[str]]
 
+    @cached_property
+    def _older_instructions(self) -> list[Instruction]:
+        with suppress(DockerfileError):
+            return dockerfile.parse(downgrade(dockerfile.decode(self.text, ""), {}).text)
+        return []
+
     def find_step(self, step: str) -> Instruction | None:
         """Return the instruction for a step in the builder's output, or None if it is unknown.
 
         The builder may have been given the Dockerfile converted to older syntax, so both forms are
         searched.
         """
-        older: list[Instruction] = []
-        with suppress(DockerfileError):
-            older = dockerfile.parse(downgrade(self.text.decode(errors="replace"), {}).text)
-        line = dockerfile.line_of([*self.instructions, *older], step)
+        line = dockerfile.line_of([*self.instructions, *self._older_instructions], step)
         return next((one for one in self.instructions if one.line == line), None)
 
     def shows_foreign_step(self, output: str) -> bool:
@@ -96,7 +103,7 @@ def build_image(
     context: Path | str,
     file: str | None = None,
     *,
-    inline: str = "",
+    inline: str | bytes = "",
     contexts: Mapping[str, str] | None = None,
     ssh: Mapping[str, Sequence[str]] | None = None,
     on_output: Callable[[str], object] = lambda _: None,
@@ -127,7 +134,7 @@ def read_source(
     settings: api.BuildSettings,
     context: str,
     file: str | None,
-    inline: str,
+    inline: str | bytes,
     ssh: Mapping[str, Sequence[str]],
 ) -> BuildSource:
     """Read a Dockerfile and its ignore file. The parameters are those of `build_image`."""
@@ -142,10 +149,8 @@ def read_source(
         path = require_inside(root, _find_dockerfile(root / shown), str(shown))
     else:
         path = shown = _find_dockerfile(Path(file) if file else root / "Dockerfile")
-    if inline:
-        text, instructions = inline.encode(), _parse_dockerfile(shown, inline)
-    else:
-        text, instructions = _read_dockerfile(path, shown)
+    content = inline.encode(errors="surrogatepass") if isinstance(inline, str) else inline
+    text, instructions = _parse_dockerfile(content or _read_dockerfile(path, shown), shown)
     ignore = _load_remote_ignore(root, path) if is_remote else load_ignore(root, path)
     origin = (
         f"{hide_login(context)} {shown}" if is_remote else f"{root.absolute()} {path.absolute()}"
@@ -180,7 +185,7 @@ def _load_remote_ignore(root: Path, source: Path | None = None) -> Ignore:
     source = source if source and source.is_absolute() else None
     for path in _list_ignore_files(root, source):
         require_inside(root, path, path.name)
-    return load_ignore(root, source)
+    return load_ignore(root, source, is_remote=True)
 
 
 def build_source(
@@ -316,39 +321,45 @@ def _find_dockerfile(source: Path) -> Path:
     return lower if is_missing and os.path.lexists(lower) else source
 
 
-def _read_dockerfile(source: Path, shown: Path) -> tuple[bytes, list[Instruction]]:
+def _read_dockerfile(source: Path, shown: Path) -> bytes:
     try:
-        content = read_file(str(source))
+        return read_file(str(source))
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise SwarmError(f"failed to read dockerfile: open {shown}: {reason}") from None
-    return content, _parse_dockerfile(shown, content.decode(errors="replace"))
 
 
-def _parse_dockerfile(source: Path, text: str) -> list[Instruction]:
+def _parse_dockerfile(content: bytes, shown: Path) -> tuple[bytes, list[Instruction]]:
     try:
-        return dockerfile.parse(text)
+        text = dockerfile.decode(content, str(shown))
+        return text.encode(), dockerfile.parse(text)
+    except NotTextError as error:
+        raise SwarmError(str(error)) from None
     except DockerfileError as error:
-        raise SwarmError(f"{source}:{error}") from None
+        raise SwarmError(f"{shown}:{error}") from None
 
 
-def load_ignore(context: Path, source: Path | None = None) -> Ignore:
-    """Load `NAME.dockerignore` next to the Dockerfile, or else the context's `.dockerignore`."""
+def load_ignore(context: Path, source: Path | None = None, *, is_remote: bool = False) -> Ignore:
+    """Load `NAME.dockerignore` next to the Dockerfile, or else the context's `.dockerignore`.
+
+    Raise SwarmError if the file can't be read, because the build would get the ignored files.
+    """
     for path in _list_ignore_files(context, source):
+        # The folder of a download means nothing to the user.
+        name = os.path.relpath(path, context) if is_remote else str(path)
         try:
-            text = regular_file.read(path).decode(errors="replace")
-        except OSError:
-            continue
-        try:
-            return Ignore(text)
-        except BadPattern as error:
-            raise SwarmError(f"{path}:{error}") from None
-    return Ignore("")
+            return Ignore(regular_file.read(path), name)
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ENAMETOOLONG):
+                raise SwarmError(f"cannot read {name}: {error.strerror}") from None
+        except IgnoreError as error:
+            raise SwarmError(str(error)) from None
+    return Ignore()
 
 
 def _list_ignore_files(context: Path, source: Path | None) -> list[Path]:
-    own = [source.with_name(f"{source.name}.dockerignore")] if source else []
-    return [*own, context / ".dockerignore"]
+    own = [source.with_name(f"{source.name}{IGNORE_FILE}")] if source else []
+    return [*own, context / IGNORE_FILE]
 
 
 @contextmanager

@@ -25,6 +25,7 @@ from swarm.client.operations.images.ssh_agents import open_agent
 from swarm.host import regular_file
 from swarm.images.archives import UnusableArchive, open_archive, unpack
 from swarm.model.limits import BUILD_CONTEXT_BYTES_MAX
+from swarm.model.text_files import NotTextError, decode_text
 
 _WEB_URL = re.compile(r"(?P<scheme>https?://)((?P<login>[^/]*)@)?(?P<host>[^/]*)(?P<path>.*)")
 _SSH_URL = re.compile(r"ssh://\w.*|git@\w.*:.*")
@@ -150,7 +151,10 @@ def _find_login(url: re.Match[str], settings: api.BuildSettings) -> tuple[str, s
         return unquote(user), unquote(password)
     secrets = settings.secrets
     token = secrets.get(f"GIT_AUTH_TOKEN.{url['host']}") or secrets.get("GIT_AUTH_TOKEN")
-    return ("x-access-token", token.decode(errors="replace").strip()) if token else None
+    try:
+        return ("x-access-token", decode_text(token, "GIT_AUTH_TOKEN").strip()) if token else None
+    except NotTextError as error:
+        raise SwarmError(str(error)) from None
 
 
 def hide_login(url: str) -> str:
@@ -176,8 +180,8 @@ def _download_file(url: str, root: Path) -> None:
     opener = request.build_opener(request.HTTPBasicAuthHandler(logins))
     try:
         with opener.open(hide_login(url), timeout=_SILENCE_TIMEOUT_S) as answer:
-            if text := save_context(answer, root):
-                (root / "Dockerfile").write_text(text)
+            if content := save_context(answer, root):
+                (root / "Dockerfile").write_bytes(content)
     except HTTPError as error:
         error.close()  # It holds the connection.
         raise
@@ -185,8 +189,8 @@ def _download_file(url: str, root: Path) -> None:
         raise SwarmError(repr(error)) from None
 
 
-def save_context(stream: IO[bytes], root: Path) -> str:
-    """Unpack a tar archive into `root`, and return "". Return other data as a Dockerfile's text.
+def save_context(stream: IO[bytes], root: Path) -> bytes:
+    """Unpack a tar archive into `root`, and return b"". Return other data, as it is a Dockerfile.
 
     Raise SwarmError if the data is unsafe or too large.
     """
@@ -198,7 +202,7 @@ def save_context(stream: IO[bytes], root: Path) -> str:
         saved.seek(0)
         try:
             if not is_archive:
-                return regular_file.read_all(saved).decode(errors="replace")
+                return regular_file.read_all(saved)
             with open_archive(saved) as tar:
                 if sum(member.size for member in tar) > BUILD_CONTEXT_BYTES_MAX:
                     raise UnusableArchive("it is too large")
@@ -207,4 +211,4 @@ def save_context(stream: IO[bytes], root: Path) -> str:
         except (UnusableArchive, OSError) as error:
             action = "The archive can't be unpacked" if is_archive else "failed to read dockerfile"
             raise SwarmError(f"{action}: {error}") from None
-    return ""
+    return b""

@@ -15,6 +15,7 @@ from swarm.client.operations.images.builds import build_image
 from swarm.client.registry_logins import RegistryLogins
 from swarm.model.images.login import Login
 from tests.support.builds.repositories import LOGIN, commit_files, run_git, serve_folder
+from tests.support.hostile.saved_files import SAVE_BY_NAME
 from tests.support.needs import needs
 
 
@@ -78,6 +79,37 @@ def test_a_dockerfile_from_stdin(folder, sent, swarmctl, monkeypatch):
     )
     assert (done.code, done.out, done.err) == (0, "sha256:1\n", "")
     assert sent == {"dockerfile": b"FROM scratch\nCOPY a /\n", "a": b"a"}
+
+
+@pytest.mark.parametrize("way", SAVE_BY_NAME)
+def test_files_build_the_same_however_they_are_saved(client, sent, folder, way):
+    (folder / "Dockerfile").write_bytes(SAVE_BY_NAME[way]("FROM a\nCOPY . /\n"))
+    (folder / ".dockerignore").write_bytes(SAVE_BY_NAME[way](".*\nDockerfile\n"))
+    (folder / ".env").write_text("secret")
+    build_image(client, api.BuildSettings(), folder)
+    assert sent == {"dockerfile": b"FROM a\nCOPY . /\n"}
+
+
+@pytest.mark.parametrize("words", [["-"], ["-f", "-", "."]])
+def test_dockerfile_from_stdin_may_be_in_utf_16(sent, swarmctl, folder, monkeypatch, words):
+    monkeypatch.chdir(folder)
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO("FROM a\n".encode("utf-16"))))
+    assert swarmctl("build", *words).code == 0
+    assert sent == {"dockerfile": b"FROM a\n"}
+
+
+@pytest.mark.parametrize("name", ["Dockerfile", ".dockerignore", "Dockerfile.dockerignore"])
+def test_undecodable_file_stops_the_build(client, folder, name):
+    (folder / "Dockerfile").write_text("FROM a\n")
+    (folder / name).write_bytes("FROM a\n".encode("utf-16-le"))
+    with pytest.raises(SwarmError, match=f"/{name}:1: .* Save the file as UTF-8"):
+        build_image(client, api.BuildSettings(), folder)
+
+
+def test_unreadable_ignore_file_stops_the_build(client, folder):
+    (folder / ".dockerignore").mkdir()
+    with pytest.raises(SwarmError, match=r"cannot read .*\.dockerignore: Is a directory"):
+        build_image(client, api.BuildSettings(), folder, inline="FROM a")
 
 
 def test_dockerfile_may_be_named_in_lowercase(client, sent, folder):

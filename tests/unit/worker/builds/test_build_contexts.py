@@ -145,3 +145,18 @@ async def test_node_matches_no_patterns_of_a_dockerfile(tmp_path):
     sent, listing = asyncio.Queue[BuildkitPacket](), api.ContextQuery.Listing(paths=["*a*a*b"])
     await write_folder(tmp_path, {"aaa": ""}).transfer(listing, cooperative_iter(()), sent.put)
     assert sent.get_nowait().entry.path == b"aaa"
+
+
+@pytest.mark.parametrize("content", [".env\n".encode("utf-16"), "für\n".encode("latin-1")])
+def test_ignore_file_that_a_client_misreads_is_refused(context, content):
+    archive = context(member("Dockerfile"), member("./.dockerignore", content=content))
+    with pytest.raises(RuntimeRefused, match=r"\.dockerignore:1: .* Save the file as UTF-8"):
+        unpack_context(archive, api.BuildSettings())
+
+
+def test_byte_order_mark_is_refused_only_if_misread(context, tmp_path):
+    files = [member("Dockerfile"), member(".dockerignore", content="*\n".encode("utf-8-sig"))]
+    unpack_context(context(*files), api.BuildSettings())
+    archive = context(*files, member(".env")).rename(tmp_path / "misread.tar")
+    with pytest.raises(RuntimeRefused, match=r"sent '\.env', .* without a byte order mark"):
+        unpack_context(archive, api.BuildSettings())
