@@ -57,7 +57,9 @@ verify_wheel() {
 
 # This is the check of swarm/node/state_format.py. It must run while the old swarmd is still installed.
 refuse_older_state() {
-    state_dir=$(sed -n "s/^ *state[-_]dir *= *[\"']\([^\"']*\).*/\1/p" "$root/etc/swarm/swarmd.toml" 2>/dev/null || true)
+    # swarmd also reads a file that has a byte order mark, or is in UTF-16.
+    state_dir=$(tr -d '\000' 2>/dev/null <"$root/etc/swarm/swarmd.toml" |
+        LC_ALL=C sed -n "s/^[^#a-z]*state[-_]dir *= *[\"']\([^\"']*\).*/\1/p")
     state_dir=$root${state_dir:-/var/lib/swarm}
     [ -e "$state_dir/lock" ] || [ -e "$state_dir/node.json" ] || return 0
     [ -e "$state_dir/format-2" ] || fail "$state_dir has the state of an older release, which this version can't read. \
@@ -229,7 +231,7 @@ write_files() {
     folder /var/lib/swarm 700
     # Never overwrite the configuration, because the administrator may have edited it.
     [ -e "$root/etc/swarm/swarmd.toml" ] || put /etc/swarm/swarmd.toml 0644 <"$here/swarmd.toml"
-    if [ -n "$allow" ] && ! grep -q '^ *allow *=' "$root/etc/swarm/swarmd.toml"; then
+    if [ -n "$allow" ] && ! LC_ALL=C grep -q '^[^#a-z]*allow *=' "$root/etc/swarm/swarmd.toml"; then
         printf '\nallow = "%s"\n' "$allow" >>"$root/etc/swarm/swarmd.toml"
         note_change
     fi

@@ -36,7 +36,9 @@ while [ $# -gt 0 ]; do
 done
 root=${root%/}
 [ -n "$root" ] || [ "$(id -u)" = 0 ] || fail "Run this as root."
-state_dir=$(sed -n "s/^ *state[-_]dir *= *[\"']\([^\"']*\).*/\1/p" "$root/etc/swarm/swarmd.toml" 2>/dev/null || true)
+# swarmd also reads a file that has a byte order mark, or is in UTF-16.
+state_dir=$(tr -d '\000' 2>/dev/null <"$root/etc/swarm/swarmd.toml" |
+    LC_ALL=C sed -n "s/^[^#a-z]*state[-_]dir *= *[\"']\([^\"']*\).*/\1/p")
 state_dir=${state_dir:-/var/lib/swarm}
 
 leave() {

@@ -17,7 +17,7 @@ def describe_resources(
 ) -> api.Resources:
     """Return the resources that the node offers. An amount of 0 means all that the machine has."""
     return api.Resources(
-        nano_cpus=int((cpus or os.cpu_count() or 1) * NANO_CPUS),
+        nano_cpus=round((cpus or os.cpu_count() or 1) * NANO_CPUS),
         memory_bytes=memory_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         generic=generic,
     )

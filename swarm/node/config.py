@@ -5,11 +5,13 @@ the flags' names (`listen-addr = "10.0.0.1"`, `label = ["zone=a"]`). The variabl
 SWARMD_LISTEN_ADDR.
 """
 
+import json
 import os
 import re
 import socket
 import tomllib
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any, cast
@@ -22,6 +24,8 @@ from swarm.model.networks.networks import JOIN_PORT, partition_host_port
 from swarm.model.nodes.generic_resources import parse_generic_resources
 from swarm.model.nodes.host_access import parse_allowed
 from swarm.model.nodes.runtimes import RUNTIMES
+from swarm.model.quantities import INT64_MAX, NANO_CPUS
+from swarm.model.text_files import NotTextError, check_text, decode_commented
 from swarm.node.addresses import split_host_port
 from swarm.node.errors import AddressError
 from swarm.security.redaction import redact_tokens
@@ -29,6 +33,11 @@ from swarm.security.redaction import redact_tokens
 _HOSTNAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 # These settings take several values, which are separated by commas in environment variables.
 _LISTS = ("label", "allow", "node_generic_resource", "insecure_registry")
+_PATHS = ("state_dir", "socket", "docker_socket", "localhost_lock")
+# An empty value turns the other settings off. For these, it comes from an unset shell variable.
+_NEVER_EMPTY = ("state_dir", "socket", "listen_addr", "hostname")
+# No path and no message can hold a NUL, or a byte of a flag or a variable that isn't UTF-8.
+_NOT_TEXT = re.compile("[\0\ud800-\udfff]")
 # SIGHUP can change only these settings. The others need a restart.
 _CHANGEABLE = (
     "label",
@@ -130,51 +139,67 @@ def load_config(flags: Mapping[str, Any], environment: Mapping[str, str]) -> Nod
     """Merge flags, environment and configuration file. Raise ConfigError for a bad setting."""
     names = {f.name for f in fields(NodeConfig)}
     values: dict[str, Any] = {}
+    if flags.get("config") == "":
+        raise ConfigError("--config is empty. Name a file, or leave the flag out.")
     path = flags.get("config") or environment.get("SWARMD_CONFIG")
     if path:
         values |= _read_file(Path(path), names)
     for name in names:
         text = environment.get(f"SWARMD_{name.upper()}")
         if text is not None:
-            values[name] = text.split(",") if name in _LISTS else text
+            items = [item.strip() for item in text.split(",") if item.strip()]
+            values[name] = items if name in _LISTS else text
     values |= {name: value for name, value in flags.items() if name in names}
     return _validate_settings(values)
 
 
 def _read_file(path: Path, names: set[str]) -> dict[str, Any]:
     try:
-        content = tomllib.loads(path.read_text("utf-8"))
+        content = _parse_toml(path.read_bytes(), str(path))
     except FileNotFoundError:
         raise ConfigError(f"the configuration file {path} doesn't exist") from None
-    except UnicodeDecodeError as error:
-        raise ConfigError(f"{path} is not valid UTF-8 (at byte {error.start})") from None
-    except tomllib.TOMLDecodeError as error:
+    except NotTextError as error:
+        raise ConfigError(str(error)) from None
+    except ValueError as error:
         raise ConfigError(f"{path}: {error}") from None
-    values = {key.replace("-", "_"): value for key, value in content.items()}
-    unknown = sorted(set(values) - names)
-    if unknown:
-        raise ConfigError(f"{path}: unknown setting '{unknown[0].replace('_', '-')}'")
+    except RecursionError:
+        raise ConfigError(f"{path}: a value is nested too deep") from None
+    values: dict[str, Any] = {}
+    for key, value in content.items():
+        name = key.replace("-", "_")
+        if name not in names:
+            raise ConfigError(f"{path}: unknown setting '{_flag_name(name)}'")
+        if name in values:
+            raise ConfigError(f"{path}: {_flag_name(name)} is set twice. Remove one line.")
+        values[name] = value
     return values
 
 
+def _parse_toml(content: bytes, name: str) -> dict[str, Any]:
+    """Parse a file whose comments may be in any encoding."""
+    text = decode_commented(content, name)
+    # This also skips the end of a string with a "#", which `_check_text` reads later.
+    check_text(re.sub("#.*", "", text), name)
+    return tomllib.loads(text)
+
+
 def _validate_settings(values: dict[str, Any]) -> NodeConfig:
-    runtime = str(values.get("runtime", "auto"))
+    runtime = _read_text(values, "runtime", "auto")
     if runtime not in RUNTIMES:
         raise ConfigError(f"unknown runtime '{runtime}'. Use one of {', '.join(RUNTIMES)}.")
-    level = str(values.get("log_level", "info"))
+    level = _read_text(values, "log_level", "info")
     if level not in ("debug", "info", "warning", "error"):
         raise ConfigError(f"unknown log-level '{level}'. Use debug, info, warning or error.")
     election = _read_int(values, "election_ticks", 7)
     heartbeat = _read_int(values, "heartbeat_ticks", 1)
     if not 1 <= heartbeat < election:
         raise ConfigError("heartbeat-ticks must be at least 1 and below election-ticks")
-    clean_above = _read_int(values, "clean_disk_above", _CLEAN_DISK_ABOVE)
-    if not 0 <= clean_above <= 100:
-        raise ConfigError("clean-disk-above must be a percentage from 0 to 100")
+    percentage = "a whole percentage from 0 to 100, such as 80. Use 100 to turn cleaning off"
+    clean_above = _read_int(values, "clean_disk_above", _CLEAN_DISK_ABOVE, 100, percentage)
     pool_free_bytes = _read_int(values, "pool_free_bytes", POOL_FREE_BYTES_DEFAULT)
     if pool_free_bytes and pool_free_bytes < POOL_FREE_BYTES_MIN:
         raise ConfigError(f"pool-free-bytes must be 0, or at least {POOL_FREE_BYTES_MIN}")
-    hostname = str(values.get("hostname") or "")
+    hostname = _read_text(values, "hostname")
     if hostname and not _HOSTNAME.fullmatch(hostname):
         raise ConfigError(
             f"invalid hostname {hostname!r}. Use 1 to 64 letters, digits, '.', '-' and '_', "
@@ -191,43 +216,43 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         raise ConfigError(f"node-generic-resource: {error}") from None
     for name in (field.name for field in fields(NodeConfig) if field.name.endswith("_addr")):
         try:
-            split_host_port(str(values.get(name) or ""), JOIN_PORT)
+            split_host_port(_read_text(values, name), JOIN_PORT)
         except AddressError as error:
             raise ConfigError(f"{_flag_name(name)}: {error}") from None
-    registry_addr = str(values.get("registry_addr") or "")
+    registry_addr = _read_text(values, "registry_addr")
     if partition_host_port(registry_addr)[1]:
         raise ConfigError("registry-addr takes no port. Write an address such as 0.0.0.0.")
     return NodeConfig(
-        state_dir=Path(str(values.get("state_dir") or default_state_dir())).absolute(),
-        socket=Path(str(values.get("socket") or default_socket())).absolute(),
-        docker_socket=str(values.get("docker_socket") or ""),
-        group=str(values.get("group") or ""),
-        listen_addr=str(values.get("listen_addr") or "0.0.0.0:2377"),
-        advertise_addr=str(values.get("advertise_addr") or ""),
-        data_path_addr=str(values.get("data_path_addr") or ""),
-        metrics_addr=str(values.get("metrics_addr") or ""),
+        state_dir=Path(_read_text(values, "state_dir") or default_state_dir()).absolute(),
+        socket=Path(_read_text(values, "socket") or default_socket()).absolute(),
+        docker_socket=_read_text(values, "docker_socket"),
+        group=_read_text(values, "group"),
+        listen_addr=_read_text(values, "listen_addr", "0.0.0.0:2377"),
+        advertise_addr=_read_text(values, "advertise_addr"),
+        data_path_addr=_read_text(values, "data_path_addr"),
+        metrics_addr=_read_text(values, "metrics_addr"),
         registry_addr=partition_host_port(registry_addr)[0],
         hostname=hostname or socket.gethostname(),
-        hardware_id=str(values.get("hardware_id") or ""),
+        hardware_id=_read_text(values, "hardware_id"),
         runtime=runtime,
         label=labels,
         log_level=level,
         election_ticks=election,
         heartbeat_ticks=heartbeat,
-        cpus=_not_negative(values, "cpus", float),
-        memory_bytes=int(_not_negative(values, "memory_bytes", int)),
+        cpus=_read_cpus(values),
+        memory_bytes=_read_int(values, "memory_bytes", 0),
         node_generic_resource=generic,
         allow=_read_allowed(values),
         clean_disk_above=clean_above,
         pool_free_bytes=pool_free_bytes,
         insecure_registry=_read_insecure(values),
-        localhost_lock=str(values.get("localhost_lock") or ""),
+        localhost_lock=_read_text(values, "localhost_lock"),
     )
 
 
 def _read_allowed(values: Mapping[str, Any]) -> tuple[str, ...]:
-    given = values.get("allow")
-    texts = (given,) if isinstance(given, str) else _read_list(values, "allow", '"KIND"')
+    is_text = isinstance(values.get("allow"), str)
+    texts = (_read_text(values, "allow"),) if is_text else _read_list(values, "allow", '"KIND"')
     try:
         return tuple(parse_allowed(texts))
     except ValueError as error:
@@ -242,29 +267,65 @@ def _read_insecure(values: Mapping[str, Any]) -> tuple[str, ...]:
         raise ConfigError(f"insecure-registry: {error}") from None
 
 
-def _read_int(values: Mapping[str, Any], name: str, default: int) -> int:
-    try:
-        return int(values.get(name, default))
-    except (TypeError, ValueError):
-        raise ConfigError(f"{_flag_name(name)} '{values[name]}' is not a whole number") from None
+def _read_text(values: Mapping[str, Any], name: str, default: str = "") -> str:
+    if name not in values:
+        return default
+    text = values[name]
+    if not isinstance(text, str):
+        raise _wrong_value(name, text, "a text in quotes")
+    if not text.strip() and name in _NEVER_EMPTY:
+        raise ConfigError(f"{_flag_name(name)} is empty. Give it a value, or leave it out.")
+    if name in _PATHS and text.startswith(("~", "$")):
+        raise _wrong_value(name, text, f"a full path. Only a shell expands {text[0]}")
+    return _check_text(name, text)
 
 
-def _not_negative(values: Mapping[str, Any], name: str, kind: type[int] | type[float]) -> float:
-    """Read a setting that must be a non-negative number. Return 0 if it is unset."""
-    try:
-        number = kind(values.get(name) or 0)
-        if 0 <= number < float("inf"):
-            return number
-    except (TypeError, ValueError):
-        pass
-    raise ConfigError(f"{_flag_name(name)} '{values[name]}' is not a number above 0")
+def _read_int(
+    values: Mapping[str, Any],
+    name: str,
+    default: int,
+    largest: int = INT64_MAX,
+    wanted: str = "a whole number without a sign or a unit",
+) -> int:
+    given = values.get(name, default)
+    # A size may be written as 4e9. For a percentage, 1.0 could mean 1 or 100.
+    is_exact = isinstance(given, float) and given.is_integer() and name.endswith("_bytes")
+    with suppress(ValueError):
+        if (is_exact or type(given) in (int, str)) and 0 <= int(given) <= largest:
+            return int(given)
+    raise _wrong_value(name, given, wanted)
+
+
+def _read_cpus(values: Mapping[str, Any]) -> float:
+    given = values.get("cpus", 0)
+    with suppress(ValueError, OverflowError):
+        if type(given) in (int, float, str):
+            cpus = float(given)
+            # The node reports nano-CPUs, and 0 of them would stand for all.
+            if cpus == 0 or 1 <= cpus * NANO_CPUS <= INT64_MAX:
+                return cpus
+    raise _wrong_value("cpus", given, "a number of CPUs, such as 2 or 0.5")
 
 
 def _read_list(values: Mapping[str, Any], name: str, form: str = '"KEY=VALUE"') -> tuple[str, ...]:
     given = values.get(name, ())
-    if isinstance(given, str) or not isinstance(given, Sequence):
-        raise ConfigError(f"{_flag_name(name)} must be a list of {form}")
-    return tuple(str(text) for text in cast("Sequence[object]", given))
+    if isinstance(given, list | tuple):
+        items = cast("Sequence[Any]", given)
+        if all(isinstance(item, str) for item in items):
+            return tuple(_check_text(name, item) for item in items)
+    raise _wrong_value(name, values[name], f"a list of {form}")
+
+
+def _check_text(name: str, text: str) -> str:
+    if _NOT_TEXT.search(text):
+        raise _wrong_value(name, text, "UTF-8 text")
+    return text
+
+
+def _wrong_value(name: str, value: object, wanted: str) -> ConfigError:
+    # Redact before cutting, because a part of a token wouldn't be recognised.
+    shown = redact_tokens(json.dumps(value, default=str))
+    return ConfigError(f"{_flag_name(name)} is {shown:.100}, but must be {wanted}.")
 
 
 @dataclass(frozen=True, slots=True)

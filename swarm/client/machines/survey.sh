@@ -6,7 +6,10 @@ set +e
 exec 2>/dev/null 9<&-
 
 has() { command -v "$1" >/dev/null; }
-read_setting() { sed -n "s/^ *$1 *= *[\"']\([^\"']*\).*/\1/p" /etc/swarm/swarmd.toml | grep .; }
+# swarmd also reads a file that has a byte order mark, or is in UTF-16.
+read_setting() {
+    tr -d '\000' </etc/swarm/swarmd.toml | LC_ALL=C sed -n "s/^[^#a-z]*$1 *= *[\"']\([^\"']*\).*/\1/p" | grep .
+}
 read_state() { sed -n "s/^ *\"$1\": \"\(.*\)\",*$/\1/p" "$state_dir/node.json" | grep .; }
 
 can_install_python() {

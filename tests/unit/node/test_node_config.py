@@ -3,12 +3,14 @@
 import subprocess
 import sys
 import tempfile
+from dataclasses import fields
 from pathlib import Path
 
 import pytest
 
-from swarm.node.config import ConfigError, load_config
+from swarm.node.config import ConfigError, NodeConfig, load_config
 from swarm.security.tokens import generate_token
+from tests.support.hostile.saved_files import SAVE_BY_NAME
 from tests.support.waiting import WAIT_S
 
 
@@ -47,11 +49,75 @@ def test_an_unknown_setting_in_the_file_is_an_error(tmp_path: Path) -> None:
         load_config({"config": str(file)}, {})
 
 
-def test_file_with_wrong_encoding_is_reported(tmp_path: Path) -> None:
-    file = tmp_path / "swarmd.toml"
-    file.write_bytes('# café\nhostname = "a"\n'.encode("latin-1"))
-    with pytest.raises(ConfigError, match=r"swarmd\.toml is not valid UTF-8 \(at byte 5\)"):
-        load_config({"config": str(file)}, {})
+def load_file(folder: Path, content: bytes) -> NodeConfig:
+    (folder / "swarmd.toml").write_bytes(content)
+    return load_config({"config": str(folder / "swarmd.toml")}, {})
+
+
+@pytest.mark.parametrize("way", SAVE_BY_NAME)
+def test_settings_are_the_same_however_the_file_is_saved(tmp_path: Path, way: str) -> None:
+    config = load_file(tmp_path, SAVE_BY_NAME[way]('label = ["a=café"]\ncpus = 2\n'))
+    assert (config.labels, config.cpus) == ({"a": "café"}, 2)
+
+
+def test_only_a_comment_may_be_in_latin_1(tmp_path: Path) -> None:
+    assert load_file(tmp_path, b'# caf\xe9\nhostname = "a" # \xe9\n').hostname == "a"
+    with pytest.raises(ConfigError, match=r"swarmd\.toml:2: .* Save the file as UTF-8"):
+        load_file(tmp_path, b'\nlabel = ["a=caf\xe9"]\n')
+    with pytest.raises(ConfigError, match=r"label is .* must be UTF-8 text"):
+        load_file(tmp_path, b'label = ["a=#\xe9"]\n')
+
+
+@pytest.mark.parametrize("value", ["false", "true", "[1]", "{a = 1}", "2027-01-01", "-1", "nan"])
+def test_no_setting_takes_a_value_of_another_type(tmp_path: Path, value: str) -> None:
+    for name in (field.name.replace("_", "-") for field in fields(NodeConfig)):
+        with pytest.raises(ConfigError, match=f"^{name} is .*, but must be"):
+            load_file(tmp_path, f"{name} = {value}".encode())
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        ("clean-disk-above = 0.8", "such as 80. Use 100 to turn cleaning off"),
+        ("clean-disk-above = 1.0", "whole percentage"),
+        ("election-ticks = 7.9", "whole number"),
+        ("pool-free-bytes = 0.5", "whole number"),
+        ("memory-bytes = '4g'", "without a sign or a unit"),
+        ("memory-bytes = 1e30", "whole number"),
+        ("cpus = 1e-12", "number of CPUs"),
+        ("cpus = ''", "number of CPUs"),
+        ("hostname = 0x10", "text in quotes"),
+        ("state-dir = '~/swarm'", "full path"),
+        ("docker-socket = '$HOME/docker.sock'", "full path"),
+        ("listen-addr = ''", "is empty"),
+        ("label = 'a=1'", "a list"),
+        ("log-level = 'info'\nlog_level = 'debug'", "set twice"),
+        pytest.param("label = " + "[" * 2000, "nested", id="deep"),
+    ],
+)
+def test_setting_is_never_rounded_into_another(tmp_path: Path, line: str, said: str) -> None:
+    with pytest.raises(ConfigError, match=said):
+        load_file(tmp_path, line.encode())
+
+
+def test_exact_numbers_may_have_other_forms(tmp_path: Path) -> None:
+    config = load_file(tmp_path, b"memory-bytes = 4e9\nclean-disk-above = '0'\ncpus = '0.5'")
+    assert (config.memory_bytes, config.clean_disk_above, config.cpus) == (4 * 10**9, 0, 0.5)
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("state_dir", ""), ("socket", "~/a"), ("clean_disk_above", "0.8"), ("group", "f\udcfcr")],
+)
+def test_flags_and_variables_are_checked_like_the_file(name: str, text: str) -> None:
+    for flags, environment in (({name: text}, {}), ({}, {f"SWARMD_{name.upper()}": text})):
+        with pytest.raises(ConfigError, match=f"^{name.replace('_', '-')} is "):
+            load_config(flags, environment)
+
+
+def test_list_in_a_variable_may_have_spaces_or_be_empty() -> None:
+    assert load_config({}, {"SWARMD_LABEL": "a=1, b=2"}).labels == {"a": "1", "b": "2"}
+    assert load_config({}, {"SWARMD_LABEL": ""}).labels == {}
 
 
 def test_state_folder_conflict_gets_a_one_line_error() -> None:
@@ -78,7 +144,7 @@ def test_state_folder_conflict_gets_a_one_line_error() -> None:
             ["--runtime", "lxc"],
             "unknown runtime 'lxc'. Use one of auto, docker, oci, demo, process.",
         ),
-        (["--cpus", "-1"], "cpus '-1.0' is not a number above 0"),
+        (["--cpus", "-1"], "cpus is -1.0, but must be a number of CPUs"),
         (["--advertise-addr", "host:0"], "advertise-addr"),
         (["--config", "/nowhere.toml"], "/nowhere.toml"),
     ],
