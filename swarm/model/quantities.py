@@ -23,7 +23,11 @@ def parse_bytes(text: str) -> int:
         raise ValueError(f"invalid size: '{text}'")
     number, prefix = match[1], (match[2] or "").lower()
     scale = 1024 ** (_SIZE_PREFIXES.index(prefix) + 1) if prefix else 1
-    size = int(Fraction(number) * scale)
+    exact = Fraction(number) * scale
+    if 0 < exact < 1:
+        # It would become 0, which often means "no limit".
+        raise ValueError(f"invalid size: '{text}' is less than a byte. Add a unit, as in 0.5g")
+    size = int(exact)
     if size > INT64_MAX:
         raise ValueError(f"invalid size: '{text}'")
     return size
@@ -41,7 +45,7 @@ def human_size(size: float, digits: int = 4) -> str:
 
 def quota_to_nano_cpus(quota_us: int, period_us: int) -> int:
     """Convert a CPU quota. A quota of 0 or -1 means no limit, and a period of 0 means 100 ms."""
-    return max(quota_us, 0) * NANO_CPUS // (period_us or 100_000)
+    return max(quota_us * NANO_CPUS // (period_us or 100_000), 1) if quota_us > 0 else 0
 
 
 def parse_cpus(text: str) -> int:

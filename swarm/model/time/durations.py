@@ -21,7 +21,7 @@ _DURATION_UNITS = {
     "m": NS_PER_MINUTE,
     "h": NS_PER_HOUR,
 }
-_DURATION_PART = r"([0-9]*)(\.[0-9]*)?([^0-9.]*)"
+_DURATION_PART = re.compile(r"(?=.)([0-9]*)(\.[0-9]*)?([^0-9.]*)", re.DOTALL)
 
 
 def parse_duration(text: str) -> int:
@@ -37,9 +37,7 @@ def parse_duration(text: str) -> int:
     if not rest:
         raise ValueError(invalid)
     total = 0
-    while rest:
-        part = re.match(_DURATION_PART, rest)
-        assert part is not None, "the pattern matches the empty text"
+    for part in _DURATION_PART.finditer(rest):
         whole, fraction, unit = part[1], part[2] or "", part[3]
         if (not whole and not fraction[1:]) or len(whole) > LONGEST_NUMBER:
             raise ValueError(invalid)
@@ -53,7 +51,9 @@ def parse_duration(text: str) -> int:
         total += int(digits or "0") * scale // 10 ** len(digits)
         if total > INT64_MAX:
             raise ValueError(invalid)
-        rest = rest[part.end() :]
+    if not total and re.search("[1-9]", rest):
+        # Go returns 0, which often means "no limit" or "the default".
+        raise ValueError(f"{invalid}: it is shorter than a nanosecond")
     return sign * total
 
 

@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.model.quantities import bytes_size, format_cpus, human_size, parse_bytes, parse_cpus
+from swarm.model.quantities import (
+    bytes_size,
+    format_cpus,
+    human_size,
+    parse_bytes,
+    parse_cpus,
+    quota_to_nano_cpus,
+)
 
 
 @pytest.mark.parametrize(
@@ -68,3 +75,10 @@ def test_bad_cpus(text: str, message: str) -> None:
     with pytest.raises(ValueError) as caught:
         parse_cpus(text)
     assert str(caught.value) == message
+
+
+def test_tiny_limit_never_becomes_no_limit() -> None:
+    with pytest.raises(ValueError, match="less than a byte"):
+        parse_bytes("0.5")
+    assert parse_bytes("0.0g") == 0
+    assert [quota_to_nano_cpus(quota, 10**10) for quota in (1, 0, -1)] == [1, 0, 0]

@@ -84,3 +84,9 @@ def test_a_formatted_duration_reads_back(duration_ns: int) -> None:
 )
 def test_human_durations(seconds: float, words: str) -> None:
     assert human_duration(int(seconds * SECOND)) == words
+
+
+def test_tiny_duration_never_becomes_zero() -> None:
+    with pytest.raises(ValueError, match="shorter than a nanosecond"):
+        parse_duration("0.5ns")
+    assert parse_duration("0.0s0m") == 0
