@@ -228,10 +228,9 @@ async def _skopeo_copy(
 @contextmanager
 def _auth_file(logins: Mapping[str, Login]) -> Generator[str]:
     """Yield the path of a credentials file for skopeo, which exists only in memory."""
+    # skopeo skips an entry whose `auth` has no colon, even if it has a token (containers/image).
     auths = {
-        registry: {"identitytoken": login.identity_token}
-        if login.identity_token
-        else {"auth": login.to_basic()}
+        registry: {"auth": login.to_basic(), "identitytoken": login.identity_token}
         for registry, login in logins.items()
     }
     descriptor = memfd_create("registry-logins")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 from pathlib import Path
 
@@ -11,8 +12,9 @@ import pytest
 from swarm import api
 from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import Layout
+from swarm.model.images.login import Login
 from swarm.worker.images import registry
-from swarm.worker.images.registry import pull, pull_error
+from swarm.worker.images.registry import _auth_file, pull, pull_error
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
 from tests.support.fakes.runtime import FakeRuntime
@@ -82,3 +84,9 @@ async def test_pull_that_fills_disk_is_aborted_and_cleaned_up(
         with pytest.raises(RuntimeFailed, match="doesn't fit on this node's disk"):
             await pull(FakeRuntime(), store, request, InsecureRegistries(), [])
     assert not any(folder.rglob("blob"))
+
+
+def test_identity_token_comes_with_the_auth_that_skopeo_needs() -> None:
+    with _auth_file({"nas": Login(identity_token="refresh")}) as path:
+        auths = json.loads(Path(path).read_bytes())["auths"]
+    assert auths == {"nas": {"auth": "Og==", "identitytoken": "refresh"}}
