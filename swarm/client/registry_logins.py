@@ -15,6 +15,7 @@ from swarm.client.errors import SwarmError
 from swarm.host.whole_files import open_atomic
 from swarm.model.images.login import Login
 from swarm.model.images.reference import parse, server_of
+from swarm.model.text_files import NotTextError, decode_text
 
 _HELPER_TIMEOUT_S = 60.0
 # Credential helpers use this username when the secret is an identity token.
@@ -82,10 +83,13 @@ class RegistryLogins:
 
     def _read_config(self) -> dict[str, Any]:
         try:
-            content = json.loads(self.path.read_text())
+            text = decode_text(self.path.read_bytes(), str(self.path))
+            content = json.loads(text.strip() or "{}")
         except FileNotFoundError:
             return {}
-        except (OSError, ValueError) as error:
+        except NotTextError as error:
+            raise SwarmError(f"cannot read Docker's configuration {error}") from None
+        except (OSError, ValueError, RecursionError) as error:
             reason = error.strerror if isinstance(error, OSError) else "it is not valid JSON"
             raise SwarmError(f"cannot read Docker's configuration {self.path}: {reason}") from None
         if not isinstance(content, dict):
@@ -109,7 +113,7 @@ class RegistryLogins:
         if said is None:
             return None
         try:
-            found = json.loads(said)
+            found = json.loads(decode_text(said, helper))
             username, secret = str(found["Username"]), str(found["Secret"])
         except (ValueError, KeyError, TypeError):
             raise SwarmError(f"docker-credential-{helper} returned no login.") from None
@@ -117,7 +121,7 @@ class RegistryLogins:
             return Login(identity_token=secret)
         return Login(username, secret)
 
-    def _run_helper(self, helper: str, verb: str, given: str) -> str | None:
+    def _run_helper(self, helper: str, verb: str, given: str) -> bytes | None:
         """Run a credential helper and return its output, or None if it found no credentials."""
         import shutil
         import subprocess
@@ -129,9 +133,8 @@ class RegistryLogins:
         try:
             done = subprocess.run(
                 [program, verb],
-                input=given,
+                input=given.encode(),
                 capture_output=True,
-                text=True,
                 timeout=_HELPER_TIMEOUT_S,
                 env=dict(self._environment),
                 check=False,
@@ -140,7 +143,7 @@ class RegistryLogins:
             raise SwarmError(f"{name} {verb} doesn't start or doesn't end.") from None
         if done.returncode == 0:
             return done.stdout
-        if "credentials not found" in done.stdout:
+        if b"credentials not found" in done.stdout:
             return None
         # Don't show the helper's output, because it may contain the password.
         raise SwarmError(
