@@ -20,8 +20,6 @@ _ANSWER_TIMEOUT_S = 20
 _ERROR_LENGTH_MAX = 300
 # Shorter parts of a URL are no secrets, and would match ordinary words.
 _SECRET_LENGTH_MIN = 4
-# apprise may add this many characters when it puts the title into the body.
-_TITLE_MARKUP_LENGTH = 10
 _UNKNOWN_URL = (
     "The library apprise doesn't understand this URL. For a plain webhook, replace https:// with "
     "jsons://, or http:// with json://. docs/how-to/monitor.md has more examples."
@@ -80,6 +78,8 @@ class _BriefFormatter(logging.Formatter):
 def _main() -> int:
     import apprise
 
+    from swarm.manager.alerts.message_text import prepare_body
+
     url, title, body, kind = json.load(sys.stdin)
     # A redirect turns a POST into a GET, which succeeds without the message.
     service = apprise.Apprise.instantiate(url, apprise.AppriseAsset(http_redirects=False))
@@ -91,13 +91,16 @@ def _main() -> int:
     handler = logging.StreamHandler(warnings)
     handler.setFormatter(_BriefFormatter())
     logging.basicConfig(handlers=[handler], level=logging.WARNING)
-    if service.overflow_mode == apprise.OverflowMode.UPSTREAM:
-        # A receiver would refuse a long message at every attempt. Some count the title too.
-        body = body[: service.body_maxlen - len(title) - _TITLE_MARKUP_LENGTH]
+    if not body:
+        return 0
+    body = prepare_body(service, title, body)
+    if service.overflow_mode != apprise.OverflowMode.SPLIT:
+        # The body fits. apprise must neither cut it again nor attach it, which ntfy may refuse.
+        service.overflow_mode = apprise.OverflowMode.UPSTREAM
     channel = apprise.Apprise(service)
     # The time counts from here, because the imports can take longer on a slow machine.
     signal.alarm(_ANSWER_TIMEOUT_S)
-    if not body or channel.notify(body, title, kind, body_format=apprise.NotifyFormat.TEXT):
+    if channel.notify(body, title, kind, body_format=apprise.NotifyFormat.TEXT):
         return 0
     sys.stdout.write(hide_url(" ".join(warnings.getvalue().split()), url)[:_ERROR_LENGTH_MAX])
     return 1
