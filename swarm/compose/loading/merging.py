@@ -99,7 +99,7 @@ def _merge_nodes(base: Node, over: Node, path: _Path) -> Node:
     # The schema sees only the result, so it would miss a mistake in the earlier file.
     raise ComposeError(
         over.place,
-        f"{'.'.join(path)} is {_SHAPES[type(over)]} here, but {_SHAPES[type(base)]} in "
+        f"{path[-1]} is {_SHAPES[type(over)]} here, but {_SHAPES[type(base)]} in "
         f"{base.place}. Correct one of them.",
     )
 

@@ -22,6 +22,12 @@ class FolderError(ComposeError):
     """A file's path leads to a folder."""
 
 
+_ERROR_BY_CAUSE: dict[type[OSError], type[ComposeError]] = {
+    FileNotFoundError: MissingFileError,
+    IsADirectoryError: FolderError,
+}
+
+
 class Files:
     """Reads a project's files through `read`, which returns bytes or raises OSError.
 
@@ -51,8 +57,7 @@ class Files:
         try:
             return self._read(path)
         except OSError as error:
-            kinds = {FileNotFoundError: MissingFileError, IsADirectoryError: FolderError}
-            kind = kinds.get(type(error), ComposeError)
+            kind = _ERROR_BY_CAUSE.get(type(error), ComposeError)
             reason = (error.strerror or str(error)).lower()
         except ValueError:
             # Python raises ValueError for impossible paths, such as one with a NUL byte.

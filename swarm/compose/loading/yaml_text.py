@@ -133,7 +133,7 @@ class _Reader:
     def _read_node(self, event: Any, depth: int) -> Node:
         place = Place(self._file, event.start_mark.line + 1)
         if isinstance(event, yaml.AliasEvent):
-            return self._follow_alias(event.anchor, place, depth)
+            return self._follow_alias(str(event.anchor), place, depth)
         check_depth(place, depth)
         self._budget.spend(place, 1)
         tag = event.tag or ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import os
 import shutil
 import subprocess
 import tarfile
@@ -14,7 +15,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from swarm import api
+from swarm.model.transfers import STATE_REPOSITORY
+from swarm.node.errors import NodeError
+from swarm.node.restoring import is_same_backup
 from swarm.worker.runtime.pauses import Pause, Pauses
+from swarm.worker.volumes.backups.state import with_state_key
 from swarm.worker.volumes.copying.passes import finish_pass, list_changes
 from swarm.worker.volumes.copying.snapshot import take_snapshot
 from swarm.worker.volumes.outcome import StepFailed
@@ -140,3 +146,18 @@ async def test_file_or_folder_comes_out_of_a_backup(volume: Path, tmp_path: Path
         assert await dump("../a b/") == {"a b": 0o1750, "a b/[file]": b"rows"}
         with pytest.raises(StepFailed, match=r"has no file or folder data/gone\. To list a"):
             await dump("gone")
+
+
+async def test_target_opens_if_its_password_began_with_a_bom(tmp_path: Path) -> None:
+    stored = with_state_key(api.Repository(name=STATE_REPOSITORY, password="\ufeffhorse"))
+    init = ["restic", "--no-cache", "--repo", tmp_path / STATE_REPOSITORY, "init"]
+    env = os.environ | {"RESTIC_PASSWORD": stored.password}
+    await asyncio.to_thread(subprocess.run, init, env=env, check=True, capture_output=True)
+
+    def look_up(password: str):
+        settings = api.RestoreSettings(location=str(tmp_path), passphrase=password)
+        return is_same_backup(settings, AsyncMock(), "none")
+
+    assert await look_up("horse") is False
+    with pytest.raises(NodeError, match="The password doesn't open"):
+        await look_up("donkey")

@@ -364,6 +364,14 @@ def test_credentials_are_kept_only_for_their_provider(managers, swarmctl):
     assert managers.read_mounted() == {}
 
 
+def test_credentials_are_read_like_an_env_file(managers):
+    text = "# Schlüssel\r\nexport auth_access_key=a # ours\r\nauth-access-secret='b$c\"'\r\n"
+    Path("file").write_bytes(text.encode("latin-1"))
+    managers.run(*HTTPS, "--yes", "DNS_PROVIDER=route53", "DNS_CREDENTIALS=file")
+    options = json.loads(managers.read_mounted()["DNS_CREDENTIALS"])
+    assert options == {"auth_access_key": "a", "auth_access_secret": 'b$c"'}
+
+
 @pytest.mark.parametrize(
     ("path", "text", "error"),
     [
@@ -371,6 +379,12 @@ def test_credentials_are_kept_only_for_their_provider(managers, swarmctl):
         ("file", "t0ken", "as in auth_access_key=VALUE, auth_access_secret=VALUE."),
         ("file", "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=t0ken", "as in auth_access_key="),
         ("file", "auth_access_key=a\nauth_access_secret=b\nt0ken", "one line for each option"),
+        ("file", "auth_access_key=a\nauth_access_secret=b$t0ken", "in single quotes"),
+        (
+            "file",
+            'auth_access_key=a\nauth_access_secret="b"t0ken"',
+            "Line 2: auth_access_secret has",
+        ),
     ],
 )
 def test_wrong_credentials_are_refused_and_not_quoted(managers, path, text, error):

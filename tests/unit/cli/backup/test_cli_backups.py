@@ -17,6 +17,7 @@ from swarm.client import Client, SwarmError
 from swarm.client.operations.data import backups
 from swarm.gateways.dashboard.methods import METHODS, Call
 from swarm.model.time.times import format_local_time
+from tests.support.hostile.saved_files import SAVE_BY_NAME
 
 TAKEN_AT_NS = time.time_ns() - 3 * 3600 * 10**9
 BACKUP, RESTORE = api.TRANSFER_KIND_BACKUP, api.TRANSFER_KIND_RESTORE
@@ -578,3 +579,31 @@ def test_dashboard_lists_snapshots_and_errors(answers, manager):
         (page,) = METHODS["Backups"](Call(client, {}, None, {"stack": "blog"}, None))
     rows = [(row["isSnapshot"], row["beforeRelease"]) for row in page["backups"]]
     assert (rows, page["errors"]) == ([(False, 0), (True, 3), (False, 0)], ["No answer."])
+
+
+def add_target(swarmctl, folder, keys, password):
+    (folder / "keys.env").write_bytes(keys)
+    (folder / "password").write_bytes(password)
+    files = (f"--env-file={folder}/keys.env", f"--password-file={folder}/password")
+    return swarmctl("backup", "target", "add", *files, "offsite", "s3:https://s3.example/b")
+
+
+@pytest.mark.parametrize("save", SAVE_BY_NAME.values(), ids=SAVE_BY_NAME)
+def test_keys_and_password_are_read_however_saved(answers, manager, swarmctl, tmp_path, save):
+    keys = "export AWS_ACCESS_KEY_ID=\"key\"\nAWS_SECRET_ACCESS_KEY='a$b' # ours\n"
+    add_target(swarmctl, tmp_path, save(keys), save(" größe und mehr\n"))
+    [request] = answers.requests["CreateBackupTarget"]
+    assert dict(request.environment) == {"AWS_ACCESS_KEY_ID": "key", "AWS_SECRET_ACCESS_KEY": "a$b"}
+    assert request.password == " größe und mehr"
+
+
+@pytest.mark.parametrize(
+    ("keys", "password", "said"),
+    [
+        (b"A=1\nKEY=a$hush", b"", "keys.env:2: KEY uses a variable that isn't set."),
+        (b"A=1", "hush größe".encode("latin-1"), "password:1: this isn't UTF-8 text."),
+    ],
+)
+def test_misread_key_or_password_is_refused(swarmctl, manager, tmp_path, keys, password, said):
+    done = add_target(swarmctl, tmp_path, keys, password)
+    assert (done.code, said in done.err, "hush" in done.err) == (1, True, False)

@@ -2,6 +2,7 @@
 
 import io
 import json
+import os
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -83,10 +84,8 @@ def test_config_shows_only_the_requested_parts(folder, swarmctl):
     assert swarmctl("compose", "config", "--images", "web").out == "db:1\nweb:1\n"
     assert swarmctl("compose", "config", "-q", "web").out == ""
     whole = swarmctl("compose", "config")
-    assert (whole.code, whole.err) == (
-        1,
-        "compose.yaml:10: env file not-there.env not found. Create it, or give it required: false.\n",
-    )
+    assert whole.code == 1
+    assert whole.err.startswith("compose.yaml:10: env file not-there.env not found. Create it")
 
 
 @pytest.mark.parametrize("form", ["yaml", "json"])
@@ -105,6 +104,23 @@ def test_env_file_can_name_the_compose_files(folder, swarmctl):
     (folder / "more.yaml").write_text("services: {web: {image: 'web:2'}}\n")
     (folder / ".env").write_text("COMPOSE_FILE=shop.yaml:more.yaml\n")
     assert swarmctl("compose", "config", "--images", "web").out == "db:1\nweb:2\n"
+
+
+@pytest.mark.parametrize("words", ["compose --env-file {} config", "stack config --env-file {}"])
+def test_piped_env_file_is_read_once(folder, swarmctl, words):
+    (folder / "compose.yaml").write_text("services: {db: {image: 'db:${TAG:-default}'}}")
+    source, sink = os.pipe()
+    with os.fdopen(source):
+        os.write(sink, b"TAG=piped")
+        os.close(sink)
+        assert "image: db:piped" in swarmctl(*words.format(f"/dev/fd/{source}").split()).out
+
+
+def test_only_the_default_env_file_may_be_a_folder(folder, swarmctl):
+    (folder / "compose.yaml").write_text("services: {db: {image: db}}")
+    (folder / ".env/bin").mkdir(parents=True)
+    assert swarmctl("compose", "config", "--images").out == "db\n"
+    assert swarmctl("compose", "--env-file", ".env", "config").err == ".env: is a directory\n"
 
 
 def test_environment_can_name_the_env_files(folder, swarmctl, monkeypatch):

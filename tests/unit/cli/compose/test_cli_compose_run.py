@@ -237,3 +237,9 @@ def test_deployment_and_run_share_an_unnamed_volume(shop: Shop) -> None:
     for spec in (shop.spec_of("saver"), shop.run_once("saver")):
         (mount,) = spec.task.container.mounts
         assert (mount.source, mount.target, mount.read_only) == ("shop_store.rows", "/rows", True)
+
+
+def test_run_reads_its_env_file_like_compose(shop: Shop) -> None:
+    Path("job.env").write_text('export PASSWORD="two words"\nLEVEL=dry # or real\n')
+    spec = shop.run_once("--env-from-file", "job.env", "web")
+    assert sorted(spec.task.container.env) == ["LEVEL=dry", "PASSWORD=two words"]

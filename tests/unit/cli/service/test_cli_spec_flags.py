@@ -12,7 +12,7 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.service.create import create
 from swarm.cli.service.flags import FLAGS
 from swarm.cli.service.mount_flag import parse_mount
-from swarm.cli.service.port_flag import parse_publish
+from swarm.cli.service.port_flag import join_ports, parse_publish
 from swarm.cli.service.spec import (
     create_spec,
     removals_without_effect,
@@ -610,3 +610,8 @@ def test_changed_domain_keeps_its_protections(change: str, port: int) -> None:
     spec.domains[0].MergeFrom(domain)
     domain.port = port
     assert updated(spec, *change.split()).domains[0] == domain
+
+
+def test_ports_are_counted_before_they_are_expanded() -> None:
+    with pytest.raises(CliError, match="--publish has more than 33000 ports"):
+        join_ports([parse_publish("1-30000:1-30000")] * 200)

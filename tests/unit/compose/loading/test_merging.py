@@ -3,6 +3,7 @@
 
 import pytest
 
+from swarm.compose.errors import ComposeError
 from swarm.compose.tree import to_plain
 
 
@@ -28,12 +29,93 @@ def merged(files, *texts, **options):
         ("image: a\n    expose: ['1']", "expose: !override ['2']", "expose", ["2"]),
         ("image: a\n    logging: {driver: x, options: {a: '1'}}", "logging: {driver: y}", "logging", {"driver": "y"}),
         ("image: a\n    logging: {driver: x, options: {a: '1'}}", "logging: {options: {b: '2'}}", "logging", {"driver": "x", "options": {"a": "1", "b": "2"}}),
+        ("build: ./api", "build: {target: prod}", "build", {"context": "/app/api", "target": "prod"}),
+        ("image: a", "build: {target: prod}", "build", {"context": "/app", "target": "prod"}),
+        ("build: ./api", "build: !override {target: prod}", "build", {"context": "/app", "target": "prod"}),
+        ("image: a", "image:", "image", "a"),
+        ("image: a\n    environment: {A: 1}", "environment:", "environment", {"A": 1}),
+        ("image: a\n    environment: {A: 1}", "environment: [A]", "environment", {"A": None}),
+        ("image: a\n    extra_hosts: [a=1.1.1.1]", "extra_hosts: {a: 2.2.2.2}", "extra_hosts", {"a": ["2.2.2.2"]}),
+        ("image: a\n    devices: ['/dev/a:r', /dev/c]", "devices: ['/dev/b:/dev/a']", "devices", ["/dev/b:/dev/a", "/dev/c"]),
+        ("image: a\n    tmpfs: /tmp", "tmpfs: '/tmp:size=1m'", "tmpfs", ["/tmp:size=1m"]),
+        ("image: a\n    ulimits: {nofile: {soft: 1, hard: 9}}", "ulimits: {nofile: {soft: 2}}", "ulimits", {"nofile": {"soft": 2, "hard": 9}}),
         ("image: a\n    ulimits: {nofile: 1}", "ulimits: {nofile: {soft: 1, hard: 2}}", "ulimits", {"nofile": {"soft": 1, "hard": 2}}),
     ],
 )  # fmt: skip
 def test_a_service_of_two_files(files, base, over, key, wanted):
     over_text = f"services:\n  web:\n    {over}\n"
     assert merged(files, f"services:\n  web:\n    {base}\n", over_text)[key] == wanted
+
+
+@pytest.mark.parametrize(
+    ("start", "context"),
+    [
+        ("include: [api/base.yml]\nservices:\n  web:\n", "/app/api/src"),
+        ("services:\n  web:\n    extends: {file: api/base.yml, service: web}\n", "/app/api/src"),
+        ("services:\n  base: {build: src}\n  web:\n    extends: base\n", "/app/src"),
+        ("services: {web: {build: src}}\n---\nservices:\n  web:\n", "/app/src"),
+    ],
+)
+def test_part_of_a_build_keeps_the_context(files, start, context):
+    files.write("api/base.yml", "services: {web: {build: src}}\n")
+    web = merged(files, start + "    build: {target: prod}\n")
+    assert web["build"] == {"context": context, "target": "prod"}
+
+
+def test_default_context_is_the_folder_of_the_project(files):
+    files.write("api/base.yml", "services: {web: {build: {target: prod}}}\n")
+    assert merged(files, "include: [api/base.yml]")["build"]["context"] == "/app/api"
+    extending = "services: {web: {extends: {file: api/base.yml, service: web}}}"
+    assert merged(files, extending)["build"]["context"] == "/app"
+
+
+def test_only_the_merged_project_must_be_complete(files):
+    base = "services: {db: {image: a}, web: {image: a, depends_on: [db]}}"
+    over = "services: {web: {depends_on: {db: {restart: true}}}}"
+    wanted = {"condition": "service_started", "required": True, "restart": True}
+    assert merged(files, base, "# Nothing yet.\n", over)["depends_on"] == {"db": wanted}
+    with pytest.raises(ComposeError, match=r"1.yml:1: services.web.depends_on.db: 'condition' is"):
+        merged(files, "services: {db: {image: a}, web: {image: a}}", over)
+
+
+@pytest.mark.parametrize(
+    ("base", "over", "said"),
+    [
+        ("ports: 80", "ports: [81]", "1.yml:1: ports is a list here, but a single value in 0.yml:1. Correct one of them."),
+        ("environment: [{A: 1}]", "environment: {B: 2}", "0.yml:1: each entry of this list must be a string. Write NAME=VALUE."),
+        ("usr: a", "user: b", "0.yml:1: services.web: unknown key usr; did you mean user?"),
+        ("extends: {file: a}", "user: b", "0.yml:1: services.web.extends: 'service' is missing"),
+    ],
+)  # fmt: skip
+def test_override_hides_no_mistake_of_an_earlier_file(files, base, over, said):
+    with pytest.raises(ComposeError) as caught:
+        merged(files, *(f"services: {{web: {{image: a, {one}}}}}" for one in (base, over)))
+    assert str(caught.value) == said
+
+
+def test_reset_applies_to_the_base_and_to_earlier_files(files):
+    first = "services: {web: {image: a, user: ada, dns: [a]}}"
+    base = "{image: b, user: bob, dns: !override [b]}"
+    second = f"services: {{base: {base}, web: {{extends: base, user: !reset null}}}}"
+    assert merged(files, first, second) == {"image": "b", "dns": ["a", "b"]}
+
+
+def test_override_completes_a_volume_and_a_subnet(files):
+    base = """\
+        services: {web: {image: a}}
+        volumes: {v: {driver_opts: {type: none, o: bind, device: /srv}}}
+        networks: {n: {ipam: {config: [{subnet: 10.9.0.0/24, gateway: 10.9.0.9}]}}}
+    """
+    over = """\
+        volumes: {v: {driver_opts: {device: ./data}}}
+        networks: {n: {ipam: {config: [{subnet: 10.9.0.0/24, ip_range: 10.9.0.0/25}]}}}
+    """
+    merged(files, base, over)
+    tree = to_plain(files.load("0.yml", "1.yml").tree)
+    assert tree["volumes"]["v"]["driver_opts"]["device"] == "/app/data"
+    assert tree["networks"]["n"]["ipam"]["config"] == [
+        {"subnet": "10.9.0.0/24", "gateway": "10.9.0.9", "ip_range": "10.9.0.0/25"}
+    ]
 
 
 def test_reset_does_not_affect_later_values(files):

@@ -386,3 +386,36 @@ def test_link_restarts_like_a_dependency_that_asks_for_it(files):
         """
     )
     assert [one.restart for one in by_name(stack)["web"].depends_on] == [True, False, True]
+
+
+@pytest.mark.parametrize(
+    ("written", "usual"),
+    [
+        ("ports: [{target: 53, protocol: UDP, mode: Host}]", "ports: [{target: 53, protocol: udp, mode: host}]"),
+        ("ports: [80/]", "ports: [80/tcp]"),
+        ("deploy: {restart_policy: {condition: always}}", "deploy: {restart_policy: {condition: any}}"),
+        ("deploy: {restart_policy: {condition: unless-stopped}}", "deploy: {restart_policy: {condition: any}}"),
+        ("deploy: {restart_policy: {condition: no}}", "deploy: {restart_policy: {condition: none}}"),
+        ("restart: none", "restart: no"),
+        ("restart: Any", "restart: always"),
+        ("scale: 2.0", "scale: 2"),
+        ("cpus: 0.333333333333", "cpus: 0.333333333"),
+        ("env_file: [{path: none, required: no}]", "env_file: [{path: none, required: false}]"),
+    ],
+)  # fmt: skip
+def test_dockers_other_spellings_mean_the_same(files, written, usual):
+    first, second = (
+        files.spec(f"services: {{web: {{image: x, {one}}}}}") for one in (written, usual)
+    )
+    assert first == second
+
+
+def test_tiny_share_of_a_cpu_does_not_lift_the_limit(files):
+    assert "must be a number of CPUs" in files.refused(
+        "services: {web: {image: x, cpus: '0.0000000001'}}"
+    )
+
+
+def test_built_image_has_a_name_in_lowercase(files):
+    stack = files.stack("services: {nodeWorker: {build: .}}", "Shop")
+    assert stack.services[0].task.container.image == stack.builds[0].image == "shop-nodeworker"

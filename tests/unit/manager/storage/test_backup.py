@@ -66,6 +66,12 @@ def test_backup_round_trips_with_any_chunk_size(store: Store) -> None:
         assert found.header.store_version == store.store_version
 
 
+def test_backup_opens_if_its_passphrase_began_with_a_bom(store: Store) -> None:
+    image = store.snapshot(7, 2, api.ConfState(voters=[1]))
+    data = b"".join(write_backup(image.serialised(), f"\ufeff{PASSPHRASE}"))
+    assert read(data).header.index == 7
+
+
 def test_backup_is_unreadable_without_the_passphrase(store: Store) -> None:
     data = written(store)
     assert b"PRIVATE KEY" not in data
