@@ -232,6 +232,8 @@ write_files() {
     # Never overwrite the configuration, because the administrator may have edited it.
     [ -e "$root/etc/swarm/swarmd.toml" ] || put /etc/swarm/swarmd.toml 0644 <"$here/swarmd.toml"
     if [ -n "$allow" ] && ! LC_ALL=C grep -q '^[^#a-z]*allow *=' "$root/etc/swarm/swarmd.toml"; then
+        [ "$(tr -cd '\000' <"$root/etc/swarm/swarmd.toml" | wc -c)" -eq 0 ] ||
+            fail "--allow can't add a line to /etc/swarm/swarmd.toml. Save that file as UTF-8."
         printf '\nallow = "%s"\n' "$allow" >>"$root/etc/swarm/swarmd.toml"
         note_change
     fi

@@ -8,7 +8,6 @@ Source: docs.docker.com/reference/dockerfile, "Here-Documents" and "COPY --link"
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
@@ -20,6 +19,7 @@ from swarm.images.dockerfile import (
     unused_stages,
 )
 from swarm.images.variables import Variables
+from swarm.model.quoting import join_words
 
 # Docker 23 is the first version with here-documents and `COPY --link`.
 NEW_SYNTAX_API_VERSION = (1, 42)
@@ -162,7 +162,7 @@ def _script(one: Instruction) -> str:
     doc = one.heredocs[0]
     if not doc.content.startswith("#!"):
         return doc.content
-    interpreter = shlex.join(doc.content[2:].partition("\n")[0].strip().split(None, 1))
+    interpreter = join_words(doc.content[2:].partition("\n")[0].strip().split(None, 1))
     return f"{interpreter} /dev/fd/3 3<<'{doc.name}'\n{doc.content}{doc.name}"
 
 

@@ -37,7 +37,8 @@ def decode_commented(content: bytes, name: str) -> str:
         text, _ = webencodings.decode(content, "utf-8", "surrogateescape")
     except UnicodeDecodeError:
         raise NotTextError(name, 1) from None
-    text = text.replace("\r\n", "\n").replace("\r", "\n")
+    # Between other line ends, a single CR is a character, as in a command that removes CRs.
+    text = text.replace("\r\n" if "\n" in text else "\r", "\n")
     # UTF-16 without its mark is valid UTF-8, in which every second character is NUL.
     if "\0" in text:
         raise NotTextError(name, text.count("\n", 0, text.index("\0")) + 1)

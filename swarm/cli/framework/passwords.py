@@ -24,4 +24,4 @@ def read_password(path: str | None, *, confirm: bool) -> str:
             click.echo("Keep the password that you type now. A restore needs it.", err=True)
         prompt = "Password of the backup"
         return click.prompt(prompt, hide_input=True, confirmation_prompt=confirm, err=True)
-    return read_text(path, "password file").rstrip("\n")
+    return read_text(path, "password file").rstrip("\r\n")

@@ -46,7 +46,7 @@ def login(
         warning = "WARNING! Using --password via the CLI is insecure. Use --password-stdin."
         click.echo(warning, err=True)
     if password_stdin:
-        password = read_stdin().rstrip("\n")
+        password = read_stdin().rstrip("\r\n")
     logins = RegistryLogins(session.environment)
     key = server_of(server or "")
     known = None if username or password else logins.get(key)

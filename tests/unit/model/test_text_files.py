@@ -41,6 +41,10 @@ def test_other_encoding_names_file_line_and_remedy(content, line):
     assert str(refused.value) == f"a.env:{line}: this isn't UTF-8 text. Save the file as UTF-8."
 
 
+def test_single_cr_inside_a_line_stays():
+    assert decode_text(b"RUN sed s/\r$// x\r\n", "Dockerfile") == "RUN sed s/\r$// x\n"
+
+
 def test_stray_byte_is_refused_only_where_it_is_checked():
     comment, value = decode_commented("# größe\nA=1".encode("latin-1"), "a.env").split("\n")
     assert check_text(value, "a.env", 2) == "A=1"
