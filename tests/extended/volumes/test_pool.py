@@ -253,6 +253,23 @@ async def test_pool_grows_to_the_reserve_and_shrinks(disk: Path, monkeypatch: py
         assert await pool.check() == ""
 
 
+async def test_measured_free_space_follows_a_writer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
+    async with open_pooled_store(tmp_path / "store") as store:
+        pool, measure = store.pool, store.pool.file.measure_free_bytes
+        # btrfs counts the writes by itself after each tenth of the pool, and at each commit.
+        pool.free_bytes_max = 2048 * MIB
+        await pool.adjust_size()
+        monkeypatch.setattr(pool, "_adjust_size", lambda: 0)
+        run("mount", "-o", "remount,commit=3600", pool.root)
+        run("fallocate", "-l", str(measure() - 400 * MIB), pool.root / "old")
+        await pool.sync()
+        for left_bytes in range(measure() - 40 * MIB, 100 * MIB, -40 * MIB):
+            await asyncio.to_thread(fill, pool.root / "new", 40)
+            await asyncio.to_thread(until, lambda left=left_bytes: measure() < 1.25 * left)
+
+
 async def test_room_stays_the_same_during_a_resize(disk: Path, monkeypatch: pytest.MonkeyPatch):
     async with open_pooled_store(disk / "store") as store:
         file, resize, seen = store.pool.file, btrfs.resize, []

@@ -13,6 +13,7 @@ from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
+from uuid import UUID
 
 _RESIZE, _SUBVOL_CREATE, _SNAP_DESTROY = 0x50009403, 0x5000940E, 0x5000940F
 _SNAP_CREATE_V2, _SUBVOL_SETFLAGS = 0x50009417, 0x4008941A
@@ -20,7 +21,7 @@ _GET_SUBVOL_ROOTREF, _INO_LOOKUP_USER = 0xD000943D, 0xD000943E
 _GET_SUBVOL_INFO, _SUBVOL_GETFLAGS, _FS_INFO = 0x81F8943C, 0x80089419, 0x8400941F
 _TREE_SEARCH, _TREE_SEARCH_V2, _INO_LOOKUP = 0xD0009411, 0xC0709411, 0xD0009412
 _SEND, _SET_RECEIVED_SUBVOL, _CLONE_RANGE = 0x40489426, 0xC0C89425, 0x4020940D
-_SYNC, _DEV_INFO = 0x9408, 0xD000941E
+_SYNC, _START_SYNC, _DEV_INFO = 0x9408, 0x80089418, 0xD000941E
 _SCRUB, _SCRUB_CANCEL, _GET_DEV_STATS = 0xC400941B, 0x941C, 0xC4089434
 _READING = (
     _GET_SUBVOL_INFO, _SUBVOL_GETFLAGS, _FS_INFO, _TREE_SEARCH, _TREE_SEARCH_V2, _INO_LOOKUP,
@@ -192,6 +193,17 @@ def read_size(mount_point: Path) -> int:
 
 def _read_device(mount_point: Path) -> tuple[int, int]:
     return struct.unpack_from("24xQQ", _call(mount_point, _DEV_INFO, struct.pack("Q", 1)))
+
+
+def measure_uncounted(mount_point: Path) -> int:
+    """Return the written bytes that statfs still counts as free. A commit corrects that."""
+    (fsid,) = struct.unpack_from("16x16s", _call(mount_point, _FS_INFO, b""))
+    return int(Path(f"/sys/fs/btrfs/{UUID(bytes=fsid)}/allocation/data/bytes_reserved").read_text())
+
+
+def start_commit(folder: Path) -> None:
+    """Start a commit, and don't wait for its end. Its first step updates the free space."""
+    _call(folder, _START_SYNC, b"")
 
 
 def start_cleaner(folder: Path) -> None:

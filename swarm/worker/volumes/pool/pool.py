@@ -22,6 +22,7 @@ from functools import cache
 from pathlib import Path
 
 from swarm import api
+from swarm.host.background import cancel_and_wait
 from swarm.host.disk import FatalDiskError, NoSpaceError, make_folder, write_durably
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.room import room_bytes
@@ -44,6 +45,8 @@ _CLEANER_S_MAX = 60.0
 # The free space is read again before a writer of this speed could use it up.
 _POLL_BYTES_PER_S = 4 << 30
 _POLL_S_MIN, _POLL_S_MAX = 0.05, 2.0
+# The measured free space may be too high by this share. A smaller one costs more commits.
+_UNCOUNTED_SHARE_MAX = 1 / 8
 _STEP_BYTES = 16 << 20  # Sizes are multiples of this.
 # Shrinking moves data, and the pool can't grow meanwhile.
 _SHRINK_BYTES_MAX = 1 << 30
@@ -208,13 +211,36 @@ class Pool:
         """Once the pool exists, keep free space in it, and report the result of each `check`."""
         if not self.exists:
             await self.wait_until_opened()
-        check_at = 0.0
+        check_at, counting = 0.0, asyncio.create_task(self._keep_writes_counted())
+        try:
+            while True:
+                if time.monotonic() >= check_at:
+                    check_at = time.monotonic() + _CHECK_S
+                    report(await self.check())
+                await self.adjust_size()
+                await asyncio.sleep(plan_poll_s(self._measure_headroom()))
+        finally:
+            await cancel_and_wait(counting)
+
+    async def _keep_writes_counted(self) -> None:
+        """Keep the measured free space close to the real one.
+
+        btrfs counts writes in batches of hundreds of megabytes. So a writer could fill the pool
+        before it grows, or before snapshots give way.
+        """
         while True:
-            if time.monotonic() >= check_at:
-                check_at = time.monotonic() + _CHECK_S
-                report(await self.check())
-            await self.adjust_size()
-            await asyncio.sleep(plan_poll_s(self._measure_headroom()))
+            pause_s = _POLL_S_MAX
+            with suppress(OSError):  # The pool's own check reports its errors.
+                pause_s = plan_poll_s(await finish_in_thread(self._commit_if_due))
+            await asyncio.sleep(pause_s)
+
+    def _commit_if_due(self) -> int:
+        """Commit if the uncounted writes matter, and return the free bytes from before that."""
+        free_bytes = self.file.measure_free_bytes()
+        # Subtracting them would be wrong, because the commit also frees the overwritten blocks.
+        if btrfs.measure_uncounted(self.root) > max(_STEP_BYTES, free_bytes * _UNCOUNTED_SHARE_MAX):
+            btrfs.start_commit(self.root)
+        return free_bytes
 
     def _measure_headroom(self) -> float:
         """Return the bytes that a writer in the pool or outside of it can use before a resize."""
