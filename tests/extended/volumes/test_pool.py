@@ -24,7 +24,7 @@ from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.pool import btrfs
 from swarm.worker.volumes.pool import pool as pool_module
 from swarm.worker.volumes.pool.pool import Pool
-from swarm.worker.volumes.pool.pool_file import is_disk_full
+from swarm.worker.volumes.pool.pool_file import PoolFile, is_disk_full
 from swarm.worker.volumes.store import Store
 from tests.support.linux.disks import mount_image
 from tests.support.needs import OCI, POOL, TRANSFERS, needs
@@ -285,6 +285,20 @@ async def test_room_stays_the_same_during_a_resize(disk: Path, monkeypatch: pyte
         await store.pool.adjust_size()
         assert await store.pool.give_way()
         assert max(seen) - min(seen) < 64 * MIB
+
+
+def test_failed_shrink_leaves_the_free_space_usable(disk: Path):
+    file = PoolFile(disk)
+    file.create()
+    file.mount()
+    try:
+        file.resize(1024 * MIB)
+        run("fallocate", "-l", "500M", file.mount_point / "first")
+        with pytest.raises(OSError, match="No space left"):
+            file.resize(400 * MIB)
+        run("fallocate", "-l", "300M", file.mount_point / "second")
+    finally:
+        file.release()
 
 
 async def test_pool_shrinks_only_after_a_fast_writer(disk: Path, monkeypatch: pytest.MonkeyPatch):

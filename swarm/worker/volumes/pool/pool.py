@@ -47,7 +47,7 @@ _POLL_BYTES_PER_S = 4 << 30
 _POLL_S_MIN, _POLL_S_MAX = 0.05, 2.0
 # The measured free space may be too high by this share. A smaller one costs more commits.
 _UNCOUNTED_SHARE_MAX = 1 / 8
-_STEP_BYTES = 16 << 20  # Sizes are multiples of this.
+_STEP_BYTES = 16 << 20  # The pool grows and shrinks by multiples of this.
 # Shrinking moves data, and the pool can't grow meanwhile.
 _SHRINK_BYTES_MAX = 1 << 30
 _SHRINK_DELAY_S = 15.0  # After a growth, a task has this long to try its write again.

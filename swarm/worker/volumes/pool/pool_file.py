@@ -5,6 +5,7 @@ All methods block, and raise StepFailed or the errors of the disk.
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import stat
@@ -27,6 +28,7 @@ SIZE_BYTES_MIN = 256 << 20  # btrfs can't be resized to less.
 # btrfs refuses writes while it still shows some free space, and the pool grows in steps.
 FULL_BYTES = 64 << 20
 _ALLOCATION_BYTES = 16 << 20  # This is less than a disk's reserve.
+_SECTOR_BYTES = 4096  # btrfs ignores a smaller growth.
 # Discarding would make the file sparse. With flushoncommit, a snapshot has every earlier write.
 _MOUNT_OPTIONS = "noatime,nodiscard,flushoncommit"
 # A snapshot waits for the unsynced writes of the whole pool, and commits wait for the snapshot.
@@ -105,7 +107,13 @@ class PoolFile:
         if not (devices := self._list_devices()):
             raise StepFailed(f"{self.mount_point} is not a mount of {self.path}.")
         if size_bytes < (old_bytes := self.path.stat().st_size):
-            btrfs.resize(self.mount_point, size_bytes)
+            try:
+                btrfs.resize(self.mount_point, size_bytes)
+            except OSError as error:
+                if error.errno == errno.ENOSPC:
+                    # btrfs now considers itself full. It would refuse writes until it grows.
+                    self.resize(old_bytes + _SECTOR_BYTES)
+                raise
             sync_file_system(self.mount_point)
             os.truncate(self.path, size_bytes)
             run_in_step("losetup", "--set-capacity", devices[0])
