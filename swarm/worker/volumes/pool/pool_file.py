@@ -133,7 +133,9 @@ class PoolFile:
             _allocate(self.path, found.st_size)
 
     def measure_free_bytes(self) -> int:
-        return shutil.disk_usage(self.mount_point).free
+        usage = shutil.disk_usage(self.mount_point)
+        # During a shrink, btrfs's figure can fall below zero, and then wraps around.
+        return usage.free if usage.free <= usage.total else 0
 
     def measure_usable_bytes(self) -> int:
         """Return the free bytes in the pool and around it. A resize doesn't change the sum."""

@@ -1,8 +1,12 @@
 """Tests for the rule by which a btrfs pool grows and shrinks."""
 
+import os
+from pathlib import Path
+
 import pytest
 
 from swarm.worker.volumes.pool.pool import SHARE, choose_share, plan_change
+from swarm.worker.volumes.pool.pool_file import PoolFile
 
 GIB = 1 << 30
 
@@ -29,3 +33,10 @@ def test_pool_never_takes_more_than_the_disks_room():
 )
 def test_fast_writer_gets_more_of_the_last_free_space(gib_per_s, total_gib, share):
     assert choose_share(gib_per_s * GIB, total_gib * GIB) == share
+
+
+def test_wrapped_free_space_counts_as_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    # A real pool showed such a figure while a shrink was failing.
+    usage = os.statvfs_result((4096, 4096, 1 << 18, 0, 2**52 - 46336, 0, 0, 0, 0, 255))
+    monkeypatch.setattr(os, "statvfs", lambda _: usage)
+    assert PoolFile(tmp_path).measure_free_bytes() == 0
