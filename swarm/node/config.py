@@ -180,7 +180,11 @@ def _parse_toml(content: bytes, name: str) -> dict[str, Any]:
     text = decode_commented(content, name)
     # This also skips the end of a string with a "#", which `_check_text` reads later.
     check_text(re.sub("#.*", "", text), name)
-    return tomllib.loads(text)
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        hint = ". Replace its no-break spaces with ordinary ones." if "\xa0" in text else ""
+        raise ValueError(f"{error}{hint}") from None
 
 
 def _validate_settings(values: dict[str, Any]) -> NodeConfig:

@@ -45,6 +45,11 @@ _UNKNOWN_TO_LIBYAML = re.compile(
     # A comment may be in another encoding, or may have been converted twice.
     r"|([\x7f-\x84\x86-\x9f\udc80-\udcff]+)"
 )
+# Text from a web page may have these in its indentation, or after a key or a dash.
+_NO_BREAK_SPACE = re.compile(r"^ *+(?:- ++)*+(?:[\w.-]++:|-)?\xa0", re.MULTILINE)
+# A word that begins further right follows other words, so its line needs no second search.
+_INDENTATION_MAX = 200
+_NO_BREAK_REASON = "this line has a no-break space. Replace it with an ordinary one."
 
 
 def parse(text: str, file: str) -> list[Mapping]:
@@ -72,8 +77,13 @@ def parse(text: str, file: str) -> list[Mapping]:
 def _explain_error(error: Any, text: str) -> tuple[int, str]:
     """Return the line and the reason of a syntax error."""
     mark = error.problem_mark
-    if text[mark.index : mark.index + 1] == "\t":
+    char = text[mark.index : mark.index + 1]
+    if char == "\t":
         return mark.line + 1, "a tab indents this line. Use spaces."
+    if char in ("`", "@"):
+        return mark.line + 1, f"a value can't begin with {char}. Remove it, or quote the value."
+    if space := _NO_BREAK_SPACE.search(text, 0, mark.index + 1):
+        return text.count("\n", 0, space.end()) + 1, _NO_BREAK_REASON
     if str(error.context).startswith("while scanning") and error.context_mark is not None:
         mark = error.context_mark
     return mark.line + 1, " ".join(filter(None, (error.problem, error.context)))
@@ -144,7 +154,7 @@ class _Reader:
         if event.anchor:
             self._node_by_anchor[event.anchor] = None
         if isinstance(event, yaml.ScalarEvent):
-            text = self._masked.restore_scalar(event, place)
+            text = self._read_text(event, place)
             value = text if event.style or tag in _STRING_TAGS else _resolve_plain(text)
             node = Scalar(value, place, own, text if type(value) in (int, float) else "")
         elif isinstance(event, yaml.SequenceStartEvent):
@@ -157,6 +167,16 @@ class _Reader:
         if event.anchor:
             self._node_by_anchor[event.anchor] = node
         return node
+
+    def _read_text(self, event: Any, place: Place) -> str:
+        """Return a scalar's text. Refuse it if a no-break space has made it of a key or a dash."""
+        column = event.start_mark.column
+        if not event.style and "\xa0" in event.value and column < _INDENTATION_MAX:
+            text, start = self._masked.text, event.start_mark.index - column
+            if space := _NO_BREAK_SPACE.search(text, start, event.end_mark.index):
+                line = place.line + text.count("\n", start, space.end())
+                raise ComposeError(Place(self._file, line), _NO_BREAK_REASON)
+        return self._masked.restore_scalar(event, place)
 
     def _read_until_end(self) -> Iterator[Any]:
         """Yield the first event of each item or key. The caller reads the rest of it."""
@@ -206,7 +226,7 @@ class _Reader:
                 raise ComposeError(place, "a key must be a simple word")
             if not is_word:
                 return node.spelling or node.text, place
-        return self._masked.restore_scalar(event, place), place
+        return self._read_text(event, place), place
 
 
 def _resolve_plain(text: str) -> Plain:

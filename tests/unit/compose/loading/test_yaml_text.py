@@ -76,6 +76,22 @@ def test_tab_that_indents_is_named(files, start, line):
     )
 
 
+@pytest.mark.parametrize("line", ["\xa0\xa0b: 2", "  b:\xa02", "  -\xa0b", "  \xa0b: 2"])
+@pytest.mark.parametrize("start", ["a:\n  # größe\n", "a:\n  c: 1\n"])
+def test_no_break_space_from_a_web_page_is_named(files, start, line):
+    said = files.refused(f"{start}{line}\n  d: 3\n")
+    assert said.startswith("compose.yml:3: ")
+    assert said.endswith("this line has a no-break space. Replace it with an ordinary one.")
+
+
+def test_no_break_space_in_a_value_stays():
+    assert parse("a: Note:\xa0x\nb: |\n  \xa0c\n") == {"a": "Note:\xa0x", "b": "\xa0c\n"}
+
+
+def test_fence_of_a_pasted_block_is_named(files):
+    assert "1: this is not valid YAML: a value can't begin with `." in files.refused("```yaml\n")
+
+
 def test_written_strings_stay_strings():
     words = [
         "1e3",
