@@ -211,3 +211,9 @@ def test_insecure_registries_are_hosts_or_subnets() -> None:
     for wrong in ("nas:5000/app", "nas:99999", "*.lan", "10.0.0.0/33"):
         with pytest.raises(ConfigError, match=r"insecure-registry: .* neither"):
             load_config({"insecure_registry": (wrong,)}, {})
+
+
+def test_no_break_space_is_named(tmp_path: Path) -> None:
+    (path := tmp_path / "swarmd.toml").write_bytes('hostname =\xa0"n1"\n'.encode())
+    with pytest.raises(ConfigError, match=r"line 1, .* no-break spaces"):
+        load_config({"config": str(path)}, {})
