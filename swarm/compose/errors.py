@@ -2,9 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum, auto
+
+WINDOWS_PATH_REASON = "doesn't exist. Write the path with / and without a drive, as in ./data."
+_WINDOWS_PATH = re.compile(r"\\[^/\\]*+$|/[A-Za-z]:/")
+
+
+def is_windows_path(path: str) -> bool:
+    """Return True if a resolved path was written with a backslash or a drive's letter."""
+    return _WINDOWS_PATH.search(path) is not None
 
 
 @dataclass(frozen=True, slots=True)

@@ -55,5 +55,5 @@ def read_all(file: BinaryIO) -> bytes:
     """Read a file to its end. Raise OSError if it is larger than BYTES_MAX."""
     content = file.read(BYTES_MAX + 1)
     if len(content) > BYTES_MAX:
-        raise OSError(errno.EFBIG, f"it is larger than {BYTES_MAX} bytes")
+        raise OSError(errno.EFBIG, f"it is larger than {BYTES_MAX >> 20} MiB")
     return content

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 import shutil
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -80,12 +81,15 @@ path_flags = option_group(
 registry_auth_option = docker_bool_option(
     "--with-registry-auth", help="Send registry authentication details to Swarm agents"
 )
+_PIPE = re.compile(r"(^|[=,])(-|/dev/stdin|/(dev|proc/self)/fd/[0-9]+)($|,)")
 
 
 def read_options(session: Session, flags: Mapping[str, Any], **others: Any) -> DeployOptions:
     """Return the options for the flags that all deploying commands have."""
     # A flag after the command of `compose run` would be the container's.
-    command = "" if "entrypoint" in flags else join_words(["swarmctl", *session.words])
+    # A pipe such as <(pass show shop) has a name that is gone when the command has ended.
+    is_repeatable = "entrypoint" not in flags and not any(map(_PIPE.search, session.words))
+    command = join_words(["swarmctl", *session.words]) if is_repeatable else ""
     return DeployOptions(
         imports=flags["imports"],
         files=FileChoices(flags["keep"], flags["overwrite"], command),

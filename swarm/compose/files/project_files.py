@@ -14,7 +14,13 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.compose.errors import ComposeError, PathsError, Place
+from swarm.compose.errors import (
+    WINDOWS_PATH_REASON,
+    ComposeError,
+    PathsError,
+    Place,
+    is_windows_path,
+)
 from swarm.compose.files.disk import (
     SUDO_HINT,
     Disk,
@@ -115,10 +121,13 @@ def place_files(
 
 
 def _check_exists(stack: Stack, disk: Disk, paths: PersistentPaths, path: str) -> None:
-    """Raise ValueError for a missing file, unless the cluster may have it."""
+    """Raise ValueError for a missing file or Windows path, unless the cluster may have it."""
     outer = paths.find_enclosing(path)
-    is_known = outer == path or (outer and outer not in paths.new_volumes)
-    if is_known or not is_missing_file(disk, path):
+    if outer and outer not in paths.new_volumes:
+        return
+    if is_windows_path(path) and not disk.read_status(path).mode:
+        raise ValueError(WINDOWS_PATH_REASON)
+    if outer == path or not is_missing_file(disk, path):
         return
     flag = f"--import {quote_path(stack.short_path(path))}"
     if is_in_project(disk, disk.read_status(path)):

@@ -16,7 +16,8 @@ from swarm.model.text_files import check_text
 
 _BLANK = r"[^\S\n]"
 _NAME = rf"(?:export{_BLANK}++(?![=:]))?([\w.\-\[\]]++){_BLANK}*+"
-_COMMENTS = re.compile(r"(?:\s++|#.*+)*+")
+# A file that was joined from several may have a byte order mark before any line.
+_COMMENTS = re.compile(r"(?:[\s\ufeff]++|#.*+)*+")
 _START = re.compile(rf"{_NAME}(?:([=:]){_BLANK}*+|$)", re.MULTILINE)
 _UNQUOTED = re.compile(rf"(.*?)(?:{_BLANK}#.*)?$", re.MULTILINE)
 _QUOTED = {one: re.compile(rf"{one}((?:[^{one}\\]++|\\.)*+){one}", re.DOTALL) for one in "'\""}

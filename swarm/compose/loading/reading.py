@@ -7,7 +7,7 @@ from collections.abc import Callable, Generator, Iterable
 from collections.abc import Mapping as Variables
 from contextlib import contextmanager
 
-from swarm.compose.errors import ComposeError, Place
+from swarm.compose.errors import WINDOWS_PATH_REASON, ComposeError, Place, is_windows_path
 from swarm.compose.loading import dotenv, raw_env, yaml_text
 from swarm.compose.loading.budget import Budget
 from swarm.compose.tree import Mapping
@@ -63,6 +63,9 @@ class Files:
             # Python raises ValueError for impossible paths, such as one with a NUL byte.
             kind, reason = ComposeError, "invalid file name"
         shown = self.short_path(path)
+        if kind is MissingFileError and asked and is_windows_path(path):
+            # This is no MissingFileError, because an optional file would then be skipped.
+            raise ComposeError(asked, f"{shown} {WINDOWS_PATH_REASON}")
         raise kind(asked, f"{shown}: {reason}") if asked else kind(Place(shown), reason)
 
     def read_text(self, path: str, asked: Place | None = None) -> str:

@@ -49,6 +49,8 @@ class Build:
     # The builds of the services that these contexts name.
     needs: list[Build]
     place: Place
+    # An override file may have the rest of the build, and another file its context.
+    context_place: Place
     # A lazy build runs only if its inputs have changed, in spite of `no_cache` and `pull`. It keeps
     # an image that `compose build --build-arg` has made from the same files. Others always run.
     is_lazy: bool = False
@@ -144,6 +146,7 @@ class BuildReader:
             contexts=contexts,
             needs=needs,
             place=written.place,
+            context_place=written.place_of("context"),
             filled_arguments=tuple(filled),
         )
         if build.dockerfile and build.inline:

@@ -34,7 +34,7 @@ def test_endless_input_is_rejected_immediately(tmp_path):
     for path in (tmp_path / "pipe", "/dev/zero"):
         with pytest.raises(OSError, match="it is not a regular file"):
             regular_file.read(path)
-    with pytest.raises(OSError, match=f"it is larger than {regular_file.BYTES_MAX} bytes"):
+    with pytest.raises(OSError, match="it is larger than 8 MiB"):
         regular_file.read(tmp_path / "big")
     with pytest.raises(IsADirectoryError):
         regular_file.read(tmp_path)

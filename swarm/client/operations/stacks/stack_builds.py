@@ -32,6 +32,7 @@ from swarm.client.operations.stacks.build_digests import (
     digest_context,
     mark_argument,
 )
+from swarm.compose.errors import WINDOWS_PATH_REASON, is_windows_path
 from swarm.compose.specs.builds import Build
 from swarm.compose.stack import Stack
 from swarm.model.images.reference import (
@@ -251,10 +252,13 @@ def _read_job(
     client: Client, remote: RemoteContexts, build: Build, arguments: Mapping[str, str]
 ) -> _Job:
     if not has_context(build):
-        raise SwarmError(
-            f"{build.place}: the build context {build.context} is not a folder. Create it, or "
-            "correct the path, which is relative to the project's folder."
+        reason = (
+            WINDOWS_PATH_REASON
+            if is_windows_path(build.context)
+            else "is not a folder. Create it, or correct the path, which is relative to the "
+            "project's folder."
         )
+        raise SwarmError(f"{build.context_place}: the build context {build.context} {reason}")
     with _locate_errors(build):
         settings = _to_settings(build, arguments)
         settings.names.extend(_choose_names(client, build))

@@ -164,6 +164,16 @@ def test_conflict_is_refused_with_a_command_for_each_side(shop, flag, ours):
     assert shop.read().get("my users") == ("real" if flag == "--keep" else ours)
 
 
+def test_command_with_a_pipe_is_not_offered_for_pasting(shop):
+    shop.deploy()
+    shop.change("index", "real")
+    write("site/index")
+    with Path("/dev/null").open() as empty:
+        error = shop.refuse(*DEPLOY, "--env-file", f"/dev/fd/{empty.fileno()}")
+    assert "--keep ./site/index" in error
+    assert "/dev/fd" not in error
+
+
 def test_line_ends_the_conflicts_of_test_data(shop):
     shop.deploy()
     shop.change("my users", "real")

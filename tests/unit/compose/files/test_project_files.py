@@ -819,3 +819,18 @@ def test_one_error_has_every_refused_path(project: Project):
 def test_selected_service_gets_the_volume_of_all_services(project: Project):
     found = project.resolve("./data/web:/data", "./data:/all ./no.conf:/c", services=["web"])
     assert found == ["/data = shop_data/web"]
+
+
+@pytest.mark.parametrize("mount", [r".\data:/d", r"./a\b:/d:ro", r"C:\data:/d", "C:/data:/d"])
+def test_windows_path_never_becomes_an_empty_folder(project: Project, mount: str) -> None:
+    project.write("data/a", "a/b/c")
+    assert "doesn't exist. Write the path with / and without a drive" in project.refuse(mount)
+
+
+def test_name_with_a_backslash_works_if_it_exists(project: Project) -> None:
+    project.write("a\\b/c")
+    mount = project.resolve(r"./a\b:/d")[-1]
+    project.deploy_and_remove()
+    (project.folder / "a\\b/c").unlink()
+    (project.folder / "a\\b").rmdir()
+    assert project.resolve(r"./a\b:/d") == [mount]

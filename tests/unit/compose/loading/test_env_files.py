@@ -22,6 +22,7 @@ def refuse(content, **options):
     ("text", "wanted"),
     [
         ('export A="two words"\nB=dry # or real', {"A": "two words", "B": "dry"}),
+        ("\ufeffA=1\r\n\ufeffB=2\r\n", {"A": "1", "B": "2"}),
         ("A = 1\t# one\nB: 2\nexport=3", {"A": "1", "B": "2", "export": "3"}),
         ('A="x" # it\'s "x"\nB=\'y\'#why\nC="1" D=2', {"A": "x", "B": "y", "C": "1", "D": "2"}),
         ('A="first  \n  second"\nB=\n C=1', {"A": "first  \n  second", "B": "", "C": "1"}),
@@ -81,6 +82,11 @@ def test_name_without_value_removes_the_images_variable(files, written):
     assert to_plain(files.load().services["web"])["environment"] == {"DEBUG": None}
     files.environment["DEBUG"] = "shell"
     assert files.spec(text).task.container.env == ["DEBUG=shell"]
+
+
+def test_optional_file_with_backslashes_is_not_skipped(files):
+    text = r"services: {web: {image: x, env_file: [{path: .\c\a.env, required: false}]}}"
+    assert files.refused(text).startswith(r"compose.yml:1: .\c\a.env doesn't exist. Write the path")
 
 
 def test_env_files_name_without_value_keeps_the_images(files):

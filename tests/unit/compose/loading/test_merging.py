@@ -4,6 +4,7 @@
 import pytest
 
 from swarm.compose.errors import ComposeError
+from swarm.compose.stack import stack_of
 from swarm.compose.tree import to_plain
 
 
@@ -60,6 +61,12 @@ def test_part_of_a_build_keeps_the_context(files, start, context):
     files.write("api/base.yml", "services: {web: {build: src}}\n")
     web = merged(files, start + "    build: {target: prod}\n")
     assert web["build"] == {"context": context, "target": "prod"}
+
+
+def test_context_keeps_its_place_under_an_override(files):
+    merged(files, "services:\n  web:\n    build: ./api", "services: {web: {build: {target: a}}}")
+    (build,) = stack_of(files.load("0.yml", "1.yml"), "s").builds
+    assert (str(build.place), str(build.context_place)) == ("1.yml:1", "0.yml:3")
 
 
 def test_default_context_is_the_folder_of_the_project(files):

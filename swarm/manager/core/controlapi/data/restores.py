@@ -28,6 +28,7 @@ from swarm.manager.core.store.kinds import by_mounted_volume
 from swarm.model.messages import copy_with
 from swarm.model.quoting import quote_operand
 from swarm.model.snapshots import SNAPSHOT_PERIOD_NS
+from swarm.model.stacks.project_files import hash_path
 from swarm.model.text import join_names, truncate_id
 from swarm.model.volumes import (
     VOLUME_NAME,
@@ -355,7 +356,12 @@ def _is_wanted(name: str, references: Sequence[str], stack: str) -> bool:
 
 
 def _is_named(name: str, reference: str, stack: str) -> bool:
-    """Return True if the reference means the volume. It may leave out the stack's prefix."""
+    """Return True if the reference means the volume. It may leave out the stack's prefix.
+
+    It may also be a mounted path, if the volume's name has only its hash.
+    """
+    if name.endswith("-" + hash_path("", f"./{posixpath.normpath(reference)}")):
+        return True
     return is_named_by(name, reference) or name == f"{stack}_{resolve_unnamed(reference)}"
 
 

@@ -11,6 +11,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.updates.depends_on import unmet_dependencies
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
+from swarm.model.stacks.project_files import hash_path
 from swarm.model.volumes import volume_for_path
 from tests.support.cores import standby_cluster
 from tests.support.cores.data_cluster import (
@@ -636,6 +637,15 @@ def test_stack_without_data_looks_in_its_labels_target() -> None:
     assert restores.find_origin(cluster.store, "g", "")[0].name == "second"
     with pytest.raises(InvalidRequest, match="backup target"):
         restores.find_origin(DataCluster().store, "g", "")
+
+
+def test_volume_with_a_hashed_name_is_found_by_its_path(cluster: DataCluster) -> None:
+    cluster.transfer("backup")
+    names = [f"g__-{hash_path('', path)}" for path in ("./файлы", "./данные")]
+    cluster.repositories["g"][-1].volumes.extend(names)
+    request = api.ReadBackupRequest(name="g", path="./данные/a.txt")
+    _, dump = restores.find_file(cluster.store, request, cluster.repositories["g"])
+    assert (dump.volume, dump.path) == (names[1], "a.txt")
 
 
 def test_file_comes_from_the_named_backup(cluster: DataCluster) -> None:
