@@ -46,7 +46,7 @@ class Loader:
         self._environment = environment
         self._folder = folder
         self._home = home
-        self._assembler = Assembler(self._files, environment, home)
+        self._assembler = Assembler(self._files, home)
 
     def load(
         self,

@@ -6,8 +6,13 @@ import re
 
 import yaml
 
-from swarm.compose.loading.yaml_text import BYTES_MAX, FLOAT, INTEGER
+from swarm.compose.loading.yaml_text import BYTES_MAX
 from swarm.compose.tree import Node, to_plain
+
+_NUMBER = re.compile(
+    r"[-+]?(0[box][0-9a-f_]+|[0-9_]*+\.?[0-9_]*+(e[-+]?[0-9_]+)?)$|[0-9]{4}-[0-9]+-[0-9]",
+    re.IGNORECASE,
+)
 
 
 class _Dumper(yaml.CSafeDumper):
@@ -15,10 +20,9 @@ class _Dumper(yaml.CSafeDumper):
         return True
 
 
-# PyYAML quotes the strings that YAML 1.1 would read as numbers. Docker also reads 1e3 and 0o17.
-_Dumper.add_implicit_resolver(
-    "tag:yaml.org,2002:float", re.compile(f"({INTEGER}|{FLOAT})$"), list("+-.0123456789")
-)
+# PyYAML quotes the strings that YAML 1.1 would read as numbers. Docker reads more, such as
+# 1e3, 0O17 and the date 2001-1-1.
+_Dumper.add_implicit_resolver("tag:yaml.org,2002:float", _NUMBER, list("+-.0123456789"))
 
 
 def dump(tree: Node) -> str:

@@ -7,7 +7,7 @@ result, and never to a single file.
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from collections.abc import Mapping as Variables
 from dataclasses import replace
 from functools import reduce
@@ -19,7 +19,7 @@ from swarm.compose.loading.forms import to_canonical, with_defaults
 from swarm.compose.loading.interpolation import Interpolator
 from swarm.compose.loading.merging import SECTIONS, SERVICE_PATH, merge, strip_tags, without_repeats
 from swarm.compose.loading.port_ranges import expand_port_ranges
-from swarm.compose.loading.reading import Files
+from swarm.compose.loading.reading import Files, MissingFileError
 from swarm.compose.specs.sent_patterns import add_included_patterns
 from swarm.compose.tree import Mapping, Scalar, as_listing, as_mapping, as_text, map_services
 
@@ -30,14 +30,14 @@ _EXTENDS_MAX = 100
 
 
 class Assembler:
-    """Assembles one project. `environment` has the user's own variables, and `home` replaces ~."""
+    """Assembles one project. `home` replaces ~ in its paths."""
 
-    def __init__(self, files: Files, environment: Variables[str, str], home: str) -> None:
+    def __init__(self, files: Files, home: str) -> None:
         self.included_values: Values = {}
         self._files = files
-        self._environment = environment
         self._home = home
         self._includes = 0
+        self._base_by_path_and_variables: dict[tuple[str, Hashable], Mapping] = {}
 
     def assemble(
         self, paths: Sequence[str], folder: str, variables: Variables[str, str]
@@ -47,7 +47,7 @@ class Assembler:
             raise ComposeError(Place(self._files.short_path(paths[0])), "the file is empty")
         tree = self._merge_files(paths, folder, variables, ())
         schema.check(tree)
-        return without_repeats(expand_port_ranges(tree))
+        return without_repeats(expand_port_ranges(tree, self._files.budget))
 
     def _merge_files(
         self,
@@ -58,7 +58,10 @@ class Assembler:
         asked: Place | None = None,
     ) -> Mapping:
         def load_base(path: str, asked: Place) -> Mapping:
-            return self._load_file(path, posixpath.dirname(path), variables, asked)
+            bases, key = self._base_by_path_and_variables, (path, frozenset(variables.items()))
+            if key not in bases:
+                bases[key] = self._load_file(path, posixpath.dirname(path), variables, asked)
+            return bases[key]
 
         trees: list[Mapping] = []
         for path in paths:
@@ -89,8 +92,8 @@ class Assembler:
         self, tree: Mapping, top: str, variables: Variables[str, str], including: tuple[str, ...]
     ) -> Mapping:
         """Add the included definitions. The file overrides them, as an override file would."""
-        if "include" not in tree.entries:
-            return tree
+        if not as_listing(tree.get("include"), "include").items:
+            return tree.without("include")
         # The result no longer has this key, so the schema must see it here.
         own = strip_tags(tree.only("include"))
         schema.check(own)
@@ -122,8 +125,10 @@ class Assembler:
             raise ComposeError(entry.place, "include needs a path")
         own = entry.get("project_directory")
         folder = as_text(own, "project_directory") if own else posixpath.dirname(paths[0])
-        inner = read_project_variables(self._files, folder, env_files, self._environment)
-        inner |= variables
+        try:
+            inner = read_project_variables(self._files, folder, env_files, variables)
+        except MissingFileError as error:
+            raise ComposeError(entry.place_of("env_file"), str(error)) from None
         included = self._merge_files(paths, folder, inner, including, entry.place)
         environment = Environment(self._files, inner, self.included_values)
         return environment.resolve_included(included), folder

@@ -22,7 +22,10 @@ _START = re.compile(rf"{_NAME}(?:([=:]){_BLANK}*+|$)", re.MULTILINE)
 _UNQUOTED = re.compile(rf"(.*?)(?:{_BLANK}#.*)?$", re.MULTILINE)
 _QUOTED = {one: re.compile(rf"{one}((?:[^{one}\\]++|\\.)*+){one}", re.DOTALL) for one in "'\""}
 # A comment or the next variable may follow a closing quote. Other text is a part of the value.
-_AFTER_QUOTE = re.compile(rf"{_BLANK}*+$|{_BLANK}++(?:#|{_NAME}=)|#[^'\"\n]*+$", re.MULTILINE)
+_AFTER_QUOTE = {
+    one: re.compile(rf"{_BLANK}*+$|{_BLANK}++(?:#|{_NAME}=)|#[^{one}\n]*+$", re.MULTILINE)
+    for one in _QUOTED
+}
 _ESCAPES = {"n": "\n", "r": "\r", "t": "\t", '"': '"', "\\": "\\"}
 
 
@@ -63,7 +66,7 @@ def _parse_value(name: str, place: Place, text: str, start: int) -> tuple[Entry,
         raise ComposeError(place, f"the closing quote of {name} is missing")
     if quote not in _QUOTED:
         literal = template = match[1].rstrip()
-    elif not _AFTER_QUOTE.match(text, match.end()):
+    elif not _AFTER_QUOTE[quote].match(text, match.end()):
         raise ComposeError(
             place,
             f"{name} has text after its closing quote. Write a {quote} inside the value as "
@@ -99,7 +102,8 @@ def evaluate(
     size = 0
     for entry in entries:
         if entry.literal is None:
-            found.setdefault(entry.name, None)
+            # The caller gives the name its variable's value. Without one, an earlier line stays.
+            found[entry.name] = None if entry.name in variables else found.get(entry.name)
             continue
         value = entry.literal
         try:
@@ -124,6 +128,6 @@ def require_whole(values: Mapping[str, str | None]) -> None:
         for gap in interpolation.gaps_of(value)[:1]:
             raise ComposeError(
                 gap.place,
-                f"{gap.key} uses a variable that isn't set. Set it, or put the value in single "
-                "quotes to keep its $.",
+                f"{gap.key} uses {gap.variable or 'a variable'}, which isn't set. If the $ is a "
+                "part of the value, put the value in single quotes.",
             )

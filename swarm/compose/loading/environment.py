@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import TypeAlias, TypeVar, cast
 
 from swarm.compose.errors import ComposeError, Gap, GapKind, Place
-from swarm.compose.loading.interpolation import gaps_of, to_scalar, with_gaps
+from swarm.compose.loading.interpolation import GAPS_MAX, gaps_of, to_scalar, with_gaps
 from swarm.compose.loading.reading import Files, FolderError, MissingFileError
 from swarm.compose.loading.references import source_names
 from swarm.compose.project import Contents
@@ -211,10 +211,13 @@ class Environment:
 
     def _with_labels(self, service: Mapping, result: Mapping) -> Mapping:
         entries: dict[str, Node] = {}
+        earlier: dict[str, str] = {}
         for item in as_listing(service.get("label_file"), "label_file"):
             path = as_text(item, "label_file")
-            found = self._files.read_env_file(path, {}, {}, item.place)
-            entries |= {n: to_scalar(v or "", item.place) for n, v in found.items()}
+            found = self._files.read_env_file(path, {}, earlier, item.place)
+            values = {name: value for name, value in found.items() if value is not None}
+            earlier |= values
+            entries |= {name: to_scalar(value, item.place) for name, value in values.items()}
         if not entries:
             return result
         own = as_mapping(service.get("labels"), "labels")
@@ -222,7 +225,7 @@ class Environment:
 
 
 def _add_gaps(node: _N, gaps: Iterable[Gap]) -> _N:
-    return replace(node, place=replace(node.place, gaps=(*node.place.gaps, *gaps)))
+    return replace(node, place=replace(node.place, gaps=(*node.place.gaps, *gaps)[:GAPS_MAX]))
 
 
 def _scalar_texts(entries: Variables[str, Node]) -> dict[str, str]:

@@ -8,12 +8,13 @@ leaves a value of the wrong type as it is.
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.loading.short_forms import port_mapping, volume_mapping
-from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping
+from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text
 from swarm.model.images.reference import IMAGE_CONTEXT, REMOTE_CONTEXT
 from swarm.model.volumes import binds_folder
 
@@ -70,8 +71,9 @@ class _Paths:
     def local_file(self, node: Node) -> Node:
         """Resolve the path of a Compose file. Raise ComposeError if it is a URL."""
         if isinstance(node, Scalar) and _is_url(node.text):
+            url = re.sub("(?<=//)[^/]*@", "", node.text, count=1)  # The login may have a password.
             raise ComposeError(
-                node.place, f"{node.text}: Compose files can only be read from this machine"
+                node.place, f"{url}: Compose files can only be read from this machine"
             )
         return self.make_absolute(node)
 
@@ -138,7 +140,7 @@ def _as_pairs(node: Node) -> Node:
 def _list_words(node: Listing, form: str) -> Iterator[Scalar]:
     """Yield a list's items. Raise ComposeError for one that isn't a string in this form."""
     for item in node:
-        if not isinstance(item, Scalar) or item.value is None:
+        if not isinstance(item, Scalar) or not isinstance(item.value, str):
             reason = f"each entry of this list must be a string. Write {form}."
             raise ComposeError(item.place, reason)
         yield item
@@ -201,7 +203,8 @@ def _expand_port(item: Node) -> Node:
 
 def _volumes_form(paths: _Paths) -> _Form:
     def expand_item(item: Node) -> Node:
-        mount = volume_mapping(item.text, item.place) if isinstance(item, Scalar) else item
+        is_short = isinstance(item, Scalar) and isinstance(item.value, str)
+        mount = volume_mapping(as_text(item, "volumes"), item.place) if is_short else item
         if not isinstance(mount, Mapping):
             return mount
         kind, source = mount.get("type"), mount.get("source")

@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Iterator
 from collections.abc import Mapping as Variables
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import islice
 
 from swarm.compose.errors import ComposeError, Gap, GapKind, Place
@@ -25,7 +26,7 @@ _SEPARATE_VARIABLE = re.compile(rf"(?<![^\s=:/\"',])(?={_BRACED}(?![^\s=:/\"',@.
 _WHOLE_VARIABLE = re.compile(f"^{_BRACED}$")
 _DEPTH_MAX = 30
 # One gap is enough to refuse a value, and an error names only a few.
-_GAPS_MAX = 20
+GAPS_MAX = 20
 # Cap the size of interpolated text, since nested variables could otherwise exhaust memory.
 CHARACTERS_MAX = 4 << 20
 
@@ -54,85 +55,90 @@ class TooLongError(ValueError):
         )
 
 
-def substitute(text: str, variables: Variables[str, str], unset: _OnUnset, depth: int = 0) -> str:
+def substitute(text: str, variables: Variables[str, str], unset: _OnUnset) -> str:
     """Interpolate `text`, calling `unset` for each variable without a value or default.
 
     Raise MissingVariableError, InvalidTemplateError or TooLongError.
     """
-    if "$" not in text:
-        return text
-    if depth > _DEPTH_MAX:
-        raise InvalidTemplateError(text)
-    parts: list[str] = []
-    start = size = 0
-    closing_by_opening = _pair_braces(text)
-    while (dollar := text.find("$", start)) >= 0:
-        parts.append(text[start:dollar])
-        after = dollar + 1
-        if text.startswith("$", after):
-            parts.append("$")
-            start = after + 1
-        elif text.startswith("{", after):
-            if (end := closing_by_opening.get(after)) is None:
-                raise InvalidTemplateError(text)
-            parts.append(_expand_braced(text[after + 1 : end], variables, unset, depth))
-            start = end + 1
-        elif match := _NAME.match(text, after):
-            parts.append(_look_up(match[0], variables, unset))
-            start = match.end()
-        else:
-            # A "$" that doesn't start a variable is kept as is, for example in $(date).
-            parts.append("$")
-            start = after
-        size += len(parts[-1])
-        if size > CHARACTERS_MAX:
-            raise TooLongError
-    return "".join([*parts, text[start:]])
+    return _Template(text, variables, unset).expand_part(0, len(text), 0)
 
 
-def _pair_braces(text: str) -> dict[int, int]:
-    """Map the index of each "{" to the index of the brace that closes it.
+class _Template:
+    """A text with variables. Its methods take positions, so that nested defaults copy nothing."""
 
-    A default may contain pairs of braces, as JSON does. If they don't pair up, only "${" opens one.
-    """
+    def __init__(self, text: str, variables: Variables[str, str], unset: _OnUnset) -> None:
+        self._text, self._variables, self._unset = text, variables, unset
+        # A default may contain pairs of braces, as JSON does. If they don't pair up, only "${"
+        # opens one.
+        self._pairings = [_pair_braces(text, pattern) for pattern in (_BRACE, _VARIABLE_BRACE)]
+
+    def expand_part(self, start: int, end: int, depth: int) -> str:
+        text, parts, size = self._text, list[str](), 0
+        while (dollar := text.find("$", start, end)) >= 0:
+            if depth > _DEPTH_MAX:
+                raise InvalidTemplateError
+            parts.append(text[start:dollar])
+            after = dollar + 1
+            if text.startswith("$", after, end):
+                parts.append("$")
+                start = after + 1
+            elif text.startswith("{", after, end):
+                closing = self._find_closing(after, end)
+                parts.append(self._expand_braced(after + 1, closing, depth))
+                start = closing + 1
+            elif match := _NAME.match(text, after, end):
+                parts.append(_look_up(match[0], self._variables, self._unset))
+                start = match.end()
+            else:
+                # A "$" that doesn't start a variable is kept as is, for example in $(date).
+                parts.append("$")
+                start = after
+            size += len(parts[-1])
+            if size > CHARACTERS_MAX:
+                raise TooLongError
+        return "".join([*parts, text[start:end]])
+
+    def _find_closing(self, opening: int, end: int) -> int:
+        for closing_by_opening in self._pairings:
+            if (closing := closing_by_opening.get(opening, end)) < end:
+                return closing
+        raise InvalidTemplateError
+
+    def _expand_braced(self, start: int, end: int, depth: int) -> str:
+        if (match := _NAME.match(self._text, start, end)) is None:
+            raise InvalidTemplateError
+        name, after = match[0], match.end()
+        if after == end:
+            return _look_up(name, self._variables, self._unset)
+        operator = next((one for one in _OPERATORS if self._text.startswith(one, after, end)), None)
+        if operator is None:
+            raise InvalidTemplateError
+        expand_operand = partial(self.expand_part, after + len(operator), end, depth + 1)
+        value = self._variables.get(name)
+        there = value is not None and (value != "" or not operator.startswith(":"))
+        match operator[-1]:
+            case "-":
+                return value if there and value is not None else expand_operand()
+            case "+":
+                if value is None:
+                    self._unset((name, GapKind.CONDITION))
+                return expand_operand() if there else ""
+            case _:
+                if there and value is not None:
+                    return value
+                raise MissingVariableError(name, expand_operand())
+
+
+def _pair_braces(text: str, pattern: re.Pattern[str]) -> dict[int, int]:
+    """Map the index of each "{" that the pattern finds to that of the brace that closes it."""
     closing_by_opening: dict[int, int] = {}
-    for pattern in (_VARIABLE_BRACE, _BRACE):
-        unclosed: list[int] = []
-        for brace in pattern.finditer(text):
-            if brace[0] != "}":
-                unclosed.append(brace.end() - 1)
-            elif unclosed:
-                closing_by_opening[unclosed.pop()] = brace.start()
+    unclosed: list[int] = []
+    for brace in pattern.finditer(text):
+        if brace[0] != "}":
+            unclosed.append(brace.end() - 1)
+        elif unclosed:
+            closing_by_opening[unclosed.pop()] = brace.start()
     return closing_by_opening
-
-
-def _expand_braced(inner: str, variables: Variables[str, str], unset: _OnUnset, depth: int) -> str:
-    match = _NAME.match(inner)
-    if match is None:
-        raise InvalidTemplateError("${" + inner + "}")
-    name, rest = match[0], inner[match.end() :]
-    if not rest:
-        return _look_up(name, variables, unset)
-    operator = next((o for o in _OPERATORS if rest.startswith(o)), None)
-    if operator is None:
-        raise InvalidTemplateError("${" + inner + "}")
-
-    def expand_operand() -> str:
-        return substitute(rest[len(operator) :], variables, unset, depth + 1)
-
-    value = variables.get(name)
-    there = value is not None and (value != "" or not operator.startswith(":"))
-    match operator[-1]:
-        case "-":
-            return value if there and value is not None else expand_operand()
-        case "+":
-            if value is None:
-                unset((name, GapKind.CONDITION))
-            return expand_operand() if there else ""
-        case _:
-            if there and value is not None:
-                return value
-            raise MissingVariableError(name, expand_operand())
 
 
 def _look_up(name: str, variables: Variables[str, str], unset: _OnUnset) -> str:
@@ -153,9 +159,9 @@ class PartialText(str):
 def with_gaps(text: str, gaps: tuple[Gap, ...]) -> str:
     if not gaps:
         return text
-    partial = PartialText(text)
-    partial.gaps = gaps
-    return partial
+    marked = PartialText(text)
+    marked.gaps = gaps
+    return marked
 
 
 def gaps_of(value: str | None) -> tuple[Gap, ...]:
@@ -202,11 +208,11 @@ def expand_value(
         raise ComposeError(place, f"{key}: {reason}") from None
     gaps = dict.fromkeys(
         Gap(place, key, name if _is_surely_variable(name, text) else "", kind)
-        for name, kind in islice(names, _GAPS_MAX)
+        for name, kind in islice(names, GAPS_MAX)
     )
     for gap in (one for one in gaps if one.kind is GapKind.VARIABLE):
         unset.setdefault(gap.variable or f"the one after $ in {key.rpartition('.')[2]}", place)
-    return with_gaps(value, (*gaps, *watched.gaps)[:_GAPS_MAX])
+    return with_gaps(value, (*gaps, *watched.gaps)[:GAPS_MAX])
 
 
 def _is_surely_variable(name: str, text: str) -> bool:
@@ -239,7 +245,7 @@ class Interpolator:
     def _expand_scalar(self, node: Scalar, path: str) -> Scalar:
         try:
             value = expand_value(node.text, self.variables, node.place, path, self.unset)
-            self._characters += len(value)
+            self._characters += max(len(value), len(node.text))
             if self._characters > CHARACTERS_MAX:
                 raise TooLongError
             return replace(node, value=str(value), place=replace(node.place, gaps=gaps_of(value)))

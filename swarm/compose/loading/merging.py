@@ -124,11 +124,12 @@ def _merge_items(base: Listing, over: Listing, path: _Path) -> tuple[Node, ...]:
 
 
 def _merge_subnets(base: Listing, over: Listing, path: _Path) -> tuple[Node, ...]:
-    item_by_subnet: dict[str, Node] = {}
-    for item in (*base, *over):
-        known = item_by_subnet.get(subnet := text_at(item, "subnet"))
-        item_by_subnet[subnet] = item if known is None else _merge_nodes(known, item, (*path, "*"))
-    return tuple(item_by_subnet.values())
+    """Return the later file's subnets, each with the earlier file's settings for it."""
+    earlier = {text_at(item, "subnet"): item for item in base}
+    pairs = ((earlier.get(text_at(item, "subnet")), item) for item in over)
+    return tuple(
+        _merge_nodes(known, item, (*path, "*")) if known else item for known, item in pairs
+    )
 
 
 def _is_null(node: Node) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.compose.errors import ComposeError
+from swarm.compose.loading.budget import Budget
 from swarm.compose.loading.merging import identify_port
 from swarm.compose.loading.short_forms import parse_ranges
 from swarm.compose.tree import (
@@ -18,8 +19,12 @@ from swarm.compose.tree import (
 from swarm.model.limits import FROM_USER
 from swarm.model.networks.ports import check_port_count, format_port_range, parse_port_range
 
+_USUAL = ("target", "published", "protocol", "mode", "host_ip")
+# This is enough for an IPv6 address.
+_USUAL_LENGTH_MAX = 45
 
-def expand_port_ranges(tree: Mapping) -> Mapping:
+
+def expand_port_ranges(tree: Mapping, budget: Budget) -> Mapping:
     """Return the project with one entry for each target port, or raise ComposeError."""
     tree, total = map_services(tree, _drop_repeated_ranges), 0
     for name, service in as_mapping(tree.get("services"), "services").entries.items():
@@ -33,6 +38,8 @@ def expand_port_ranges(tree: Mapping) -> Mapping:
         if total > FROM_USER.items_total:
             reason = f"the project has more than {FROM_USER.items_total} ports. Publish fewer."
             raise ComposeError(ports.place, reason)
+        for port, (_, length) in zip(ports, ranges, strict=True):
+            _count_extras(as_mapping(port, "ports"), length - 1, budget)
     return map_services(tree, _expand_service)
 
 
@@ -48,6 +55,15 @@ def _drop_repeated_ranges(_: str, service: Mapping) -> Mapping:
 
 def _count_ports(port: Node) -> int:
     return max(1, *(len(parse_port_range(text_at(port, key))) for key in ("target", "published")))
+
+
+def _count_extras(port: Mapping, copies: int, budget: Budget) -> None:
+    """Count the values that a range repeats, except the short ones that any port has."""
+    extras = port.without(*(key for key in _USUAL if len(text_at(port, key)) <= _USUAL_LENGTH_MAX))
+    for _ in range(copies if extras.entries else 0):
+        for value in extras.entries.values():
+            budget.spend_tree(port.place, value)
+        budget.spend(port.place, 0, sum(map(len, extras.entries)))
 
 
 def _expand_service(_: str, service: Mapping) -> Mapping:

@@ -13,6 +13,9 @@ from swarm.compose.loading.budget import Budget
 from swarm.compose.tree import Mapping
 from swarm.model.text_files import NotTextError, decode_commented, decode_text
 
+# A secret, a config or a seccomp profile counts each time that it is used.
+_READ_BYTES_MAX = 64 << 20
+
 
 class MissingFileError(ComposeError):
     """A file doesn't exist."""
@@ -40,6 +43,7 @@ class Files:
         # Maps each undefined variable to the place of its first use.
         self.unset: dict[str, Place] = {}
         self._read = read
+        self._read_bytes = 0
         self._folder = folder
         # A pipe can be read only once.
         self._content_by_path: dict[str, bytes] = {}
@@ -50,7 +54,11 @@ class Files:
         if path not in self._content_by_path:
             self._content_by_path[path] = self._open_file(path, asked)
         content = self._content_by_path[path]
-        self.budget.spend(asked or Place(self.short_path(path)), 1, len(content))
+        if self._read_bytes + len(content) > _READ_BYTES_MAX:
+            reason = f"the project's files have more than {_READ_BYTES_MAX >> 20} MiB together"
+            remedy = "Put large files into an image or a volume."
+            raise ComposeError(asked or Place(self.short_path(path)), f"{reason}. {remedy}")
+        self._read_bytes += len(content)
         return content
 
     def _open_file(self, path: str, asked: Place | None) -> bytes:

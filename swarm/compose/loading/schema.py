@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator
 from difflib import get_close_matches
-from functools import cache, partial
+from functools import cache
 from importlib.resources import files
-from typing import Any
+from itertools import chain
+from typing import Any, cast
 
 from jsonschema_rs import Draft202012Validator, ValidationError
 
-from swarm.compose.errors import ComposeError, Place
+from swarm.compose.errors import ComposeError
 from swarm.compose.tree import Mapping, format_path, locate_path, to_plain
 
 _UNKNOWN = ("additionalProperties", "unevaluatedProperties")
-_CHOICES = ("oneOf", "anyOf")
 # Like Docker, we reject duplicates in these lists and tolerate them in all others.
 _SETS = ("external_links", "group_add", "security_opt", "volumes_from")
 _KINDS = {
@@ -31,25 +30,17 @@ _KINDS = {
 
 
 def check(tree: Mapping) -> None:
-    """Raise ComposeError for the schema violation with the lowest line number."""
-    found: list[tuple[Place, Callable[[], str]]] = []
-    for error in _root_causes(_load_validator().iter_errors(to_plain(tree))):
+    """Raise ComposeError for a violation of the schema."""
+    try:
+        # Listing all violations could take gigabytes, so this stops at the first.
+        _load_validator().validate(to_plain(tree))
+    except ValidationError as error:
         path = error.instance_path
         if error.kind.name not in _UNKNOWN:
-            found.append((locate_path(tree, path), partial(_describe_error, error)))
-            continue
-        found += [
-            (locate_path(tree, [*path, key]), partial(_describe_key, error, key))
-            for key in _list_unknown_keys(error)
-        ]
-    if found:
-        place, describe = min(found, key=lambda one: one[0].line)
-        raise ComposeError(place, describe())
-
-
-@cache
-def _load_schema() -> dict[str, Any]:
-    return json.loads((files("swarm.compose") / "vendor" / "compose-spec.json").read_bytes())
+            raise ComposeError(locate_path(tree, path), _describe_error(error)) from None
+        unknown: list[str] = error.kind.as_dict()["unexpected"]
+        key = min(unknown, key=lambda key: locate_path(tree, [*path, key]).line)
+        raise ComposeError(locate_path(tree, [*path, key]), _describe_key(error, key)) from None
 
 
 @cache
@@ -57,35 +48,42 @@ def _load_validator() -> Draft202012Validator:
     return Draft202012Validator(_load_schema())
 
 
-def _root_causes(errors: Iterable[ValidationError]) -> Iterator[ValidationError]:
-    """Yield the most specific schema errors, ignoring duplicate list items that Docker allows."""
-    for error in errors:
-        if fitting := _list_fitting_branches(error):
-            yield from _root_causes(max(fitting, key=_measure_depth))
-        elif error.kind.name != "uniqueItems" or error.instance_path[-1] in _SETS:
-            yield error
+@cache
+def _load_schema() -> dict[str, Any]:
+    content = (files("swarm.compose") / "vendor" / "compose-spec.json").read_bytes()
+    schema = json.loads(content)
+    _adapt_rules(schema, schema["$defs"], "")
+    return schema
 
 
-def _list_branches(error: ValidationError) -> list[list[ValidationError]]:
-    """Return the errors of each alternative that the schema offers for a value."""
-    return error.kind.as_dict().get("context", []) if error.kind.name in _CHOICES else []
+def _adapt_rules(rules: Any, definitions: dict[str, Any], name: str) -> None:
+    """Make the rules for the key `name` as tolerant as Docker, and their errors precise."""
+    if not isinstance(rules, dict):
+        return
+    own = cast("dict[str, Any]", rules)
+    if name not in _SETS:
+        own.pop("uniqueItems", None)
+    # An unset variable may leave an empty name in a list of NAME=VALUE.
+    if ".+" in (patterns := own.get("patternProperties", {})):
+        patterns[""] = patterns.pop(".+")
+    # Each alternative has its own type. An error then names the value inside it that is wrong.
+    if choices := own.pop("oneOf", None):
+        types = [_list_types(definitions.get(_name_definition(one), one)) for one in choices]
+        own["type"] = list(chain(*types))
+        own["allOf"] = [
+            {"if": {"type": kinds}, "then": one} for kinds, one in zip(types, choices, strict=True)
+        ]
+    for key, value in own.items():
+        for inner in cast("list[Any]", value) if isinstance(value, list) else [value]:
+            _adapt_rules(inner, definitions, key)
 
 
-def _list_fitting_branches(error: ValidationError) -> list[list[ValidationError]]:
-    """Return the errors of the alternatives that accept the value's type."""
-    return [
-        branch
-        for branch in _list_branches(error)
-        if branch and not any(_is_wrong_type(inner, error) for inner in branch)
-    ]
+def _list_types(rules: dict[str, Any]) -> list[str]:
+    return [rules["type"]] if isinstance(rules["type"], str) else rules["type"]
 
 
-def _is_wrong_type(inner: ValidationError, outer: ValidationError) -> bool:
-    return inner.kind.name == "type" and inner.instance_path == outer.instance_path
-
-
-def _measure_depth(branch: list[ValidationError]) -> int:
-    return max(len(error.instance_path) for error in branch)
+def _name_definition(rules: dict[str, Any]) -> str:
+    return rules.get("$ref", "").removeprefix("#/$defs/")
 
 
 def _find_rules(error: ValidationError) -> dict[str, Any]:
@@ -96,28 +94,18 @@ def _find_rules(error: ValidationError) -> dict[str, Any]:
     return rules
 
 
-def _list_unknown_keys(error: ValidationError) -> list[str]:
-    rules = _find_rules(error)
-    known, patterns = _known_keys(rules), ["^x-", *rules.get("patternProperties", {})]
-    if ".+" in patterns:
-        return []  # An unset variable has left an empty name in a list of NAME=VALUE.
-    return [
-        key
-        for key in error.kind.as_dict()["unexpected"]
-        if key not in known and not any(re.search(pattern, key) for pattern in patterns)
-    ]
-
-
 def _known_keys(rules: dict[str, Any]) -> set[str]:
     known = set(rules.get("properties", {}))
     for part in rules.get("allOf", []):
         known |= _known_keys(part)
     if "$ref" in rules:
-        known |= _known_keys(_load_schema()["$defs"][rules["$ref"].removeprefix("#/$defs/")])
+        known |= _known_keys(_load_schema()["$defs"][_name_definition(rules)])
     return known
 
 
 def _describe_key(error: ValidationError, key: str) -> str:
+    # The key may be a misplaced NAME=VALUE with a password.
+    key = re.sub("=.+", "=...", key, flags=re.DOTALL)
     where = f"{name}: " if (name := format_path(error.instance_path)) else ""
     if not (known := _known_keys(_find_rules(error))):
         return f'{where}"{key}" is not a valid name. Use only letters, digits, ".", "_" and "-".'
@@ -131,11 +119,10 @@ def _describe_error(error: ValidationError) -> str:
     name, details = format_path(error.instance_path), error.kind.as_dict()
     match error.kind.name:
         case "type":
-            return f"{name} must be {' or '.join(_kinds_of([error]))}"
-        case "oneOf" | "anyOf":
-            inner = (one for branch in _list_branches(error) for one in branch)
-            kinds = _kinds_of(one for one in inner if _is_wrong_type(one, error))
-            return f"{name} must be {' or '.join(kinds)}" if kinds else f"{name} is not valid"
+            kinds = (_KINDS[kind] for kind in _list_types(_find_rules(error)))
+            return f"{name} must be {' or '.join(kinds)}"
+        case "anyOf":
+            return f"{name} is not valid"
         case "enum":
             return f"{name} is {error.instance!r}. Use one of {', '.join(details['options'])}."
         case "required":
@@ -144,12 +131,3 @@ def _describe_error(error: ValidationError) -> str:
             return f"{name} contains the same item twice"
         case _:
             return f"{name}: {error.message}"
-
-
-def _kinds_of(type_errors: Iterable[ValidationError]) -> list[str]:
-    kinds: dict[str, None] = {}
-    for error in type_errors:
-        wanted = _find_rules(error)["type"]
-        for kind in [wanted] if isinstance(wanted, str) else wanted:
-            kinds[_KINDS[kind]] = None
-    return list(kinds)

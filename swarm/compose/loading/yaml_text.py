@@ -22,9 +22,8 @@ from swarm.model.text_files import check_text
 BYTES_MAX = 1 << 20
 # Each document is merged with all earlier ones.
 _DOCUMENTS_MAX = 100
-INTEGER = r"[-+]?(0o_*[0-7][0-7_]*|0x_*[0-9a-fA-F][0-9a-fA-F_]*|[0-9][0-9_]*)"
-FLOAT = r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?"
-_INTEGER, _FLOAT = re.compile(INTEGER), re.compile(FLOAT)
+_INTEGER = re.compile(r"[-+]?(0o_*[0-7][0-7_]*|0x_*[0-9a-fA-F][0-9a-fA-F_]*|[0-9][0-9_]*)")
+_FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
 # A longer number is a key or an id, and stays text. Converting it would take quadratic time.
 _NUMBER_LENGTH_MAX = 100
 _CONSTANTS: dict[str, Plain] = {
@@ -37,9 +36,11 @@ _STRING_TAGS = (f"{_CORE}str", f"{_CORE}binary", "!")
 # We take these texts, but libyaml refuses them. It gets a word in place of each matched group.
 _UNKNOWN_TO_LIBYAML = re.compile(
     # go-yaml takes more characters in an anchor's name, as in &php8.2.
-    r"[&*](?<![^\s\[{,][&*])([\w-]*+[./@+][\w./@+-]*)"
+    r"[&*](?<![^\s\[{,][&*])([\w-]*+[./@+$][\w./@+$-]*)"
     # It also takes a colon at the start of a word in brackets, as in [-b, :8000].
-    r"|[\[,]\s*+(:)(?![\s,\[\]{}])"
+    r"|[\[,]\s*+([:?])(?![\s,\[\]{}])|\n *+(:)(?=[0-9])"
+    # It needs no space after a key without a value, as in {A:, B: 1}.
+    r"|(?<=\w)(:)(?=[,}])"
     # JSON writes an emoji as two escapes.
     r"|(?<!\\)(\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2})"
     # A comment may be in another encoding, or may have been converted twice.
@@ -226,7 +227,10 @@ class _Reader:
                 raise ComposeError(place, "a key must be a simple word")
             if not is_word:
                 return node.spelling or node.text, place
-        return self._read_text(event, place), place
+        key = self._read_text(event, place)
+        # A word without quotes can end with a colon only if the mask has hidden it from libyaml.
+        is_masked = not event.style and key.endswith(":") and not event.value.endswith(":")
+        return key[:-1] if is_masked else key, place
 
 
 def _resolve_plain(text: str) -> Plain:

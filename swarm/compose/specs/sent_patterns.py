@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from swarm.compose.errors import ComposeError
-from swarm.compose.tree import Mapping, Scalar, as_listing, as_text
+from swarm.compose.tree import RESET, Mapping, Scalar, as_listing, as_text
 from swarm.model.quoting import quote_yaml
 
 # These files reach a volume although Git ignores them.
@@ -33,8 +33,9 @@ def add_included_patterns(tree: Mapping, included: Mapping, folder: str) -> Mapp
             one if one.startswith("~") else posixpath.normpath(posixpath.join(folder, one))
             for one in parse_patterns(included, key)
         )
-        if added := [Scalar(path, included.place_of(key)) for path in paths]:
-            own = as_listing(tree.get(key), key)
+        added, written = [Scalar(path, included.place_of(key)) for path in paths], tree.get(key)
+        if added and not (written and written.tag == RESET):
+            own = as_listing(written, key)
             tree = tree.with_key(key, replace(own, items=(*own.items, *added)))
     return tree
 

@@ -47,6 +47,7 @@ configs: {one: {content: a}, two: {file: b.env}}
 """
 _CHANGED_RESOURCES = [
     "networks: {front: {ipam: {config: [{subnet: 10.9.0.0/24, gateway: 10.9.0.9}]}}, back: null}",
+    "networks: {front: {ipam: {config: [{subnet: 10.8.0.0/24}]}}}",
     "networks: {back: {labels: {b: two}, internal: true}}",
     "volumes: {data: {driver_opts: {device: ./data}}}",
     "secrets: {one: {file: b.env}}",

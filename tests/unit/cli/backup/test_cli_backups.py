@@ -600,7 +600,7 @@ def test_keys_and_password_are_read_however_saved(answers, manager, swarmctl, tm
 @pytest.mark.parametrize(
     ("keys", "password", "said"),
     [
-        (b"A=1\nKEY=a$hush", b"", "keys.env:2: KEY uses a variable that isn't set."),
+        (b"A=1\nKEY=a$hush", b"", "keys.env:2: KEY uses a variable, which isn't set."),
         (b"A=1", "hush größe".encode("latin-1"), "password:1: this isn't UTF-8 text."),
     ],
 )

@@ -23,6 +23,7 @@ def refuse(content, **options):
     [
         ('export A="two words"\nB=dry # or real', {"A": "two words", "B": "dry"}),
         ("\ufeffA=1\r\n\ufeffB=2\r\n", {"A": "1", "B": "2"}),
+        ('SHELL=1\nSHELL\nA="x"# it\'s', {"SHELL": "sh", "A": "x"}),
         ("A = 1\t# one\nB: 2\nexport=3", {"A": "1", "B": "2", "export": "3"}),
         ('A="x" # it\'s "x"\nB=\'y\'#why\nC="1" D=2', {"A": "x", "B": "y", "C": "1", "D": "2"}),
         ('A="first  \n  second"\nB=\n C=1', {"A": "first  \n  second", "B": "", "C": "1"}),
@@ -87,6 +88,13 @@ def test_name_without_value_removes_the_images_variable(files, written):
 def test_optional_file_with_backslashes_is_not_skipped(files):
     text = r"services: {web: {image: x, env_file: [{path: .\c\a.env, required: false}]}}"
     assert files.refused(text).startswith(r"compose.yml:1: .\c\a.env doesn't exist. Write the path")
+
+
+def test_label_files_share_their_variables(files):
+    files.write("a", "a=1\nbare\n")
+    files.write("b", "b=$a\n")
+    files.write("compose.yml", "services: {web: {image: x, label_file: [a, b]}}")
+    assert to_plain(files.load().services["web"])["labels"] == {"a": "1", "b": "1"}
 
 
 def test_env_files_name_without_value_keeps_the_images(files):

@@ -1,5 +1,7 @@
 """Tests for the `include` section of Compose files."""
 
+import pytest
+
 from swarm.compose.tree import to_plain
 
 
@@ -88,3 +90,28 @@ def test_only_local_files_can_be_included(files):
         "compose.yml:2: https://example.com/shop.git#main:compose.yml: Compose files can "
         "only be read from this machine"
     )
+
+
+def test_included_env_file_sees_the_projects_variables(files):
+    files.write(".env", "TAG=prod\n")
+    files.write("sub/.env", "V=${TAG:-dev}\n")
+    files.write("sub/compose.yml", "services: {web: {image: 'app:$V'}}\n")
+    assert files.spec("include: [sub/compose.yml]\n").task.container.image == "app:prod"
+
+
+def test_reset_withdraws_sent_files_beside_an_include(files):
+    files.write("0.yml", "x-send: [a]\ninclude:\nservices: {web: {image: x}}\n")
+    files.write("1.yml", "include: [sub/i.yml]\nx-send: !reset []\n")
+    files.write("sub/i.yml", "x-send: [b]\n")
+    assert files.load("0.yml", "1.yml").tree.get("x-send") is None
+
+
+@pytest.mark.parametrize(
+    ("entry", "said"),
+    [
+        ("{path: a.yml, env_file: none}", "none: this env file doesn't exist"),
+        ("https://me:hush@example.com/a.yml", "https://example.com/a.yml: Compose files can only"),
+    ],
+)
+def test_wrong_include_names_its_line(files, entry, said):
+    assert files.refused(f"\ninclude: [{entry}]\n").startswith(f"compose.yml:2: {said}")

@@ -68,8 +68,23 @@ def test_documents_of_a_file_are_limited(files):
 
 def test_each_use_of_a_files_content_counts(files):
     files.write("big", "a" * (1 << 20))
-    configs = "configs:\n" + list_services(20, "file: big")
-    assert TOO_LONG in files.refused(f"{configs}{WEB}    configs: {[f's{n}' for n in range(20)]}")
+    start = "configs:\n" + list_services(70, "file: big") + f"{WEB}    configs: "
+    assert len(files.stack(f"{start}[s0]").configs) < 64
+    assert "have more than 64 MiB together" in files.refused(f"{start}[s69]")
+
+
+def test_base_of_many_included_files_counts_once(files, monkeypatch):
+    monkeypatch.setattr(budget, "VALUES_MAX", 1000)
+    files.write("base.yml", f"x-a: {[*range(500)]}\n{WEB}")
+    for n in range(9):
+        files.write(
+            f"{n}.yml", f"services: {{s{n}: {{extends: {{file: base.yml, service: web}}}}}}"
+        )
+    assert len(files.stack(f"include: {[f'{n}.yml' for n in range(9)]}").services) == 9
+
+
+def test_range_counts_the_extra_keys_that_it_repeats(files):
+    assert TOO_LONG in files.refused(f"{WEB}    ports: [{{target: 1-1000, name: {'a' * 20_000}}}]")
 
 
 @pytest.mark.parametrize(

@@ -90,6 +90,8 @@ def test_only_the_merged_project_must_be_complete(files):
     [
         ("ports: 80", "ports: [81]", "1.yml:1: ports is a list here, but a single value in 0.yml:1. Correct one of them."),
         ("environment: [{A: 1}]", "environment: {B: 2}", "0.yml:1: each entry of this list must be a string. Write NAME=VALUE."),
+        ("volumes: [1]", "user: b", "0.yml:1: services.web.volumes[0] must be a string or a mapping"),
+        ("KEY=hush: ", "user: b", "0.yml:1: services.web: unknown key KEY=..."),
         ("usr: a", "user: b", "0.yml:1: services.web: unknown key usr; did you mean user?"),
         ("extends: {file: a}", "user: b", "0.yml:1: services.web.extends: 'service' is missing"),
     ],
@@ -123,6 +125,9 @@ def test_override_completes_a_volume_and_a_subnet(files):
     assert tree["networks"]["n"]["ipam"]["config"] == [
         {"subnet": "10.9.0.0/24", "gateway": "10.9.0.9", "ip_range": "10.9.0.0/25"}
     ]
+    files.write("1.yml", "networks: {n: {ipam: {config: [{subnet: 10.8.0.0/24}]}}}")
+    tree = to_plain(files.load("0.yml", "1.yml").tree)
+    assert tree["networks"]["n"]["ipam"]["config"] == [{"subnet": "10.8.0.0/24"}]
 
 
 def test_reset_does_not_affect_later_values(files):

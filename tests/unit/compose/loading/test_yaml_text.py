@@ -51,6 +51,8 @@ def test_only_a_comment_may_be_in_latin_1(files):
 @pytest.mark.parametrize(
     ("text", "wanted"),
     [
+        ("a: {A:, B: 1, C:}\nb: x:,y:}\nc: {'d:':}\n", {"a": {"A": None, "B": 1, "C": None}, "b": "x:,y:}", "c": {"d:": None}}),
+        ("a: [?b, # c\n  :80]\n", {"a": ["?b", ":80"]}),
         ("a: x\t\nb:\ty\t# c\n", {"a": "x", "b": "y"}),
         ("a: [-b, :8000,:1, ::1]\nb: x, :y\n", {"a": ["-b", ":8000", ":1", "::1"], "b": "x, :y"}),
         ("a: &php8.2 {x: 1}\nb: {<<: *php8.2}\nc: 'rm *a.log &b.c'\n", {"a": {"x": 1}, "b": {"x": 1}, "c": "rm *a.log &b.c"}),
@@ -93,6 +95,7 @@ def test_fence_of_a_pasted_block_is_named(files):
 
 
 def test_written_strings_stay_strings():
+    assert dump_plain(["0X1F", "0B1", "1e1_0", "2001-1-1", "1g"]).count("'") == 8
     words = [
         "1e3",
         "0o17",
