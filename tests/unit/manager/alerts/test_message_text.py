@@ -11,6 +11,9 @@ import requests
 
 from swarm.manager.alerts import sender
 
+# Before Python 3.13, apprise imports this module for its e-mails.
+pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")
+
 NTFY = "ntfy://127.0.0.1/alerts"
 DISCORD = "discord://1234567890/abcdefghijklmnop"
 MATTERMOST = "mmost://127.0.0.1/token"
