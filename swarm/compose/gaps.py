@@ -9,7 +9,16 @@ from typing import TypeAlias
 from swarm.compose.errors import Gap, GapKind
 from swarm.compose.loading.interpolation import gaps_of
 from swarm.compose.project import Project
-from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_listing, as_mapping, at_path
+from swarm.compose.tree import (
+    Listing,
+    Mapping,
+    Node,
+    Scalar,
+    as_listing,
+    as_mapping,
+    at_path,
+    text_at,
+)
 from swarm.model.volumes import clean_path
 
 # Maps the keys that lead to a setting to its gaps. A mount has its target as its last key.
@@ -21,7 +30,7 @@ def find_service_gaps(service: Mapping, project: Project) -> Gaps:
     found = [*_walk(service.without("volumes"), ()), *_list_inherited(service, project)]
     for item in as_listing(service.get("volumes"), "volumes"):
         mount = as_mapping(item, "volumes")
-        target, source = (_text_of(mount.get(key)) for key in ("target", "source"))
+        target, source = (text_at(mount, key) for key in ("target", "source"))
         nodes = filter(None, (mount, project.volumes.get(source)))
         found += ((("volumes", clean_path(target)), gap) for n in nodes for gap in list_gaps(n))
     for name in as_mapping(service.get("networks"), "networks").entries or ["default"]:
@@ -62,7 +71,3 @@ def _list_inherited(service: Mapping, project: Project) -> Iterator[tuple[tuple[
             value = project.environment.get(name)
             gaps = [Gap(node.place, name, name, GapKind.BARE)] if value is None else gaps_of(value)
             yield from ((("build", "args", name), gap) for gap in gaps)
-
-
-def _text_of(node: Node | None) -> str:
-    return node.text if isinstance(node, Scalar) else ""
