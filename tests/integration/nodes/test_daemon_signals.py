@@ -83,7 +83,7 @@ def test_systemd_is_notified_of_ready_reload_and_stop(daemons: Daemons, systemd:
     node.process.send_signal(signal.SIGHUP)
     systemd.hears("RELOADING=1")
     systemd.hears("READY=1")
-    assert "SIGHUP: The settings were not changed: label must be a list" in node.log()
+    assert 'SIGHUP: The settings were not changed: label is "zone", but must be' in node.log()
 
     node.process.send_signal(signal.SIGTERM)
     systemd.hears("STOPPING=1")
