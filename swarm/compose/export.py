@@ -20,6 +20,7 @@ from swarm.model.networks.names import list_written_aliases
 from swarm.model.networks.networks import PREDEFINED, format_host_port
 from swarm.model.networks.ports import address_of
 from swarm.model.quantities import format_cpus
+from swarm.model.quoting import escape_dollars
 from swarm.model.services.defaults import FILE_MODE, with_defaults
 from swarm.model.services.modes import mode_name, replicas_in
 from swarm.model.stacks.stacks import (
@@ -347,4 +348,4 @@ def _escape_dollars(value: object) -> object:
         return {key: _escape_dollars(item) for key, item in cast("_Section", value).items()}
     if isinstance(value, list):
         return list(map(_escape_dollars, cast("list[object]", value)))
-    return value.replace("$", "$$") if isinstance(value, str) else value
+    return escape_dollars(value) if isinstance(value, str) else value

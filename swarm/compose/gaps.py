@@ -13,10 +13,10 @@ from swarm.compose.tree import (
     Listing,
     Mapping,
     Node,
-    Scalar,
     as_listing,
     as_mapping,
     at_path,
+    is_null,
     text_at,
 )
 from swarm.model.volumes import clean_path
@@ -67,7 +67,7 @@ def _walk(node: Node, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], 
 def _list_inherited(service: Mapping, project: Project) -> Iterator[tuple[tuple[str, ...], Gap]]:
     """Yield the gaps of the build arguments that have no value in the file."""
     for name, node in as_mapping(at_path(service, ("build", "args")), "args").entries.items():
-        if isinstance(node, Scalar) and node.value is None:
+        if is_null(node):
             value = project.environment.get(name)
             gaps = [Gap(node.place, name, name, GapKind.BARE)] if value is None else gaps_of(value)
             yield from ((("build", "args", name), gap) for gap in gaps)

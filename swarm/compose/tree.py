@@ -121,6 +121,10 @@ def at_path(node: Node, path: tuple[str, ...]) -> Node | None:
     return found
 
 
+def is_null(node: Node) -> bool:
+    return isinstance(node, Scalar) and node.value is None
+
+
 def text_at(node: Node, key: str) -> str:
     """Return the text of a mapping's key, or "" if there is no such scalar."""
     value = node.get(key) if isinstance(node, Mapping) else None
@@ -142,7 +146,7 @@ def as_mapping(node: Node | None, what: str) -> Mapping:
     """Return the node as a mapping, treating null as empty, or raise ComposeError."""
     if isinstance(node, Mapping):
         return node
-    if node is None or (isinstance(node, Scalar) and node.value is None):
+    if node is None or is_null(node):
         return Mapping({}, node.place if node is not None else Place(""))
     raise ComposeError(node.place, f"{what} must be a mapping")
 
@@ -151,7 +155,7 @@ def as_listing(node: Node | None, what: str) -> Listing:
     """Return the node as a list, treating null as empty, or raise ComposeError."""
     if isinstance(node, Listing):
         return node
-    if node is None or (isinstance(node, Scalar) and node.value is None):
+    if node is None or is_null(node):
         return Listing((), node.place if node is not None else Place(""))
     raise ComposeError(node.place, f"{what} must be a list")
 

@@ -41,7 +41,7 @@ def read_env_files(
     """
     if not paths:
         return {}
-    # The reader also loads the library for YAML, which most commands don't need.
+    # Most commands read no env file, so they don't load its parsers.
     from swarm.compose.loading.dotenv import require_whole
     from swarm.compose.loading.reading import Files
 

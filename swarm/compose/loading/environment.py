@@ -22,6 +22,7 @@ from swarm.compose.tree import (
     as_listing,
     as_mapping,
     as_text,
+    is_null,
     map_services,
     text_at,
 )
@@ -79,7 +80,7 @@ class Environment:
         bare = {name: one.place for name, one in inherited.items() if one.value is None}
         entries: dict[str, Node] = {n: one for n, one in inherited.items() if n not in bare}
         for name, value in own.entries.items():
-            if not isinstance(value, Scalar) or value.value is not None:
+            if not is_null(value):
                 entries[name] = value
             elif name:
                 # If the variable isn't set, the value stays null, which removes the image's.
@@ -180,8 +181,7 @@ class Environment:
             return service
         entries: dict[str, Node] = {}
         for name, value in written.entries.items():
-            unset = isinstance(value, Scalar) and value.value is None and not value.tag
-            known = self._variables.get(name) if unset else None
+            known = self._variables.get(name) if is_null(value) else None
             entries[name] = value if known is None else to_scalar(known, value.place)
         return service.with_key("environment", replace(written, entries=entries))
 

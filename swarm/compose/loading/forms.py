@@ -14,7 +14,7 @@ from dataclasses import replace
 
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.loading.short_forms import port_mapping, volume_mapping
-from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text
+from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text, is_null
 from swarm.model.images.reference import IMAGE_CONTEXT, REMOTE_CONTEXT
 from swarm.model.volumes import binds_folder
 
@@ -98,8 +98,7 @@ def _map_entries(one: _Form) -> _Form:
     """Return a form that applies `one` to each definition of a section. Null counts as empty."""
 
     def expand_entry(value: Node) -> Node:
-        is_null = isinstance(value, Scalar) and value.value is None and not value.tag
-        return one(Mapping({}, value.place) if is_null else value)
+        return one(Mapping({}, value.place) if is_null(value) and not value.tag else value)
 
     return lambda node: _map_values(node, expand_entry)
 

@@ -19,6 +19,7 @@ from swarm.compose.tree import (
     Mapping,
     Node,
     Scalar,
+    is_null,
     map_services,
     text_at,
 )
@@ -83,7 +84,7 @@ def _merge_nodes(base: Node, over: Node, path: _Path) -> Node:
         return replace(over, tag=OVERRIDE)
     if over.tag or path in _REPLACED:
         return over
-    if _is_null(over):
+    if is_null(over):
         return over if _PAIRS.intersection(path[-2:-1]) else base
     if isinstance(base, Mapping) and isinstance(over, Mapping):
         is_logging = path == (*SERVICE_PATH, "logging")
@@ -92,7 +93,7 @@ def _merge_nodes(base: Node, over: Node, path: _Path) -> Node:
         return _merge_mappings(base, over, path)
     if isinstance(base, Listing) and isinstance(over, Listing):
         return replace(over, items=_merge_items(base, over, path), tag=base.tag)
-    if _is_null(base) or type(base) is type(over):
+    if is_null(base) or type(base) is type(over):
         return over
     if any(key in _OF_ANY_SHAPE or key.startswith("x-") for key in path):
         return over
@@ -130,10 +131,6 @@ def _merge_subnets(base: Listing, over: Listing, path: _Path) -> tuple[Node, ...
     return tuple(
         _merge_nodes(known, item, (*path, "*")) if known else item for known, item in pairs
     )
-
-
-def _is_null(node: Node) -> bool:
-    return isinstance(node, Scalar) and node.value is None
 
 
 def _freeze(node: Node) -> Hashable:

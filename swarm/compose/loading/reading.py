@@ -8,7 +8,7 @@ from collections.abc import Mapping as Variables
 from contextlib import contextmanager
 
 from swarm.compose.errors import WINDOWS_PATH_REASON, ComposeError, Place, is_windows_path
-from swarm.compose.loading import dotenv, raw_env, yaml_text
+from swarm.compose.loading import dotenv, raw_env
 from swarm.compose.loading.budget import Budget
 from swarm.compose.tree import Mapping
 from swarm.model.text_files import NotTextError, decode_commented, decode_text
@@ -82,6 +82,9 @@ class Files:
 
     def read_documents(self, path: str, asked: Place | None = None) -> list[Mapping]:
         """Return the YAML documents of a file."""
+        # `run --env-file` uses this class too, and needs no library for YAML.
+        from swarm.compose.loading import yaml_text
+
         if path not in self._documents_by_path:
             with self._locate_text_errors(path) as shown:
                 text = decode_commented(self.read_bytes(path, asked), shown)

@@ -12,7 +12,7 @@ from swarm.compose.specs import unsupported
 from swarm.compose.specs.fields import Fields
 from swarm.compose.specs.secrets_configs import build_secrets
 from swarm.compose.specs.service_spec import image_of, name_own_image
-from swarm.compose.tree import Mapping, Scalar
+from swarm.compose.tree import Mapping, Scalar, is_null
 from swarm.model.images.reference import IMAGE_CONTEXT
 
 _CHAIN_MAX = 100
@@ -111,7 +111,7 @@ class BuildReader:
         arguments: dict[str, str] = {}
         mapping = fields.pop_node("args")
         for name, value in mapping.entries.items() if isinstance(mapping, Mapping) else ():
-            if isinstance(value, Scalar) and value.value is None:
+            if is_null(value):
                 if name in project.environment:
                     arguments[name] = project.environment[name]
             elif isinstance(value, Scalar):

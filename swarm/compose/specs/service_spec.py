@@ -21,7 +21,15 @@ from swarm.compose.specs.names import Names
 from swarm.compose.specs.networks import parse_references
 from swarm.compose.specs.ports import apply_ports
 from swarm.compose.specs.secrets_configs import apply_files
-from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text, to_plain
+from swarm.compose.tree import (
+    Listing,
+    Mapping,
+    Node,
+    Scalar,
+    as_mapping,
+    as_text,
+    is_null,
+)
 from swarm.model.services.defaults import LOG_DRIVER
 from swarm.model.services.placeholders import escape_foreign_templates
 from swarm.model.services.settings import list_misplaced
@@ -127,7 +135,7 @@ def _parse_env(fields: Fields) -> list[str]:
     node = as_mapping(fields.pop_node("environment"), fields.path_of("environment"))
     # A name without a value removes the image's variable.
     entries = (
-        name if to_plain(value) is None else f"{name}={as_text(value, 'environment')}"
+        name if is_null(value) else f"{name}={as_text(value, 'environment')}"
         for name, value in node.entries.items()
     )
     return list(map(escape_foreign_templates, entries))
