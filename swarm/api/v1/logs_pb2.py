@@ -24,21 +24,21 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17swarm/api/v1/logs.proto\x12\x0cswarm.api.v1\"\x9c\x01\n\nLogOptions\x12\x0e\n\x06\x66ollow\x18\x01 \x01(\x08\x12\x0c\n\x04tail\x18\x02 \x01(\x03\x12\x10\n\x08since_ns\x18\x03 \x01(\x03\x12\x10\n\x08until_ns\x18\x04 \x01(\x03\x12\x0e\n\x06stdout\x18\x05 \x01(\x08\x12\x0e\n\x06stderr\x18\x06 \x01(\x08\x12\x15\n\runtil_stopped\x18n \x01(\x08\x12\x15\n\runtil_removed\x18\x07 \x01(\x08\"\xa0\x01\n\x07LogLine\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x14\n\x0ctimestamp_ns\x18\x03 \x01(\x03\x12\'\n\x06stream\x18\x04 \x01(\x0e\x32\x17.swarm.api.v1.LogStream\x12\x0c\n\x04\x64\x61ta\x18\x05 \x01(\x0c\x12\x0f\n\x07partial\x18\x06 \x01(\x08\x12\x15\n\rheld_since_ns\x18\x07 \x01(\x03\"Z\n\x0fLogSubscription\x12\n\n\x02id\x18\x01 \x01(\t\x12\x10\n\x08task_ids\x18\x02 \x03(\t\x12)\n\x07options\x18\x03 \x01(\x0b\x32\x18.swarm.api.v1.LogOptions\"w\n\x08LogBatch\x12\x17\n\x0fsubscription_id\x18\x01 \x01(\t\x12$\n\x05lines\x18\x02 \x03(\x0b\x32\x15.swarm.api.v1.LogLine\x12\x0c\n\x04\x64one\x18\x03 \x01(\x08\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x0f\n\x07node_id\x18\x05 \x01(\t*9\n\tLogStream\x12\x15\n\x11LOG_STREAM_STDOUT\x10\x00\x12\x15\n\x11LOG_STREAM_STDERR\x10\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17swarm/api/v1/logs.proto\x12\x0cswarm.api.v1\"\xbf\x01\n\nLogOptions\x12\x0e\n\x06\x66ollow\x18\x01 \x01(\x08\x12\x0c\n\x04tail\x18\x02 \x01(\x03\x12\x10\n\x08since_ns\x18\x03 \x01(\x03\x12\x10\n\x08until_ns\x18\x04 \x01(\x03\x12\x0e\n\x06stdout\x18\x05 \x01(\x08\x12\x0e\n\x06stderr\x18\x06 \x01(\x08\x12\x15\n\runtil_stopped\x18n \x01(\x08\x12\x15\n\runtil_removed\x18\x07 \x01(\x08\x12\x0c\n\x04grep\x18\x08 \x01(\t\x12\x13\n\x0bignore_case\x18\t \x01(\x08\"\xa0\x01\n\x07LogLine\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x14\n\x0ctimestamp_ns\x18\x03 \x01(\x03\x12\'\n\x06stream\x18\x04 \x01(\x0e\x32\x17.swarm.api.v1.LogStream\x12\x0c\n\x04\x64\x61ta\x18\x05 \x01(\x0c\x12\x0f\n\x07partial\x18\x06 \x01(\x08\x12\x15\n\rheld_since_ns\x18\x07 \x01(\x03\"Z\n\x0fLogSubscription\x12\n\n\x02id\x18\x01 \x01(\t\x12\x10\n\x08task_ids\x18\x02 \x03(\t\x12)\n\x07options\x18\x03 \x01(\x0b\x32\x18.swarm.api.v1.LogOptions\"w\n\x08LogBatch\x12\x17\n\x0fsubscription_id\x18\x01 \x01(\t\x12$\n\x05lines\x18\x02 \x03(\x0b\x32\x15.swarm.api.v1.LogLine\x12\x0c\n\x04\x64one\x18\x03 \x01(\x08\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x0f\n\x07node_id\x18\x05 \x01(\t*9\n\tLogStream\x12\x15\n\x11LOG_STREAM_STDOUT\x10\x00\x12\x15\n\x11LOG_STREAM_STDERR\x10\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.logs_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_LOGSTREAM']._serialized_start=576
-  _globals['_LOGSTREAM']._serialized_end=633
+  _globals['_LOGSTREAM']._serialized_start=611
+  _globals['_LOGSTREAM']._serialized_end=668
   _globals['_LOGOPTIONS']._serialized_start=42
-  _globals['_LOGOPTIONS']._serialized_end=198
-  _globals['_LOGLINE']._serialized_start=201
-  _globals['_LOGLINE']._serialized_end=361
-  _globals['_LOGSUBSCRIPTION']._serialized_start=363
-  _globals['_LOGSUBSCRIPTION']._serialized_end=453
-  _globals['_LOGBATCH']._serialized_start=455
-  _globals['_LOGBATCH']._serialized_end=574
+  _globals['_LOGOPTIONS']._serialized_end=233
+  _globals['_LOGLINE']._serialized_start=236
+  _globals['_LOGLINE']._serialized_end=396
+  _globals['_LOGSUBSCRIPTION']._serialized_start=398
+  _globals['_LOGSUBSCRIPTION']._serialized_end=488
+  _globals['_LOGBATCH']._serialized_start=490
+  _globals['_LOGBATCH']._serialized_end=609
 # @@protoc_insertion_point(module_scope)

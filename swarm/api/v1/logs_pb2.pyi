@@ -46,6 +46,8 @@ class LogOptions(_message.Message):
     STDERR_FIELD_NUMBER: _builtins.int
     UNTIL_STOPPED_FIELD_NUMBER: _builtins.int
     UNTIL_REMOVED_FIELD_NUMBER: _builtins.int
+    GREP_FIELD_NUMBER: _builtins.int
+    IGNORE_CASE_FIELD_NUMBER: _builtins.int
     follow: _builtins.bool
     tail: _builtins.int
     """The number of lines to return from the end of the log. Negative returns all lines."""
@@ -60,6 +62,9 @@ class LogOptions(_message.Message):
     """With `follow`, keep the stream open until the service is removed, even if all its tasks have
     ended.
     """
+    grep: _builtins.str
+    """Return only the lines that contain this text. `tail` then counts those lines."""
+    ignore_case: _builtins.bool
     def __init__(
         self,
         *,
@@ -71,10 +76,12 @@ class LogOptions(_message.Message):
         stderr: _builtins.bool = ...,
         until_stopped: _builtins.bool = ...,
         until_removed: _builtins.bool = ...,
+        grep: _builtins.str = ...,
+        ignore_case: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow", b"follow", "since_ns", b"since_ns", "stderr", b"stderr", "stdout", b"stdout", "tail", b"tail", "until_ns", b"until_ns", "until_removed", b"until_removed", "until_stopped", b"until_stopped"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow", b"follow", "grep", b"grep", "ignore_case", b"ignore_case", "since_ns", b"since_ns", "stderr", b"stderr", "stdout", b"stdout", "tail", b"tail", "until_ns", b"until_ns", "until_removed", b"until_removed", "until_stopped", b"until_stopped"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
