@@ -1,4 +1,4 @@
-"""Compare daily work with Docker 28: builds, streams, and the deployment of a changed line.
+"""Compare daily work with Docker 28: builds, streams, logs, and the deployment of a changed line.
 
 Each system is a manager on a machine made of namespaces, and the client uses its socket. For
 `deploy`, it also has two workers. Docker Swarm's registry runs on its manager, so a push crosses no
@@ -30,6 +30,8 @@ from tests.support.networks.lab import Node, start_lab, use_machines
 _BASE_MB, _LARGE_BASE_MB = 185, 1000
 _CONTEXT_FILES, _CONTEXT_FILE_BYTES = 5000, 40_000
 _PORT = 8080
+_LOG_MB = (100, 1000)
+_LOG_LINE = "192.0.2.7 - - [08/Jan/2027:10:15:32 +0000] GET /cart?item=47 HTTP/1.1 200 5120"
 _TIMEOUT_S, _POLL_S = 120.0, 0.02
 _DOCKERFILE = """FROM {base}
 WORKDIR /app
@@ -142,6 +144,36 @@ def measure_streams(comparison: Comparison) -> None:
         system.run("docker exec box true")  # Our Engine API starts at its first connection.
     for what, (script, expected) in _STREAM_BY_ROW.items():
         comparison.take_turns(what, partial(System.check, script=script, expected=expected))
+
+
+def measure_logs(comparison: Comparison) -> None:
+    for megabytes in _LOG_MB:
+        name, count = f"log{megabytes}", megabytes * 10**6 // (len(_LOG_LINE) + 1)
+        script = f"yes '{_LOG_LINE}' | head -n {count}; echo the needle"
+        create = (
+            f'$CLI service create -d --name {name} --restart-condition none base:1 sh -c "{script}"'
+        )
+        wait = f"until $CLI service ps {name} | grep -q Complete; do sleep 0.2; done"
+        suffix = f", {megabytes} MB of logs"
+        comparison.take_turns(
+            f"printing{suffix}", partial(System.run, script=f"{create}; {wait}"), 1
+        )
+        logs = f"$CLI service logs --raw {name}"
+        for system in comparison.systems:
+            system.run(f"{logs} --tail 1")  # On Docker, this waits until our copy is complete.
+            if system.name != SWARM and (notice := system.run(f"{logs} --grep absent 2>&1")):
+                print(f"  {system.name}: {notice}")
+
+        def search(system: System, logs: str = logs) -> None:
+            system.check(
+                f"{logs} {'| grep' if system.name == SWARM else '--grep'} needle", "the needle"
+            )
+
+        comparison.take_turns(f"search{suffix}", search)
+        tail = partial(System.check, script=f"{logs} --tail 10 | wc -l", expected=10)
+        comparison.take_turns(f"--tail 10{suffix}", tail)
+        for system in comparison.systems:
+            system.run(f"$CLI service rm {name}")
 
 
 def measure_builds(comparison: Comparison) -> None:
@@ -269,6 +301,7 @@ def _start_ours(folder: Path, count: int, runtime: str) -> Generator[System]:
 # Maps a part's name to the number of its nodes, and to its function.
 PARTS = {
     "streams": (1, measure_streams),
+    "logs": (1, measure_logs),
     "builds": (1, measure_builds),
     "large-base": (1, measure_large_base),
     "large-context": (1, measure_large_context),

@@ -141,7 +141,7 @@ class Agents:
 
         async def ask(node_id: str, address: str) -> None:
             try:
-                async with limit, self._borrow_channel((address, node_id)) as channel:
+                async with limit, self.borrow_channel(address, node_id) as channel:
                     answers[node_id] = await call(channel, node_id)
             except grpc.aio.AioRpcError as error:
                 # Collapse a multi-line error message into a single log line.
@@ -154,8 +154,9 @@ class Agents:
         return dict(answers)
 
     @asynccontextmanager
-    async def _borrow_channel(self, place: tuple[str, str]) -> AsyncGenerator[grpc.aio.Channel]:
+    async def borrow_channel(self, address: str, node_id: str) -> AsyncGenerator[grpc.aio.Channel]:
         """Yield a channel, and keep it unless the call fails. Its certificate may be outdated."""
+        place = address, node_id
         channel = self._take_idle(place) if place in self._idle else self.open_channel(*place)
         try:
             yield channel

@@ -130,8 +130,10 @@ class Backlog:
     will_follow: bool = True
     positions: LogPositions = field(default_factory=LogPositions)
     answered_node_ids: set[str] = field(default_factory=set[str])
+    missing_until_ns: int = 0
 
     def record_batch(self, batch: api.LogBatch) -> None:
+        self.missing_until_ns = max(self.missing_until_ns, batch.missing_until_ns)
         if self.will_follow:
             self.positions.ingest_lines(batch.lines)
         if batch.done and batch.node_id:
@@ -240,6 +242,7 @@ class LogBroker:
         said: set[str] = set()
         resubscribe_until = 0.0
         first = backlog is None
+        told_ns = backlog.missing_until_ns if backlog else 0
         while True:
             asked = {task.id for task in tasks_now() if _is_accepted(task)}
             this = _Round(asked, self._manager.store.store_version)
@@ -270,8 +273,11 @@ class LogBroker:
                         if batch.error not in said:
                             yield api.LogBatch(error=batch.error)
                             resubscribe_until = time.monotonic() + _RESUBSCRIBE_WINDOW_S
-                    if lines := positions.ingest_lines(batch.lines):
-                        yield api.LogBatch(lines=lines)
+                    lines = positions.ingest_lines(batch.lines)
+                    missing_ns = batch.missing_until_ns if batch.missing_until_ns > told_ns else 0
+                    told_ns = max(told_ns, missing_ns)
+                    if lines or missing_ns:
+                        yield api.LogBatch(lines=lines, missing_until_ns=missing_ns)
             finally:
                 await cancel_and_wait(*sources)
             said = errors
@@ -359,6 +365,8 @@ def _correct_lines(lines: Iterable[api.LogLine], node_id: str) -> Iterator[api.L
     """Overwrite the values that a node must not choose."""
     for line in lines:
         line.node_id = node_id
+        if line.service_id:
+            line.service_id = ""
         if line.held_since_ns < 0:
             line.held_since_ns = 0
         yield line

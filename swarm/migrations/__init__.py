@@ -1,7 +1,8 @@
 """Convert what older releases have stored. No other code knows their shapes.
 
-A node's start gives `convert_row` to the store, and `convert_volume` to the agent. The leader calls
-`convert_revisions` before it raises the feature level. See docs/design/upgrades.md.
+A node's start gives `convert_row` to the store, and `convert_volume` and `adopt_log` to the agent.
+The leader calls `convert_revisions` before it raises the feature level.
+See docs/design/upgrades.md.
 """
 
 from __future__ import annotations
@@ -15,11 +16,12 @@ from swarm import api
 from swarm.migrations import from_0_5
 from swarm.migrations.from_0_4 import domains, routes, rows
 from swarm.migrations.from_0_4.keys import fill_keys as convert_volume
+from swarm.migrations.task_logs import adopt_log
 from swarm.model.cluster.features import level_of_cluster
 from swarm.model.messages import copy_with
 from swarm.model.networks.proxy import PROXY_NETWORK, list_proxy_labels
 
-__all__ = ["convert_revisions", "convert_row", "convert_volume"]
+__all__ = ["adopt_log", "convert_revisions", "convert_row", "convert_volume"]
 
 _LEVEL_OF_0_4 = 4
 _Row = TypeVar("_Row", bound=Message)

@@ -291,6 +291,9 @@ JOIN_REQUESTS = Rate(per_s=100, burst=100)
 JOIN_PORT_CALLS = Rate(per_s=200, burst=200)
 # A node with a full disk asks for its unneeded images a few times per minute.
 IMAGE_RELEASES_PER_NODE = Rate(per_s=0.2, burst=5)
+# A node reports the logs of this many services. The oldest logs of further ones can't be read.
+LOGGED_SERVICES_MAX = 2_000
+LOG_SEARCH_LENGTH_MAX = 1_000
 # The leader looks up each of these images without a pause. A node with more sends a sample.
 IMAGE_RELEASE_KEYS_MAX = 500
 # The minimum interval between warnings that a node's messages were truncated.
@@ -421,6 +424,7 @@ FROM_USER = FieldLimits(
         "host_ip": 64,
         # These arguments go onto the command line of ps(1), and its errors quote them.
         "ps_args": 512,
+        "LogOptions.grep": LOG_SEARCH_LENGTH_MAX,
         # These digests are stored with an image.
         "build_digests": 128,
         "TokenRequest.description": 100,
@@ -492,6 +496,7 @@ FROM_NODE = FieldLimits(
         "PortEndpoint.host": 255,
         # A SHA-256 digest with its prefix has 71 characters.
         "NodeImages.digests": 128,
+        "NodeDescription.logged_service_ids": 64,
         # An image's name has at most 255 characters, and its tag 128.
         "KeptImage.key": 384,
         "NodeCondition.message": CONDITION_MESSAGE_MAX,
@@ -502,6 +507,7 @@ FROM_NODE = FieldLimits(
     list_items={
         "NodeImages.digests": REPORTED_IMAGES_MAX,
         "NodeImages.kept": 1_000,
+        "NodeDescription.logged_service_ids": LOGGED_SERVICES_MAX,
         "Dataset.volumes": DATASET_VOLUMES_MAX,
         "DatasetVolume.users": VOLUME_USERS_MAX,
         "Generation.ancestors": ANCESTORS_MAX,

@@ -133,5 +133,6 @@ def _settings_of_agent(config: NodeConfig) -> dict[str, Any]:
         "allowed": list(config.allow),
         "clean_disk_above": config.clean_disk_above,
         "pool_free_bytes": config.pool_free_bytes,
+        "log_budget_bytes": config.log_budget_bytes,
         "insecure_registries": list(config.insecure_registry),
     }

@@ -48,6 +48,7 @@ _CHANGEABLE = (
     "node_generic_resource",
     "clean_disk_above",
     "pool_free_bytes",
+    "log_budget_bytes",
     "insecure_registry",
 )
 # Cleaning starts early enough that most disks never get full.
@@ -102,6 +103,7 @@ class NodeConfig:
     clean_disk_above: int = _CLEAN_DISK_ABOVE
     # The node keeps at most this much free space in its btrfs pool. With 0, it creates no pool.
     pool_free_bytes: int = POOL_FREE_BYTES_DEFAULT
+    log_budget_bytes: int = 0
     # These registries may use plain HTTP or an unverified certificate.
     insecure_registry: tuple[str, ...] = ()
     # The nodes of a `swarmctl local` cluster share this file. The node that locks it serves the
@@ -249,6 +251,7 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         allow=_read_allowed(values),
         clean_disk_above=clean_above,
         pool_free_bytes=pool_free_bytes,
+        log_budget_bytes=_read_int(values, "log_budget_bytes", 0),
         insecure_registry=_read_insecure(values),
         localhost_lock=_read_text(values, "localhost_lock"),
     )

@@ -132,6 +132,12 @@ _EXAMPLE = "\b\nExample:\n  # Check if this machine can run swarm\n  swarmd chec
     help="Keep up to this much free in the btrfs pool, or 0 for no pool (default 20 GiB)",
 )
 @click.option(
+    "--log-budget-bytes",
+    type=int,
+    metavar="N",
+    help="Keep this much of the tasks' logs (default a tenth of the disk, up to 4 GiB)",
+)
+@click.option(
     "--insecure-registry",
     multiple=True,
     metavar="HOST:PORT",

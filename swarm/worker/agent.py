@@ -27,7 +27,9 @@ from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
 from swarm.worker.docker_socket import TaskDockerSocket
 from swarm.worker.images.node import NodeImages
-from swarm.worker.logs import send_logs
+from swarm.worker.logs.archive import LogArchive
+from swarm.worker.logs.batches import query_of
+from swarm.worker.logs.queries import send_task_log
 from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.node import NodeNetwork
 from swarm.worker.network.ports import NodePorts
@@ -89,6 +91,7 @@ class AgentDependencies:
     open_channel: OpenChannel
     listen_host: str
     advertise_host: str
+    logs: LogArchive
     # Maximum number of tasks that the runtime prepares at once, not counting image downloads.
     parallel_prepares: int = 4
     images: NodeImages | None = None
@@ -114,6 +117,7 @@ class Agent:
         self._runtime = dependencies.runtime
         self._preparing = asyncio.Semaphore(dependencies.parallel_prepares)
         self._database = dependencies.database
+        self._logs = dependencies.logs
         self._images = dependencies.images
         self._files = dependencies.project_files
         self._build_networks = dependencies.build_networks
@@ -180,6 +184,7 @@ class Agent:
             self._timer.cancel()
         await self._streams.close(FLUSH_TIMEOUT_S)
         await cancel_and_wait(*self._running)
+        await self._logs.close()
         if self._steps is not None:
             await self._steps.close()
         await self._network.close()
@@ -395,6 +400,7 @@ class Agent:
         task_id = effect.task_id
         try:
             await self._network.flush_names()
+            self._logs.open_log(task_id)
             with CONTAINER_ACTIONS["start"].measure():
                 started = await self._runtime.start(task_id)
         except Exception as error:
@@ -411,6 +417,7 @@ class Agent:
 
     async def _wait_task(self, task_id: str) -> None:
         try:
+            self._logs.watch_log(task_id)
             end = await self._runtime.wait(task_id)
         except Exception as error:
             self.deliver(events.WaitFailed(task_id, error_text(error)))
@@ -440,8 +447,10 @@ class Agent:
 
     async def _remove_task(self, task_id: str) -> None:
         try:
+            await self._logs.finish_log(task_id)
             with CONTAINER_ACTIONS["delete"].measure():
                 await self._runtime.remove(task_id)
+            self._logs.release_log(task_id)
             if self._files is not None:
                 await self._files.remove(task_id)
         except Exception as error:
@@ -451,18 +460,13 @@ class Agent:
 
     async def _read_logs(self, effect: effects.ReadLogs) -> None:
         async def send(batch: api.LogBatch) -> None:
+            batch.subscription_id = effect.subscription_id
             await self._streams.send_log(effect.session, api.AgentMessage(logs=batch))
 
         problem = ""
         try:
-            await send_logs(
-                self._runtime,
-                self._node_id,
-                effect.task_id,
-                effect.subscription_id,
-                effect.options,
-                send,
-            )
+            query = query_of(effect.options)
+            await send_task_log(self._logs, self._node_id, effect.task_id, query, send)
         except ExceptionGroup as group:
             problem = f"task {effect.task_id}: {error_text(group.exceptions[0])}"
         self.deliver(events.LogsEnded(effect.subscription_id, effect.task_id, problem))

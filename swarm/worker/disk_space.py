@@ -51,6 +51,7 @@ class DiskSpace:
         tasks: Mapping[str, TaskStateMachine],
         deliver: Callable[[events.Event], None],
         threshold_percent: Callable[[], int],
+        log_bytes: Callable[[], int] = lambda: 0,
     ) -> None:
         self._state_dir = state_dir
         self._runtime = runtime
@@ -61,6 +62,7 @@ class DiskSpace:
         self._machine_by_id = tasks
         self._deliver = deliver
         self._threshold_percent = threshold_percent
+        self._log_bytes = log_bytes
         self._cleaning = asyncio.Lock()
         self._measuring: asyncio.Task[api.NodeDiskUsage] | None = None
 
@@ -102,6 +104,9 @@ class DiskSpace:
         ]
         if cache_bytes:
             items.append(api.DiskItem(kind=api.DISK_ITEM_KIND_BUILD_CACHE, size_bytes=cache_bytes))
+        if log_bytes := self._log_bytes():
+            kind = api.DISK_ITEM_KIND_LOGS
+            items.append(api.DiskItem(kind=kind, size_bytes=log_bytes, in_use=True))
         items.sort(key=lambda item: -item.size_bytes)
         return api.NodeDiskUsage(disks=disks, items=items[: FROM_NODE.items])
 

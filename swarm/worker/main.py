@@ -52,6 +52,7 @@ from swarm.worker.api.guard import Guard
 from swarm.worker.api.image_peers import ImagePeer
 from swarm.worker.api.images import ImageNode
 from swarm.worker.api.local_control import LocalControl
+from swarm.worker.api.logs import LogNode
 from swarm.worker.api.networks import NetworkNode
 from swarm.worker.api.server import AgentServer, Service
 from swarm.worker.api.sites import SiteNode
@@ -72,6 +73,8 @@ from swarm.worker.drivers.select import (
     remember_runtime,
 )
 from swarm.worker.images.node import NodeImages
+from swarm.worker.logs.archive import LogArchive
+from swarm.worker.logs.removed_services import find_removed_services
 from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.doctor import Doctor
 from swarm.worker.network.node import choose_fallback, open_router
@@ -138,6 +141,7 @@ class Config:
     allowed: list[str] = field(default_factory=list[str])
     clean_disk_above: int = 100
     pool_free_bytes: int = 0
+    log_budget_bytes: int = 0
     insecure_registries: list[str] = field(default_factory=list[str])
     localhost_lock: str = ""
     serves_metrics: bool = False
@@ -224,6 +228,7 @@ class Process:
         self._end = asyncio.Event()
         self._agent: Agent | None = None
         self._images: NodeImages | None = None
+        self._logs: LogArchive | None = None
         self._pool: Pool | None = None
         self._pool_support = api.PoolSupport()
         self._server_address = ""
@@ -310,6 +315,14 @@ class Process:
         images.managers = lambda: core.managers
         images.insecure.entries = config.insecure_registries
         inventory = Inventory(store, runtime.volumes, core, state.parent)
+        tasks_folder = state / "runtime" / runtime.name / "tasks"
+        logs = self._logs = LogArchive(
+            state / "logs",
+            runtime,
+            core.tasks,
+            lambda task_id, folder: migrations.adopt_log(tasks_folder / task_id, folder),
+        )
+        logs.budget_bytes = config.log_budget_bytes
         disk = DiskSpace(
             state,
             runtime,
@@ -319,6 +332,7 @@ class Process:
             core.tasks,
             self._deliver_event,
             lambda: self._config.clean_disk_above,
+            lambda: logs.size_bytes,
         )
         images.store.free_space = disk.free_for_image
         sizes = VolumeSizes(inventory.list_volumes)
@@ -331,6 +345,7 @@ class Process:
             DiskNode(disk),
             ImageNode(runtime, images, builder),
             ImagePeer(runtime, images.store, guard),
+            LogNode(logs),
             SiteNode(),
             TaskNode(runtime),
             UsageNode(usage),
@@ -351,6 +366,7 @@ class Process:
             open_channel=lambda address: manager_channel(address, self._bundle, CHANNEL_OPTIONS),
             listen_host=config.listen_host,
             advertise_host=config.advertise_host,
+            logs=logs,
             # Docker pulls the image while it prepares a task. Let it prepare many tasks at a time,
             # so that one slow registry doesn't hold up the rest.
             parallel_prepares=IMAGES_AWAITED if runtime.capabilities.has_engine else PREPARES_MAX,
@@ -376,11 +392,18 @@ class Process:
             core.tasks,
             core.network.list_networks,
             runtime,
+            logs,
             inventory.list_volumes,
             lambda: api.Node(id=config.node_id, description=self._describe_node()),
         )
         background.spawn(disk.watch())
         background.spawn(usage.run())
+        background.spawn(
+            logs.run(
+                lambda ids: find_removed_services(core.managers, dependencies.open_channel, ids),
+                self._report_description,
+            )
+        )
         store.start()
         steps.start()
         background.spawn(control.serve(state))
@@ -463,6 +486,7 @@ class Process:
         description = describe(self._config, self._choice)
         description.root_ids.extend(self._bundle.root_ids)
         description.pool.CopyFrom(self._pool_support)
+        description.logged_service_ids.extend(self._logs.service_ids if self._logs else ())
         if self._images is not None:
             description.images.address = self._server_address
             description.images.digests.extend(self._images.store.newest_digests())
@@ -527,7 +551,9 @@ class Process:
     def _apply_settings(self, settings: dict[str, Any]) -> None:
         """Apply settings that swarmd has reloaded. The keys are field names of Config."""
         assert self._images is not None
+        assert self._logs is not None
         self._config = replace(self._config, **settings)
+        self._logs.budget_bytes = self._config.log_budget_bytes
         self._images.insecure.entries = self._config.insecure_registries
         logging.getLogger().setLevel(self._config.log_level.upper())
         self._update_pool_support()

@@ -3232,8 +3232,11 @@ class ServiceLogsRequest(_message.Message):
     REFERENCES_FIELD_NUMBER: _builtins.int
     OPTIONS_FIELD_NUMBER: _builtins.int
     BACKLOG_FIRST_FIELD_NUMBER: _builtins.int
+    WITHOUT_OLDER_FIELD_NUMBER: _builtins.int
     backlog_first: _builtins.bool
     """Send all past lines before any new ones, so that the client can sort them."""
+    without_older: _builtins.bool
+    """Leave out the tasks that have left the services' task history."""
     @_builtins.property
     def references(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The services or tasks whose logs are read."""
@@ -3246,10 +3249,11 @@ class ServiceLogsRequest(_message.Message):
         references: _abc.Iterable[_builtins.str] | None = ...,
         options: _logs_pb2.LogOptions | None = ...,
         backlog_first: _builtins.bool = ...,
+        without_older: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_first", b"backlog_first", "options", b"options", "references", b"references"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_first", b"backlog_first", "options", b"options", "references", b"references", "without_older", b"without_older"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3262,15 +3266,23 @@ class ServiceLogsResponse(_message.Message):
     LINES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     IS_UNSORTED_FIELD_NUMBER: _builtins.int
+    NOTICES_FIELD_NUMBER: _builtins.int
+    IS_COMPLETE_FIELD_NUMBER: _builtins.int
     is_unsorted: _builtins.bool
     """With `backlog_first`, this marks the past lines of several tasks. They end with the first
     response that isn't marked.
     """
+    is_complete: _builtins.bool
+    """With `backlog_first`, this marks the response after the last past line."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[_logs_pb2.LogLine]: ...
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Warnings for stderr, such as an unreachable node or a deleted log."""
+
+    @_builtins.property
+    def notices(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Sentences that say which older lines are missing. Unlike warnings, they mean no failure."""
 
     def __init__(
         self,
@@ -3278,10 +3290,12 @@ class ServiceLogsResponse(_message.Message):
         lines: _abc.Iterable[_logs_pb2.LogLine] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         is_unsorted: _builtins.bool = ...,
+        notices: _abc.Iterable[_builtins.str] | None = ...,
+        is_complete: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_unsorted", b"is_unsorted", "lines", b"lines", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_complete", b"is_complete", "is_unsorted", b"is_unsorted", "lines", b"lines", "notices", b"notices", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -31,6 +31,8 @@ class _DiskItemKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_DiskItem
     DISK_ITEM_KIND_BUILD_CACHE: _DiskItemKind.ValueType  # 3
     DISK_ITEM_KIND_SNAPSHOTS: _DiskItemKind.ValueType  # 4
     """All snapshots of one dataset. Their size is the space that only they take."""
+    DISK_ITEM_KIND_LOGS: _DiskItemKind.ValueType  # 5
+    """All logs that the node keeps."""
 
 class DiskItemKind(_DiskItemKind, metaclass=_DiskItemKindEnumTypeWrapper): ...
 
@@ -40,6 +42,8 @@ DISK_ITEM_KIND_VOLUME: DiskItemKind.ValueType  # 2
 DISK_ITEM_KIND_BUILD_CACHE: DiskItemKind.ValueType  # 3
 DISK_ITEM_KIND_SNAPSHOTS: DiskItemKind.ValueType  # 4
 """All snapshots of one dataset. Their size is the space that only they take."""
+DISK_ITEM_KIND_LOGS: DiskItemKind.ValueType  # 5
+"""All logs that the node keeps."""
 Global___DiskItemKind: _TypeAlias = DiskItemKind  # noqa: Y015
 
 @_typing.final

@@ -6,6 +6,7 @@ import warnings
 from swarm.api.v1 import attach_pb2 as swarm_dot_api_dot_v1_dot_attach__pb2
 from swarm.api.v1 import dispatcher_pb2 as swarm_dot_api_dot_v1_dot_dispatcher__pb2
 from swarm.api.v1 import image_pb2 as swarm_dot_api_dot_v1_dot_image__pb2
+from swarm.api.v1 import logs_pb2 as swarm_dot_api_dot_v1_dot_logs__pb2
 
 GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
@@ -51,6 +52,11 @@ class DispatcherStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ReleaseImagesRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ReleaseImagesResponse.FromString,
                 _registered_method=True)
+        self.FindRemovedServices = channel.unary_unary(
+                '/swarm.api.v1.Dispatcher/FindRemovedServices',
+                request_serializer=swarm_dot_api_dot_v1_dot_logs__pb2.FindRemovedServicesRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_logs__pb2.FindRemovedServicesResponse.FromString,
+                _registered_method=True)
         self.Attach = channel.stream_stream(
                 '/swarm.api.v1.Dispatcher/Attach',
                 request_serializer=swarm_dot_api_dot_v1_dot_attach__pb2.AttachOutput.SerializeToString,
@@ -82,6 +88,13 @@ class DispatcherServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def FindRemovedServices(self, request, context):
+        """A node asks whose logs it may delete.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Attach(self, request_iterator, context):
         """An agent calls this after an AttachRequest to stream the task's I/O. The manager ends the call.
         """
@@ -106,6 +119,11 @@ def add_DispatcherServicer_to_server(servicer, server):
                     servicer.ReleaseImages,
                     request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ReleaseImagesRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ReleaseImagesResponse.SerializeToString,
+            ),
+            'FindRemovedServices': grpc.unary_unary_rpc_method_handler(
+                    servicer.FindRemovedServices,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_logs__pb2.FindRemovedServicesRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_logs__pb2.FindRemovedServicesResponse.SerializeToString,
             ),
             'Attach': grpc.stream_stream_rpc_method_handler(
                     servicer.Attach,
@@ -194,6 +212,33 @@ class Dispatcher:
             '/swarm.api.v1.Dispatcher/ReleaseImages',
             swarm_dot_api_dot_v1_dot_image__pb2.ReleaseImagesRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_image__pb2.ReleaseImagesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FindRemovedServices(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Dispatcher/FindRemovedServices',
+            swarm_dot_api_dot_v1_dot_logs__pb2.FindRemovedServicesRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_logs__pb2.FindRemovedServicesResponse.FromString,
             options,
             channel_credentials,
             insecure,

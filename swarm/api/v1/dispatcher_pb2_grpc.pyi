@@ -8,6 +8,7 @@ from grpc import aio as _aio
 from swarm.api.v1 import attach_pb2 as _attach_pb2
 from swarm.api.v1 import dispatcher_pb2 as _dispatcher_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
+from swarm.api.v1 import logs_pb2 as _logs_pb2
 import abc as _abc_1
 import grpc as _grpc
 import sys
@@ -39,6 +40,8 @@ class DispatcherStub:
     """Returns a cluster image's blobs and the nodes to fetch them from."""
     ReleaseImages: _grpc.UnaryUnaryMultiCallable[_image_pb2.ReleaseImagesRequest, _image_pb2.ReleaseImagesResponse]
     """A node that is short of disk space asks which images it may delete. Only the leader answers."""
+    FindRemovedServices: _grpc.UnaryUnaryMultiCallable[_logs_pb2.FindRemovedServicesRequest, _logs_pb2.FindRemovedServicesResponse]
+    """A node asks whose logs it may delete."""
     Attach: _grpc.StreamStreamMultiCallable[_attach_pb2.AttachOutput, _attach_pb2.AttachInput]
     """An agent calls this after an AttachRequest to stream the task's I/O. The manager ends the call."""
 
@@ -51,6 +54,8 @@ class DispatcherAsyncStub(DispatcherStub):
     """Returns a cluster image's blobs and the nodes to fetch them from."""
     ReleaseImages: _aio.UnaryUnaryMultiCallable[_image_pb2.ReleaseImagesRequest, _image_pb2.ReleaseImagesResponse]  # type: ignore[assignment]
     """A node that is short of disk space asks which images it may delete. Only the leader answers."""
+    FindRemovedServices: _aio.UnaryUnaryMultiCallable[_logs_pb2.FindRemovedServicesRequest, _logs_pb2.FindRemovedServicesResponse]  # type: ignore[assignment]
+    """A node asks whose logs it may delete."""
     Attach: _aio.StreamStreamMultiCallable[_attach_pb2.AttachOutput, _attach_pb2.AttachInput]  # type: ignore[assignment]
     """An agent calls this after an AttachRequest to stream the task's I/O. The manager ends the call."""
 
@@ -78,6 +83,14 @@ class DispatcherServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_image_pb2.ReleaseImagesResponse, _abc.Awaitable[_image_pb2.ReleaseImagesResponse]]:
         """A node that is short of disk space asks which images it may delete. Only the leader answers."""
+
+    @_abc_1.abstractmethod
+    def FindRemovedServices(
+        self,
+        request: _logs_pb2.FindRemovedServicesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_logs_pb2.FindRemovedServicesResponse, _abc.Awaitable[_logs_pb2.FindRemovedServicesResponse]]:
+        """A node asks whose logs it may delete."""
 
     @_abc_1.abstractmethod
     def Attach(

@@ -24,21 +24,35 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17swarm/api/v1/logs.proto\x12\x0cswarm.api.v1\"\xbf\x01\n\nLogOptions\x12\x0e\n\x06\x66ollow\x18\x01 \x01(\x08\x12\x0c\n\x04tail\x18\x02 \x01(\x03\x12\x10\n\x08since_ns\x18\x03 \x01(\x03\x12\x10\n\x08until_ns\x18\x04 \x01(\x03\x12\x0e\n\x06stdout\x18\x05 \x01(\x08\x12\x0e\n\x06stderr\x18\x06 \x01(\x08\x12\x15\n\runtil_stopped\x18n \x01(\x08\x12\x15\n\runtil_removed\x18\x07 \x01(\x08\x12\x0c\n\x04grep\x18\x08 \x01(\t\x12\x13\n\x0bignore_case\x18\t \x01(\x08\"\xa0\x01\n\x07LogLine\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x14\n\x0ctimestamp_ns\x18\x03 \x01(\x03\x12\'\n\x06stream\x18\x04 \x01(\x0e\x32\x17.swarm.api.v1.LogStream\x12\x0c\n\x04\x64\x61ta\x18\x05 \x01(\x0c\x12\x0f\n\x07partial\x18\x06 \x01(\x08\x12\x15\n\rheld_since_ns\x18\x07 \x01(\x03\"Z\n\x0fLogSubscription\x12\n\n\x02id\x18\x01 \x01(\t\x12\x10\n\x08task_ids\x18\x02 \x03(\t\x12)\n\x07options\x18\x03 \x01(\x0b\x32\x18.swarm.api.v1.LogOptions\"w\n\x08LogBatch\x12\x17\n\x0fsubscription_id\x18\x01 \x01(\t\x12$\n\x05lines\x18\x02 \x03(\x0b\x32\x15.swarm.api.v1.LogLine\x12\x0c\n\x04\x64one\x18\x03 \x01(\x08\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x0f\n\x07node_id\x18\x05 \x01(\t*9\n\tLogStream\x12\x15\n\x11LOG_STREAM_STDOUT\x10\x00\x12\x15\n\x11LOG_STREAM_STDERR\x10\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17swarm/api/v1/logs.proto\x12\x0cswarm.api.v1\"\xbf\x01\n\nLogOptions\x12\x0e\n\x06\x66ollow\x18\x01 \x01(\x08\x12\x0c\n\x04tail\x18\x02 \x01(\x03\x12\x10\n\x08since_ns\x18\x03 \x01(\x03\x12\x10\n\x08until_ns\x18\x04 \x01(\x03\x12\x0e\n\x06stdout\x18\x05 \x01(\x08\x12\x0e\n\x06stderr\x18\x06 \x01(\x08\x12\x15\n\runtil_stopped\x18n \x01(\x08\x12\x15\n\runtil_removed\x18\x07 \x01(\x08\x12\x0c\n\x04grep\x18\x08 \x01(\t\x12\x13\n\x0bignore_case\x18\t \x01(\x08\"\xd8\x01\n\x07LogLine\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x14\n\x0ctimestamp_ns\x18\x03 \x01(\x03\x12\'\n\x06stream\x18\x04 \x01(\x0e\x32\x17.swarm.api.v1.LogStream\x12\x0c\n\x04\x64\x61ta\x18\x05 \x01(\x0c\x12\x0f\n\x07partial\x18\x06 \x01(\x08\x12\x15\n\rheld_since_ns\x18\x07 \x01(\x03\x12\x12\n\nservice_id\x18\x08 \x01(\t\x12\x14\n\x0cservice_name\x18\t \x01(\t\x12\x0c\n\x04slot\x18\n \x01(\x04\"Z\n\x0fLogSubscription\x12\n\n\x02id\x18\x01 \x01(\t\x12\x10\n\x08task_ids\x18\x02 \x03(\t\x12)\n\x07options\x18\x03 \x01(\x0b\x32\x18.swarm.api.v1.LogOptions\"\x91\x01\n\x08LogBatch\x12\x17\n\x0fsubscription_id\x18\x01 \x01(\t\x12$\n\x05lines\x18\x02 \x03(\x0b\x32\x15.swarm.api.v1.LogLine\x12\x0c\n\x04\x64one\x18\x03 \x01(\x08\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x0f\n\x07node_id\x18\x05 \x01(\t\x12\x18\n\x10missing_until_ns\x18\x06 \x01(\x03\"\xef\x01\n\x10OlderLogsRequest\x12\x13\n\x0bservice_ids\x18\x01 \x03(\t\x12\x16\n\x0eknown_task_ids\x18\x02 \x03(\t\x12)\n\x07options\x18\x03 \x01(\x0b\x32\x18.swarm.api.v1.LogOptions\x12L\n\x10\x66ound_by_service\x18\x04 \x03(\x0b\x32\x32.swarm.api.v1.OlderLogsRequest.FoundByServiceEntry\x1a\x35\n\x13\x46oundByServiceEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"i\n\rOlderLogBatch\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x0f\n\x07task_id\x18\x02 \x01(\t\x12\x0c\n\x04slot\x18\x03 \x01(\x04\x12%\n\x05\x62\x61tch\x18\x04 \x01(\x0b\x32\x16.swarm.api.v1.LogBatch\"1\n\x1a\x46indRemovedServicesRequest\x12\x13\n\x0bservice_ids\x18\x01 \x03(\t\"2\n\x1b\x46indRemovedServicesResponse\x12\x13\n\x0bremoved_ids\x18\x01 \x03(\t*9\n\tLogStream\x12\x15\n\x11LOG_STREAM_STDOUT\x10\x00\x12\x15\n\x11LOG_STREAM_STDERR\x10\x01\x32U\n\x07LogNode\x12J\n\tReadOlder\x12\x1e.swarm.api.v1.OlderLogsRequest\x1a\x1b.swarm.api.v1.OlderLogBatch0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.logs_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_LOGSTREAM']._serialized_start=611
-  _globals['_LOGSTREAM']._serialized_end=668
+  _globals['_OLDERLOGSREQUEST_FOUNDBYSERVICEENTRY']._loaded_options = None
+  _globals['_OLDERLOGSREQUEST_FOUNDBYSERVICEENTRY']._serialized_options = b'8\001'
+  _globals['_LOGSTREAM']._serialized_start=1146
+  _globals['_LOGSTREAM']._serialized_end=1203
   _globals['_LOGOPTIONS']._serialized_start=42
   _globals['_LOGOPTIONS']._serialized_end=233
   _globals['_LOGLINE']._serialized_start=236
-  _globals['_LOGLINE']._serialized_end=396
-  _globals['_LOGSUBSCRIPTION']._serialized_start=398
-  _globals['_LOGSUBSCRIPTION']._serialized_end=488
-  _globals['_LOGBATCH']._serialized_start=490
-  _globals['_LOGBATCH']._serialized_end=609
+  _globals['_LOGLINE']._serialized_end=452
+  _globals['_LOGSUBSCRIPTION']._serialized_start=454
+  _globals['_LOGSUBSCRIPTION']._serialized_end=544
+  _globals['_LOGBATCH']._serialized_start=547
+  _globals['_LOGBATCH']._serialized_end=692
+  _globals['_OLDERLOGSREQUEST']._serialized_start=695
+  _globals['_OLDERLOGSREQUEST']._serialized_end=934
+  _globals['_OLDERLOGSREQUEST_FOUNDBYSERVICEENTRY']._serialized_start=881
+  _globals['_OLDERLOGSREQUEST_FOUNDBYSERVICEENTRY']._serialized_end=934
+  _globals['_OLDERLOGBATCH']._serialized_start=936
+  _globals['_OLDERLOGBATCH']._serialized_end=1041
+  _globals['_FINDREMOVEDSERVICESREQUEST']._serialized_start=1043
+  _globals['_FINDREMOVEDSERVICESREQUEST']._serialized_end=1092
+  _globals['_FINDREMOVEDSERVICESRESPONSE']._serialized_start=1094
+  _globals['_FINDREMOVEDSERVICESRESPONSE']._serialized_end=1144
+  _globals['_LOGNODE']._serialized_start=1205
+  _globals['_LOGNODE']._serialized_end=1290
 # @@protoc_insertion_point(module_scope)

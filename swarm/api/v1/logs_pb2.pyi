@@ -98,6 +98,9 @@ class LogLine(_message.Message):
     DATA_FIELD_NUMBER: _builtins.int
     PARTIAL_FIELD_NUMBER: _builtins.int
     HELD_SINCE_NS_FIELD_NUMBER: _builtins.int
+    SERVICE_ID_FIELD_NUMBER: _builtins.int
+    SERVICE_NAME_FIELD_NUMBER: _builtins.int
+    SLOT_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     node_id: _builtins.str
     timestamp_ns: _builtins.int
@@ -111,6 +114,10 @@ class LogLine(_message.Message):
     the time at which the task's oldest such line began, or 0. A reader must resume no later than
     this.
     """
+    service_id: _builtins.str
+    """These are set only if the managers no longer know the task."""
+    service_name: _builtins.str
+    slot: _builtins.int
     def __init__(
         self,
         *,
@@ -121,10 +128,13 @@ class LogLine(_message.Message):
         data: _builtins.bytes = ...,
         partial: _builtins.bool = ...,
         held_since_ns: _builtins.int = ...,
+        service_id: _builtins.str = ...,
+        service_name: _builtins.str = ...,
+        slot: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "held_since_ns", b"held_since_ns", "node_id", b"node_id", "partial", b"partial", "stream", b"stream", "task_id", b"task_id", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "held_since_ns", b"held_since_ns", "node_id", b"node_id", "partial", b"partial", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "stream", b"stream", "task_id", b"task_id", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -168,12 +178,15 @@ class LogBatch(_message.Message):
     DONE_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
+    MISSING_UNTIL_NS_FIELD_NUMBER: _builtins.int
     subscription_id: _builtins.str
     done: _builtins.bool
     error: _builtins.str
     """Explains why some logs are missing."""
     node_id: _builtins.str
     """The node that sent the batch. The manager that holds the agent's session sets this."""
+    missing_until_ns: _builtins.int
+    """Some of the requested lines before this time have expired, or didn't fit."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogLine]: ...
     def __init__(
@@ -184,11 +197,141 @@ class LogBatch(_message.Message):
         done: _builtins.bool = ...,
         error: _builtins.str = ...,
         node_id: _builtins.str = ...,
+        missing_until_ns: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["done", b"done", "error", b"error", "lines", b"lines", "node_id", b"node_id", "subscription_id", b"subscription_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["done", b"done", "error", b"error", "lines", b"lines", "missing_until_ns", b"missing_until_ns", "node_id", b"node_id", "subscription_id", b"subscription_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LogBatch: _TypeAlias = LogBatch  # noqa: Y015
+
+@_typing.final
+class OlderLogsRequest(_message.Message):
+    """Asks a node for the lines of these services' tasks that the managers no longer know."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class FoundByServiceEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    SERVICE_IDS_FIELD_NUMBER: _builtins.int
+    KNOWN_TASK_IDS_FIELD_NUMBER: _builtins.int
+    OPTIONS_FIELD_NUMBER: _builtins.int
+    FOUND_BY_SERVICE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def known_task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The node leaves out these tasks."""
+
+    @_builtins.property
+    def options(self) -> Global___LogOptions:
+        """`tail` applies to all older tasks of a service together, and `follow` is ignored."""
+
+    @_builtins.property
+    def found_by_service(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """Maps a service's id to the number of lines that its known tasks have given to the tail."""
+
+    def __init__(
+        self,
+        *,
+        service_ids: _abc.Iterable[_builtins.str] | None = ...,
+        known_task_ids: _abc.Iterable[_builtins.str] | None = ...,
+        options: Global___LogOptions | None = ...,
+        found_by_service: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["options", b"options"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["found_by_service", b"found_by_service", "known_task_ids", b"known_task_ids", "options", b"options", "service_ids", b"service_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OlderLogsRequest: _TypeAlias = OlderLogsRequest  # noqa: Y015
+
+@_typing.final
+class OlderLogBatch(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_ID_FIELD_NUMBER: _builtins.int
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    SLOT_FIELD_NUMBER: _builtins.int
+    BATCH_FIELD_NUMBER: _builtins.int
+    service_id: _builtins.str
+    task_id: _builtins.str
+    slot: _builtins.int
+    @_builtins.property
+    def batch(self) -> Global___LogBatch: ...
+    def __init__(
+        self,
+        *,
+        service_id: _builtins.str = ...,
+        task_id: _builtins.str = ...,
+        slot: _builtins.int = ...,
+        batch: Global___LogBatch | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "service_id", b"service_id", "slot", b"slot", "task_id", b"task_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OlderLogBatch: _TypeAlias = OlderLogBatch  # noqa: Y015
+
+@_typing.final
+class FindRemovedServicesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_IDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        service_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["service_ids", b"service_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FindRemovedServicesRequest: _TypeAlias = FindRemovedServicesRequest  # noqa: Y015
+
+@_typing.final
+class FindRemovedServicesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REMOVED_IDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def removed_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        removed_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["removed_ids", b"removed_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FindRemovedServicesResponse: _TypeAlias = FindRemovedServicesResponse  # noqa: Y015

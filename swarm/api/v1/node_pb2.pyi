@@ -354,6 +354,7 @@ class NodeDescription(_message.Message):
     STEP_RESULTS_FIELD_NUMBER: _builtins.int
     ROOT_IDS_FIELD_NUMBER: _builtins.int
     RESUMED_AT_NS_FIELD_NUMBER: _builtins.int
+    LOGGED_SERVICE_IDS_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     resumed_at_ns: _builtins.int
     """When a user last ran `swarm resume` on this machine. Only the latest machine is the node."""
@@ -397,6 +398,10 @@ class NodeDescription(_message.Message):
     def root_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The ids of the roots that the node trusts. The first has issued the node's certificate."""
 
+    @_builtins.property
+    def logged_service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The services of which the node keeps logs, or has recently deleted some."""
+
     def __init__(
         self,
         *,
@@ -415,10 +420,11 @@ class NodeDescription(_message.Message):
         step_results: _abc.Iterable[_transfer_pb2.StepResult] | None = ...,
         root_ids: _abc.Iterable[_builtins.str] | None = ...,
         resumed_at_ns: _builtins.int = ...,
+        logged_service_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "pool", b"pool", "resources", b"resources"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data", b"data", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "outside_volumes", b"outside_volumes", "platform", b"platform", "pool", b"pool", "port_faults", b"port_faults", "resources", b"resources", "resumed_at_ns", b"resumed_at_ns", "root_ids", b"root_ids", "routes", b"routes", "step_results", b"step_results"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data", b"data", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "logged_service_ids", b"logged_service_ids", "outside_volumes", b"outside_volumes", "platform", b"platform", "pool", b"pool", "port_faults", b"port_faults", "resources", b"resources", "resumed_at_ns", b"resumed_at_ns", "root_ids", b"root_ids", "routes", b"routes", "step_results", b"step_results"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

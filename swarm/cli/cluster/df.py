@@ -28,6 +28,7 @@ _NAMES_BY_KIND = {
     api.DISK_ITEM_KIND_VOLUME: ("volume", "Volumes"),
     api.DISK_ITEM_KIND_SNAPSHOTS: ("snapshots", "Snapshots"),
     api.DISK_ITEM_KIND_BUILD_CACHE: ("build cache", "BuildCache"),
+    api.DISK_ITEM_KIND_LOGS: ("logs", "Logs"),
 }
 _NODE = key_column("Node", "NODE")
 _SUMS = (
@@ -42,6 +43,7 @@ _NODE_COLUMNS = (
     key_column("Free", "FREE"),
     *_SUMS,
     key_column("BuildCache", "BUILD CACHE"),
+    key_column("Logs", "LOGS"),
     key_column("Other", "OTHER"),
     key_column("Reclaimable", "RECLAIMABLE"),
 )

@@ -101,7 +101,7 @@ class LogFollower:
         options = api.LogOptions(
             follow=follow, tail=-1, since_ns=since_ns, stdout=True, stderr=True
         )
-        return api.ServiceLogsRequest(references=[self._service_id], options=options)
+        return self._request_with(options)
 
     def _request_overtaken(self) -> api.ServiceLogsRequest:
         """Return a request for output that newer lines of the other stream have overtaken.
@@ -118,7 +118,11 @@ class LogFollower:
             stdout=behind == api.LOG_STREAM_STDOUT,
             stderr=behind == api.LOG_STREAM_STDERR,
         )
-        return api.ServiceLogsRequest(references=[self._service_id], options=options)
+        return self._request_with(options)
+
+    def _request_with(self, options: api.LogOptions) -> api.ServiceLogsRequest:
+        references = [self._service_id]
+        return api.ServiceLogsRequest(references=references, options=options, without_older=True)
 
     def _print_lines(self, lines: Sequence[api.LogLine]) -> None:
         shown, newest = self._shown_ns_by_stream, self._newest_ns_by_stream

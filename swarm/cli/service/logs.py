@@ -44,6 +44,8 @@ container_log_flags = option_group(
         default="all",
         help="Number of lines to show from the end of the logs",
     ),
+    click.option("--grep", type=STRING, help="Show only the lines that contain this text"),
+    docker_bool_option("--ignore-case", "-i", help="Let --grep ignore upper and lower case"),
     docker_bool_option("--timestamps", "-t", help="Show timestamps"),
 )
 log_flags = option_group(
@@ -78,6 +80,8 @@ def print_logs(
     until: str | None,
     tail: str,
     timestamps: bool,
+    grep: str | None,
+    ignore_case: bool,
     until_stopped: bool = False,
 ) -> None:
     """Print the logs of services and tasks, or raise CliError.
@@ -85,17 +89,18 @@ def print_logs(
     With `follow`, keep printing until every task has exited and won't restart. With
     `until_stopped`, also return once the services are scaled to zero.
     """
-    options = log_options(since, until, tail)
+    options = log_options(since, until, tail, grep=grep or "", ignore_case=ignore_case)
     options.follow, options.until_stopped = follow, until_stopped
     width = max(_slot_width(client, reference) for reference in references)
     nodes = {} if raw or no_resolve else hostnames(client)
 
     @cache
-    def task_label(task_id: str, node_id: str) -> str:
-        slot, service = "0", task_id
-        with suppress(NotFoundError):
-            task = client.tasks.get(task_id).task
-            slot, service = str(task.slot), task.service_id if no_resolve else task.service_name
+    def task_label(task_id: str, node_id: str, older: tuple[str, str] | None) -> str:
+        slot, service = older or ("0", task_id)
+        if older is None:
+            with suppress(NotFoundError):
+                task = client.tasks.get(task_id).task
+                slot, service = str(task.slot), task.service_id if no_resolve else task.service_name
         name = f"{service}.{slot}"
         if not no_task_ids:
             name += f".{task_id if no_trunc else truncate_id(task_id)}"
@@ -104,13 +109,16 @@ def print_logs(
     def line_prefix(line: api.LogLine) -> bytes:
         text = f"{fixed_nano(line.timestamp_ns)} " if timestamps else ""
         if not raw:
-            text += f"{task_label(line.task_id, line.node_id)}    | "
+            older = None
+            if line.service_id:
+                older = str(line.slot), line.service_id if no_resolve else line.service_name
+            text += f"{task_label(line.task_id, line.node_id, older)}    | "
         return (text + (" " if details else "")).encode()
 
     writer = LogWriter(line_prefix, raw=raw)
     for answer in follow_logs(client, references, options):
         writer.write(answer.lines)
-        print_warnings(answer.warnings)
+        print_warnings([*answer.warnings, *answer.notices])
     writer.close()
 
 

@@ -10,6 +10,7 @@ from swarm.client import Client, SwarmError
 from swarm.client.operations.filters import parse_moment
 from swarm.client.operations.runs import limit_time
 from swarm.model.containers.log_positions import LogPositions
+from swarm.model.messages import copy_with
 
 _LINES_MAX = 2**31 - 1
 _TAIL_LINE_BYTES_MAX = 1000
@@ -34,15 +35,27 @@ def read_tail(client: Client, task_id: str, count: int) -> tuple[list[str], list
 
 
 def log_options(
-    since: str | None = None, until: str | None = None, tail: str = "all"
+    since: str | None = None,
+    until: str | None = None,
+    tail: str = "all",
+    *,
+    grep: str = "",
+    ignore_case: bool = False,
 ) -> api.LogOptions:
-    """Return the options of `docker logs`. Raise SwarmError if one is invalid."""
+    """Return the options of `docker logs`, and a text to search for.
+
+    Raise SwarmError if one is invalid.
+    """
+    if any("\ud800" <= character <= "\udfff" for character in grep):
+        raise SwarmError("The text to search for isn't valid UTF-8.")
     return api.LogOptions(
         tail=_parse_tail(tail),
         since_ns=parse_moment("since", since),
         until_ns=parse_moment("until", until),
         stdout=True,
         stderr=True,
+        grep=grep,
+        ignore_case=ignore_case,
     )
 
 
@@ -80,19 +93,25 @@ def _read_logs(
     positions = LogPositions()
     warned: dict[str, None] = {}
     warned_before: dict[str, None] = {}
+    request = api.ServiceLogsRequest(references=references, options=options, backlog_first=True)
+    is_in_backlog = False
 
     def next_request() -> api.ServiceLogsRequest:
         warned_before.update(warned)
-        if start_ns_by_task := positions.start_request():
-            options.since_ns = min(start_ns_by_task.values())
-            options.tail = -1
-        return api.ServiceLogsRequest(references=references, options=options, backlog_first=True)
+        # Past lines come task by task, so an interrupted backlog is read again from its start.
+        if (start_ns_by_task := positions.start_request()) and not is_in_backlog:
+            request.options.since_ns = min(start_ns_by_task.values())
+            request.options.tail = -1
+            request.without_older = True
+        return copy_with(request)
 
     for answer in client.services.logs(next_request):
+        is_in_backlog = answer.is_unsorted
         fresh = positions.ingest_lines(answer.lines)
         if len(fresh) < len(answer.lines):
             del answer.lines[:]
             answer.lines.extend(fresh)
-        answer.warnings[:] = [text for text in answer.warnings if text not in warned_before]
-        warned.update(dict.fromkeys(answer.warnings))
+        for texts in (answer.warnings, answer.notices):
+            texts[:] = [text for text in texts if text not in warned_before]
+            warned.update(dict.fromkeys(texts))
         yield answer

@@ -118,14 +118,21 @@ def _get_usage(call: Call) -> Iterator[Json]:
 
 def _follow_logs(call: Call) -> Iterator[Json]:
     request = ParseDict(call.request, api.ServiceLogsRequest())
+    request.backlog_first = True
     # If the manager is lost, the call fails. The page then clears its log view and calls again,
     # so that no line is shown twice.
     for answer in call.client.follow(lambda s: s.control.ServiceLogs, request, resume=False):
         lines = [
-            (line.task_id, line.timestamp_ns // NS_PER_MS, line.data.decode(errors="replace"))
+            (
+                line.task_id,
+                line.timestamp_ns // NS_PER_MS,
+                line.data.decode(errors="replace"),
+                f"{line.service_name}.{line.slot or line.node_id}" if line.service_id else "",
+            )
             for line in answer.lines
         ]
-        yield {"lines": lines, "warnings": list(answer.warnings)}
+        warnings = [*answer.warnings, *answer.notices]
+        yield {"lines": lines, "warnings": warnings, "isComplete": answer.is_complete}
 
 
 def _attach(call: Call) -> Iterator[Json]:

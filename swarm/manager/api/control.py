@@ -20,6 +20,7 @@ from swarm.manager.api.data.volumes import VolumeMethods
 from swarm.manager.api.services.attach import AttachMethods
 from swarm.manager.api.services.containers import ContainerMethods
 from swarm.manager.api.services.images import ImageMethods
+from swarm.manager.api.services.logs import LogMethods
 from swarm.manager.api.services.networks import NetworkMethods
 from swarm.manager.api.services.registry import RegistryMethods
 from swarm.manager.api.services.secrets_configs import SecretConfigMethods
@@ -47,6 +48,7 @@ class ControlApi(
     SecretConfigMethods,
     ServiceMethods,
     StackMethods,
+    LogMethods,
     TaskMethods,
     TransferMethods,
     UsageMethods,

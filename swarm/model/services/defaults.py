@@ -10,8 +10,10 @@ from swarm.model.time.durations import NS_PER_HOUR, NS_PER_SECOND
 
 REPLICAS = 1
 STOP_GRACE_PERIOD_NS = 10 * NS_PER_SECOND
+# These apply to a task that sets only one of max-size and max-file, and to Docker's own files.
 LOG_BYTES_MAX = 10 * 1024 * 1024
 LOG_FILES_MAX = 3
+LOG_DAYS = 14
 RESTART_DELAY_NS = 5 * NS_PER_SECOND
 # The update defaults also apply to rollbacks.
 UPDATE_MONITOR_NS = 5 * NS_PER_SECOND

@@ -55,6 +55,7 @@ _RULE_BY_METHOD: Final = {
     "/swarm.api.v1.ImagePeer/ReadPiece": _NODE_WITH_TICKET,
     "/swarm.api.v1.ImagePeer/SavePulled": _NODE_WITH_TICKET,
     "/swarm.api.v1.ImagePeer/WatchPieces": _NODE_WITH_TICKET,
+    "/swarm.api.v1.LogNode/ReadOlder": _ANY_MANAGER,
     "/swarm.api.v1.NetworkNode/Examine": _ANY_MANAGER,
     "/swarm.api.v1.SiteNode/Visit": _ANY_MANAGER,
     "/swarm.api.v1.TaskNode/Measure": _ANY_MANAGER,

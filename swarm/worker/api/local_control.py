@@ -31,7 +31,9 @@ from swarm.worker.api.guard import Context, abort
 from swarm.worker.api.usage import TaskNode
 from swarm.worker.attach import Call, execute
 from swarm.worker.core.tasks.task import Phase, TaskStateMachine
-from swarm.worker.logs import send_logs
+from swarm.worker.logs.archive import LogArchive
+from swarm.worker.logs.batches import query_of
+from swarm.worker.logs.queries import send_task_log
 from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused
 
 _STATS_INTERVAL_S = 1.0  # Docker measures this often.
@@ -46,12 +48,14 @@ class LocalControl(ControlServicer):
         tasks: Mapping[str, TaskStateMachine],
         list_networks: Callable[[], list[api.Network]],
         runtime: Runtime,
+        logs: LogArchive,
         list_volumes: Callable[[], Awaitable[list[api.Volume]]],
         describe_node: Callable[[], api.Node],
     ) -> None:
         self._machine_by_id = tasks
         self._list_networks = list_networks
         self._runtime = runtime
+        self._logs = logs
         self._list_volumes = list_volumes
         self._describe_node = describe_node
 
@@ -155,8 +159,9 @@ class LocalControl(ControlServicer):
         machines = await self._find_machines(request.references, context)
         for task in [machine.task for machine in machines if machine.has_output]:
             try:
-                await send_logs(self._runtime, task.node_id, task.id, "", request.options, send)
-            except* (RuntimeFailed, RuntimeRefused) as group:
+                query = query_of(request.options)
+                await send_task_log(self._logs, task.node_id, task.id, query, send)
+            except* (RuntimeFailed, RuntimeRefused, OSError) as group:
                 warning = f"task {task.id}: {group.exceptions[0]}"
                 await context.write(api.ServiceLogsResponse(warnings=[warning]))
 

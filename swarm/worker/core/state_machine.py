@@ -585,9 +585,8 @@ class AgentCore:
     def _subscribe_logs(self, session: int, subscription: api.LogSubscription) -> None:
         for task_id in self._subscriptions.add(session, subscription):
             machine = self._tasks.get(task_id)
-            if machine is None:
-                error = f"Task {task_id} is no longer on this node."
-                self._subscriptions.skip_task(task_id, following=True, error=error)
+            if machine is None:  # The node may still have its log.
+                self._out += self._subscriptions.start_reading(task_id)
             else:
                 self._show_logs(machine)
         self._end_subscriptions()
@@ -595,7 +594,7 @@ class AgentCore:
     def _show_logs(self, machine: TaskStateMachine) -> None:
         if machine.phase is Phase.UNKNOWN:
             return  # The agent has just started and has not listed its containers yet.
-        if machine.has_output:
+        if machine.has_output or (machine.is_discarded and not machine.status.never_started):
             self._out += self._subscriptions.start_reading(machine.id)
         else:
             self._subscriptions.skip_task(machine.id, following=machine.is_terminal)

@@ -323,6 +323,9 @@ class LogQuery(NamedTuple):
     since_ns: int = 0
     until_ns: int = 0
     streams: Sequence[str] = ("stdout", "stderr")
+    # Drivers ignore these two. With a text, `tail` counts the period's lines that contain it.
+    grep: str = ""
+    ignore_case: bool = False
 
 
 class HealthStatus(Enum):
@@ -663,13 +666,21 @@ class Runtime(Protocol):
         ...
 
     async def remove(self, task_id: str) -> None:
-        """Remove the task's processes, cgroup, mounts, network, files and log, if they exist."""
+        """Remove the task's processes, cgroup, mounts, network and files, if they exist."""
         ...
+
+    def write_log_to(self, task_id: str, folder: Path) -> bool:  # noqa: ARG002 - overrides use it
+        """Have a prepared task write its log's segments to a folder that outlives it.
+
+        Return False if the driver can't. The agent then copies the lines from `logs`.
+        """
+        return False
 
     def logs(self, task_id: str, query: LogQuery) -> AsyncIterator[LogLine]:
         """Yield the task's output in order, and with `follow` continue until it exits.
 
-        `tail` limits the output to the last lines. Logs are available until the task is removed.
+        `tail` limits the output to the last lines, and may count each piece of a long line.
+        Logs are available until the task is removed.
         """
         ...
 

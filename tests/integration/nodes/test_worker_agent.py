@@ -26,6 +26,7 @@ from swarm.worker.core.events import Loaded
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
 from swarm.worker.drivers.monitored.power_failure import kill_node
+from swarm.worker.logs.archive import LogArchive
 from swarm.worker.runtime.driver import HealthStatus, RuntimeFailed, RuntimeRefused
 from tests.support.agent.routes import build_routes
 from tests.support.bundles import issue_bundle
@@ -394,7 +395,9 @@ async def fake(dispatcher, tmp_path):
     worker = issue_bundle(dispatcher.root, Role.WORKER, CLUSTER)
     runtime = FakeRuntime()
     database = Database(tmp_path / "agent.db")
+    core = AgentCore("n", random.Random(1))
     surroundings = AgentDependencies(
+        logs=LogArchive(tmp_path / "logs", runtime, core.tasks),
         node_id="n",
         runtime=runtime,
         database=database,
@@ -404,7 +407,7 @@ async def fake(dispatcher, tmp_path):
     )
     runtime.reports = []
     runtime.database = database
-    agent = Agent(AgentCore("n", random.Random(1)), surroundings, runtime.reports.append)
+    agent = Agent(core, surroundings, runtime.reports.append)
     agent.deliver(
         Loaded(
             rows=database.load(),

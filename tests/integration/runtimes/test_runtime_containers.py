@@ -30,7 +30,6 @@ from swarm.worker.drivers.docker.runtime import DockerRuntime
 from swarm.worker.drivers.oci import devices
 from swarm.worker.drivers.oci.cgroup import default_pids_limit
 from swarm.worker.drivers.oci.runtime import OciRuntime
-from swarm.worker.logs import send_logs
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE, write_demo_image
 from swarm.worker.runtime.driver import (
@@ -52,6 +51,7 @@ from swarm.worker.runtime.driver import (
 )
 from swarm.worker.runtime.mounts import is_on_local_disk
 from swarm.worker.task_connection import check_ports
+from tests.support.agent.logs import ArchiveSite
 from tests.support.agent.runtimes import fetch, first_line, make_run
 from tests.support.agent.uploads import INTERRUPTIONS, interrupt_upload, pack_file, send
 from tests.support.images.database import DATABASE, write_database_image
@@ -379,21 +379,24 @@ async def test_demo_answers_concurrently_at_its_endpoint(runtime: Runtime):
 
 
 @pytest.mark.parametrize("tty", [False, True])
-async def test_long_log_lines_are_whole(runtime: Runtime, tty: bool):
+async def test_long_log_lines_are_whole_and_outlive_the_task(runtime: Runtime, tty: bool, tmp_path):
     script = "printf 'ü%.0s' $(seq 30000); echo; echo short; printf 'ä%.0s' $(seq 20000); echo"
     await runtime.prepare(sh("t1", script, tty=tty))
+    site = ArchiveSite(tmp_path / "kept", runtime)
+    site.add_task("t1")
     await runtime.start("t1")
     await runtime.wait("t1")
     lines = ["ü" * 30000, "short", "ä" * 20000]
-    sent: list[str] = []
 
-    async def send(batch: api.LogBatch) -> None:
-        sent.extend(line.data.decode().rstrip("\r") for line in batch.lines)
+    def decode(found: list[bytes]) -> list[str]:
+        return [line.decode().rstrip("\r") for line in found]
 
     for tail in (-1, 1, 2, 3, 9):
-        sent.clear()
-        await send_logs(runtime, "n1", "t1", "", api.LogOptions(tail=tail), send)
-        assert sent == lines[-max(tail, 0) :]
+        assert decode(await site.read_task("t1", tail)) == lines[-max(tail, 0) :]
+    await site.remove_task("t1")
+    await runtime.remove("t1")
+    assert decode(await site.read_older(grep="Ü" * 900, ignore_case=True)) == lines[:1]
+    await site.archive.close()
 
 
 # Each line of this script prints the effect of one spec field as `name=value`.

@@ -14,11 +14,11 @@ import grpc.aio
 from swarm import api
 from swarm.manager import logs
 from swarm.manager.api.peers.managers import ManagersApi
-from swarm.manager.api.services.tasks import TaskMethods
+from swarm.manager.api.services import logs as log_methods
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import AgentSession, Manager
 from swarm.model.services.tasks import is_terminal
-from swarm.worker.logs import send_logs
+from swarm.worker.logs.batches import query_of, send_lines
 from swarm.worker.runtime import driver
 from tests.support.waiting import WAIT_S
 
@@ -163,12 +163,13 @@ async def read_across_a_pause(
                 return message.log_subscription
         raise AssertionError("the session has ended")
 
-    async def read_log(_: str, query: driver.LogQuery) -> AsyncIterator[driver.LogLine]:
+    async def read_log(query: driver.LogQuery) -> AsyncIterator[driver.LogLine]:
         # Like Docker, apply the time only to find the first line.
         for line in dropwhile(lambda line: line.timestamp_ns < query.since_ns, log):
             yield line
 
     async def send(batch: api.LogBatch) -> None:
+        batch.subscription_id = asked.id
         broker.ingest_batch(session, batch)
 
     async def read() -> list[bytes]:
@@ -182,8 +183,7 @@ async def read_across_a_pause(
         await send(api.LogBatch(subscription_id=asked.id, lines=[api.LogLine(task_id="t1")]))
         asked = await next_subscription()
         monkeypatch.setattr(logs, "_WAITING_BYTES_MAX", 1 << 20)
-        runtime = cast("driver.Runtime", SimpleNamespace(logs=read_log))
-        await send_logs(runtime, "n1", "t1", asked.id, asked.options, send)
+        await send_lines(read_log(query_of(asked.options)), "n1", "t1", send)
         await send(api.LogBatch(subscription_id=asked.id, done=True))
         return await reading
 
@@ -478,10 +478,13 @@ async def test_following_continues_after_the_marked_backlog(
 
     monkeypatch.setattr(logs, "_ROUND_S", 0.01)
     monkeypatch.setattr(broker, "_read_remote", agent)
-    methods = TaskMethods(manager, cast("Any", None), broker, cast("Any", None))
-    selection = SimpleNamespace(tasks=lambda: tasks, has_ended=lambda _: True)
+    methods = log_methods.LogMethods(
+        manager, cast("Any", None), broker, cast("Any", SimpleNamespace(addresses=dict))
+    )
+    selection = SimpleNamespace(tasks=lambda: tasks, has_ended=lambda _: True, service_ids=())
+    store.cluster = lambda: None
     monkeypatch.setattr(methods, "read", AsyncMock())
-    monkeypatch.setattr(methods, "_select_tasks", lambda _: selection)
+    monkeypatch.setattr(log_methods, "select_tasks", lambda *_: selection)
     options = api.LogOptions(follow=True, tail=10)
     request = api.ServiceLogsRequest(options=options, backlog_first=True)
     answers = [

@@ -21,6 +21,7 @@ from swarm.worker.core.network.routes import RouteChanges
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database
 from swarm.worker.images.node import NodeImages
+from swarm.worker.logs.archive import LogArchive
 from swarm.worker.network.ports import NodePorts
 from swarm.worker.runtime.driver import Attachment, LogLine, RuntimeRefused, TaskRun
 from tests.support.agent.runtimes import make_run
@@ -58,6 +59,7 @@ def an_agent(
         open_channel=grpc.aio.insecure_channel,
         listen_host="127.0.0.1",
         advertise_host="127.0.0.1",
+        logs=LogArchive(folder / "logs", runtime, {}),
         images=cast("NodeImages", images),
     )
     return Agent(cast("AgentCore", core), surroundings, report)

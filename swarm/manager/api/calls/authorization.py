@@ -40,6 +40,7 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     "/swarm.api.v1.Managers/SaveState": _MANAGERS,
     "/swarm.api.v1.Dispatcher/Session": _NODES,
     "/swarm.api.v1.Dispatcher/FindImage": _NODES,
+    "/swarm.api.v1.Dispatcher/FindRemovedServices": _NODES,
     "/swarm.api.v1.Dispatcher/ReleaseImages": _NODES,
     "/swarm.api.v1.Dispatcher/Attach": _NODES,
     "/swarm.api.v1.Certificates/RenewCertificate": _NODES,

@@ -28,6 +28,7 @@ from swarm.model.limits import (
     AGENT_MESSAGES,
     IMAGE_RELEASE_KEYS_MAX,
     IMAGE_RELEASES_PER_NODE,
+    LOGGED_SERVICES_MAX,
     OPEN_SESSIONS_PER_NODE_MAX,
     SESSIONS_PER_NODE,
 )
@@ -115,6 +116,16 @@ class DispatcherApi(DispatcherServicer):
             if result.code != api.RESULT_OK:
                 raise Unavailable("An image has changed meanwhile.")
         return answer
+
+    async def FindRemovedServices(
+        self, request: api.FindRemovedServicesRequest, context: Context
+    ) -> api.FindRemovedServicesResponse:
+        """Use a linearizable read, because a lagging follower may not know a service yet."""
+        await self._manager.read(READ_TIMEOUT_S)
+        store, asked = self._manager.store, request.service_ids[:LOGGED_SERVICES_MAX]
+        return api.FindRemovedServicesResponse(
+            removed_ids=[key for key in asked if store.service(key) is None]
+        )
 
     async def Attach(  # type: ignore[override]
         self, request_iterator: AsyncIterator[api.AttachOutput], context: Context

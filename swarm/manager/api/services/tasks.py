@@ -1,11 +1,10 @@
-"""Control API methods for tasks, their logs and their resource usage."""
+"""Control API methods for tasks and their resource usage."""
 
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import aclosing
 from dataclasses import dataclass
-from functools import partial
 from typing import TypeVar
 
 from swarm import api
@@ -15,62 +14,22 @@ from swarm.manager.api.calls.callers import CallContext
 from swarm.manager.api.calls.requests import ControlRequests
 from swarm.manager.api.calls.short_specs import shorten_spec
 from swarm.manager.api.calls.views import task_view
+from swarm.manager.api.services.selection import select_tasks
 from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import View
-from swarm.manager.logs import Backlog, LogBroker
 from swarm.model.limits import (
     LISTED_LABELS_BYTES_MAX,
     LISTED_SPECS_BYTES_MAX,
     LISTED_TASK_BYTES_MIN,
 )
-from swarm.model.messages import copy_with
-from swarm.model.services.restart import has_run
-from swarm.model.services.tasks import has_process, is_terminal
+from swarm.model.services.tasks import has_process
 
 _T = TypeVar("_T")
 
 
-@dataclass(frozen=True, slots=True)
-class _Selection:
-    """The ids of the requested services and tasks. Unlike names, ids are never reused."""
-
-    store: View
-    service_ids: Collection[str]
-    task_ids: Collection[str]
-
-    def tasks(self) -> list[api.Task]:
-        """Return the tasks that can have logs or usage. Unscheduled and rejected tasks can't."""
-        found = {task_id: self.store.task(task_id) for task_id in self.task_ids}
-        for service_id in self.service_ids:
-            found |= {task.id: task for task in self.store.tasks_of_service(service_id)}
-        return [
-            task
-            for task in found.values()
-            if task is not None and task.node_id and task.status.state != api.TASK_STATE_REJECTED
-        ]
-
-    def has_ended(self, options: api.LogOptions) -> bool:
-        """Return True if the selected services and tasks have finished producing logs."""
-        tasks = map(self.store.task, self.task_ids)
-        return all(task is None or is_terminal(task) for task in tasks) and all(
-            self._service_has_ended(service_id, options) for service_id in self.service_ids
-        )
-
-    def _service_has_ended(self, service_id: str, options: api.LogOptions) -> bool:
-        service = self.store.service(service_id)
-        spec = self.store.spec(service_id, service.revision) if service is not None else None
-        if service is None or spec is None:
-            return True
-        is_stopped = spec.HasField("replicated") and not spec.replicated.replicas
-        if options.until_removed or (is_stopped and not options.until_stopped):
-            return False
-        return has_run(service, spec, self.store.tasks_of_service(service_id))
-
-
 @dataclass
 class TaskMethods(ControlRequests):
-    logs: LogBroker
     usages: Usages
 
     async def GetTask(
@@ -97,44 +56,16 @@ class TaskMethods(ControlRequests):
             answer.tasks.append(task_view(task, store, short_spec))
         return answer
 
-    async def ServiceLogs(
-        self, request: api.ServiceLogsRequest, context: CallContext
-    ) -> AsyncIterator[api.ServiceLogsResponse]:
-        """Stream the tasks' log lines. Unavailable logs produce a warning, not an error."""
-        await self.read(context)
-        source = self._select_tasks(request.references)
-        options = request.options
-        tasks = source.tasks()
-        is_unsorted = request.backlog_first and len(tasks) > 1 and options.tail != 0
-        backlog = None
-        if is_unsorted or not options.follow:
-            backlog = Backlog(tasks, options.follow)
-            batches = self.logs.read_logs(tasks, copy_with(options, follow=False))
-            async with aclosing(batches):
-                async for batch in batches:
-                    backlog.record_batch(batch)
-                    if batch.lines or batch.error:
-                        yield _log_response(batch, is_unsorted=is_unsorted)
-        reached = self._nodes_up(tasks) if backlog is None else backlog.answered_node_ids
-        if (warnings := self._missing_logs(tasks, reached)) or is_unsorted:
-            yield api.ServiceLogsResponse(warnings=warnings)
-        if options.follow:
-            has_ended = partial(source.has_ended, options)
-            batches = self.logs.follow_logs(source.tasks, options, has_ended, backlog)
-            async with aclosing(batches):
-                async for batch in batches:
-                    yield _log_response(batch)
-
     async def Stats(
         self, request: api.StatsRequest, context: CallContext
     ) -> AsyncIterator[api.StatsResponse]:
         await self.read(context)
         references = request.references
-        self._select_tasks(references)
+        select_tasks(self.store, references)
 
         def running() -> list[api.Task] | None:
             """Return the running tasks that were requested, or None to measure all tasks."""
-            found = filter(has_process, self._select_tasks(references).tasks())
+            found = filter(has_process, select_tasks(self.store, references).tasks())
             return list(found) if references else None
 
         async with aclosing(self.usages.follow(running)) as usages:
@@ -150,34 +81,6 @@ class TaskMethods(ControlRequests):
         if nodes:
             return (task for node_id in nodes for task in store.tasks_of_node(node_id))
         return store.tasks()
-
-    def _select_tasks(self, references: Iterable[str]) -> _Selection:
-        """Resolve service and task references. Raise InvalidRequest for an unknown one."""
-        rows = resolve.services_or_tasks(self.store, references)
-        service_ids = [row.id for row in rows if isinstance(row, api.Service)]
-        task_ids = [row.id for row in rows if isinstance(row, api.Task)]
-        return _Selection(self.store, service_ids, task_ids)
-
-    def _nodes_up(self, tasks: Iterable[api.Task]) -> set[str]:
-        return {task.node_id for task in tasks if self.manager.core.is_up(task.node_id)}
-
-    def _missing_logs(self, tasks: Iterable[api.Task], answered: Collection[str]) -> list[str]:
-        """Return a warning for each node that ran one of the tasks but didn't respond."""
-        ran = {task.node_id for task in tasks if task.status.state > api.TASK_STATE_ASSIGNED}
-        nodes = [self.store.node(node_id) for node_id in sorted(ran.difference(answered))]
-        warnings = (
-            f"The logs of tasks on node {node.description.hostname} are missing, because the node "
-            "can't be reached."
-            if node is not None
-            else "The logs of some tasks are missing, because their node was removed."
-            for node in nodes
-        )
-        return list(dict.fromkeys(warnings))
-
-
-def _log_response(batch: api.LogBatch, *, is_unsorted: bool = False) -> api.ServiceLogsResponse:
-    warnings = [batch.error] if batch.error else []
-    return api.ServiceLogsResponse(lines=batch.lines, warnings=warnings, is_unsorted=is_unsorted)
 
 
 async def _shorten_specs(

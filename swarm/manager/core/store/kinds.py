@@ -136,6 +136,10 @@ def by_held_image(node: api.Node) -> Sequence[str]:
     return node.description.images.digests
 
 
+def by_logged_service(node: api.Node) -> Sequence[str]:
+    return node.description.logged_service_ids
+
+
 def by_platform(node: api.Node) -> tuple[tuple[str, str]]:
     return ((node.description.platform.os, node.description.platform.architecture),)
 
@@ -345,6 +349,7 @@ KINDS: Sequence[Kind[Any]] = (
             by_reported_incarnation,
             by_held_image,
             by_unreported_images,
+            by_logged_service,
             by_platform,
             by_wireguard_key,
             by_port_fault,

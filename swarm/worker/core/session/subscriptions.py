@@ -56,7 +56,7 @@ class Subscriptions:
             )
         return effects
 
-    def skip_task(self, task_id: str, *, following: bool, error: str = "") -> None:
+    def skip_task(self, task_id: str, *, following: bool) -> None:
         """Stop waiting for the logs of a task that has no output.
 
         Subscriptions that use `--follow` keep waiting unless `following` is True.
@@ -67,8 +67,6 @@ class Subscriptions:
             if following or not subscription.options.follow:
                 waiting.discard(subscription_id)
                 subscription.waiting.discard(task_id)
-                if error:
-                    subscription.errors.append(error)
         if not waiting:
             self._waiting_for.pop(task_id, None)
 

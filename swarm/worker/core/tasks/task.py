@@ -132,7 +132,7 @@ class TaskStateMachine:
         self.spec = spec
         self.phase = Phase.UNKNOWN
         self.withdrawn = spec is None
-        # True if the task has ended and its container is gone, so it has no log and holds no image.
+        # True if the task has ended and its container is gone, so it holds no image.
         self.is_discarded = False
         # True once a manager has sent the task's secrets and registry login, which a restart loses.
         self.served = False

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import struct
-from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping
 from datetime import datetime
 from functools import lru_cache
@@ -12,20 +11,12 @@ from typing import Any, Literal
 
 from swarm.worker.drivers.docker.errors import raise_for_status
 from swarm.worker.runtime.driver import LogLine, LogQuery
-from swarm.worker.runtime.line_joiner import LineJoiner
 
 _STAMP = re.compile(r"([\d-]{10}T[\d:]{8})(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)")
 # Docker splits long log lines into chunks of this size, which all share one timestamp.
 PIECE_BYTES = 16 * 1024
 HEADER = struct.Struct(">BxxxL")
 STREAMS: dict[int, Literal["stdout", "stderr"]] = {1: "stdout", 2: "stderr"}
-
-
-# Docker splits long lines into chunks, and its `tail` option counts each chunk as a line. We
-# correct the count when at most this many lines are requested.
-EXACT_TAIL_MAX = 10_000
-# Fetch this many extra chunks, because the log may grow between locating its tail and reading it.
-_TAIL_MARGIN_CHUNKS = 10_000
 
 
 class EngineLog:
@@ -43,39 +34,17 @@ class EngineLog:
 
         Errors from aiohttp and aiodocker propagate.
         """
-        follow, tail, since_ns, until_ns, streams = query
         params = {
-            "stdout": str(int("stdout" in streams)),
-            "stderr": str(int("stderr" in streams)),
+            "stdout": str(int("stdout" in query.streams)),
+            "stderr": str(int("stderr" in query.streams)),
             "timestamps": "1",
+            "follow": str(int(query.follow)),
+            "tail": "all" if query.tail is None else str(query.tail),
         }
-        if until_ns:
-            params["until"] = _format_seconds(until_ns)
-        if tail and tail <= EXACT_TAIL_MAX:
-            pieces, tail_ns = await self._locate_tail(tail, params)
-            tail, since_ns = pieces + _TAIL_MARGIN_CHUNKS, max(since_ns, tail_ns)
-        params["tail"] = "all" if tail is None else str(tail)
-        if since_ns:
-            params["since"] = _format_seconds(since_ns)
-        async for line in self._read_chunks({**params, "follow": str(int(follow))}):
-            yield line
-
-    async def _locate_tail(self, count: int, params: Mapping[str, str]) -> tuple[int, int]:
-        """Return the chunk count and starting timestamp of the log's last `count` lines."""
-        pieces = count
-        while True:
-            pieces *= 8
-            joiner, found = LineJoiner(), 0
-            # Keep one extra line, because the first chunk may be the end of a longer line.
-            times_ns: deque[int] = deque(maxlen=count + 1)
-            async for piece in self._read_chunks({**params, "tail": str(pieces)}):
-                found += 1
-                times_ns.extend(line.timestamp_ns for line in joiner.add(piece))
-            times_ns.extend(line.timestamp_ns for line in joiner.flush())
-            if found < pieces or len(times_ns) > count:
-                return pieces, next(iter(list(times_ns)[-count:]), 0)
-
-    async def _read_chunks(self, params: Mapping[str, str]) -> AsyncIterator[LogLine]:
+        if query.since_ns:
+            params["since"] = _format_seconds(query.since_ns)
+        if query.until_ns:
+            params["until"] = _format_seconds(query.until_ns)
         parser = LogParser(self._tty)
         async with self._get(params) as response:
             await raise_for_status(response)

@@ -8,9 +8,9 @@ from google.protobuf.json_format import MessageToDict
 
 from swarm import api
 from swarm.model.containers.signals import signal_number
-from swarm.model.services.defaults import LOG_BYTES_MAX, LOG_FILES_MAX
 from swarm.worker.drivers.monitored import healthcheck
 from swarm.worker.runtime.driver import RuntimeRefused, TaskRun
+from swarm.worker.runtime.log_files.limits import LogLimits, log_limits
 
 # These options of Docker's drivers only change how lines are labelled, buffered or stored.
 _IGNORED_LOG_OPTIONS = {
@@ -28,7 +28,7 @@ def run_options(
 
     Raise RuntimeRefused if a setting is invalid.
     """
-    bytes_max, files_max = log_limits(run.log_driver.name, dict(run.log_driver.options))
+    bytes_max, files_max = check_log_driver(run.log_driver)
     stop_signal = run.container.stop_signal or image_signal
     if stop_signal:
         stop_signal_number(stop_signal)
@@ -51,49 +51,22 @@ def launch_options(run: dict[str, Any]) -> dict[str, Any]:
     return {name: run[name] for name in _STDIO_KEYS}
 
 
-def log_limits(driver: str, options: dict[str, str]) -> tuple[int, int]:
-    """Parse Docker's json-file log options into the maximum file size and file count.
-
-    The driver "none" gets no files. Raise RuntimeRefused for another log driver, an unknown option
-    or an invalid value.
-    """
-    if driver == "none":
-        return LOG_BYTES_MAX, 0
-    if driver not in ("", "json-file", "local"):
+def check_log_driver(driver: api.LogDriver) -> LogLimits:
+    """Return the log's limits. Raise RuntimeRefused for an unsupported driver, option or value."""
+    if driver.name not in ("", "json-file", "local", "none"):
         raise RuntimeRefused(
-            f'Log driver "{driver}" needs the docker runtime. Use json-file, local or none.',
+            f'Log driver "{driver.name}" needs the docker runtime. Use json-file, local or none.',
             "log_driver",
         )
-    unknown = sorted(set(options) - {"max-size", "max-file"} - _IGNORED_LOG_OPTIONS)
-    if unknown:
+    unknown = sorted(set(driver.options) - {"max-size", "max-file"} - _IGNORED_LOG_OPTIONS)
+    if unknown and driver.name != "none":
         raise RuntimeRefused(
             f'Log option "{unknown[0]}" is not supported. Use max-size or max-file.', "log_options"
         )
-    size, files = options.get("max-size", ""), options.get("max-file", "")
-    return (
-        _size_bytes(size) if size else LOG_BYTES_MAX,
-        _file_count(files) if files else LOG_FILES_MAX,
-    )
-
-
-def _size_bytes(text: str) -> int:
-    units = {"k": 1024, "m": 1024**2, "g": 1024**3}
-    number = text.lower().removesuffix("b")
-    factor = units.get(number[-1:], 1)
-    digits = number[:-1] if factor > 1 else number
-    if not digits.isdigit() or int(digits) == 0:
-        raise RuntimeRefused(
-            f'log option max-size: "{text}" is not a size such as 10m', "log_options"
-        )
-    return int(digits) * factor
-
-
-def _file_count(text: str) -> int:
-    if not text.isdigit() or not 1 <= int(text) <= 999:
-        raise RuntimeRefused(
-            f'log option max-file: "{text}" is not a number from 1 to 999', "log_options"
-        )
-    return int(text)
+    try:
+        return log_limits(driver)
+    except ValueError as error:
+        raise RuntimeRefused(str(error), "log_options") from None
 
 
 def stop_signal_number(text: str) -> int:

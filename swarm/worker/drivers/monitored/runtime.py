@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
@@ -16,7 +17,6 @@ from swarm import api
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.worker.drivers.monitored import healthcheck
 from swarm.worker.drivers.monitored.attachment import MonitorAttachment
-from swarm.worker.drivers.monitored.log_file import read_log
 from swarm.worker.drivers.monitored.options import stop_signal_number
 from swarm.worker.drivers.monitored.spawner import Spawner
 from swarm.worker.drivers.monitored.subprocess_exec import run_check
@@ -37,6 +37,7 @@ from swarm.worker.runtime.driver import (
     TaskSpace,
     between_pauses,
 )
+from swarm.worker.runtime.log_files.reader import LogReader, read_log
 from swarm.worker.runtime.processes import is_alive, send_signal, wait_gone
 
 ADOPT_POLL_S = 0.02
@@ -206,13 +207,18 @@ class MonitoredRuntime(Runtime):
         number = _signal_number(task, signal)
         _signal_task(task, self.running_process(task_id), number)
 
+    def write_log_to(self, task_id: str, folder: Path) -> bool:
+        link = self.task_dir(task_id).log
+        with suppress(FileExistsError, FileNotFoundError):
+            link.symlink_to(os.path.relpath(folder.resolve(), link.parent.resolve()))
+        return True
+
     def logs(self, task_id: str, query: LogQuery) -> AsyncIterator[LogLine]:
         task = self.task_dir(task_id)
         if not task.exists():
             raise RuntimeFailed(f"Task {task_id} is not on this node.")
         return read_log(
-            task.log,
-            query,
+            LogReader(task.log, query),
             ended=lambda: not task.exists() or task.state() is ContainerState.EXITED,
         )
 

@@ -38,7 +38,7 @@ class TaskDir:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.task_id = path.name
-        self.log = path / "log"
+        self.log = path / "logs"
 
     def exists(self) -> bool:
         return self.path.is_dir()

@@ -12,7 +12,8 @@ directory:
     monitor.json  {"pid", "start_time", "boot"} of the monitor
     child.json    {"pid", "start_time", "boot"} of a plain process, written before its exec
     started.json  {"pid", "start_time", "boot", "started_at_ns"}
-    log           one record per line: `<unix ns> <o|e> <F|P> <text>`, with P for a partial line
+    logs/N        one record per line: `<unix ns> <o|e> <F|P> <text>`, with P for a partial line.
+                  The agent makes `logs` a link to a folder that outlives the task
     exit.json     {"exit_code", "finished_at_ns", "oom", "message"}, synced before the monitor exits
 
 Clients connect to the socket `attach` and exchange frames (frames.py). The monitor sends WELCOME,

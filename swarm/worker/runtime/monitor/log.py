@@ -1,15 +1,25 @@
-"""Rotating log files for a task's output."""
+"""Write a task's output to its log, a folder of segments that are named 0, 1, 2 and so on.
+
+A missing number tells readers that lines are missing there.
+"""
 
 from __future__ import annotations
 
 import codecs
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 
 LINE_BYTES_MAX = 1024 * 1024  # Longer lines are split into several records to limit memory use.
 # Log a long unfinished line after a short wait, because its newline may never come.
 LONG_LINE_BYTES = 16 * 1024
 LONG_LINE_S = 1.0
+# Docker stamps stdout and stderr separately, so a record may be this much older than the last.
+DISORDER_NS = 10_000_000
+# The agent keeps all logs within their budget. If it isn't running and the disk has less than this
+# share or size free, a log shrinks to a few segments by itself.
+_FREE_SHARE_MIN, _FREE_BYTES_MIN = 0.1, 2 << 30
+_SEGMENTS_ON_FULL_DISK = 8
 
 
 class LineSplitter:
@@ -79,52 +89,75 @@ def complete_utf8_length(text: bytes | bytearray) -> int:
     return len(text) - len(incomplete)
 
 
-class Log:
-    """A log file that rotates to `log.1`, `log.2` and so on when it reaches its size limit.
+def list_segments(folder: str) -> list[int]:
+    """Return the numbers of a log's segments, oldest first."""
+    try:
+        return sorted(int(name) for name in os.listdir(folder) if name.isdecimal())  # noqa: PTH208
+    except FileNotFoundError:
+        return []
 
-    If `files_max` is 0, the log stays empty.
+
+class Log:
+    """Appends records to the newest segment, and starts the next when it has `bytes_max`.
+
+    It deletes the oldest segments beyond `segments_max`. With 0, the log stays empty.
     """
 
-    def __init__(self, path: str, bytes_max: int, files_max: int) -> None:
-        self._path = path
+    def __init__(self, folder: str, bytes_max: int, segments_max: int | None) -> None:
+        self._folder = folder
         self.bytes_max = bytes_max
-        self._files_max = files_max
-        self._descriptor = _open_log(path)
-        self._size = os.fstat(self._descriptor).st_size
-        # True if the last record was only partly written because the disk was full.
-        self._is_torn = False
+        self._segments_max = segments_max
+        self._descriptor: int | None = None
+        self._size = 0
+        self._is_in_line = False
+        # These are True if lines are missing before the next record, or before the open segment.
+        self._has_gap = self._is_after_gap = False
 
     def append(self, records: bytes) -> None:
-        if not records or not self._files_max:
+        """Write whole records. If the disk is full, drop them and keep the task running."""
+        if not records or self._segments_max == 0:
             return
+        # A search needs all pieces of a line in one segment.
+        room = self.bytes_max - self._size + (LINE_BYTES_MAX if self._is_in_line else 0)
         try:
-            if self._size and self._size + len(records) > self.bytes_max:
-                self._rotate_files()
-            if self._is_torn:
-                records = b"\n" + records
+            if self._descriptor is None or self._has_gap or (self._size and len(records) > room):
+                self._start_segment()
+            assert self._descriptor is not None
             written = os.write(self._descriptor, records)
-            self._size += written
-            self._is_torn = written < len(records)
         except OSError:
-            pass  # If the disk is full, drop the log lines and keep the task running.
+            written = 0
+        self._size += written
+        self._has_gap = written < len(records)
+        last = records.rfind(b"\n", 0, -1) + 1
+        self._is_in_line = records[last : last + 32].split(b" ")[2:3] == [b"P"]
 
-    def _rotate_files(self) -> None:
-        """Rotate the log.
+    def note_gap(self) -> None:
+        """Record that lines are missing before the next ones."""
+        self._has_gap = True
 
-        The new file is created first, so a full disk leaves the existing files unchanged.
-        """
-        fresh = _open_log(f"{self._path}.new")
-        os.close(self._descriptor)
-        self._descriptor, self._size, self._is_torn = fresh, 0, False
-        names = [self._path] + [f"{self._path}.{n}" for n in range(1, self._files_max)]
-        for older, newer in zip(reversed(names), reversed(names[:-1]), strict=False):
-            if os.path.exists(newer):  # noqa: PTH110
-                os.replace(newer, older)  # noqa: PTH105
-        os.replace(f"{self._path}.new", self._path)  # noqa: PTH105
+    def _start_segment(self) -> None:
+        """Create the new segment first, so that a full disk leaves the others unchanged."""
+        if self._descriptor is not None and not self._size and self._is_after_gap:
+            return  # While the disk stays full, one empty segment is enough.
+        os.makedirs(self._folder, 0o700, exist_ok=True)  # noqa: PTH103 - pathlib is slow
+        numbers = list_segments(self._folder)
+        number = (numbers[-1] + 1 if numbers else 0) + self._has_gap
+        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
+        fresh = os.open(f"{self._folder}/{number}", flags, 0o600)
+        self.close()
+        self._descriptor, self._size, self._is_after_gap = fresh, 0, self._has_gap
+        for old in numbers[: max(0, len(numbers) + 1 - self._count_kept(len(numbers)))]:
+            with suppress(FileNotFoundError):  # The agent deletes segments too.
+                os.unlink(f"{self._folder}/{old}")  # noqa: PTH108
+
+    def _count_kept(self, count: int) -> int:
+        """Return how many segments may stay, now that `count` have got one more."""
+        disk = os.statvfs(self._folder)
+        free_min = min(_FREE_SHARE_MIN * disk.f_blocks, _FREE_BYTES_MIN / disk.f_frsize)
+        kept = max(_SEGMENTS_ON_FULL_DISK, count - 1) if disk.f_bavail < free_min else count + 1
+        return min(kept, self._segments_max or kept)
 
     def close(self) -> None:
-        os.close(self._descriptor)
-
-
-def _open_log(path: str) -> int:
-    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o640)
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+            self._descriptor = None

@@ -85,7 +85,7 @@ def _supervise_task(directory: Directory, speaker: int) -> None:
         "started.json", {**process_identity(task), "started_at_ns": time.time_ns()}
     )
     _notify_agent(directory, speaker)
-    log = Log(directory.file("log"), launch["log_bytes_max"], launch["log_files_max"])
+    log = Log(directory.file("logs"), launch["log_bytes_max"], launch["log_files_max"])
     clients = AttachedClients(listener, stdio.stdin, launch["tty"], launch["attach_first"])
     code = Relay(task, stdio.streams, log, clients).run()
     log.close()

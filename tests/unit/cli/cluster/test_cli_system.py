@@ -79,7 +79,7 @@ def test_df_shows_stacks_and_names_a_silent_node(
     request.getfixturevalue("manager")
     done = swarmctl("system", "df", "-v")
     assert [" ".join(line.split()) for line in done.out.splitlines() if line.startswith("n1")] == [
-        "n1 900B (90%) 100B 200B 0B 500B 30B 0B 170B 150B",
+        "n1 900B (90%) 100B 200B 0B 500B 30B 0B 0B 170B 150B",
         "n1 shop 100B 0B 500B 30B 630B",
         "n1 blog 100B 0B 0B 0B 100B",
         "n1 volume data shop 500B true",

@@ -345,10 +345,9 @@ def test_unstarted_task_has_no_logs_and_no_error(world):
         restart(world)
 
 
-def test_logs_of_unknown_tasks_end_with_a_reason(world):
+def test_logs_of_forgotten_tasks_are_looked_up(world):
     subscribe(world, "t9")
-    assert log_ends(world)[0].done
-    assert "t9" in log_ends(world)[0].error
+    assert [effect.task_id for effect in world.of(effects.ReadLogs)] == ["t9"]
 
 
 def test_log_subscriptions_end_with_their_session(world):

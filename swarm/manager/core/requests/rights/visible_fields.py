@@ -242,8 +242,10 @@ class _Reader:
                 stack = message.stack
             case api.LogLine():
                 # The stream was checked, but an admin may have moved its service to another stack.
-                task = view.task(message.task_id)
-                return task is None or self.is_own(task)
+                if not message.service_id:
+                    task = view.task(message.task_id)
+                    return task is None or self.is_own(task)
+                stack = self._stack_of_service(message.service_id, 0)
             case api.WaitingTasks() | api.FailingSlot():
                 stack = stack_of_service_name(view, message.service_name)
             case api.Problem(subject="service"):

@@ -49,7 +49,7 @@ async def turns_of(asked: asyncio.Task[Any]) -> int:
 async def test_task_list_yields_to_the_event_loop(
     manager: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    methods = TaskMethods(manager, *[cast("Any", None)] * 3)
+    methods = TaskMethods(manager, *[cast("Any", None)] * 2)
     monkeypatch.setattr(methods, "read", no_read)
     asked = asyncio.create_task(methods.ListTasks(api.ListTasksRequest(), cast("Any", None)))
     assert await turns_of(asked) > 3
@@ -61,7 +61,7 @@ async def test_repeated_filter_lists_each_task_once(
     manager: Any, monkeypatch: pytest.MonkeyPatch, field: str
 ) -> None:
     manager.store.tasks_of_service = manager.store.tasks_of_node = lambda _: TASKS[:2]
-    methods = TaskMethods(manager, *[cast("Any", None)] * 3)
+    methods = TaskMethods(manager, *[cast("Any", None)] * 2)
     monkeypatch.setattr(methods, "read", no_read)
     request = api.ListTasksRequest()
     getattr(request, field).extend(["a"] * 3)
@@ -73,7 +73,7 @@ async def test_task_list_with_large_specs_is_rejected(
 ) -> None:
     spec = api.ServiceSpec(aliases=["x" * 140_000])
     manager.store.spec = lambda *_: spec
-    methods = TaskMethods(manager, *[cast("Any", None)] * 3)
+    methods = TaskMethods(manager, *[cast("Any", None)] * 2)
     monkeypatch.setattr(methods, "read", no_read)
     with pytest.raises(InvalidRequest, match=r"too large \(267 MiB\)"):
         await methods.ListTasks(api.ListTasksRequest(), cast("Any", None))

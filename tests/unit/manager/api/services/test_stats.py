@@ -82,7 +82,7 @@ async def test_stats_follow_a_replica_to_its_next_task(
     run("t1")
     nothing = cast("Any", None)
     manager = cast("Any", SimpleNamespace(store=store))
-    methods = TaskMethods(manager, nothing, nothing, cast("Any", Running()))
+    methods = TaskMethods(manager, nothing, cast("Any", Running()))
     monkeypatch.setattr(methods, "read", no_read)
     answers = methods.Stats(api.StatsRequest(references=["web.1", "t1", "web.1"]), nothing)
     assert [usage.task_id for usage in (await anext(answers)).tasks] == ["t1"]

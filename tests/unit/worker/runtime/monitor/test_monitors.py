@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.worker.drivers.monitored.log_file import parse_record
 from swarm.worker.drivers.monitored.spawner import Spawner
 from swarm.worker.drivers.monitored.task_dir import TaskDir
 from swarm.worker.drivers.process.runtime import ProcessRuntime
 from swarm.worker.runtime.driver import LogQuery, RuntimeFailed
+from swarm.worker.runtime.log_files.segments import parse_record
 from swarm.worker.runtime.monitor import start
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.monitor.log import Log
@@ -213,7 +213,7 @@ async def test_start_error_reports_a_full_disk(
 def test_log_recovers_after_rotation_on_full_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    log = Log(str(tmp_path / "log"), bytes_max=4, files_max=2)
+    log = Log(str(tmp_path / "log"), bytes_max=4, segments_max=2)
     log.append(b"one\n")
 
     def full(*_: object) -> int:
@@ -227,15 +227,15 @@ def test_log_recovers_after_rotation_on_full_disk(
         log.append(b"six\n")
         log.close()
         os.fstat(other.fileno())
-    assert (tmp_path / "log").read_bytes() == b"six\n"
-    assert (tmp_path / "log.1").read_bytes() == b"one\n"
+    assert (tmp_path / "log/2").read_bytes() == b"six\n"
+    assert (tmp_path / "log/0").read_bytes() == b"one\n"
     assert (tmp_path / "other").read_bytes() == b""
 
 
 def test_torn_log_line_does_not_corrupt_next_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    log = Log(str(tmp_path / "log"), bytes_max=1000, files_max=2)
+    log = Log(str(tmp_path / "log"), bytes_max=1000, segments_max=2)
     write = os.write
     with monkeypatch.context() as patched:
         patched.setattr(os, "write", lambda descriptor, data: write(descriptor, data[:13]))
@@ -243,5 +243,7 @@ def test_torn_log_line_does_not_corrupt_next_line(
     log.append(b"3 o F three\n")
     log.append(b"4 o F four\n")
     log.close()
-    lines = map(parse_record, (tmp_path / "log").read_bytes().splitlines())
+    # The missing number 1 tells readers of the lost line.
+    records = [(tmp_path / "log" / name).read_bytes().splitlines() for name in "02"]
+    lines = map(parse_record, [*records[0], *records[1]])
     assert [line.data for line in lines if line] == [b"one\n", b"three\n", b"four\n"]

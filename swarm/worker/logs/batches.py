@@ -1,4 +1,4 @@
-"""Read a task's log and send it to a manager in batches."""
+"""Send a task's log lines to a manager in batches."""
 
 from __future__ import annotations
 
@@ -16,24 +16,21 @@ UNFINISHED_S = 2.0
 _STREAM_BY_NAME = {"stdout": api.LOG_STREAM_STDOUT, "stderr": api.LOG_STREAM_STDERR}
 
 
-async def send_logs(
-    runtime: driver.Runtime,
+async def send_lines(
+    output: AsyncIterator[driver.LogLine],
     node_id: str,
     task_id: str,
-    subscription_id: str,
-    options: api.LogOptions,
     send: Callable[[api.LogBatch], Awaitable[None]],
 ) -> None:
-    """Send a task's log in batches, reading only as fast as `send` accepts them.
+    """Send a task's lines in batches, reading only as fast as `send` accepts them.
 
-    With `options.follow`, continue until the task exits. Errors from the runtime or from `send` are
-    raised as an ExceptionGroup.
+    Errors from `output` or from `send` are raised as an ExceptionGroup.
     """
     buffer, joiner = OutputBuffer(), LineJoiner()
     async with asyncio.TaskGroup() as group:
-        group.create_task(buffer.read_from(_read_lines(runtime, task_id, options)))
+        group.create_task(buffer.read_from(output))
         while lines := await _next_lines(buffer, joiner):
-            batch, held_ns = api.LogBatch(subscription_id=subscription_id), joiner.held_since_ns
+            batch, held_ns = api.LogBatch(), joiner.held_since_ns
             for line in lines:
                 batch.lines.add(
                     task_id=task_id,
@@ -47,18 +44,17 @@ async def send_logs(
             await send(batch)
 
 
-def _read_lines(
-    runtime: driver.Runtime, task_id: str, options: api.LogOptions
-) -> AsyncIterator[driver.LogLine]:
+def query_of(options: api.LogOptions) -> driver.LogQuery:
     streams = [name for name in ("stdout", "stderr") if getattr(options, name)]
-    query = driver.LogQuery(
+    return driver.LogQuery(
         follow=options.follow,
         tail=options.tail if options.tail >= 0 else None,
         since_ns=options.since_ns,
         until_ns=options.until_ns,
         streams=streams or ("stdout", "stderr"),
+        grep=options.grep,
+        ignore_case=options.ignore_case,
     )
-    return runtime.logs(task_id, query)
 
 
 async def _next_lines(buffer: OutputBuffer, joiner: LineJoiner) -> list[driver.LogLine]:

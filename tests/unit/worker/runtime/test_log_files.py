@@ -3,13 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import random
 from pathlib import Path
 
 import pytest
 
-from swarm.worker.drivers.monitored.log_file import parse_record, read_log
 from swarm.worker.runtime.driver import LogLine, LogQuery
+from swarm.worker.runtime.log_files import reader, segments
+from swarm.worker.runtime.log_files.reader import LogReader
+from swarm.worker.runtime.log_files.segments import parse_record
 from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX, LONG_LINE_BYTES, LineSplitter, Log
+from tests.support.sweeps import sample
+
+
+def read_log(path: Path, query: LogQuery, ended):
+    return reader.read_log(LogReader(path, query), ended)
 
 
 async def read(path: Path, tail: int | None = None, since_ns: int = 0, until_ns: int = 0):
@@ -100,7 +109,7 @@ async def test_rotation_keeps_the_newest_files_in_order(tmp_path: Path):
     log = Log(str(tmp_path / "log"), 200, 3)
     write_numbers(log, range(100))
     log.close()
-    assert names(tmp_path) == ["log", "log.1", "log.2"]
+    assert len(names(tmp_path / "log")) == 3
     kept = numbers(await read(tmp_path / "log"))
     assert kept == list(range(kept[0], 100))
     assert len(kept) > 20
@@ -110,7 +119,7 @@ async def test_single_log_file_restarts_on_rotation(tmp_path: Path):
     log = Log(str(tmp_path / "log"), 200, 1)
     write_numbers(log, range(100))
     log.close()
-    assert names(tmp_path) == ["log"]
+    assert len(names(tmp_path / "log")) == 1
     assert numbers(await read(tmp_path / "log"))[-1] == 99
 
 
@@ -177,3 +186,88 @@ async def test_read_without_follow_ends_while_log_grows(tmp_path: Path, bytes_ma
 async def test_no_log_yet(tmp_path: Path):
     assert await read(tmp_path / "log") == []
     assert await read(tmp_path / "log", 5) == []
+
+
+def read_all(folder: Path, query: LogQuery) -> tuple[list[LogLine], int]:
+    log, lines = LogReader(folder, query), []
+    while not log.is_done:
+        lines += log.read() or ()
+    log.close()
+    return lines, log.missing_until_ns
+
+
+@pytest.mark.parametrize("seed", sample(range(100)))
+def test_query_selects_the_same_lines_as_a_plain_filter(tmp_path, monkeypatch, seed):
+    rng = random.Random(seed)
+    monkeypatch.setattr(segments, "BLOCK_BYTES", rng.choice((50, 700, 100_000)))
+    log, lines = Log(str(tmp_path), rng.choice((300, 9000, 10**6)), None), []
+    words = ["error", "Error", "STRASSE", "straße", "1", " o F ", " o P ", "x" * 200, ""]
+    for at_ns in range(10**9, rng.choice((3, 30, 400)) * 10**9, 10**9):
+        stream, text = rng.choice(("stdout", "stderr")), "".join(rng.choices(words, k=3)).encode()
+        letter, cut = stream[3].encode(), rng.choice((0, 0, rng.randint(0, len(text))))
+        if cut:
+            log.append(b"%d %b P %b\n" % (at_ns, letter, text[:cut]))
+        log.append(b"%d %b F %b\n" % (at_ns, letter, text[cut:]))
+        lines.append(LogLine(stream, at_ns, text + b"\n"))
+    log.close()
+    for _ in range(10):
+        since_ns, until_ns = (rng.choice((0, rng.choice(lines).timestamp_ns)) for _ in range(2))
+        query = LogQuery(
+            tail=rng.choice((None, 0, 1, 5, 1000)),
+            since_ns=since_ns,
+            until_ns=until_ns,
+            streams=rng.choice((("stdout",), ("stdout", "stderr"))),
+            grep=rng.choice(("error", "rE", "ße", "1", "o F", "0 o", "nowhere")),
+            ignore_case=rng.random() < 0.5,
+        )
+        fold = str if not query.ignore_case else str.lower if query.grep.isascii() else str.casefold
+        expected = [
+            line
+            for line in lines
+            if fold(query.grep) in fold(line.data.decode())
+            and since_ns <= line.timestamp_ns <= (until_ns or line.timestamp_ns)
+            and line.stream in query.streams
+        ]
+        if query.tail is not None:
+            expected = expected[max(0, len(expected) - query.tail) :]
+        assert read_all(tmp_path, query) == (expected, 0), query
+
+
+@pytest.mark.parametrize(
+    "query",
+    [LogQuery(tail=10), LogQuery(since_ns=99_990 * 10**9), LogQuery(tail=10, grep="line")],
+)
+def test_tail_and_since_read_little_of_a_long_log(tmp_path, monkeypatch, query):
+    log = Log(str(tmp_path), 50_000, None)
+    for first in range(0, 100_000, 1000):
+        log.append(
+            b"".join(b"%d o F line %d\n" % (n * 10**9, n) for n in range(first, first + 1000))
+        )
+    log.close()
+    opened, open_path = set(), Path.open
+    monkeypatch.setattr(Path, "open", lambda path, *how: opened.add(path) or open_path(path, *how))
+    assert numbers(read_all(tmp_path, query)[0]) == list(range(99_990, 100_000))
+    assert len(opened) == 1
+
+
+def test_deleted_segments_are_reported_if_the_query_needs_them(tmp_path):
+    log = Log(str(tmp_path), 1, 3)
+    for second in range(1, 6):
+        log.append(b"%d o F line\n" % (second * 10**9))
+    log.close()
+    for needs in (LogQuery(), LogQuery(tail=4), LogQuery(since_ns=10**9), LogQuery(grep="no")):
+        assert read_all(tmp_path, needs)[1] == 3 * 10**9
+    for does_not in (LogQuery(tail=3), LogQuery(tail=0), LogQuery(since_ns=3 * 10**9)):
+        assert read_all(tmp_path, does_not)[1] == 0
+
+
+def test_log_shrinks_by_itself_on_a_full_disk(tmp_path, monkeypatch):
+    log = Log(str(tmp_path), 1, None)
+    write_numbers(log, range(30))
+    assert len(names(tmp_path)) == 30
+    monkeypatch.setattr(
+        os, "statvfs", lambda _: os.statvfs_result((1, 4096, 1000, 99, 99) + (0,) * 5)
+    )
+    write_numbers(log, range(30, 60))
+    log.close()
+    assert numbers(read_all(tmp_path, LogQuery())[0]) == list(range(52, 60))

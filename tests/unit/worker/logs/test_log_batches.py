@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from swarm import api
-from swarm.worker import logs, output_buffer
-from swarm.worker.logs import send_logs
+from swarm.worker import output_buffer
+from swarm.worker.logs import batches as logs
 from swarm.worker.output_buffer import BATCH_LINES
 from swarm.worker.runtime.driver import LogLine, RuntimeFailed
 from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX
@@ -24,13 +24,17 @@ async def runtime():
     return runtime
 
 
+async def send_logs(runtime, options, send):
+    await logs.send_lines(runtime.logs("t1", logs.query_of(options)), "n1", "t1", send)
+
+
 async def read(runtime, **options):
     batches = []
 
     async def send(batch):
         batches.append(batch)
 
-    await send_logs(runtime, "n1", "t1", "sub", api.LogOptions(tail=-1, **options), send)
+    await send_logs(runtime, api.LogOptions(tail=-1, **options), send)
     return batches
 
 
@@ -41,7 +45,6 @@ async def test_many_lines_go_in_few_batches(runtime):
     assert [line.data for line in lines] == [b"%d" % n for n in range(1200)]
     assert (lines[0].task_id, lines[0].node_id) == ("t1", "n1")
     assert len(batches) <= 1200 / BATCH_LINES + 3
-    assert {batch.subscription_id for batch in batches} == {"sub"}
 
 
 async def test_only_the_requested_stream_is_sent(runtime):
@@ -104,7 +107,7 @@ async def test_unfinished_line_is_shown_while_its_task_runs(runtime, monkeypatch
     runtime.logs = waits
     sent = []
     async with asyncio.timeout(5):
-        await send_logs(runtime, "n1", "t1", "sub", api.LogOptions(follow=True), send)
+        await send_logs(runtime, api.LogOptions(follow=True), send)
     assert sent == [b"a", "ü".encode()]
 
 
@@ -128,7 +131,7 @@ async def test_reading_pauses_while_the_receiver_is_blocked(runtime, size, most)
     async def stuck(_):
         await asyncio.Event().wait()
 
-    reading = asyncio.create_task(send_logs(runtime, "n", "t1", "sub", api.LogOptions(), stuck))
+    reading = asyncio.create_task(send_logs(runtime, api.LogOptions(), stuck))
     before = -1
     while produced != before:
         before = produced
