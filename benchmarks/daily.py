@@ -30,6 +30,7 @@ from tests.support.networks.lab import Node, start_lab, use_machines
 _BASE_MB, _LARGE_BASE_MB = 185, 1000
 _CONTEXT_FILES, _CONTEXT_FILE_BYTES = 5000, 40_000
 _PORT = 8080
+_LOGS = "$CLI service logs --raw printer"
 _LOG_MB = (100, 1000)
 _LOG_LINE = "192.0.2.7 - - [08/Jan/2027:10:15:32 +0000] GET /cart?item=47 HTTP/1.1 200 5120"
 _TIMEOUT_S, _POLL_S = 120.0, 0.02
@@ -148,32 +149,39 @@ def measure_streams(comparison: Comparison) -> None:
 
 def measure_logs(comparison: Comparison) -> None:
     for megabytes in _LOG_MB:
-        name, count = f"log{megabytes}", megabytes * 10**6 // (len(_LOG_LINE) + 1)
-        script = f"yes '{_LOG_LINE}' | head -n {count}; echo the needle"
-        create = (
-            f'$CLI service create -d --name {name} --restart-condition none base:1 sh -c "{script}"'
-        )
-        wait = f"until $CLI service ps {name} | grep -q Complete; do sleep 0.2; done"
         suffix = f", {megabytes} MB of logs"
-        comparison.take_turns(
-            f"printing{suffix}", partial(System.run, script=f"{create}; {wait}"), 1
-        )
-        logs = f"$CLI service logs --raw {name}"
         for system in comparison.systems:
-            system.run(f"{logs} --tail 1")  # On Docker, this waits until our copy is complete.
-            if system.name != SWARM and (notice := system.run(f"{logs} --grep absent 2>&1")):
-                print(f"  {system.name}: {notice}")
-
-        def search(system: System, logs: str = logs) -> None:
-            system.check(
-                f"{logs} {'| grep' if system.name == SWARM else '--grep'} needle", "the needle"
-            )
-
-        comparison.take_turns(f"search{suffix}", search)
-        tail = partial(System.check, script=f"{logs} --tail 10 | wc -l", expected=10)
+            row = Row(f"printing{suffix}", system.name, "s", [_print_log(system, megabytes)])
+            # The runtime `docker` may not have kept all of it, which makes its search shorter.
+            if system.name != SWARM and system.run(f"{_LOGS} --grep absent 2>&1"):
+                row.extra["lines"] = "some are missing"
+            comparison.report.add(row)
+            comparison.report.compare(row.what, system.name, SWARM)
+        comparison.take_turns(f"search{suffix}", _search_log)
+        tail = partial(System.check, script=f"{_LOGS} --tail 10 | wc -l", expected=10)
         comparison.take_turns(f"--tail 10{suffix}", tail)
         for system in comparison.systems:
-            system.run(f"$CLI service rm {name}")
+            system.run("$CLI service rm printer")
+
+
+def _print_log(system: System, megabytes: int) -> float:
+    """Create a service that prints a log. Return the seconds that its container has measured."""
+    count = megabytes * 10**6 // (len(_LOG_LINE) + 1)
+    script = (
+        f'read began _ </proc/uptime; yes "{_LOG_LINE}" | head -n {count}; echo the needle; '
+        "read ended _ </proc/uptime; echo $began $ended"
+    )
+    os.sync()
+    system.run(
+        f"$CLI service create -d --name printer --restart-condition none base:1 sh -c '{script}'; "
+        "until $CLI service ps printer | grep -q Complete; do sleep 3; done"
+    )
+    began, ended = system.run(f"{_LOGS} --tail 1").split()
+    return float(ended) - float(began)
+
+
+def _search_log(system: System) -> None:
+    system.check(f"{_LOGS} {'| grep' if system.name == SWARM else '--grep'} needle", "the needle")
 
 
 def measure_builds(comparison: Comparison) -> None:

@@ -108,6 +108,8 @@ HTTP_FROM_STRANGERS = HttpLimits()
 HTTPS_FROM_STRANGERS = HttpLimits(connections=64)
 # The certificate service sends configs of up to 64 KiB, encoded in base64.
 HTTP_FROM_CERTIFICATE_SERVICE = HttpLimits(received_bytes=256 << 10)
+# A collector may follow each container on a connection of its own.
+HTTP_FROM_LOG_COLLECTORS = HttpLimits(connections=1024)
 # Docker allows 1 MiB of headers, because `docker service ps` puts every service in the URL.
 HTTP_FROM_ADMINISTRATORS = HttpLimits(connections=1024, received_bytes=2 << 20)
 # One container gets a quarter of a limited socket's connections. A proxy needs fewer than ten.

@@ -423,6 +423,7 @@ class Agent:
             self.deliver(events.WaitFailed(task_id, error_text(error)))
         else:
             self.deliver(events.Exited(task_id, end))
+            self._logs.note_end(task_id)
 
     async def _check_ports(self, effect: effects.CheckPorts) -> None:
         self.deliver(await check_ports(effect))

@@ -15,9 +15,18 @@ from pathlib import Path
 
 from swarm.host.sockets.unix_path import is_listening, listen_at, short_path
 from swarm.model.docker.access import Access, access_of
-from swarm.model.limits import HTTP_FROM_ADMINISTRATORS, SOCKET_CONNECTIONS_PER_CONTAINER_MAX
+from swarm.model.limits import (
+    HTTP_FROM_ADMINISTRATORS,
+    HTTP_FROM_LOG_COLLECTORS,
+    SOCKET_CONNECTIONS_PER_CONTAINER_MAX,
+)
 from swarm.worker import socket_relay
 from swarm.worker.runtime.driver import RuntimeFailed, TaskRun
+
+_CONNECTIONS_BY_ACCESS = {
+    Access.FULL: HTTP_FROM_ADMINISTRATORS.connections,
+    Access.LOGS: HTTP_FROM_LOG_COLLECTORS.connections,
+}
 
 
 class TaskDockerSocket:
@@ -60,11 +69,7 @@ class TaskDockerSocket:
         node_socket = self._node_sockets[access]
         # Any user in a container may use a limited socket, because most monitors don't run as root.
         mode = 0o660 if access is Access.FULL else 0o666
-        connections_max = (
-            HTTP_FROM_ADMINISTRATORS.connections
-            if access is Access.FULL
-            else SOCKET_CONNECTIONS_PER_CONTAINER_MAX
-        )
+        connections_max = _CONNECTIONS_BY_ACCESS.get(access, SOCKET_CONNECTIONS_PER_CONTAINER_MAX)
         with short_path(self._folder / access.file_name) as path:
             if is_listening(path):
                 return

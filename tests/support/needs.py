@@ -125,6 +125,9 @@ NEEDS = {
     "skopeo": Need("skopeo"),
     "ssh": Need("openssh-client"),
     "sshd": Need("openssh-server", is_met=Path("/usr/sbin/sshd").exists),
+    "syslog-ng": Need(
+        "syslog-ng-mod-http", is_met=lambda: any(Path("/usr/lib/syslog-ng").rglob("libhttp.so"))
+    ),
     "systemd-analyze": Need("systemd"),
     "systemd-sysusers": Need("systemd"),
     "tc": Need("iproute2"),

@@ -3229,20 +3229,48 @@ Global___ListTasksResponse: _TypeAlias = ListTasksResponse  # noqa: Y015
 class ServiceLogsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ResumeNsByTaskEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     REFERENCES_FIELD_NUMBER: _builtins.int
     OPTIONS_FIELD_NUMBER: _builtins.int
     BACKLOG_FIRST_FIELD_NUMBER: _builtins.int
     WITHOUT_OLDER_FIELD_NUMBER: _builtins.int
+    ALL_SERVICES_FIELD_NUMBER: _builtins.int
+    RESUME_NS_BY_TASK_FIELD_NUMBER: _builtins.int
     backlog_first: _builtins.bool
     """Send all past lines before any new ones, so that the client can sort them."""
     without_older: _builtins.bool
     """Leave out the tasks that have left the services' task history."""
+    all_services: _builtins.bool
+    """Read the logs of all services instead of `references`, also of those that are created later."""
     @_builtins.property
     def references(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The services or tasks whose logs are read."""
 
     @_builtins.property
     def options(self) -> _logs_pb2.LogOptions: ...
+    @_builtins.property
+    def resume_ns_by_task(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """Continue a request with `follow`. Maps a task's id to the time of its last received line."""
+
     def __init__(
         self,
         *,
@@ -3250,10 +3278,12 @@ class ServiceLogsRequest(_message.Message):
         options: _logs_pb2.LogOptions | None = ...,
         backlog_first: _builtins.bool = ...,
         without_older: _builtins.bool = ...,
+        all_services: _builtins.bool = ...,
+        resume_ns_by_task: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_first", b"backlog_first", "options", b"options", "references", b"references", "without_older", b"without_older"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_services", b"all_services", "backlog_first", b"backlog_first", "options", b"options", "references", b"references", "resume_ns_by_task", b"resume_ns_by_task", "without_older", b"without_older"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -10,10 +10,13 @@ from swarm.client import Client, SwarmError
 from swarm.client.operations.filters import parse_moment
 from swarm.client.operations.runs import limit_time
 from swarm.model.containers.log_positions import LogPositions
+from swarm.model.limits import FROM_USER
 from swarm.model.messages import copy_with
 
 _LINES_MAX = 2**31 - 1
 _TAIL_LINE_BYTES_MAX = 1000
+# A request can name this many tasks' positions.
+_RESUMED_MAX = FROM_USER.items
 # A failure is reported without its log if the task's node doesn't answer in this time.
 _TAIL_TIMEOUT_S = 5.0
 
@@ -69,12 +72,12 @@ def _parse_tail(text: str) -> int:
 
 
 def follow_logs(
-    client: Client, references: Sequence[str], options: api.LogOptions
+    client: Client, references: Sequence[str] | None, options: api.LogOptions
 ) -> Iterator[api.ServiceLogsResponse]:
     """Yield the log lines of services and tasks. With `options.follow`, wait for new ones too.
 
-    Past lines come in the order of their time. If the connection is lost, resume on another manager
-    without repeating lines.
+    Without `references`, read all services. Past lines come in the order of their time. If the
+    connection is lost, resume on another manager without repeating lines.
     """
     answers = _read_logs(client, references, options)
     for answer in answers:
@@ -88,12 +91,13 @@ def follow_logs(
 
 
 def _read_logs(
-    client: Client, references: Sequence[str], options: api.LogOptions
+    client: Client, references: Sequence[str] | None, options: api.LogOptions
 ) -> Iterator[api.ServiceLogsResponse]:
     positions = LogPositions()
     warned: dict[str, None] = {}
     warned_before: dict[str, None] = {}
     request = api.ServiceLogsRequest(references=references, options=options, backlog_first=True)
+    request.all_services = references is None
     is_in_backlog = False
 
     def next_request() -> api.ServiceLogsRequest:
@@ -103,6 +107,10 @@ def _read_logs(
             request.options.since_ns = min(start_ns_by_task.values())
             request.options.tail = -1
             request.without_older = True
+            # Otherwise one quiet task would make the busy ones send their lines of days again.
+            newest = sorted(start_ns_by_task.items(), key=lambda pair: pair[1])[-_RESUMED_MAX:]
+            request.resume_ns_by_task.clear()
+            request.resume_ns_by_task.update(newest if options.follow else ())
         return copy_with(request)
 
     for answer in client.services.logs(next_request):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -37,7 +37,7 @@ _PROXY_HANDLER_BY_PATH: dict[str, Handler] = {
 }
 
 
-def limit_routes(routes: Iterable[Route], access: Access) -> list[Route]:
+def limit_routes(routes: Sequence[Route], access: Access) -> list[Route]:
     """Turn the routes of the full socket into those of a socket with the given access."""
     if access is Access.FULL:
         return list(routes)
@@ -46,6 +46,7 @@ def limit_routes(routes: Iterable[Route], access: Access) -> list[Route]:
     return [
         *(Route("GET", path, handler) for path, handler in handler_by_path.items()),
         Route("GET", "/events", partial(stream_events, select=select_events)),
+        *(r for r in routes if access is Access.LOGS and r.path.endswith("/logs")),
         *(_CERTIFICATE_ROUTES if access is Access.CERTIFICATES else ()),
     ]
 

@@ -24,6 +24,7 @@ from swarm.model.docker.access import Access
 _LIMITS_BY_ACCESS = {
     Access.FULL: limits.HTTP_FROM_ADMINISTRATORS,
     Access.READ: limits.HTTP_FROM_STRANGERS,
+    Access.LOGS: limits.HTTP_FROM_LOG_COLLECTORS,
     Access.CERTIFICATES: limits.HTTP_FROM_CERTIFICATE_SERVICE,
 }
 

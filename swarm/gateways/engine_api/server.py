@@ -17,6 +17,7 @@ from aiohttp.typedefs import Handler
 
 from swarm.client import Client, SwarmError
 from swarm.gateways.engine_api import (
+    all_logs,
     build,
     cluster,
     containers,
@@ -44,7 +45,7 @@ from swarm.model.docker.versions import API_VERSION, MIN_API_VERSION
 # The first matching route wins, and `build` has one for the containers of buildx.
 _NOUNS = (
     build, system, cluster, nodes, services, tasks, containers, disk_usage, volumes,
-    secrets_configs, networks, images, registries, logs,
+    secrets_configs, networks, images, registries, logs, all_logs,
 )  # fmt: skip
 ROUTES = tuple(route for noun in _NOUNS for route in noun.ROUTES)
 # A worker answers these routes for its own containers, networks and volumes

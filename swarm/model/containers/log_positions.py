@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from swarm import api
 from swarm.model.limits import TIME_NS_MAX
+
+# A collector follows all tasks for months. Beyond this many, those with the oldest lines are
+# forgotten.
+_TASKS_MAX = 50_000
 
 
 class LogPositions:
@@ -18,6 +22,10 @@ class LogPositions:
         # These streams have delivered a new line since the last reconnect. Their later lines are
         # new too, even if they have the same timestamp or the node's clock has stepped back.
         self._caught_up: set[tuple[str, bool]] = set()
+
+    def resume_from(self, resume_ns_by_task: Mapping[str, int]) -> None:
+        """Continue where another reader's `start_request` says. That reader skips the repeats."""
+        self._resume_ns_by_task.update(resume_ns_by_task)
 
     def start_request(self) -> dict[str, int]:
         """Note a reconnect. Return the time from which each known task's log must be read."""
@@ -42,7 +50,17 @@ class LogPositions:
             next_ns = at_ns + 1 if line.partial else at_ns
             self._resume_ns_by_task[task_id] = min(next_ns, line.held_since_ns or TIME_NS_MAX)
             fresh.append(line)
+        if len(self._resume_ns_by_task) > _TASKS_MAX:
+            self._forget_oldest()
         return fresh
+
+    def _forget_oldest(self) -> None:
+        resume_ns = self._resume_ns_by_task
+        for task_id in sorted(resume_ns, key=resume_ns.__getitem__)[: _TASKS_MAX // 10]:
+            del resume_ns[task_id]
+            for stream in ((task_id, False), (task_id, True)):
+                self._newest_ns_by_stream.pop(stream, None)
+                self._caught_up.discard(stream)
 
     def _is_repeat(self, stream: tuple[str, bool], at_ns: int) -> bool:
         start_ns = self._start_ns_by_task.get(stream[0], 0)

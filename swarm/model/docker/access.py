@@ -1,4 +1,4 @@
-"""The three sockets on which a node serves Docker's API, and how much each of them allows."""
+"""The sockets on which a node serves Docker's API, and how much each of them allows."""
 
 from enum import StrEnum
 
@@ -12,7 +12,10 @@ class Access(StrEnum):
     FULL = "docker"
     # Clients can read the fields that `public_fields.py` lists.
     READ = "docker-read"
-    # Clients can also list the domains, and manage the configs of `certificate_configs.py`.
+    # Clients can also read all logs.
+    LOGS = "docker-logs"
+    # Instead of logs, clients can list the domains, and manage the configs of
+    # `certificate_configs.py`.
     CERTIFICATES = "docker-certificates"
 
     @property

@@ -84,7 +84,7 @@ _CONTAINER = _keep(
         "Status Running Paused Restarting OOMKilled Dead ExitCode StartedAt FinishedAt",
         Health=_keep("Status FailingStreak"),
     ),
-    Config=_keep("Hostname Image Labels ExposedPorts", Env=_without_value),
+    Config=_keep("Hostname Image Labels ExposedPorts Tty", Env=_without_value),
     HostConfig=_HOST_CONFIG,
 )
 _INFO = _keep(

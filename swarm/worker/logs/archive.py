@@ -105,6 +105,10 @@ class LogArchive:
             copying = copier.run(partial(self._may_run, task_id))
             self._copying_by_task[task_id] = self._background.spawn(copying)
 
+    def note_end(self, task_id: str) -> None:
+        if copier := self._copier_by_task.get(task_id):
+            copier.hurry()
+
     async def finish_log(self, task_id: str) -> None:
         """Save a task's last lines. Call this before its container is removed."""
         self._watch_if_started(task_id)
@@ -147,6 +151,7 @@ class LogArchive:
             yield self.folder_of(task_id), has_ended
             return
         copier.followers += follow
+        copier.hurry()
         try:
             failure = None
             try:

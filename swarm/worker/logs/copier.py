@@ -23,6 +23,9 @@ from swarm.worker.runtime.monitor.log import DISORDER_NS, Log
 # while the task prints so much that the runtime's files could soon be overwritten.
 _PAUSE_S, _SHORT_PAUSE_S = 1.0, 0.05
 _BUSY_BYTES = 256 << 10
+# Docker reads a log more slowly than it writes one. If a task has outrun the copy, more attempts
+# would only slow the task down, so the next one waits this long or until the task ends.
+_OUTRUN_PAUSE_S = 20.0
 _RETRY_S, _RETRY_MAX_S = 1.0, 30.0
 _WRITE_BYTES = 256 << 10
 # Docker reads its whole log to find a time, but finds a tail at once. So a read asks for a tail
@@ -69,6 +72,8 @@ class LogCopier:
             self._position = _Position(**json.loads(self._path.read_bytes()))
         self._copying = asyncio.Lock()
         self._last_count = self._last_bytes = 0
+        self._was_outrun = False
+        self._hurry = asyncio.Event()
         self.followers = 0
 
     async def run(self, may_run: Callable[[], bool]) -> None:
@@ -77,9 +82,7 @@ class LogCopier:
         while not self._position.is_finished:
             try:
                 await self.catch_up(has_ended=not may_run())
-                is_urgent = self.followers or self._last_bytes > _BUSY_BYTES
-                if self._last_count and may_run():
-                    await asyncio.sleep(_SHORT_PAUSE_S if is_urgent else _PAUSE_S)
+                await self._pause(may_run)
                 if may_run() and not await self._wait_for_line():
                     await asyncio.sleep(_SHORT_PAUSE_S)  # The agent learns of the end soon.
                 retry_s = _RETRY_S
@@ -89,6 +92,24 @@ class LogCopier:
                 await asyncio.sleep(retry_s)
                 retry_s = min(2 * retry_s, _RETRY_MAX_S)
 
+    async def _pause(self, may_run: Callable[[], bool]) -> None:
+        if not self._last_count:
+            return
+        is_busy = self._last_bytes > _BUSY_BYTES
+        pause_s = _SHORT_PAUSE_S if is_busy else _PAUSE_S
+        if is_busy and self._was_outrun:
+            pause_s = _OUTRUN_PAUSE_S
+        if may_run():
+            await asyncio.sleep(_SHORT_PAUSE_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(0 if self.followers else pause_s - _SHORT_PAUSE_S):
+                    await self._hurry.wait()
+        self._hurry.clear()
+
+    def hurry(self) -> None:
+        """End the present pause, because the task has ended or somebody follows its log."""
+        self._hurry.set()
+
     async def catch_up(self, *, has_ended: bool) -> None:
         """Copy all that the task has printed so far. Raise RuntimeFailed on failure."""
         async with self._copying:
@@ -96,7 +117,7 @@ class LogCopier:
             if position.is_finished:
                 return
             guess = _TAIL_MIN + 4 * self._last_count
-            self._last_count = self._last_bytes = 0
+            self._last_count, self._last_bytes, self._was_outrun = 0, 0, False
             # A tail could begin in the middle of an unfinished line.
             is_in_line = not all(is_whole for *_, is_whole in position.line_by_stream.values())
             tails = [] if is_in_line or guess >= _TAIL_LONG else [guess, _TAIL_LONG]
@@ -156,7 +177,7 @@ class LogCopier:
             async with aclosing(pieces):
                 async for piece in pieces:
                     if has_gap:
-                        has_gap = False
+                        has_gap, self._was_outrun = False, True
                         self._log.note_gap()
                     records += add_piece(piece)
                     self._last_count += 1

@@ -32,7 +32,7 @@ pytestmark = needs("dockerd")
 ATTACK_S = 60
 HEARTBEAT_S = 1.0
 PROGRAM = ROOT / "tests/support/torture/hostile/container.py"
-LIMITED_SOCKETS = ("docker-read.sock", "docker-certificates.sock")
+LIMITED_SOCKETS = ("docker-read.sock", "docker-logs.sock", "docker-certificates.sock")
 MOUNTS = " ".join(
     f"--mount type=bind,src=/run/swarm/{name},dst=/sockets/{name}" for name in LIMITED_SOCKETS
 )

@@ -42,7 +42,7 @@ READABLE = {
     *("/version", "/info", "/events", "/containers/json", "/containers/{id}/json"),
     *(f"/{noun}s{end}" for noun in ("node", "service", "task", "network") for end in ("", "/{id}")),
 }
-LIMITED = [Access.READ, Access.CERTIFICATES]
+LIMITED = [Access.READ, Access.LOGS, Access.CERTIFICATES]
 
 
 @dataclass(frozen=True)
@@ -135,6 +135,9 @@ def test_all_other_routes_and_methods_are_forbidden(manager: Manager, access: Ac
     if access is Access.CERTIFICATES:
         allowed |= {(r.method, r.path) for r in ROUTES if r.path.startswith("/configs")}
         allowed.add(("GET", "/domains"))
+    if access is Access.LOGS:
+        starts = ("", "/containers/{id}", "/services/{id}", "/tasks/{id}")
+        allowed |= {("GET", f"{start}/logs") for start in starts}
     # These paths also match a route with a placeholder, which looks for an object with that name.
     allowed |= {
         (method, re.sub(r"{id}$", name, path))
@@ -166,6 +169,19 @@ def test_docker_reads_names_and_labels(manager: Manager) -> None:
     assert docker.do("service", "ps", "--format={{.CurrentState}}", "web").startswith("Running")
     assert docker.do("ps", "--filter=name=web", "--format={{.Names}}").startswith("web.1.")
     assert '"Type": "service"' in manager.read(Access.READ, "/events")
+
+
+def test_collector_gets_the_lines_of_a_later_short_job(manager: Manager) -> None:
+    docker, collector = (manager.docker_by_access[one] for one in (Access.FULL, Access.LOGS))
+    with collector.get("/logs?follow=1&since=10m", "GET", "") as response:
+        assert response.status == 200
+        job = "service create --detach --no-resolve-image --mode=replicated-job --name=job"
+        docker.do(*job.split(), "swarm/demo", "sh", "-c", "echo '\"ü' >&2")
+        entry = next(one for one in map(json.loads, response) if one["service"] == "job")
+    assert (entry["message"], entry["stream"]) == ('"ü', "stderr")
+    assert entry["node"] == docker.do("node", "ls", "--format={{.Hostname}}")
+    assert "demo listens" in collector.do("service", "logs", "web")
+    docker.do("service", "rm", "job")
 
 
 def test_proxy_sees_new_tasks_and_changed_nodes(manager: Manager) -> None:

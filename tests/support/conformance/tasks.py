@@ -129,6 +129,30 @@ def test_socket_of_a_task_survives_a_restart_of_swarmd(
     assert docker.lines("service", "ls", "--format={{.Name}}") == ["monitor", "tool"]
 
 
+def test_log_outlives_its_tasks_and_says_what_is_missing(
+    clusters: Clusters, runtime_name: str
+) -> None:
+    cluster = clusters.up(1, 1, runtime_name)
+    cluster.do("swarm", "update", "--task-history-limit=1")
+    job = "service create --name=job --mode=replicated-job --constraint=node.role==worker -e N=1"
+    cluster.do(*job.split(), "swarm/demo", "sh", "-c", "echo Error $N; echo done $N >&2")
+    cluster.do("service", "update", "--env-add=N=2", "job")
+    with cluster.connect() as client:
+        until(lambda: len(client.tasks.list()) == 1, saying="that the first task is forgotten")
+
+    def search(*flags: str) -> tuple[list[str], str]:
+        done = cluster.run("service", "logs", "--no-task-ids", "-i", "--grep=error", *flags, "job")
+        assert done.returncode == 0, done.stderr
+        return [" ".join(line.split()[1:]) for line in done.stdout.splitlines()], done.stderr
+
+    assert search() == (["| Error 1", "| Error 2"], "")
+    assert search("--tail=1") == (["| Error 2"], "")
+    cluster.do("local", "kill", "worker-1")
+    assert "node worker-1" in search()[1]
+    cluster.do("local", "start", "worker-1")
+    until(lambda: search() == (["| Error 1", "| Error 2"], ""), saying="the lines after a reboot")
+
+
 def test_full_disk_loses_only_what_nothing_needs(
     request: pytest.FixtureRequest, runtime_name: str
 ) -> None:

@@ -44,6 +44,15 @@ def write_nginx_image(archive: Path, reference: str) -> None:
     write_image(archive, reference, [Path("/usr/sbin/nginx")], files, config)
 
 
+def write_syslog_ng_image(archive: Path, reference: str, trusted_pem: str) -> None:
+    """Write an image with syslog-ng and curl, which trusts only this certificate."""
+    require("syslog-ng", "busybox")
+    modules = Path("/usr/lib/syslog-ng").rglob("*.so")
+    files = [Path("/usr/sbin/syslog-ng"), find_program("curl"), *modules]
+    trusted = {"etc/ssl/certs/ca-certificates.crt": trusted_pem}
+    write_image(archive, reference, files, trusted, {"Env": [f"PATH={PATH}"]})
+
+
 def write_etcd_image(archive: Path, reference: str) -> None:
     """Write an image that runs etcd, and also has etcdctl."""
     files = map(find_program, ("etcd", "etcdctl"))

@@ -10,7 +10,7 @@ from swarm import api
 from swarm.manager.agents import Agents
 from swarm.manager.api.calls.callers import CallContext
 from swarm.manager.api.calls.requests import ControlRequests
-from swarm.manager.api.services.selection import Selection, select_tasks
+from swarm.manager.api.services.selection import Everything, Selection, select_tasks
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.logs import Backlog, LogBroker
@@ -35,19 +35,22 @@ class LogMethods(ControlRequests):
         """Stream the tasks' log lines. Unavailable logs produce a warning, not an error."""
         await self.read(context)
         source, options = select_tasks(self.store, request.references), request.options
+        source = Everything(self.store) if request.all_services else source
         _check_search(self.store, options.grep)
         tasks = source.tasks()
         backlog = Backlog(tasks, options.follow)
+        backlog.positions.resume_from(request.resume_ns_by_task)
         # The lines of one task are in order, so following it needs no separate read of its past.
-        is_one_read = options.follow and len(tasks) <= 1 and options.tail < 0 and not options.grep
-        is_one_read |= options.follow and options.tail == 0
+        is_simple = len(tasks) <= 1 and options.tail < 0 and not options.grep
+        is_resumed = bool(request.resume_ns_by_task)
+        is_one_read = options.follow and (is_simple or is_resumed or options.tail == 0)
         past = self._read_past(request, source, backlog, is_one_read=is_one_read)
         async with aclosing(past):
             async for answer in past:
                 yield answer
         if options.follow:
             has_ended = partial(source.has_ended, options)
-            resumed = None if is_one_read else backlog
+            resumed = None if is_one_read and not is_resumed else backlog
             batches = self.logs.follow_logs(source.tasks, options, has_ended, resumed)
             async with aclosing(batches):
                 async for batch in batches:

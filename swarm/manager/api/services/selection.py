@@ -10,7 +10,7 @@ from swarm.model.services.restart import has_run
 from swarm.model.services.tasks import is_terminal
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Selection:
     """The ids of the requested services and tasks. Unlike names, ids are never reused."""
 
@@ -20,14 +20,17 @@ class Selection:
 
     def tasks(self) -> list[api.Task]:
         """Return the tasks that can have logs or usage. Unscheduled and rejected tasks can't."""
+        return [
+            task
+            for task in self._find_tasks()
+            if task is not None and task.node_id and task.status.state != api.TASK_STATE_REJECTED
+        ]
+
+    def _find_tasks(self) -> Iterable[api.Task | None]:
         found = {task_id: self.store.task(task_id) for task_id in self.task_ids}
         for service_id in self.service_ids:
             found |= {task.id: task for task in self.store.tasks_of_service(service_id)}
-        return [
-            task
-            for task in found.values()
-            if task is not None and task.node_id and task.status.state != api.TASK_STATE_REJECTED
-        ]
+        return found.values()
 
     def has_ended(self, options: api.LogOptions) -> bool:
         """Return True if the selected services and tasks have finished producing logs."""
@@ -45,6 +48,19 @@ class Selection:
         if options.until_removed or (is_stopped and not options.until_stopped):
             return False
         return has_run(service, spec, self.store.tasks_of_service(service_id))
+
+
+class Everything(Selection):
+    """Selects all services, also those that are created later. It never ends."""
+
+    def __init__(self, view: View) -> None:
+        super().__init__(view, {service.id: None for service in view.services()}, ())
+
+    def _find_tasks(self) -> Iterable[api.Task | None]:
+        return self.store.tasks()
+
+    def has_ended(self, options: api.LogOptions) -> bool:
+        return False
 
 
 def select_tasks(view: View, references: Iterable[str]) -> Selection:

@@ -243,6 +243,7 @@ def _find_read(view: View, request: Message) -> Iterator[tuple[str, StoreObject]
     match request:
         case api.ServiceLogsRequest():
             rows = resolve.services_or_tasks(view, request.references)
+            rows = view.services() if request.all_services else rows
             yield from (("read the logs of", row) for row in rows)
         case api.ServiceHistoryRequest():
             yield "read", resolve.service(view, request.reference)
@@ -273,7 +274,7 @@ def _pin_references(view: View, request: Message) -> None:
     ids = [row.id for _, row in _find_read(view, request)]
     match request:
         case api.ServiceLogsRequest():
-            request.references[:] = ids
+            request.references[:], request.all_services = ids, False
         case api.ServiceHistoryRequest():
             request.reference = ids[0]
         case api.ExplainRequest() | api.CheckHealthRequest() if ids:
