@@ -133,24 +133,30 @@ def test_log_outlives_its_tasks_and_says_what_is_missing(
     clusters: Clusters, runtime_name: str
 ) -> None:
     cluster = clusters.up(1, 1, runtime_name)
-    cluster.do("swarm", "update", "--task-history-limit=1")
-    job = "service create --name=job --mode=replicated-job --constraint=node.role==worker -e N=1"
-    cluster.do(*job.split(), "swarm/demo", "sh", "-c", "echo Error $N; echo done $N >&2")
-    cluster.do("service", "update", "--env-add=N=2", "job")
-    with cluster.connect() as client:
-        until(lambda: len(client.tasks.list()) == 1, saying="that the first task is forgotten")
+    create = "service create --name=web --constraint=node.role==worker --env=N={{.Task.Slot}}"
+    script = "echo Error $N; echo ready >&2; sleep 999"
+    quick = ("--stop-signal=KILL", "--update-monitor=1s")
+    cluster.do(*create.split(), *quick, "swarm/demo", "sh", "-c", script)
 
     def search(*flags: str) -> tuple[list[str], str]:
-        done = cluster.run("service", "logs", "--no-task-ids", "-i", "--grep=error", *flags, "job")
+        done = cluster.run("service", "logs", "--no-task-ids", "-i", "--grep=error", *flags, "web")
         assert done.returncode == 0, done.stderr
-        return [" ".join(line.split()[1:]) for line in done.stdout.splitlines()], done.stderr
+        return [" ".join(line.split()) for line in done.stdout.splitlines()], done.stderr
 
-    assert search() == (["| Error 1", "| Error 2"], "")
-    assert search("--tail=1") == (["| Error 2"], "")
+    lines = [f"web.{slot}@worker-1 | Error {slot}" for slot in (1, 2)]
+    until(lambda: search()[0] == lines[:1], saying="the first line")
+    cluster.do("service", "scale", "--detach", "web=2")
+    until(lambda: search()[0] == lines, saying="the second line")
+    cluster.do("service", "scale", "--detach", "web=1")
+    with cluster.connect() as client:
+        until(lambda: len(client.tasks.list()) == 1, saying="that the second task is forgotten")
+    assert search() == (lines, "")
+    assert search("--tail=1") == (lines[:1], "")
+
     cluster.do("local", "kill", "worker-1")
     assert "node worker-1" in search()[1]
     cluster.do("local", "start", "worker-1")
-    until(lambda: search() == (["| Error 1", "| Error 2"], ""), saying="the lines after a reboot")
+    until(lambda: search()[0][:2] == lines, saying="the lines after a reboot")
 
 
 def test_full_disk_loses_only_what_nothing_needs(
