@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
 
 import click
 
@@ -30,9 +30,11 @@ from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import hostnames
 from swarm.model.images.reference import display_image
 from swarm.model.networks.ports import format_ports
-from swarm.model.services.containers import ALIVE_STATES, Container
+from swarm.model.quoting import quote_operand
+from swarm.model.services.containers import ALIVE_STATES, Container, is_container
 from swarm.model.services.tasks import is_terminal
-from swarm.model.text import ellipsis, quote, truncate_id
+from swarm.model.stacks.stacks import stack_of
+from swarm.model.text import ellipsis, name_all, quote, truncate_id
 
 _COMMAND_WIDTH = 20
 _WAIT_CHECK_S = 30.0  # This is rare enough for a command that runs for days.
@@ -129,6 +131,23 @@ def ps(
     ]
     columns = _list_columns(nodes, no_trunc=no_trunc)
     print_list(found[: most or None], columns, format=format, quiet=quiet, no_trunc=no_trunc)
+    # Scripts read stdout, and the flags that they use ask for nothing else.
+    if not quiet and format in (None, "table"):
+        click.echo(_point_to_services(session.client.services.list()), err=True, nl=False)
+
+
+def _point_to_services(views: Iterable[api.ServiceView]) -> str:
+    """Return lines that say which commands list the containers of these services, or ""."""
+    specs = [view.spec for view in views if not is_container(view.spec)]
+    stacks = sorted({stack_of(spec.annotations.labels) for spec in specs} - {""})
+    names = sorted(s.annotations.name for s in specs if not stack_of(s.annotations.labels))
+    lines = [
+        f"For the containers of {name_all(noun, owners)}, run `swarmctl {noun} ps "
+        f"{noun.upper() if owners[1:] else quote_operand(owners[0])}`.\n"
+        for noun, owners in (("stack", stacks), ("service", names))
+        if owners
+    ]
+    return "".join(["This lists only the containers of `swarmctl run`.\n", *lines]) if lines else ""
 
 
 @docker_command("rm", help="Remove one or more containers", unsupported=("--link", "-l"))

@@ -24,7 +24,7 @@ from swarm.client.operations.data import volumes as volume_operations
 from swarm.client.operations.names import natural_key
 from swarm.model.docker.mounts import parse_tmpfs
 from swarm.model.services.containers import Container
-from swarm.model.stacks.stacks import RUN_LABEL, SERVICE_LABEL
+from swarm.model.stacks.stacks import RUN_LABEL, SERVICE_LABEL, STACK_LABEL
 from tests.support.waiting import WAIT_S
 
 FLAGS = {
@@ -166,6 +166,22 @@ def test_ps_applies_filters(manager, cluster, swarmctl, words, names) -> None:
     next(iter(cluster.tasks.values())).status.state = api.TASK_STATE_FAILED
     shown = swarmctl("ps", "--format", "{{.Names}}", *words)
     assert (shown.out.split(), shown.err) == (names, "")
+
+
+def test_ps_says_where_the_containers_of_services_are(manager, cluster, swarmctl) -> None:
+    assert swarmctl("ps").err == ""
+    for name, labels in ("shop_web", {STACK_LABEL: "shop"}), ("cache", {}), ("mail", {}):
+        spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels=labels))
+        spec.task.container.image, spec.replicated.replicas = "nginx", 1
+        cluster.settle(cluster.create(spec).id)
+    shown = swarmctl("ps")
+    assert [line.split()[0] for line in shown.out.splitlines()] == ["CONTAINER"]
+    assert shown.err.splitlines()[1:] == [
+        "For the containers of stack shop, run `swarmctl stack ps shop`.",
+        "For the containers of services cache, mail, run `swarmctl service ps SERVICE`.",
+    ]
+    for flags in ("-q",), ("--format", "json"), ("--format", "{{.Names}}"):
+        assert (swarmctl("ps", *flags).out, swarmctl("ps", *flags).err) == ("", "")
 
 
 def test_prune_removes_stopped_containers(manager, cluster, swarmctl) -> None:
