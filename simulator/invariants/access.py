@@ -100,7 +100,8 @@ def check_audit_log(store: Store, accepted_requests: Iterable[str]) -> None:
     """Check that the users' records are those of their accepted requests, in the same order."""
     parts = (request_id.split(".") for request_id in accepted_requests)
     expected = [words[1] for words in parts if words[0] == TEAM and words[1] != "root"]
-    callers = (record.to_message().caller for record in store.audit.all_records())
+    records = (stored.to_message() for stored in store.audit.all_records())
+    callers = (record.caller for record in records if not record.start_number)
     recorded = [caller.who for caller in callers if caller.user_id]
     if recorded != expected:
         raise Violation("each change has one audit record", f"{recorded} instead of {expected}")

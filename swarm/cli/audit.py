@@ -15,7 +15,7 @@ from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import key_column, print_list, tabulate
 from swarm.client.operations.filters import parse_moment
-from swarm.model.cluster.users import record_to_json
+from swarm.model.cluster.users import name_result, record_to_json
 from swarm.model.limits import AUDIT_RECORDS_MAX
 from swarm.model.time.durations import NS_PER_SECOND
 
@@ -25,7 +25,7 @@ _COLUMNS = tuple(
 )
 _HEADER = ("TIME", "USER", "FROM", "ACTION", "RESULT", "DETAILS")
 # With --follow the widths are fixed, so that most later lines fit under the header.
-_LINE = "{:<19}   {:<16}   {:<15}   {:<17}   {:<7}   {}\n"
+_LINE = "{:<19}   {:<16}   {:<15}   {:<17}   {:<9}   {}\n"
 
 
 @docker_command("audit", help="Show who did what, and what was refused")
@@ -62,5 +62,5 @@ def audit(
 def _to_cells(record: api.AuditRecord) -> tuple[str, ...]:
     at = f"{datetime.fromtimestamp(record.at_ns // NS_PER_SECOND).astimezone():%F %T}"
     more = f" (and {record.more_refusals} more refusals)" if record.more_refusals else ""
-    result, caller = "refused" if record.refused else "ok", record.caller
+    result, caller = name_result(record), record.caller
     return at, caller.who, caller.address, record.action, result, record.details + more

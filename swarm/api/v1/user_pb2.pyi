@@ -69,6 +69,31 @@ CALLER_KIND_JOINING_NODE: CallerKind.ValueType  # 4
 """A machine joins the cluster with a join token."""
 Global___CallerKind: _TypeAlias = CallerKind  # noqa: Y015
 
+class _AuditResult:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _AuditResultEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_AuditResult.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    AUDIT_RESULT_OK: _AuditResult.ValueType  # 0
+    """The managers have made the change."""
+    AUDIT_RESULT_STARTED: _AuditResult.ValueType  # 1
+    """The work continues, and a later record says how it has ended."""
+    AUDIT_RESULT_SUCCEEDED: _AuditResult.ValueType  # 2
+    AUDIT_RESULT_FAILED: _AuditResult.ValueType  # 3
+    AUDIT_RESULT_CANCELLED: _AuditResult.ValueType  # 4
+
+class AuditResult(_AuditResult, metaclass=_AuditResultEnumTypeWrapper): ...
+
+AUDIT_RESULT_OK: AuditResult.ValueType  # 0
+"""The managers have made the change."""
+AUDIT_RESULT_STARTED: AuditResult.ValueType  # 1
+"""The work continues, and a later record says how it has ended."""
+AUDIT_RESULT_SUCCEEDED: AuditResult.ValueType  # 2
+AUDIT_RESULT_FAILED: AuditResult.ValueType  # 3
+AUDIT_RESULT_CANCELLED: AuditResult.ValueType  # 4
+Global___AuditResult: _TypeAlias = AuditResult  # noqa: Y015
+
 @_typing.final
 class PortRange(_message.Message):
     """Both ends belong to the range."""
@@ -676,20 +701,32 @@ class AuditRecord(_message.Message):
     DETAILS_FIELD_NUMBER: _builtins.int
     REFUSED_FIELD_NUMBER: _builtins.int
     MORE_REFUSALS_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    AWAITED_FIELD_NUMBER: _builtins.int
+    START_NUMBER_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """The store numbers the records from 1, and gives them the time of their log entry."""
     at_ns: _builtins.int
     action: _builtins.str
     """The command that stands for the call, such as "stack deploy"."""
     details: _builtins.str
-    """This names objects and fields. Its only values are images, replica counts, roles and rights."""
+    """This names objects and fields. Its only values are images, replica counts, roles, rights,
+    availabilities and the errors of transfers.
+    """
     refused: _builtins.bool
     more_refusals: _builtins.int
     """The caller's other refusals in the last second, which have no record of their own."""
+    result: Global___AuditResult.ValueType
+    start_number: _builtins.int
+    """If this record says how some work has ended, this is the number of the record that started it."""
     @_builtins.property
     def caller(self) -> Global___Caller: ...
     @_builtins.property
     def stacks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def awaited(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The keys of the work that this request has started, and that hasn't ended yet."""
+
     def __init__(
         self,
         *,
@@ -701,10 +738,13 @@ class AuditRecord(_message.Message):
         details: _builtins.str = ...,
         refused: _builtins.bool = ...,
         more_refusals: _builtins.int = ...,
+        result: Global___AuditResult.ValueType = ...,
+        awaited: _abc.Iterable[_builtins.str] | None = ...,
+        start_number: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["caller", b"caller"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "at_ns", b"at_ns", "caller", b"caller", "details", b"details", "more_refusals", b"more_refusals", "number", b"number", "refused", b"refused", "stacks", b"stacks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "at_ns", b"at_ns", "awaited", b"awaited", "caller", b"caller", "details", b"details", "more_refusals", b"more_refusals", "number", b"number", "refused", b"refused", "result", b"result", "stacks", b"stacks", "start_number", b"start_number"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

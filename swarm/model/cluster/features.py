@@ -18,6 +18,7 @@ FEATURE_LEVEL = 6
 FEATURE_LEVEL_MIN = 4  # The promise of upgrades begins with this level, so it never rises.
 # This is the last release's level. Nodes and clients below it must not run next to this swarmd.
 PEER_LEVEL_MIN = 5
+AUDIT_ENDING_LEVEL = 6
 ISOLATED_COPY_LEVEL = 6
 DOMAIN_PATH_LEVEL = 6
 SNAPSHOT_LEVEL = 6

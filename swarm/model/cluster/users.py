@@ -12,6 +12,7 @@ from swarm.model.time.times import fixed_nano
 _ACTION_BY_METHOD = {
     "Attach": "attach",
     "Backup": "cluster backup",
+    "CancelTransfer": "volume cancel",
     "CheckRegistryAccess": "registry",
     "CompareFiles": "stack deploy",
     "CopyStack": "backup restore --as",
@@ -40,6 +41,9 @@ _ACTION_BY_METHOD = {
     "ListReleases": "stack ls",
     "UnlockKey": "unlock-key",
     "WriteFiles": "cp",
+}
+_WORD_BY_RESULT = {
+    value: name.removeprefix("AUDIT_RESULT_").lower() for name, value in api.AuditResult.items()
 }
 _COMMAND_BY_WORDS = {
     "channel": "notify",
@@ -78,6 +82,11 @@ def describe_rights(spec: api.UserSpec) -> str:
     return role_name(spec.role) + stacks + (f" with {' and '.join(extras)}" if extras else "")
 
 
+def name_result(record: api.AuditRecord) -> str:
+    """Return "ok", "refused", "started", "succeeded", "failed" or "cancelled"."""
+    return "refused" if record.refused else _WORD_BY_RESULT.get(record.result, "unknown")
+
+
 def record_to_json(record: api.AuditRecord) -> dict[str, object]:
     """Return an audit record as `swarmctl audit` and the managers' logs show it."""
     return {
@@ -88,7 +97,8 @@ def record_to_json(record: api.AuditRecord) -> dict[str, object]:
         "From": record.caller.address,
         "Action": record.action,
         "Stacks": list(record.stacks),
-        "Result": "refused" if record.refused else "ok",
+        "Result": name_result(record),
         "Count": 1 + record.more_refusals,
         "Details": record.details,
+        "StartNumber": record.start_number,
     }

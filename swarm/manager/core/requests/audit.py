@@ -4,7 +4,7 @@ A record names objects and fields. It quotes no value that could be a secret.
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from google.protobuf.message import Message
@@ -17,21 +17,38 @@ from swarm.manager.core.datasets.rows import describe_dataset
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests.rights import is_admin, stacks_named_by
 from swarm.manager.core.store import StoreObject, View, noun_of, revision_id, table_of
+from swarm.manager.core.store.audit import clean_details
+from swarm.manager.core.store.audit_endings import (
+    Work,
+    begins_drain,
+    begins_rollback,
+    describe_rollback,
+)
 from swarm.manager.core.store.kinds import KIND_BY_TYPE
+from swarm.model.cluster.features import AUDIT_ENDING_LEVEL, level_of_cluster
 from swarm.model.cluster.users import action_of, describe_rights
-from swarm.model.docker.enum_names import NODE_ROLE
+from swarm.model.docker.enum_names import AVAILABILITY, NODE_ROLE
 from swarm.model.limits import AUDIT_DETAILS_BYTES_MAX, AUDIT_STACKS_MAX, NAME_LENGTH_MAX
 from swarm.model.services.modes import replicas_in
 from swarm.model.services.tasks import task_name
 from swarm.model.stacks.stacks import owns_stack
-from swarm.model.text import blank_unprintable
 from swarm.model.transfers import describe_transfer
-from swarm.security.redaction import redact_tokens
 
 # The parts of these fields are named one by one.
 _OPENED_FIELDS = frozenset({"spec", "annotations", "task", "container", "secrets", "registry"})
 _UNNAMED_FIELDS = frozenset({"meta", "who", "explicit_defaults", "confined"})
 _SHORT_DIGEST_LENGTH = len("sha256:") + 12
+_WORDS_BY_FIELD = {"args": "arguments", "env": "environment", "dir": "working directory"}
+_ACTION_BY_TRANSFER_KIND = {
+    api.TRANSFER_KIND_BACKUP: "backup create",
+    api.TRANSFER_KIND_STATE_BACKUP: "backup create",
+    api.TRANSFER_KIND_RESTORE: "backup restore",
+    api.TRANSFER_KIND_MOVE: "volume move",
+    api.TRANSFER_KIND_FAILOVER: "volume move",
+    api.TRANSFER_KIND_IMPORT: "volume create --from",
+    api.TRANSFER_KIND_RETURN: "volume generation use",
+    api.TRANSFER_KIND_RESET: "volume abandon",
+}
 
 
 def describe_transaction(
@@ -42,7 +59,58 @@ def describe_transaction(
     new_specs = {new.id: new.spec for _, new in changes if isinstance(new, api.ServiceRevision)}
     stacks = (stack for change in changes for stack in stacks_of_change(view, change))
     parts = (_describe_change(view, change, new_specs) for change in changes)
-    return _new_record(caller, stacks, _join_parts(parts) or "nothing changed")
+    record = _new_record(caller, stacks, _join_parts(parts) or "nothing changed")
+    work = list(_list_work(changes))
+    record.action = _refine_action(caller.method, changes, work) or record.action
+    # An older manager would add no record at the end, and its log would differ from the others'.
+    if level_of_cluster(view.cluster()) >= AUDIT_ENDING_LEVEL:
+        record.awaited.extend(dict.fromkeys(kind.key_of(row_id) for kind, row_id in work))
+        if any(kind is not Work.UPDATE for kind, _ in work):
+            record.result = api.AUDIT_RESULT_STARTED
+    return record
+
+
+def _list_work(changes: Sequence[RowChange]) -> Iterator[tuple[Work, str]]:
+    """Yield the kind and the row's id of each work that continues after these changes."""
+    is_stack_rollback = any(map(_is_stack_rollback, changes))
+    for change in changes:
+        match change:
+            case None, api.Transfer() as transfer:
+                yield Work.TRANSFER, transfer.id
+            case _, api.Release() as release if _is_stack_rollback(change):
+                yield Work.STACK_ROLLBACK, release.id
+            case api.Node() as old, api.Node() as new if begins_drain(old.spec, new.spec):
+                yield Work.DRAIN, new.id
+            case api.Service() as old, api.Service() as new:
+                if begins_rollback(old, new) and not is_stack_rollback:
+                    yield Work.SERVICE_ROLLBACK, new.id
+                elif old.task_revision != new.task_revision:
+                    yield Work.UPDATE, new.id
+            case _:
+                pass
+
+
+def _is_stack_rollback(change: RowChange) -> bool:
+    return change.old is None and isinstance(change.new, api.Release) and change.new.rollback_to > 0
+
+
+def _refine_action(
+    method: str, changes: Sequence[RowChange], work: Iterable[tuple[Work, str]]
+) -> str:
+    """Return the action of a method that serves several commands, or else ""."""
+    kinds = {kind for kind, _ in work}
+    match method:
+        case "UpdateNode" if Work.DRAIN in kinds:
+            return "node drain"
+        case "UpdateService" if kinds & {Work.SERVICE_ROLLBACK, Work.STACK_ROLLBACK}:
+            return "service rollback"
+        case "EndCanaries":
+            return "canary abort" if kinds else "canary promote"
+        case "CreateTransfer":
+            transfers = (new for _, new in changes if isinstance(new, api.Transfer))
+            return next((_ACTION_BY_TRANSFER_KIND[one.kind] for one in transfers), "")
+        case _:
+            return ""
 
 
 def describe_call(view: View, caller: api.Caller, request: Message) -> api.AuditRecord | None:
@@ -130,15 +198,12 @@ def may_read(user: api.User, record: api.AuditRecord) -> bool:
 
 
 def _new_record(caller: api.Caller, stacks: Iterable[str], details: str) -> api.AuditRecord:
-    data = blank_unprintable(redact_tokens(details)[: AUDIT_DETAILS_BYTES_MAX + 1]).encode()
-    if len(data) > AUDIT_DETAILS_BYTES_MAX:
-        data = data[: AUDIT_DETAILS_BYTES_MAX - 4] + b" ..."
     names = sorted({stack[:NAME_LENGTH_MAX] for stack in stacks if stack})
     return api.AuditRecord(
         caller=caller,
         action=action_of(caller.method),
         stacks=names if len(names) <= AUDIT_STACKS_MAX else (),
-        details=data.decode(errors="ignore"),
+        details=clean_details(details),
     )
 
 
@@ -157,6 +222,8 @@ def _describe_change(view: View, change: RowChange, new_specs: Mapping[str, Any]
     row = new if new is not None else old
     if isinstance(old, api.Release) and isinstance(new, api.Release) and new.advice:
         return f"advice of release {new.number}" if old.advice != new.advice else ""
+    if isinstance(new, api.Release) and _is_stack_rollback(change):
+        return describe_rollback(new)
     if row is None or isinstance(row, api.ServiceRevision | api.Release | api.Member):
         return ""
     if isinstance(old, api.Dataset) and isinstance(new, api.Dataset) and _is_snapshot(old, new):
@@ -199,13 +266,18 @@ def _describe_row(
             yield from _describe_spec(old and view.spec(old.id, old.revision), spec)
         case api.User() | None, api.User():
             yield from _describe_user(old or api.User(), new)
+        case None, api.Transfer():
+            pass
+        case api.Transfer(), api.Transfer(cancelled=True):
+            yield "cancelled"
         case None, _:
             yield "created"
         case api.Cluster(), api.Cluster() if old.spec == new.spec and old.secrets != new.secrets:
-            keys = ", ".join(_changed_fields(old.secrets, new.secrets))
-            yield f"{keys.replace('_pem', '').replace('_', ' ')} replaced"
+            yield f"{_name_fields(_changed_fields(old.secrets, new.secrets))} replaced"
         case api.Node(), api.Node() if old.spec.role != new.spec.role:
             yield f"becomes a {NODE_ROLE.name_of(new.spec.role)}"
+        case api.Node(), api.Node():
+            yield from _describe_node(old, new)
         case api.Dataset(), api.Dataset(node_id=""):
             yield "abandoned"
         case _:
@@ -222,7 +294,23 @@ def _describe_spec(old: api.ServiceSpec | None, new: api.ServiceSpec) -> Iterato
         yield f"image {_short_image(old.task.container.image)} -> {image}"
     if "replicated" in fields:
         yield f"replicas {replicas_in(old)} -> {replicas_in(new)}"
-    yield from _as_changed([field for field in fields if field not in ("image", "replicated")])
+    if "force_update" in fields:
+        yield "restarted"
+    described = ("image", "replicated", "force_update")
+    yield from _as_changed([field for field in fields if field not in described])
+
+
+def _describe_node(old: api.Node, new: api.Node) -> Iterator[str]:
+    before, after = (AVAILABILITY.name_of(one.spec.availability) for one in (old, new))
+    if before != after:
+        yield f"availability {before} -> {after}"
+    if begins_drain(old.spec, new.spec):
+        drain = new.spec.drain
+        yield "its tasks move in turn" if drain.max_unavailable else "its tasks stop together"
+        if drain.move_volumes or drain.stop_stateful:
+            yield "its volumes move too" if drain.move_volumes else "its tasks with data stop"
+    fields = _changed_fields(old, new)
+    yield from _as_changed([field for field in fields if field not in ("availability", "drain")])
 
 
 def _describe_user(old: api.User, new: api.User) -> Iterator[str]:
@@ -235,7 +323,13 @@ def _describe_user(old: api.User, new: api.User) -> Iterator[str]:
 
 def _as_changed(fields: list[str]) -> Iterator[str]:
     if fields:
-        yield f"{', '.join(dict.fromkeys(fields))} changed"
+        yield f"{_name_fields(fields)} changed"
+
+
+def _name_fields(fields: Iterable[str]) -> str:
+    """Return the fields as words, so that "stop_grace_period_ns" becomes "stop grace period"."""
+    words = (_WORDS_BY_FIELD.get(one) or re.sub(r"_(ns|pem|bytes)$", "", one) for one in fields)
+    return ", ".join(dict.fromkeys(words)).replace("_", " ")
 
 
 def _changed_fields(old: Message, new: Message) -> list[str]:

@@ -12,6 +12,7 @@ from swarm import api
 from swarm.manager.core.store import objects
 from swarm.manager.core.store.address_index import network_conflict
 from swarm.manager.core.store.audit import AuditLog, StoredRecord
+from swarm.manager.core.store.audit_endings import find_endings, find_instant_endings
 from swarm.manager.core.store.changes import Applied, RecentChanges, StoreChange
 from swarm.manager.core.store.domains import find_domain_conflict
 from swarm.manager.core.store.kinds import (
@@ -173,11 +174,21 @@ class Store(Tables):
             raise
         else:
             self._commit_changes(done, changes)
-            if transaction.HasField("audit"):
-                self.audit.append_record(transaction.audit, at_ns)
+            self._write_audit_log(transaction, done, at_ns)
             result = api.Result(store_version=self._version)
         self._memory.remember_result(request_id, result, at_ns)
         return result
+
+    def _write_audit_log(
+        self, transaction: api.Transaction, done: list[StoreChange], at_ns: int
+    ) -> None:
+        """Append the results of the work that a transaction has ended, and then its own record."""
+        audit, is_request = self.audit, transaction.HasField("audit")
+        if awaited := audit.number_by_awaited:
+            audit.record_endings(find_endings(self, done, awaited, is_request=is_request), at_ns)
+        if is_request:
+            audit.append_record(transaction.audit, at_ns)
+            audit.record_endings(find_instant_endings(self, transaction.audit.awaited), at_ns)
 
     def _apply_changes(
         self, transaction: api.Transaction, at_ns: int, done: list[StoreChange]

@@ -54,7 +54,7 @@ def test_record_names_fields_but_only_harmless_values(cluster: SmallCluster) -> 
     spec.task.container.args.append(MARKER)
     [row] = store.services()
     assert write(cluster, lambda: service.update(store, row.id, 0, spec, "")) == (
-        "shop_web: image web:1 -> web:2, replicas 1 -> 3, args, env changed"
+        "shop_web: image web:1 -> web:2, replicas 1 -> 3, arguments, environment changed"
     )
     spec.task.container.user = MARKER
     assert (
@@ -111,8 +111,8 @@ def test_record_says_what_became_of_each_row() -> None:
             "node n1: becomes a manager",
         ),
         (change(store.cluster(), registry={"hosts": ["a"]}), "", "cluster: hosts changed"),
-        (locked, "", "cluster: auto_lock, unlock_key changed"),
-        (objects.create(move, ""), "shop", "move of stack shop: created"),
+        (locked, "", "cluster: auto lock, unlock key changed"),
+        (objects.create(move, ""), "shop", "move of stack shop"),
     ):
         record = audit.describe_transaction(store, ROOT, transaction)
         assert (record.stacks, record.details) == (stacks.split(), details)
