@@ -46,8 +46,9 @@ class Feed:
     """Keeps a copy of the rows that one person may see up to date. Call `run` to start it.
 
     Without a `visitor`, it has the rights of `client`. Besides the rows of stored objects, the
-    table "cluster" has five rows. "user", "managers", "problems" and "drill" are the managers'
-    latest reports, and "problem" says why rows may be out of date.
+    table "cluster" has six rows. "user", "managers", "problems" and "drill" are the managers'
+    latest reports, and "problem" says why rows may be out of date. "isListed" is set once the
+    first listing is complete.
     """
 
     def __init__(self, client: Client, visitor: Visitor | None = None) -> None:
@@ -129,6 +130,7 @@ class Feed:
             self._mirror.apply_watch(response)
             if response.current:
                 self._mirror.put_row("cluster", "problem", None)
+                self._mirror.put_row("cluster", "isListed", True)
         raise SwarmError(f"The manager at {self._endpoint.name} has stopped.")
 
     async def _watch_problems(self, client: Client) -> None:

@@ -64,7 +64,7 @@ def test_scale_bad_image_and_go_back_show_plans_first(page, cluster, tmp_path):
     expect(summary_of(page)).to_contain_text(re.compile(r"paused due to .* web\.\d: .*\(3\)"))
     expect(summary_of(page)).to_contain_text("The last line of its log is no database at <db>")
     expect(page.locator(".rollout .failed").first).to_be_visible()
-    expect(page.locator(".logs .ansi-1").first).to_have_text("no database")
+    expect(page.locator(".logs [style*=oklch]").first).to_have_text("no database")
     page.screenshot(path=tmp_path / "failing.png", full_page=True)
 
     press(page, "Go back")

@@ -1,5 +1,7 @@
 """Tests the page with hostile names, rare states, lost files and very many nodes."""
 
+import re
+import time
 from contextlib import ExitStack
 from urllib.parse import quote
 
@@ -8,6 +10,7 @@ from playwright.sync_api import expect
 
 from swarm import api
 from tests.support.cores.programs_cluster import NEVER, ProgramsCluster, service
+from tests.support.dashboard.browser import press
 from tests.support.dashboard.made_up_cluster import MadeUpCluster
 from tests.support.waiting import until
 
@@ -139,3 +142,71 @@ def test_thousand_nodes_can_be_pointed_at_and_listed(open_dashboard, tmp_path):
         page.get_by_role("link", name="node-0", exact=True).first.press("End")
         expect(page.get_by_role("link", name="node-999")).to_be_focused()
         expect(page.get_by_role("link", name="node-999")).to_be_in_viewport()
+
+
+def test_lists_say_that_they_are_loading(open_dashboard, tmp_path):
+    made_up, at_ns = MadeUpCluster(nodes=2, tasks=20, changes_per_s=0), time.time_ns()
+    record = api.AuditRecord(number=1, at_ns=at_ns, result=api.AUDIT_RESULT_FAILED)
+    record.details = "Run `swarmctl backup ls`."
+    event = api.ClusterEvent(at_ns=at_ns, kind="service", action="update")
+    event.attributes.update({"updatestate.old": "updating", "updatestate.new": "rollback_started"})
+    audit, events = (made_up.answers_by_stream[name] for name in ("Audit", "Events"))
+    events.append(api.EventsResponse())
+    with made_up.serve(tmp_path / "s") as env, open_dashboard(env) as page:
+        main = page.get_by_role("main")
+        page.goto("/audit")
+        expect(main).to_contain_text(re.compile("Audit log.*Loading…"))
+        audit += [api.AuditResponse(records=[record]), api.AuditResponse(last_number=1)]
+        expect(main.locator(".badge.bad")).to_have_text("failed")
+        expect(main.locator("td code")).to_have_text("swarmctl backup ls")
+        page.get_by_label("Filter").fill(main.locator("td").first.inner_text()[:-3])
+        expect(main.get_by_role("row", name="failed")).to_be_visible()
+        page.get_by_label("Filter").fill("1999-")
+        expect(main).to_contain_text("Nothing matches.")
+
+        page.goto("/events")
+        expect(main).to_contain_text(re.compile("Events.*Loading…"))
+        events += [api.EventsResponse(events=[event]), api.EventsResponse(store_version=1)]
+        expect(main).to_contain_text("update updating → rollback started")
+
+
+def test_list_is_not_empty_before_all_rows_have_arrived(open_dashboard, tmp_path):
+    made_up = MadeUpCluster(nodes=2, tasks=20, changes_per_s=0)
+    made_up.may_finish.clear()
+    with made_up.serve(tmp_path / "s") as env, open_dashboard(env, waits=False) as page:
+        expect(page.get_by_role("banner")).to_contain_text("admin")
+        page.get_by_role("link", name="Secrets").click()
+        expect(page.get_by_role("main")).to_have_text("Connecting to the managers. Loading…")
+        made_up.may_finish.set()
+        expect(page.get_by_role("main")).to_contain_text("There are no secrets or configs.")
+
+
+def test_lost_manager_clears_the_drill_of_a_node(open_dashboard, tmp_path):
+    made_up = MadeUpCluster(nodes=3, tasks=20, changes_per_s=0)
+    made_up.reachable_by_manager |= {"second": True, "third": True}
+    with made_up.serve(tmp_path / "s") as env, open_dashboard(env) as page:
+        page.goto("/nodes/node-1")
+        result = page.get_by_text("No running service would stop.")
+        press(page, "Run the drill")
+        expect(result).to_be_visible()
+        made_up.reachable_by_manager["third"] = False
+        expect(page.get_by_text("The cluster has changed since the drill.")).to_be_visible()
+        expect(result).to_have_count(0)
+        press(page, "Run the drill")
+        expect(result).to_be_visible()
+
+
+def test_logout_without_a_network_forgets_the_key(open_dashboard, tmp_path):
+    with (
+        MadeUpCluster(nodes=2, tasks=20, changes_per_s=0).serve(tmp_path / "s") as env,
+        open_dashboard(env) as page,
+    ):
+        other_tab = page.context.new_page()
+        other_tab.goto("/nodes")
+        expect(other_tab.get_by_role("link", name="node-1")).to_be_visible()
+        page.route("/session*", lambda route: route.abort("aborted"), times=1)
+        press(page, "Log out")
+        for tab in (page, other_tab):
+            expect(tab.get_by_role("status")).to_have_text("You aren't logged in.")
+        page.reload()
+        expect(page.get_by_role("status")).to_have_text("You aren't logged in.")

@@ -57,8 +57,13 @@ def run_chromium(*flags: str) -> Generator[Browser]:
 
 
 @contextmanager
-def open_page(browser: Browser, link: str, **options: Any) -> Generator[Page]:
-    """Open the dashboard in a new browser profile. Afterwards, check that its console is clean."""
+def open_page(
+    browser: Browser, link: str, *, waits: bool = True, **options: Any
+) -> Generator[Page]:
+    """Open the dashboard in a new browser profile. Afterwards, check that its console is clean.
+
+    With `waits`, first wait until the overview is shown.
+    """
     errors: list[str] = []
     with browser.new_context(**{"viewport": WINDOW, **options}) as context:
         context.set_default_timeout(TIMEOUT_MS)
@@ -68,7 +73,8 @@ def open_page(browser: Browser, link: str, **options: Any) -> Generator[Page]:
         context.on("weberror", lambda event: errors.append(event.error.stack or ""))
         page = context.new_page()
         page.goto(link)
-        page.get_by_role("heading", name="Map", exact=True).wait_for()
+        if waits:
+            page.get_by_role("heading", name="Map", exact=True).wait_for()
         yield page
     assert not errors
 

@@ -1,4 +1,4 @@
-"""A manager that only serves watches and usage, of a made-up cluster whose tasks move all the time.
+"""A manager that only answers the reads of a made-up cluster, whose tasks move all the time.
 
 It lets the dashboard meet more nodes than a machine can run, and names that managers would refuse.
 """
@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import grpc
@@ -22,6 +23,7 @@ from swarm import api
 from swarm.host.keepalive import SERVER_KEEPALIVE
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.objects import wrap
+from swarm.model.messages import copy_with
 from swarm.model.nodes.usage import USAGE_POINTS
 
 TASKS_PER_SERVICE = 20
@@ -45,6 +47,14 @@ class MadeUpCluster:
         self.reachable_by_manager = {node.id: True for node in self._nodes[:1]}
         admin = api.GetCallerResponse(user=api.User(spec=api.UserSpec(role=api.USER_ROLE_ADMIN)))
         self.answer_by_method: dict[str, Message] = {"GetCaller": admin}
+        # These methods stream their answers, and then stay silent. The lists may grow meanwhile.
+        self.answers_by_stream: dict[str, list[Message]] = {"Audit": [], "Events": []}
+        self.log_lines: list[api.LogLine] = []
+        self.log_warnings: list[str] = []
+        self.log_requests: list[api.ServiceLogsRequest] = []
+        # While this is clear, the listing of a watch and the past lines of a log don't end.
+        self.may_finish = threading.Event()
+        self.may_finish.set()
         self._services = [
             api.Service(id=self._new_id(), name=f"{text}app-{number}", revision=1, task_revision=1)
             for number in range(tasks // TASKS_PER_SERVICE)
@@ -63,11 +73,28 @@ class MadeUpCluster:
         self._added += [wrap(row) for kind in kinds for row in store.rows(kind)]
         self._problems.MergeFrom(api.WatchProblemsResponse(problems=problems, drill=drill))
 
+    def print_lines(self, *texts: str, age_s: float = 0, is_forgotten: bool = False) -> None:
+        """Add lines to the log of the first task, or of one that has left the store."""
+        at_ns, service = time.time_ns() - int(age_s * 1e9), self._services[0]
+        origin = api.LogLine(task_id=self._tasks[0].id, timestamp_ns=at_ns)
+        if is_forgotten:
+            origin.task_id, origin.slot = self._new_id(), TASKS_PER_SERVICE + 1
+            origin.service_id, origin.service_name = service.id, service.name
+        self.log_lines += [copy_with(origin, data=text.encode()) for text in texts]
+
     @contextmanager
     def serve(self, socket: Path) -> Generator[dict[str, str]]:
         """Listen on the socket, and yield an environment that points swarmctl to it."""
         streams = {"Watch": _serve(self._watch), "WatchManagers": _serve(self._watch_managers)}
         streams["WatchProblems"] = _serve(lambda: iter([self._problems]))
+        for method, answers in self.answers_by_stream.items():
+            streams[method] = _serve(partial(self._follow_list, answers))
+        streams["Drill"] = _serve(self._drill)
+        streams["ServiceLogs"] = grpc.unary_stream_rpc_method_handler(
+            self._follow_logs,
+            api.ServiceLogsRequest.FromString,
+            api.ServiceLogsResponse.SerializeToString,
+        )
         empty_answer = grpc.unary_unary_rpc_method_handler(lambda *_: b"")
         for method, answer in self.answer_by_method.items():
             streams[method] = grpc.unary_unary_rpc_method_handler(
@@ -76,7 +103,7 @@ class MadeUpCluster:
         streams["GetUsage"] = grpc.unary_unary_rpc_method_handler(
             _make_usage, api.GetUsageRequest.FromString, api.GetUsageResponse.SerializeToString
         )
-        with ThreadPoolExecutor(8) as threads:
+        with ThreadPoolExecutor(32) as threads:
             server = grpc.server(threads, options=SERVER_KEEPALIVE)
             server.add_registered_method_handlers("swarm.api.v1.Control", streams)
             server.add_registered_method_handlers("swarm.api.v1.Daemon", {"Info": empty_answer})
@@ -86,24 +113,64 @@ class MadeUpCluster:
                 yield {**os.environ, "SWARM_HOST": f"unix://{socket}"}
             finally:
                 self._stopped.set()
+                self.may_finish.set()
                 server.stop(None).wait()
 
     def _watch_managers(self) -> Iterator[api.WatchManagersResponse]:
-        leader = next(key for key, is_up in self.reachable_by_manager.items() if is_up)
-        report = api.WatchManagersResponse(leader_node_id=leader)
-        for key, is_up in self.reachable_by_manager.items():
-            role = api.RAFT_ROLE_LEADER if key == leader else api.RAFT_ROLE_FOLLOWER
-            raft = api.RaftStatus(role=role, term=1)
-            report.managers.add(node_id=key, voter=True, reachable=is_up, raft=raft)
         while True:
+            leader = next(key for key, is_up in self.reachable_by_manager.items() if is_up)
+            report = api.WatchManagersResponse(leader_node_id=leader)
+            for key, is_up in self.reachable_by_manager.items():
+                role = api.RAFT_ROLE_LEADER if key == leader else api.RAFT_ROLE_FOLLOWER
+                raft = api.RaftStatus(role=role, term=1)
+                report.managers.add(node_id=key, voter=True, reachable=is_up, raft=raft)
             yield report
             if self._stopped.wait(1.0):
                 return
+
+    def _drill(self) -> Iterator[api.DrillResponse]:
+        response = api.DrillResponse()
+        response.losses.add(node_ids=[self._nodes[-1].id])
+        yield response
+
+    def _follow_list(self, answers: list[Message]) -> Iterator[Message]:
+        sent = 0
+        while not self._stopped.wait(1 / _BATCHES_PER_S):
+            yield from (new := answers[sent:])
+            sent += len(new)
+
+    def _follow_logs(
+        self, request: api.ServiceLogsRequest, context: grpc.ServicerContext
+    ) -> Iterator[api.ServiceLogsResponse]:
+        """Answer as the nodes do. Only the lines that match count for the tail."""
+        self.log_requests.append(request)
+        options, seen = request.options, len(self.log_lines)
+        fold = str.lower if options.ignore_case else str
+
+        def select(lines: list[api.LogLine]) -> list[api.LogLine]:
+            recent = (line for line in lines if line.timestamp_ns >= options.since_ns)
+            return [line for line in recent if fold(options.grep) in fold(line.data.decode())]
+
+        past = select(self.log_lines[:seen])[-options.tail :]
+        for start in range(0, len(past), _PAGE):
+            lines = past[start : start + _PAGE]
+            yield api.ServiceLogsResponse(lines=lines, is_unsorted=request.backlog_first)
+        self.may_finish.wait()
+        for warning in self.log_warnings:
+            yield api.ServiceLogsResponse(warnings=[warning], is_unsorted=request.backlog_first)
+        if request.backlog_first:
+            yield api.ServiceLogsResponse(is_complete=True)
+        while options.follow and context.is_active() and not self._stopped.wait(1 / _BATCHES_PER_S):
+            new = self.log_lines[seen:]
+            seen += len(new)
+            if lines := select(new):
+                yield api.ServiceLogsResponse(lines=lines)
 
     def _watch(self) -> Iterator[api.WatchResponse]:
         events = [api.WatchEvent(object=one) for one in self._list_objects()]
         for start in range(0, len(events), _PAGE):
             yield api.WatchResponse(events=events[start : start + _PAGE])
+        self.may_finish.wait()
         yield api.WatchResponse(current=True)
         began, moved = time.monotonic(), 0
         while not self._stopped.wait(1 / _BATCHES_PER_S):

@@ -20,7 +20,7 @@ import { StackPage } from "./pages/stack.js";
 import { StacksPage } from "./pages/stacks.js";
 import { UsersPage } from "./pages/users.js";
 import { VolumesPage } from "./pages/volumes.js";
-import { Loading, NotFound } from "./parts/basics.js";
+import { Loading, Message, NotFound } from "./parts/basics.js";
 import { logOut } from "./socket.js";
 import { canDeploy, cluster, isAdmin, start } from "./store.js";
 
@@ -54,8 +54,8 @@ function App() {
   const path = [first, name && "*", view].filter(Boolean).join("/");
   const Page = pages.find((one) => one.path === path)?.Page ?? NotFound;
   const section = pages.find((one) => one.path === first);
-  // Every cluster has a node. Until the nodes are known, only the managers can be shown.
-  const canShowPage = cluster.nodes.size > 0 || (cluster.report && Page === ClusterPage);
+  // Without a quorum no row arrives, and only the managers can be shown.
+  const canShowPage = cluster.isListed || (cluster.report && !cluster.nodes.size && Page === ClusterPage);
   useEffect(
     () => void (document.title = [name || section?.title, "swarm"].filter(Boolean).join(" · ")),
     [name, section],
@@ -65,7 +65,7 @@ function App() {
     <${Header} key=${location.href} pages=${pages.filter((one) => one.title)} section=${section} />
     <main class=${cluster.problem ? "stale" : ""} ref=${main} tabindex="-1">
       <div role="status">
-        ${cluster.problem && html`<p class="notice">${cluster.problem} ${cluster.nodes.size > 0 && "You see the last known state."}</p>`}
+        ${cluster.problem && html`<p class="notice"><${Message} text=${cluster.problem} /> ${cluster.isListed && "You see the last known state."}</p>`}
       </div>
       ${canShowPage ? html`<${Page} key=${location.href} name=${name} />` : html`<${Loading} />`}
     </main>

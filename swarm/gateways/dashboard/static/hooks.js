@@ -124,16 +124,22 @@ export function usePolled(method, request = {}, periodMs = POLL_MS) {
 }
 
 /**
- * Return the rows of a stream, newest first, and its error.
- * @returns {[any[], string]}
+ * Return the rows of a stream, newest first, and its error. The rows are undefined until the batch
+ * that ends the past ones has arrived.
+ * @param {(batch: any) => any[]} toRows
+ * @param {(batch: any) => boolean} endsPast
+ * @returns {[any[] | undefined, string]}
  */
-export function useRows(method, request, toRows) {
-  // New rows needn't trigger a render, because the whole page is rendered once a second.
+export function useRows(method, request, toRows, endsPast) {
+  // Later rows needn't trigger a render, because the whole page is rendered once a second.
   const rows = useRef(/** @type {any[]} */ ([]));
-  const addRows = (batch) =>
-    (rows.current = [...toRows(batch).reverse(), ...rows.current].slice(0, ROWS_KEPT));
-  const error = useStream(method, request, addRows, () => (rows.current = []));
-  return [rows.current, error];
+  const [isLoaded, setLoaded] = useState(false);
+  const addRows = (batch) => {
+    rows.current = [...toRows(batch).reverse(), ...rows.current].slice(0, ROWS_KEPT);
+    if (endsPast(batch)) setLoaded(true);
+  };
+  const error = useStream(method, request, addRows, () => ((rows.current = []), setLoaded(false)));
+  return [isLoaded ? rows.current : undefined, error];
 }
 
 /** Go to another page of the dashboard. */

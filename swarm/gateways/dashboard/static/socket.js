@@ -3,6 +3,9 @@
 const RECONNECT_MS = 1000;
 // The page reports its progress this often, and the server pauses a call that gets too far ahead.
 const REPORT_MS = 100;
+// A logout waits this long for the server.
+const LOGOUT_MS = 2000;
+const LOGGED_OUT = "You aren't logged in.";
 
 /** @typedef {{name: string, canLogOut: boolean, grafana: string}} Visitor */
 /** @typedef {{send(input: object): void, cancel(): void, ended: Promise<void>}} Call */
@@ -12,6 +15,9 @@ const callById = new Map();
 let lastId = 0;
 /** @type {WebSocket} */
 let socket;
+/** @type {(reason: string) => void} */
+let showLogin;
+let isLoggedOut = false;
 
 /**
  * Connect to the server, and reconnect whenever the connection is lost.
@@ -19,6 +25,7 @@ let socket;
  * @param {(reason: string) => void} onLoginNeeded
  */
 export async function connect(onChange, onLoginNeeded) {
+  showLogin = onLoginNeeded;
   const connectLater = () => {
     onChange(null);
     setTimeout(() => connect(onChange, onLoginNeeded), RECONNECT_MS);
@@ -26,6 +33,7 @@ export async function connect(onChange, onLoginNeeded) {
   const session = await fetch(`/session?key=${readKey()}`)
     .then((response) => response.json())
     .catch(() => null);
+  if (isLoggedOut) return;
   if (!session) return connectLater();
   // A reload removes all that the ended session has seen.
   if (session.loginReason) return socket ? location.reload() : onLoginNeeded(session.loginReason);
@@ -48,16 +56,43 @@ export async function connect(onChange, onLoginNeeded) {
 
 /** Start a session and reload the page, or throw the server's reason. */
 export async function logIn(/** @type {string} */ token) {
-  const response = await fetch("/session", { method: "POST", body: token, referrerPolicy: "same-origin" });
+  const response = await fetch("/session", {
+    method: "POST",
+    body: token,
+    referrerPolicy: "same-origin",
+  }).catch(() => null);
+  if (!response) throw new Error("The dashboard's server doesn't answer. Try again.");
   if (!response.ok) throw new Error(await response.text());
   localStorage.setItem("key", (await response.json()).key);
   location.reload();
 }
 
+/** Forget the key, without which the session is useless. Then ask the server to end the session. */
 export async function logOut() {
-  await fetch(`/session?key=${readKey()}`, { method: "DELETE", referrerPolicy: "same-origin" });
+  const key = readKey();
   localStorage.removeItem("key");
-  location.reload();
+  disconnect();
+  const response = await fetch(`/session?key=${key}`, {
+    method: "DELETE",
+    referrerPolicy: "same-origin",
+    signal: AbortSignal.timeout(LOGOUT_MS),
+  }).catch(() => null);
+  showLogin(LOGGED_OUT);
+  // Without a server, a reload would only show the browser's error page.
+  if (response?.ok) location.reload();
+}
+
+// The browser's other tabs have the same session.
+addEventListener("storage", ({ key, newValue }) => {
+  if (key === "key" && newValue === null) (disconnect(), showLogin(LOGGED_OUT));
+});
+
+function disconnect() {
+  isLoggedOut = true;
+  if (!socket) return;
+  socket.onmessage = socket.onclose = null;
+  socket.close();
+  callById.clear();
 }
 
 /** Return the key that the login has put into the address, and keep it for other tabs. */

@@ -71,6 +71,8 @@ export const cluster = {
   // Says why the person must log in, if they must.
   loginReason: "",
   isConnected: false,
+  // False until the server has had all rows. Before that, an empty list means nothing.
+  isListed: false,
   // Says why the rows may be out of date.
   problem: "",
 };
@@ -101,8 +103,8 @@ export function start() {
     }
   };
   connect(onChange, (reason) => {
-    cluster.loginReason = reason;
-    applyMessage({ isComplete: false, tables: {} });
+    Object.assign(cluster, { loginReason: reason, report: null, problems: null, drill: null });
+    applyMessage({ isComplete: true, tables: {} });
   });
 }
 
@@ -242,6 +244,7 @@ function applyMessage({ isComplete, tables }) {
     const known = cluster[`${table}s`];
     apply(known, tables[table], (id, row) => (row ? known.set(id, { ...row, id }) : known.delete(id)));
   }
+  cluster.isListed = tables.cluster?.isListed ?? (cluster.isListed && !isComplete);
   cluster.user = user ?? cluster.user;
   cluster.problems = problems ?? cluster.problems;
   cluster.drill = drill ?? cluster.drill;

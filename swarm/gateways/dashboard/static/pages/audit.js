@@ -6,6 +6,9 @@ import { html, useRows } from "../hooks.js";
 import { Badge, DigestsChoice } from "../parts/basics.js";
 import { TablePage } from "../parts/table.js";
 
+// The results "ok" and "started" don't say how the work has ended, so they have no colour.
+const LEVEL_BY_RESULT = { succeeded: "good", failed: "bad", refused: "bad" };
+
 const COLUMNS = [
   { title: "Time", width: "14%", value: (record) => record.at, cell: (record) => dateAndTime(record.at) },
   { title: "User", width: "13%", value: (record) => record.User },
@@ -16,7 +19,7 @@ const COLUMNS = [
     width: "10%",
     value: (record) => record.Result,
     cell: ({ Result, Count }) =>
-      html`<${Badge} level=${Result === "ok" ? "good" : "bad"}>${Result}${Count > 1 && ` ×${Count}`}<//>`,
+      html`<${Badge} level=${LEVEL_BY_RESULT[Result] ?? "ended"}>${Result}${Count > 1 && ` ×${Count}`}<//>`,
   },
 ];
 
@@ -28,8 +31,11 @@ export function AuditPage() {
   };
   const query = new URLSearchParams(location.search);
   const [user, stack] = [query.get("user") ?? "", query.get("stack") ?? ""];
-  const [records, error] = useRows("Audit", { user, stack }, (batch) =>
-    batch.records.map((record) => ({ ...record, id: record.Number, at: Date.parse(record.Time) })),
+  const [records, error] = useRows(
+    "Audit",
+    { user, stack },
+    (batch) => batch.records.map((record) => ({ ...record, id: record.Number, at: Date.parse(record.Time) })),
+    (batch) => !batch.records.length,
   );
   return html`
     <${TablePage} label="Audit log" columns=${[...COLUMNS, details]} rows=${records} notices=${[error]} empty="There are no records.">

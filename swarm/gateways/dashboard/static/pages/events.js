@@ -1,7 +1,7 @@
 // What has happened during the last hour. New rows appear at the top.
 
 import { useState } from "preact/hooks";
-import { compareText, pairs, timeOfDay } from "../format.js";
+import { compareText, timeOfDay } from "../format.js";
 import { html, useRows } from "../hooks.js";
 import { Badge } from "../parts/basics.js";
 import { TablePage } from "../parts/table.js";
@@ -9,6 +9,15 @@ import { cluster, now } from "../store.js";
 
 const PAST_MS = 3_600_000;
 const LEVEL_BY_ACTION = { running: "good", failed: "bad", rejected: "bad", orphaned: "bad" };
+
+// Maps the attributes whose names aren't words to a word. A message needs none.
+const LABEL_BY_ATTRIBUTE = {
+  updatestate: "update",
+  runstate: "run",
+  exitCode: "exit code",
+  error: "",
+  warning: "",
+};
 
 const COLUMNS = [
   { title: "Time", width: "10%", value: (event) => event.at, cell: (event) => timeOfDay(event.at) },
@@ -29,8 +38,13 @@ export function EventsPage() {
   const [service, setService] = useState(query.get("service") ?? "");
   const [node, setNode] = useState(query.get("node") ?? "");
   const [sinceNs] = useState(`${Math.round(now() - PAST_MS)}000000`);
-  const [events, error] = useRows("Events", { sinceNs }, (batch) => (batch.events ?? []).map(toRow));
-  const rows = events.filter(
+  const [events, error] = useRows(
+    "Events",
+    { sinceNs },
+    (batch) => (batch.events ?? []).map(toRow),
+    (batch) => "storeVersion" in batch,
+  );
+  const rows = events?.filter(
     (event) => (!service || event.service === service) && (!node || event.node === node),
   );
   return html`
@@ -65,6 +79,17 @@ function toRow({ kind, action, atNs, attributes }) {
     name,
     service: kind === "service" ? name : service,
     node: kind === "node" ? name : node,
-    details: [repeats, pairs(others)].filter(Boolean).join(", "),
+    details: [repeats, ...describeAttributes(others)].filter(Boolean).join(", "),
   };
+}
+
+/** Return phrases such as "replicas 1 → 2", which stands for Docker's `replicas.old` and `replicas.new`. */
+function describeAttributes(attributes) {
+  const names = new Set(Object.keys(attributes).map((key) => key.replace(/\.(old|new)$/, "")));
+  return [...names].sort().map((name) => {
+    const [before, after] = [attributes[`${name}.old`], attributes[`${name}.new`]];
+    const value = attributes[name] ?? (before ? `${before} → ${after ?? "none"}` : after);
+    const words = name.endsWith("state") ? value.replaceAll("_", " ") : value;
+    return `${LABEL_BY_ATTRIBUTE[name] ?? name} ${words}`.trim();
+  });
 }

@@ -2,6 +2,7 @@
 
 import { useState } from "preact/hooks";
 import { html } from "../hooks.js";
+import { Message } from "../parts/basics.js";
 import { logIn } from "../socket.js";
 
 export function LoginPage({ reason }) {
@@ -20,7 +21,7 @@ export function LoginPage({ reason }) {
         <label class="field">Your token
           <input name="token" type="password" required autofocus autocomplete="current-password" placeholder="SWMUSR-1-…" />
         </label>
-        ${error && html`<p class="notice bad" role="alert">${error}</p>`}
+        ${error && html`<p class="notice bad" role="alert"><${Message} text=${error} /></p>`}
         <button class="primary" disabled=${isWaiting}>Log in</button>
       </form>
       <p class="quiet">An admin can give you a token with <code>swarmctl user create</code>.</p>`
@@ -28,7 +29,7 @@ export function LoginPage({ reason }) {
   return html`
     <main class="login">
       <h1><img src="/static/icon.svg" alt="" width="22" height="22" /> Log in to swarm</h1>
-      <p role="status">${reason}</p>
+      <p role="status"><${Message} text=${reason} /></p>
       ${form}
     </main>
   `;

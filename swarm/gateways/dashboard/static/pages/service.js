@@ -4,8 +4,7 @@ import { useState } from "preact/hooks";
 import { addressesOf } from "../applications.js";
 import { healthOfService } from "../health.js";
 import { html, navigate, useAnswer } from "../hooks.js";
-import { removeColours } from "../parts/ansi.js";
-import { AddressLinks, Facts, Message, MoreLinks, NotFound, Summary } from "../parts/basics.js";
+import { AddressLinks, Facts, Message, MoreLinks, NotFound, Summary, useLastLines } from "../parts/basics.js";
 import { Canaries } from "../parts/canaries.js";
 import { Revisions } from "../parts/history.js";
 import { Job } from "../parts/job.js";
@@ -97,10 +96,7 @@ function Buttons({ service }) {
 
 /** The details under the first sentence: a failed task's last log line, why tasks wait, or warnings. */
 function Reasons({ service, failure }) {
-  const logRequest = { references: [failure?.id], options: { tail: 1, stdout: true, stderr: true } };
-  const lastLine = useAnswer("ServiceLogs", failure && isOwn(service.id) ? logRequest : null)?.lines.at(
-    -1,
-  )?.[2];
+  const [lastLine] = useLastLines(isOwn(service.id) && failure?.id, 1);
   const needsExplanation = service.pending || service.isHeld || specOfService(service).writesData;
   const explanation = useAnswer(
     "Explain",
@@ -108,8 +104,8 @@ function Reasons({ service, failure }) {
     `${service.revision} ${service.pending} ${service.autoscaling}`,
   );
   return html`
-    ${lastLine && html`<p class="detail">The last line of its log is <code>${removeColours(lastLine).slice(0, 300)}</code></p>`}
-    ${service.autoscaling && !explanation?.note && html`<p class="detail">${service.autoscaling}</p>`}
+    ${lastLine && html`<p class="detail">The last line of its log is <code>${lastLine}</code></p>`}
+    ${service.autoscaling && !explanation?.note && html`<p class="detail"><${Message} text=${service.autoscaling} /></p>`}
     ${explanation?.note && html`<p class="detail"><${Message} text=${explanation.note} /></p>`}
     ${explanation?.waitsFor.length > 0 && html`<p class="detail">It waits for ${explanation.waitsFor.join(" and ")}.</p>`}
     ${explanation?.waiting.slice(0, 3).map((group) => html`<div class="detail"><${Refusals} refusals=${group.refusals} />${group.advice && group.advice !== service.pendingAdvice && html`<${Message} text=${group.advice} />`}</div>`)}

@@ -3,7 +3,7 @@
 import { addressesOf } from "../applications.js";
 import { html } from "../hooks.js";
 import { canDeploy, isOwn } from "../store.js";
-import { AddressLinks, Badge } from "./basics.js";
+import { AddressLinks, Badge, Message } from "./basics.js";
 
 /** @param {{applications: import("../applications.js").Application[]}} props */
 export function Applications({ applications }) {
@@ -18,7 +18,7 @@ export function Applications({ applications }) {
           <${Badge} level=${status.level}>${status.word}<//>
           <span class="addresses"><${AddressLinks} addresses=${addressesOf(services)} /></span>
           ${isOwn(services[0].id) && html`<a class="to-logs" href="${id}/logs" aria-label="Logs of ${name}">Logs</a>`}
-          <span class="quiet state">${status.text}</span>
+          <span class="quiet state"><${Message} text=${status.text} /></span>
         </li>`,
       )}
     </ul>

@@ -5,15 +5,15 @@ import { compareText, removeDigests } from "../format.js";
 import { stateOfTask } from "../health.js";
 import { html, useStream } from "../hooks.js";
 import { cluster, nameOfNode, pathOfNode, pathOfService } from "../store.js";
-import { removeColours } from "./ansi.js";
+import { interpretCodes, textOf } from "./ansi.js";
 
 const PROBLEMS_SHOWN = 4;
 const LOG_LINES_SHOWN = 5;
 const LOG_LINE_LENGTH_MAX = 300;
 const USERS_SHOWN = 20;
 
-/** A message of the managers, with its `commands` set as code. @param {{text: string}} props */
-export const Message = ({ text }) =>
+/** A message of the managers, with its `commands` set as code. @param {{text?: string}} props */
+export const Message = ({ text = "" }) =>
   text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
 
 /** The sentence with which a page begins. @param {{health: import("../health.js").Health, children: any}} props */
@@ -60,13 +60,27 @@ const Problem = ({ subjectId, taskId, text, isWarning, showsLog }) => html`
   </li>
 `;
 
+/** Return the last lines of a task's log as plain text. Without a task, there are none. */
+export function useLastLines(taskId, tail) {
+  const [lines, setLines] = useState(/** @type {[string, number, string][]} */ ([]));
+  const [texts, setTexts] = useState(/** @type {string[]} */ ([]));
+  const request = taskId ? { references: [taskId], options: { tail, stdout: true, stderr: true } } : null;
+  const append = (answer) => setLines((old) => [...old, ...(answer.lines ?? [])].slice(-tail));
+  useStream("ServiceLogs", request, append, () => setLines([]));
+  useEffect(() => {
+    let isWanted = true;
+    const shorten = (pieces) => textOf(pieces).trimEnd().slice(0, LOG_LINE_LENGTH_MAX);
+    Promise.all(lines.map(([, , text]) => interpretCodes(text))).then(
+      (all) => isWanted && setTexts(all.map(shorten)),
+    );
+    return () => void (isWanted = false);
+  }, [lines]);
+  return taskId ? texts : [];
+}
+
 /** The end of a task's log, if the task has one. @param {{taskId: string}} props */
 export function LastLines({ taskId }) {
-  const [lines, setLines] = useState(/** @type {[string, number, string][]} */ ([]));
-  const request = { references: [taskId], options: { tail: LOG_LINES_SHOWN, stdout: true, stderr: true } };
-  const append = (answer) => setLines((old) => [...old, ...answer.lines].slice(-LOG_LINES_SHOWN));
-  useStream("ServiceLogs", request, append, () => setLines([]));
-  const texts = lines.map(([, , text]) => removeColours(text).trimEnd().slice(0, LOG_LINE_LENGTH_MAX));
+  const texts = useLastLines(taskId, LOG_LINES_SHOWN);
   return (
     texts.length > 0 &&
     html`<pre class="last-lines" aria-label="The last lines of its log">${texts.join("\n")}</pre>`

@@ -12,6 +12,7 @@ import {
   isFailing,
   isRunning,
   nameOfNode,
+  tasksOfNode,
   tasksOfService,
 } from "../store.js";
 import { Message, ServiceLink, Summary } from "./basics.js";
@@ -74,18 +75,48 @@ function explainNoFindings() {
   return HARMLESS;
 }
 
-/** A button that drills the loss of one node, and the result. */
+/** A button that drills the loss of one node, and the result. A change of the cluster clears it. */
 export function NodeDrill({ node }) {
-  const [runs, setRuns] = useState(0);
+  const [run, setRun] = useState({ number: 0, state: "" });
   const [loss, setLoss] = useState(/** @type {any} */ (null));
-  const error = useStream("Drill", runs ? { node: node.id } : null, setLoss, () => setLoss(null), runs);
+  const state = describeState(node.id);
+  const isCurrent = run.state === state;
+  // The result must not come back if the cluster only looks the same again.
+  if (run.state && !isCurrent) setRun({ ...run, state: "" });
+  const request = isCurrent ? { node: node.id } : null;
+  const error = useStream("Drill", request, setLoss, () => setLoss(null), run.number);
+  const start = () => (setLoss(null), setRun({ number: run.number + 1, state }));
+  let remark = "It changes nothing.";
+  if (run.number && !isCurrent) remark = "The cluster has changed since the drill. Run it again.";
+  else if (isCurrent && !loss) remark = error || "Drilling…";
   return html`
     <section>
       <h2>If this node is lost</h2>
-      <p><button onClick=${() => setRuns(runs + 1)}>Run the drill</button> <span class="quiet">${error || "It changes nothing."}</span></p>
-      ${loss && (loss.findings.length ? html`<${Loss} ...${judgeLoss(loss)} isOpen />` : html`<${Summary} health=${HARMLESS} />`)}
+      <p><button onClick=${start}>Run the drill</button> <span class="quiet"><${Message} text=${remark} /></span></p>
+      ${isCurrent && loss && (loss.findings.length ? html`<${Loss} ...${judgeLoss(loss)} isOpen />` : html`<${Summary} health=${HARMLESS} />`)}
     </section>
   `;
+}
+
+/** Return a text that changes whenever the drill of this node may have another result. */
+function describeState(nodeId) {
+  // A job's tasks come and go, and no drill counts them.
+  const lasting = tasksOfNode(nodeId).filter((task) => !cluster.services.get(task.serviceId)?.job);
+  return JSON.stringify([
+    cluster.problem,
+    cluster.report?.managers.map((one) => [one.id, one.isVoter, one.isReachable]).sort(),
+    [...cluster.nodes.values()].map((one) => [
+      one.id,
+      one.role,
+      one.state,
+      one.availability,
+      one.labels,
+      one.conditionKinds,
+    ]),
+    [...cluster.services.values()].map((one) => [one.id, one.revision]),
+    lasting.map((task) => [task.serviceId, task.slot]).sort(),
+    cluster.problems?.map((one) => one.id).sort(),
+  ]);
 }
 
 /**

@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { ago, listWords } from "../format.js";
 import { html, useAnswer } from "../hooks.js";
 import { canChange, cluster, isOwn, isRunning, nameOfTask } from "../store.js";
-import { Dialog, NodeLink, TaskState } from "./basics.js";
+import { Dialog, Message, NodeLink, TaskState } from "./basics.js";
 import { Table } from "./table.js";
 
 /** @typedef {import("../store.js").Task} Task */
@@ -75,9 +75,9 @@ function Explanation({ task, onClose }) {
   return html`
     <${Dialog} title="Placement of ${nameOfTask(task)}" onClose=${onClose}>
       ${!answer && html`<p class="quiet">${exists ? "Asking the managers…" : "This task no longer exists."}</p>`}
-      ${placed.map((one) => html`<p>It is on ${one.hostname}. ${one.reason}</p><${Refusals} refusals=${one.refusals} />`)}
-      ${waiting.map((group) => html`<p>No node can run it. ${group.advice}</p><${Refusals} refusals=${group.refusals} />`)}
-      ${failing.map((slot) => html`<p>This replica has failed. ${slot.outlook}</p>`)}
+      ${placed.map((one) => html`<p>It is on ${one.hostname}. <${Message} text=${one.reason} /></p><${Refusals} refusals=${one.refusals} />`)}
+      ${waiting.map((group) => html`<p>No node can run it. <${Message} text=${group.advice} /></p><${Refusals} refusals=${group.refusals} />`)}
+      ${failing.map((slot) => html`<p>This replica has failed. <${Message} text=${slot.outlook} /></p>`)}
       ${answer && !placed.length && !waiting.length && html`<p>This task has ended.</p>`}
       <div class="buttons"><button onClick=${onClose}>Close</button></div>
     <//>
@@ -94,6 +94,6 @@ export function Refusals({ refusals }) {
     );
   return (
     refusals.length > 0 &&
-    html`<ul>${groups.map(([reason, group]) => html`<li>${listNames(group)}: ${reason}</li>`)}</ul>`
+    html`<ul>${groups.map(([reason, group]) => html`<li>${listNames(group)}: <${Message} text=${reason} /></li>`)}</ul>`
   );
 }

@@ -3,14 +3,15 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { bytes, compareText, cores, matches } from "../format.js";
 import { html } from "../hooks.js";
-import { Filter, Loading, Notices } from "./basics.js";
+import { Filter, Loading, Message, Notices } from "./basics.js";
 import { MEASURED_MAX, useUsage } from "./usage.js";
 
 const ROWS_PER_PAGE = 50;
 const STEP_BY_KEY = { ArrowDown: 1, ArrowUp: -1, PageDown: 10, PageUp: -10, End: Infinity, Home: -Infinity };
 
 /**
- * A column is sorted and filtered by `value`, and shown by `cell`. It needs only one of them.
+ * A column is sorted by `value`, and shown by `cell`. It needs only one of them. The filter looks at
+ * both, if they are text.
  * @typedef {import("./usage.js").Usage} Usage
  * @typedef {{title: string, width?: string, isUsage?: boolean, value?(row: any, usage?: Usage): string | number,
  *   cell?(row: any, usage?: Usage): any}} Column
@@ -21,7 +22,9 @@ const STEP_BY_KEY = { ArrowDown: 1, ArrowUp: -1, PageDown: 10, PageUp: -10, End:
 export function TablePage({ label, columns, rows, notices = [], children, ...others }) {
   const [filter, setFilter] = useState("");
   const textOf = (row) =>
-    columns.map(({ value }) => value?.(row)).filter((value) => typeof value === "string");
+    columns
+      .flatMap(({ value, cell }) => [value?.(row), cell?.(row)])
+      .filter((text) => typeof text === "string");
   const found = filter ? rows?.filter((row) => matches(textOf(row).join(" "), filter)) : rows;
   return html`
     <div class="heading">
@@ -81,7 +84,7 @@ export function Table({ label, columns, rows, empty, usageOf }) {
           ${pageOf(isShort ? usage : undefined).map(
             (row, number) => html`
             <tr key=${row.id} data-index=${first + number} aria-rowindex=${first + number + 2}>
-              ${columns.map(({ title, value, cell = value }) => html`<td data-title=${title}>${cell?.(row, usage.get(row.id))}</td>`)}
+              ${columns.map(({ title, value, cell = value }) => html`<td data-title=${title}>${showCell(cell?.(row, usage.get(row.id)))}</td>`)}
             </tr>`,
           )}
         </tbody>
@@ -90,6 +93,10 @@ export function Table({ label, columns, rows, empty, usageOf }) {
     </div>
   `;
 }
+
+/** A plain text may be one of the managers' messages. */
+const showCell = (content) =>
+  typeof content === "string" && content.includes("`") ? html`<${Message} text=${content} />` : content;
 
 const Pages = ({ first, total, onTurn }) => html`
   <div class="pages">

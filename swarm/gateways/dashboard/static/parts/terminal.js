@@ -4,6 +4,7 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { html } from "../hooks.js";
 import { open } from "../socket.js";
 import { nameOfNode, nameOfTask } from "../store.js";
+import { Message } from "./basics.js";
 
 const SHELL = ["sh", "-c", "command -v bash >/dev/null && exec bash; exec sh"];
 // Pasted text is sent in pieces of this many bytes, because messages have a size limit.
@@ -23,7 +24,7 @@ export function Terminal({ task, onClose }) {
     <link rel="stylesheet" href="/static/vendor/xterm.css" />
     <div class="heading">
       <h2>Terminal in ${nameOfTask(task)} on ${nameOfNode(task.nodeId)}</h2>
-      <span class="quiet" role="status">${ending || "Press Ctrl-] to move the focus out."}</span>
+      <span class="quiet" role="status"><${Message} text=${ending || "Press Ctrl-] to move the focus out."} /></span>
       <button ref=${closeButton} onClick=${onClose}>Close the terminal</button>
     </div>
     <div class="terminal-frame"><div ref=${screen}></div></div>

@@ -3,6 +3,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { bytes, cores, timeOfDay } from "../format.js";
 import { html, usePolled } from "../hooks.js";
+import { Message } from "./basics.js";
 
 // One call can measure this many nodes or services.
 export const MEASURED_MAX = 100;
@@ -66,7 +67,7 @@ export function UsageCharts({ node, services = [] }) {
             capacity=${usage?.[`${resource.key}Max`]} suffix=${!node && resource.key === "disk" ? " in volumes" : ""} />`,
         )}
       </div>
-      ${note && html`<p class="usage-note">${note}</p>`}
+      ${note && html`<p class="usage-note"><${Message} text=${note} /></p>`}
     </div>
   `;
 }
