@@ -5,7 +5,7 @@ import { ago, count, listWords, sentence } from "../format.js";
 import { healthOfService } from "../health.js";
 import { html, POLL_MS, useAnswer } from "../hooks.js";
 import { canChange, canChangeStack } from "../store.js";
-import { Badge, Differences, DigestsChoice, Loading } from "./basics.js";
+import { Badge, Differences, DigestsChoice, Loading, Message } from "./basics.js";
 import { ChangeButton } from "./plan.js";
 
 // A rollback seldom goes further back.
@@ -100,7 +100,7 @@ function History({ title, entries }) {
             <span class="role">${role && html`<strong>${role}</strong>`} ${button}</span>
           </div>
           ${commit && html`<p><code>${commit}</code></p>`}
-          ${reason && html`<p>Reason: ${sentence(reason)}</p>`}
+          ${reason && html`<p>Reason: <${Message} text=${sentence(reason)} /></p>`}
           <details hidden=${!gist}>
             <summary>${gist}</summary>
             ${changes.map(({ name, action, differences }) =>

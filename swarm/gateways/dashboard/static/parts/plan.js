@@ -94,7 +94,7 @@ function Plan({ plan }) {
       (group) => html`
       <div class="notice bad">
         ${group.Tasks ? `No node can run ${count(group.Tasks, "task")} of ${group.Service}.` : `${group.Service} has no task on these nodes.`}
-        <ul>${group.Refused.slice(0, TASKS_SHOWN).map(({ Node, Reason }) => html`<li>${Node}: ${Reason}</li>`)}</ul>
+        <ul>${group.Refused.slice(0, TASKS_SHOWN).map(({ Node, Reason }) => html`<li>${Node}: <${Message} text=${Reason} /></li>`)}</ul>
       </div>`,
     )}
   `;
