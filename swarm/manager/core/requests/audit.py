@@ -77,7 +77,7 @@ def _list_work(changes: Sequence[RowChange]) -> Iterator[tuple[Work, str]]:
         match change:
             case None, api.Transfer() as transfer:
                 yield Work.TRANSFER, transfer.id
-            case _, api.Release() as release if _is_stack_rollback(change):
+            case None, api.Release() as release if release.rollback_to:
                 yield Work.STACK_ROLLBACK, release.id
             case api.Node() as old, api.Node() as new if begins_drain(old.spec, new.spec):
                 yield Work.DRAIN, new.id
