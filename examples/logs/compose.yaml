@@ -1,5 +1,5 @@
 # Sends every line of the cluster to a store that takes JSON lines over HTTP.
-# See docs/how-to/logs.md.
+# See docs/how-to/debug-a-service.md.
 services:
   collector:
     build: .

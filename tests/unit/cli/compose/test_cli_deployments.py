@@ -118,7 +118,7 @@ def managers(tmp_path, monkeypatch, manager_class, cluster, swarmctl, request) -
 
 @pytest.mark.parametrize("file", COMPOSE_FILES)
 def test_both_commands_send_the_same_request(managers, monkeypatch, file):
-    for name in ("NODE", "STACK", "FILE_SERVER", "DOMAIN"):
+    for name in ("NODE", "STACK", "FILE_SERVER", "DOMAIN", "LOG_URL"):
         monkeypatch.setenv(name, "x")
     monkeypatch.setattr(DeploymentDisplay, "wait", lambda *_, **__: None)
     managers.run("stack", "deploy", "-c", str(ROOT / file), "app")

@@ -1,12 +1,11 @@
 """Tests for the two steps of a rotation, and for the removal of a stolen node."""
 
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
 from swarm import api
-from swarm.manager.api.services.tasks import TaskMethods
+from swarm.manager.api.services.logs import _describe_unreached
 from swarm.manager.core.alerts.problems import problems_of_cluster
 from swarm.manager.core.cluster import ca_rotation
 from swarm.manager.core.controlapi import objects
@@ -268,8 +267,6 @@ def test_stolen_worker_knew_only_its_tasks(world: RotationStore) -> None:
 def test_logs_say_once_that_nodes_were_removed(world: RotationStore) -> None:
     world.steal("w1")
     world.steal("w2")
-    status = api.TaskStatus(state=api.TASK_STATE_RUNNING)
-    tasks = [api.Task(node_id=name, status=status) for name in ("w1", "w2")]
-    assert TaskMethods._missing_logs(Mock(store=world), tasks, ()) == [
+    assert _describe_unreached(world, ("w1", "w2")) == [
         "The logs of some tasks are missing, because their node was removed."
     ]
