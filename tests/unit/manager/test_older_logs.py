@@ -76,7 +76,7 @@ def site(monkeypatch):
         site.lines = [line for answer in answers for line in answer.lines]
         return [(line.data, answer.is_unsorted) for answer in answers for line in answer.lines]
 
-    site.read = read
+    site.read, site.selection = read, selection
     return site
 
 
@@ -141,3 +141,9 @@ async def test_search_is_refused_if_it_could_give_a_wrong_result(site):
         await site.read(grep="a")
     assert await site.read() == [(b"new", False)]
     assert not site.asked
+
+
+async def test_known_tasks_are_read_before_they_leave_the_store(site):
+    site.selection.tasks = lambda: [KNOWN, api.Task(id="ended", service_id="s1", node_id="n1")]
+    site.answers["n2"] = [older_batch(b"old")]
+    assert await site.read() == [(b"new", True), (b"old", True)]

@@ -72,9 +72,11 @@ class LogMethods(ControlRequests):
         older = OlderLogs(self.agents, self.store, service_ids, tasks, options)
         service_by_task, found = {task.id: task.service_id for task in tasks}, Counter[str]()
         readers = [] if is_one_read else [self.logs.read_logs(tasks, options)]
-        # Older lines fill up a tail. Without a tail they come first, so that we know in time
-        # whether the log of a single task needs sorting.
-        readers.insert(len(readers) if options.tail > 0 else 0, older.read(found))
+        # Older lines come last, because they fill up a tail, and because ended tasks may leave the
+        # store meanwhile. For a single task they come first, so that we know in time if it needs
+        # sorting.
+        is_older_last = options.tail > 0 or len(tasks) > 1
+        readers.insert(len(readers) if is_older_last else 0, older.read(found))
         is_mixed = len(tasks) > 1 or (options.tail > 0 and older.may_exist)
         for batches in readers:
             async with aclosing(batches):
