@@ -12,6 +12,7 @@ from typing import BinaryIO
 
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.worker.runtime.driver import LogLine, LogQuery
+from swarm.worker.runtime.line_joiner import LineJoiner
 from swarm.worker.runtime.log_files import segments
 from swarm.worker.runtime.log_files.search import Search
 from swarm.worker.runtime.monitor.log import DISORDER_NS, list_segments
@@ -80,10 +81,10 @@ class LogReader:
     def count_tail(self) -> int:
         """Return the number of lines that the query selects. Use it only with `tail`."""
         try:
-            count = 0
+            count, joiner = 0, LineJoiner()
             while not self.is_done:
-                count += len(self.read() or ())
-            return count
+                count += sum(len(joiner.add(piece)) for piece in self.read() or ())
+            return count + len(joiner.flush())
         finally:
             self.close()
 
@@ -127,17 +128,19 @@ class LogReader:
         wanted, since_ns = self.query.tail, self.query.since_ns - DISORDER_NS
         is_newest = True
         for number, file, size in self._iter_newest_first():
-            offset = None
+            offset, end = None, size
+            if wanted and self.query.until_ns:
+                end = min(size, segments.offset_after_time(file, self.query.until_ns))
             if self.query.since_ns and (segments.time_at(file, 0) or since_ns) < since_ns:
                 offset = segments.offset_of_time(file, since_ns)
             if wanted == 0:
                 offset = size
             elif wanted is not None and self._search:
-                wanted -= self._count_matches(number, file, offset or 0, size)
+                wanted -= self._count_matches(number, file, offset or 0, end)
                 if wanted <= 0:
                     offset, self._surplus = offset or 0, -wanted
             elif wanted is not None:
-                start, found = segments.offset_of_last(file, wanted, size, is_newest=is_newest)
+                start, found = segments.offset_of_last(file, wanted, end, is_newest=is_newest)
                 wanted -= found
                 if not wanted:
                     offset = max(start, offset or 0)
@@ -146,7 +149,7 @@ class LogReader:
                 return
             if wanted is None and not self.query.since_ns:
                 return
-            is_newest = is_newest and not size
+            is_newest = is_newest and not end
 
     def _count_matches(self, number: int, file: BinaryIO, start: int, end: int) -> int:
         search = self._new_search()
@@ -158,7 +161,8 @@ class LogReader:
         file.seek(start)
         found = sum(count(search.find_lines(block)) for block in segments.iter_blocks(file, end))
         found += count(search.flush())
-        if not found and number != self._end[0]:  # The newest segment may still grow.
+        # The newest segment may still grow, and a read must see a line after the period to end.
+        if not found and number != self._end[0] and end == os.fstat(file.fileno()).st_size:
             self._unmatched.add(number)
         return found
 

@@ -64,6 +64,16 @@ def offset_of_time(file: BinaryIO, time_ns: int) -> int:
     return low + len(file.readline()) if low else 0
 
 
+def offset_after_time(file: BinaryIO, time_ns: int) -> int:
+    """Return the offset of the first record that is newer, or the size of the file."""
+    offset = file.seek(offset_of_time(file, time_ns))
+    for record in file:
+        if (line := parse_record(record)) and line.timestamp_ns > time_ns:
+            break
+        offset += len(record)
+    return offset
+
+
 def offset_of_last(file: BinaryIO, wanted: int, end: int, *, is_newest: bool) -> tuple[int, int]:
     """Return the offset of the last `wanted` lines before `end`, and how many there are."""
     found, position = 0, end
@@ -80,7 +90,9 @@ def offset_of_last(file: BinaryIO, wanted: int, end: int, *, is_newest: bool) ->
                 break
             start = newline + 1
             is_last = is_newest and position + cursor == end  # It may be an unfinished line.
-            if is_last or block[start:cursor].split(b" ", 3)[2:3] == [b"F"]:
+            flag = block[start:cursor].split(b" ", 3)[2:3]
+            is_torn = block[cursor - 1 : cursor] != b"\n"
+            if not is_torn and (flag == [b"F"] or (is_last and flag == [b"P"])):
                 if found == wanted:
                     return position + cursor, found
                 found += 1

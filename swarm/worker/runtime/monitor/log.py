@@ -137,18 +137,24 @@ class Log:
 
     def _start_segment(self) -> None:
         """Create the new segment first, so that a full disk leaves the others unchanged."""
+        numbers = self._create_segment()
+        for old in numbers[: max(0, len(numbers) + 1 - self._count_kept(len(numbers)))]:
+            with suppress(FileNotFoundError):  # The agent deletes segments too.
+                os.unlink(f"{self._folder}/{old}")  # noqa: PTH108
+
+    def _create_segment(self) -> list[int]:
+        """Open the next segment, and return the numbers of those that it may push out."""
         if self._descriptor is not None and not self._size and self._is_after_gap:
-            return  # While the disk stays full, one empty segment is enough.
+            return []  # While the disk stays full, one empty segment is enough.
         os.makedirs(self._folder, 0o700, exist_ok=True)  # noqa: PTH103 - pathlib is slow
         numbers = list_segments(self._folder)
         number = (numbers[-1] + 1 if numbers else 0) + self._has_gap
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
         fresh = os.open(f"{self._folder}/{number}", flags, 0o600)
-        self.close()
+        if self._descriptor is not None:
+            os.close(self._descriptor)
         self._descriptor, self._size, self._is_after_gap = fresh, 0, self._has_gap
-        for old in numbers[: max(0, len(numbers) + 1 - self._count_kept(len(numbers)))]:
-            with suppress(FileNotFoundError):  # The agent deletes segments too.
-                os.unlink(f"{self._folder}/{old}")  # noqa: PTH108
+        return numbers
 
     def _count_kept(self, count: int) -> int:
         """Return how many segments may stay, now that `count` have got one more."""
@@ -158,6 +164,11 @@ class Log:
         return min(kept, self._segments_max or kept)
 
     def close(self) -> None:
+        """Close the log. If its last lines are missing, an empty segment tells readers so."""
+        if self._has_gap:
+            with suppress(OSError):
+                self._create_segment()
+                self._has_gap = False
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None

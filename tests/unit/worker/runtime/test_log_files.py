@@ -271,3 +271,29 @@ def test_log_shrinks_by_itself_on_a_full_disk(tmp_path, monkeypatch):
     write_numbers(log, range(30, 60))
     log.close()
     assert numbers(read_all(tmp_path, LogQuery())[0]) == list(range(52, 60))
+
+
+@pytest.mark.parametrize("junk", [b"\0" * 4096, b"9 o F torn"], ids=["zeros", "torn"])
+async def test_torn_end_does_not_count_for_a_tail(tmp_path, junk):
+    (tmp_path / "0").write_bytes(b"1 o F line 1\n2 o F line 2\n" + junk)
+    assert numbers(await read(tmp_path, 1)) == [2]
+
+
+@pytest.mark.parametrize("bytes_max", [100, 10**6])
+async def test_tail_counts_back_from_the_end_of_the_period(tmp_path, bytes_max):
+    log = Log(str(tmp_path), bytes_max, None)
+    write_numbers(log, range(1000))
+    log.close()
+    assert numbers(await read(tmp_path, 10, until_ns=500)) == list(range(491, 501))
+
+
+def test_last_lines_lost_on_a_full_disk_are_reported(tmp_path, monkeypatch):
+    log = Log(str(tmp_path), 1000, 1)
+    write_numbers(log, range(3))
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "write", lambda *_: 0)
+        write_numbers(log, range(3, 4))
+    log.close()
+    lines, missing_until_ns = read_all(tmp_path, LogQuery())
+    assert numbers(lines) == [0, 1, 2]
+    assert missing_until_ns
