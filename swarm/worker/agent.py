@@ -451,9 +451,10 @@ class Agent:
             await self._logs.finish_log(task_id)
             with CONTAINER_ACTIONS["delete"].measure():
                 await self._runtime.remove(task_id)
-            self._logs.release_log(task_id)
             if self._files is not None:
                 await self._files.remove(task_id)
+            # A reader would open the log again if anything were awaited between this and Removed.
+            self._logs.release_log(task_id)
         except Exception as error:
             self.deliver(events.RemoveFailed(task_id, error_text(error)))
         else:

@@ -26,6 +26,8 @@ log = logging.getLogger(__name__)
 _PASS_INTERVAL_S = 10.0
 # Unless the budget is exceeded or a task has gone, the logs are examined only this often.
 _EXAMINE_INTERVAL_S = 600.0
+# A reader or a task's removal waits this long for the newest lines. Copying 30 MB takes far less.
+_CATCH_UP_TIMEOUT_S = 60.0
 
 FindRemoved = Callable[[Sequence[str]], Awaitable[Collection[str]]]
 
@@ -112,15 +114,28 @@ class LogArchive:
     async def finish_log(self, task_id: str) -> None:
         """Save a task's last lines. Call this before its container is removed."""
         self._watch_if_started(task_id)
-        await cancel_and_wait(self._copying_by_task.pop(task_id, None))
-        if copier := self._copier_by_task.get(task_id):
+        if (copier := self._copier_by_task.get(task_id)) is None:
+            return
+        earlier = self._copying_by_task.get(task_id)
+
+        async def copy_rest() -> None:
+            await cancel_and_wait(earlier)
             with suppress(RuntimeFailed, RuntimeRefused):  # It may never have started.
-                await copier.catch_up(has_ended=True)
-            copier.close()
+                await _catch_up_in_time(copier, has_ended=True)
+
+        # Followers continue until this copy has ended.
+        copying = self._copying_by_task[task_id] = self._background.spawn(copy_rest())
+        await copying
 
     def release_log(self, task_id: str) -> None:
         """Record that a task's container is gone."""
-        self._copier_by_task.pop(task_id, None)
+        if copying := self._copying_by_task.pop(task_id, None):
+            copying.cancel()
+        if copier := self._copier_by_task.pop(task_id, None):
+            machine = self._machine_by_id.get(task_id)
+            if machine is not None and machine.has_output:
+                copier.abandon()
+            copier.close()
         if task_id in self._present_ids:
             self._present_ids.remove(task_id)
             self._log_by_task[task_id].segments = self._folder.list_segments(task_id)
@@ -136,15 +151,16 @@ class LogArchive:
         raise its error after the block.
         """
         self._watch_if_started(task_id)
-        if task_id not in self._machine_by_id:
+        if task_id not in self._log_by_task:
             await asyncio.wait([self._loading])
-            if task_id not in self._log_by_task:
-                raise RuntimeFailed("It is no longer on this node.")
-        copier, copying = self._copier_by_task.get(task_id), self._copying_by_task.get(task_id)
+        if task_id not in self._log_by_task and task_id not in self._machine_by_id:
+            raise RuntimeFailed("It is no longer on this node.")
+        copier = self._copier_by_task.get(task_id)
 
         def has_ended() -> bool:
             if task_id in self._present_ids:
                 self._adopt_log(task_id, self.folder_of(task_id))
+            copying = self._copying_by_task.get(task_id)
             return not self._may_run(task_id) and (copying is None or copying.done())
 
         if copier is None:
@@ -155,7 +171,7 @@ class LogArchive:
         try:
             failure = None
             try:
-                await copier.catch_up(has_ended=not self._may_run(task_id))
+                await _catch_up_in_time(copier, has_ended=not self._may_run(task_id))
             except (RuntimeFailed, RuntimeRefused) as error:
                 failure = error
             yield self.folder_of(task_id), has_ended
@@ -176,6 +192,14 @@ class LogArchive:
     def deleted_until_ns(self, service_id: str) -> int:
         """Return the time of the last line in the service's deleted logs, or 0 if there is none."""
         return self._deleted_ns_by_service.get(service_id, 0)
+
+    def expired_until_ns(self, task_id: str) -> int:
+        """Return a time after a known task's last line if its whole log was deleted, or else 0."""
+        machine = self._machine_by_id.get(task_id)
+        if machine is None or machine.may_run or task_id in self._log_by_task:
+            return 0
+        until_ns = self.deleted_until_ns(machine.task.service_id)
+        return until_ns if until_ns > machine.task.meta.created_at_ns else 0
 
     async def run(self, find_removed: FindRemoved, report: Callable[[], None]) -> None:
         """Delete old logs until cancelled. `report` is called when `service_ids` has changed."""
@@ -271,3 +295,11 @@ class LogArchive:
     def _watch_if_started(self, task_id: str) -> None:
         if (machine := self._machine_by_id.get(task_id)) and machine.has_output:
             self.watch_log(task_id)
+
+
+async def _catch_up_in_time(copier: LogCopier, *, has_ended: bool) -> None:
+    try:
+        async with asyncio.timeout(_CATCH_UP_TIMEOUT_S):
+            await copier.catch_up(has_ended=has_ended)
+    except TimeoutError:
+        raise RuntimeFailed("The runtime didn't send the newest lines in time.") from None

@@ -38,6 +38,8 @@ class LogFolder:
             if path.suffix == _DELETED:
                 deleted_ns_by_service[path.stem] = path.stat().st_mtime_ns
                 continue
+            if not path.is_dir():
+                continue
             # After a power failure, a log may have no owner. It then expires unread.
             owner = next((name for name in path.glob("of.*.*")), Path("of..0")).name
             _, service_id, slot = owner.split(".")

@@ -26,7 +26,10 @@ async def send_task_log(
     """Send one task's lines. With `follow`, continue until the task has ended."""
     try:
         async with archive.use_log(task_id, follow=query.follow) as (folder, has_ended):
-            await _send_from(LogReader(folder, query), has_ended, node_id, task_id, send)
+            reader = LogReader(folder, query)
+            if query.tail != 0 and (until_ns := archive.expired_until_ns(task_id)) > query.since_ns:
+                reader.missing_until_ns = until_ns
+            await _send_from(reader, has_ended, node_id, task_id, send)
     except (RuntimeFailed, RuntimeRefused, OSError) as error:
         raise ExceptionGroup("the log can't be read", [error]) from None
 

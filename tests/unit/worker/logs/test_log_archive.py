@@ -124,3 +124,27 @@ async def test_task_fails_to_start_if_its_log_cannot_be_created(site):
     site.folder.write_text("")
     with pytest.raises(RuntimeFailed, match="cannot create the task's log"):
         site.add_task("t1")
+
+
+async def test_expired_log_of_a_listed_task_is_reported(site):
+    expired_ns = await run_task(site, "t1", b"old", age_ns=LOG_AGE_NS + 10**9, stays=True)
+    site.machines["t1"].may_run = site.machines["t1"].has_output = False
+    site.archive.release_log("t1")
+    await clean_up(site)
+    assert (await site.read_task("t1"), site.missing_until_ns) == ([], expired_ns)
+    await site.read_task("t1", since_ns=expired_ns + 1)
+    assert not site.missing_until_ns
+
+
+async def test_stray_file_hides_no_log(site):
+    await run_task(site, "t1", b"kept")
+    (site.folder / "notes.txt").write_text("")
+    await site.restart()
+    assert await site.read_older() == [b"kept"]
+
+
+async def test_line_in_pieces_counts_once_for_a_tail(site):
+    await run_task(site, "t1", b"a", age_ns=10**10)
+    (site.add_task("t2") / "0").write_bytes(b"1 o P b\n2 o F c\n")
+    await site.remove_task("t2")
+    assert await site.read_older(tail=2) == [b"a", b"bc"]

@@ -7,12 +7,14 @@ import random
 
 import pytest
 
+from swarm.worker.logs import archive
 from swarm.worker.runtime.driver import LogLine, RuntimeFailed
 from tests.support.agent.logs import ArchiveSite
 from tests.support.sweeps import sample
 from tests.support.waiting import WAIT_S
 
 SECOND = 10**9
+TORN = b"Docker ends a read at this record"
 
 
 class Engine:
@@ -21,7 +23,8 @@ class Engine:
     def __init__(self):
         self.pieces, self.kept, self.examined = [], 10**6, 0
         self.now_ns, self.is_down, self.has_ended = 100 * SECOND, False, False
-        self.changed = asyncio.Event()
+        self.changed, self.answers = asyncio.Event(), asyncio.Event()
+        self.answers.set()
 
     def write_log_to(self, *_):
         return False
@@ -35,11 +38,14 @@ class Engine:
 
     async def logs(self, _task_id, query):
         while True:
+            await self.answers.wait()
             if self.is_down:
                 raise RuntimeFailed("Docker doesn't answer")
             pieces = self.pieces[-query.tail :] if query.tail else self.pieces[:]
             self.examined += len(pieces)
             for piece in pieces:
+                if piece.data == TORN:
+                    return
                 if piece.timestamp_ns >= query.since_ns:
                     yield piece
             if not query.follow or self.has_ended:
@@ -132,3 +138,75 @@ async def test_declared_size_also_limits_the_copy(site):
         site.runtime.add(b"%d " % number + b"x" * 600 + b"\n")
         lines = await site.read_task("t2")
     assert [line.split()[0] for line in lines] == [b"18", b"19"]
+
+
+async def test_step_back_of_the_clock_changes_no_line(site):
+    engine = site.runtime
+    engine.add(b"1\n")
+    await site.read_task("t1")
+    engine.now_ns -= 60 * SECOND
+    engine.add(b"2\n")
+    assert await site.read_task("t1") == [b"1", b"2"]
+    engine.add(b"3\n")
+    assert await site.read_task("t1") == [b"1", b"2", b"3"]
+    assert not site.missing_until_ns
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_copy_continues_after_a_torn_record(site, has_ended):
+    for data in (b"1\n", TORN, b"2\n", b"3\n"):
+        site.runtime.add(data)
+    if has_ended:
+        await site.remove_task("t1")
+    await site.read_task("t1")
+    assert await site.read_task("t1") == [b"1", b"2", b"3"]
+    assert site.missing_until_ns
+
+
+async def test_follower_gets_last_lines_of_a_removed_task(site):
+    engine = site.runtime
+    engine.add(b"first\n")
+    await site.read_task("t1")
+    async with site.archive.use_log("t1", follow=True) as (_, has_ended):
+        engine.answers.clear()
+        engine.add(b"last\n")
+        removing = asyncio.create_task(site.remove_task("t1"))
+        for _ in range(20):
+            await asyncio.sleep(0)
+        has_ended_early = has_ended()
+        engine.answers.set()
+        await removing
+        assert (has_ended_early, has_ended()) == (False, True)
+
+
+async def test_hung_engine_blocks_no_reader_and_no_removal(site, monkeypatch):
+    site.runtime.add(b"kept\n")
+    await site.read_task("t1")
+    monkeypatch.setattr(archive, "_CATCH_UP_TIMEOUT_S", 0.01)
+    site.runtime.answers.clear()
+    async with asyncio.timeout(WAIT_S):
+        with pytest.raises(ExceptionGroup):
+            await site.read_task("t1")
+        assert site.lines == [b"kept"]
+        await site.remove_task("t1")
+
+
+async def test_failed_last_copy_is_reported(site):
+    site.runtime.add(b"kept\n")
+    await site.read_task("t1")
+    site.runtime.add(b"lost\n")
+    site.runtime.is_down = True
+    await site.remove_task("t1")
+    assert await site.read_older() == [b"kept"]
+    assert site.missing_until_ns
+
+
+async def test_search_gets_long_lines_whole_at_segment_ends(site):
+    for _ in range(14):
+        at_ns = site.runtime.add(b"x" * 16384)
+        for _ in range(54):
+            site.runtime.add(b"x" * 16384, at_ns=at_ns)
+        site.runtime.add(b"end\n", at_ns=at_ns)
+    for tail in range(1, 15):
+        lines = await site.read_task("t1", tail=tail, grep="end")
+        assert list(map(len, lines)) == [55 * 16384 + 3] * tail
