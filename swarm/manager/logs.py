@@ -20,7 +20,8 @@ from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.host.background import cancel_and_wait
 from swarm.manager.manager import AgentSession, Manager
-from swarm.model.containers.log_positions import LogPositions
+from swarm.manager.older_logs import MissedTasks
+from swarm.model.containers.log_positions import CLOCK_SKEW_NS, LogPositions
 from swarm.model.services.tasks import is_terminal
 
 # A slow client must not block the agent's connection. Once this many bytes of logs are buffered for
@@ -38,9 +39,6 @@ _QUEUE_MAX = 16
 _SOURCES_MAX = 100
 # When log streams are reopened, these thresholds group the tasks by the age of their last line.
 _SILENCES_S = (10, 600)
-# Without --follow, a resumed log stream stops at the time of the original request. This margin is
-# added to that time to allow for clock skew.
-_CLOCK_SKEW_NS = 10 * 10**9
 # When an agent or manager disconnects, log subscriptions are retried at this interval for a limited
 # time.
 _ROUND_S = 1.0
@@ -109,7 +107,7 @@ class _Reader:
                 since_ns = positions.start_request().get(task_id, start_ns)
                 rest = _without_tail(self.options, since_ns) if since_ns else copy(self.options)
                 if not rest.follow and not rest.until_ns:
-                    rest.until_ns = self.began_ns + _CLOCK_SKEW_NS
+                    rest.until_ns = self.began_ns + CLOCK_SKEW_NS  # It ends with the request.
                 self.subscribe(_Subscription(part.session, {task_id: positions}), rest)
 
 
@@ -231,6 +229,7 @@ class LogBroker:
         options: api.LogOptions,
         has_ended: Callable[[], bool],
         backlog: Backlog | None = None,
+        missed: MissedTasks | None = None,
     ) -> AsyncGenerator[api.LogBatch, None]:
         """Follow the tasks' logs until `has_ended` returns True and all lines are read.
 
@@ -262,6 +261,10 @@ class LogBroker:
                     if new := self._new_tasks(this, tasks_now):
                         sources = [source for source in sources if not source.done()]
                         sources += self._start_sources(new, _without_tail(options), queue)
+                    if missed is not None and queue.empty():
+                        async with aclosing(missed.read(options, this.tasks, positions)) as lost:
+                            async for batch in lost:
+                                yield batch
                     all_read = queue.empty() and all(source.done() for source in sources)
                     if all_read and time.monotonic() >= resubscribe_until and has_ended():
                         return

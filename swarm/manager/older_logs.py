@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import re
+import time
 from collections import Counter, defaultdict
-from collections.abc import AsyncGenerator, Collection, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Container, Iterable, Mapping
+from contextlib import aclosing
 
 import grpc.aio
 
@@ -16,7 +18,11 @@ from swarm.manager.agents import Agents
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_logged_service
 from swarm.model.cluster.features import KEPT_LOGS_LEVEL, level_of_cluster
+from swarm.model.containers.log_positions import CLOCK_SKEW_NS, LogPositions
+from swarm.model.messages import copy_with
 
+# A follower looks for new tasks every second, and hardly any task leaves the store this soon.
+_PAUSE_NS = 3 * 10**9
 _CONCURRENT_CALLS = 16
 _QUEUE_MAX = 16
 # A node that has just died must not hold up the other lines for long.
@@ -63,6 +69,9 @@ class OlderLogs:
     @property
     def may_exist(self) -> bool:
         return bool(self._request_by_node)
+
+    def is_known(self, task_id: str) -> bool:
+        return self._view.task(task_id) is not None
 
     async def read(self, found_by_service: Counter[str]) -> AsyncGenerator[api.LogBatch]:
         """Yield the lines. With `tail`, they only fill up what the known tasks have given."""
@@ -131,3 +140,36 @@ class OlderLogs:
                 line.MergeFrom(origin)
             batch.lines.extend(answer.batch.lines)
         return batch
+
+
+class MissedTasks:
+    """Finds the tasks that came and went while a follower wasn't reading.
+
+    `open_older` gets the options for their lines. The follower was up to date at `caught_up_ns`.
+    """
+
+    def __init__(
+        self, open_older: Callable[[api.LogOptions], OlderLogs], caught_up_ns: int
+    ) -> None:
+        self._open_older = open_older
+        self._caught_up_ns = caught_up_ns
+
+    async def read(
+        self, options: api.LogOptions, followed_ids: Container[str], positions: LogPositions
+    ) -> AsyncGenerator[api.LogBatch]:
+        """Yield their lines. Call this whenever the follower has got all other lines."""
+        behind_ns, self._caught_up_ns = self._caught_up_ns, time.time_ns()
+        if self._caught_up_ns - behind_ns < _PAUSE_NS:
+            return
+        since_ns = max(options.since_ns, behind_ns - CLOCK_SKEW_NS)
+        older = self._open_older(copy_with(options, follow=False, tail=-1, since_ns=since_ns))
+        async with aclosing(older.read(Counter())) as batches:
+            async for batch in batches:
+                # A task that is still in the store gets a subscription.
+                lines = [
+                    line
+                    for line in batch.lines
+                    if line.task_id not in followed_ids and not older.is_known(line.task_id)
+                ]
+                if (fresh := positions.ingest_reread(lines)) or batch.missing_until_ns:
+                    yield api.LogBatch(lines=fresh, missing_until_ns=batch.missing_until_ns)

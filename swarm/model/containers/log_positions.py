@@ -7,6 +7,8 @@ from collections.abc import Iterable, Mapping
 from swarm import api
 from swarm.model.limits import TIME_NS_MAX
 
+# A node's clock, which stamps the lines, may differ this much from a manager's.
+CLOCK_SKEW_NS = 10 * 10**9
 # A collector follows all tasks for months. Beyond this many, those with the oldest lines are
 # forgotten.
 _TASKS_MAX = 50_000
@@ -53,6 +55,18 @@ class LogPositions:
         if len(self._resume_ns_by_task) > _TASKS_MAX:
             self._forget_oldest()
         return fresh
+
+    def ingest_reread(self, lines: Iterable[api.LogLine]) -> list[api.LogLine]:
+        """Record and return the lines that are newer than their stream's last one."""
+        newest_ns = self._newest_ns_by_stream
+        return self.ingest_lines(
+            [
+                line
+                for line in lines
+                if line.timestamp_ns
+                > newest_ns.get((line.task_id, line.stream == api.LOG_STREAM_STDERR), -1)
+            ]
+        )
 
     def _forget_oldest(self) -> None:
         resume_ns = self._resume_ns_by_task

@@ -66,6 +66,10 @@ class LogArchive:
     def folder_of(self, task_id: str) -> Path:
         return self._folder.path / task_id
 
+    def is_present(self, task_id: str) -> bool:
+        """Return True if the task still has its container, so that its log may grow."""
+        return task_id in self._present_ids
+
     async def _load(self) -> None:
         logs, self._deleted_ns_by_service = await asyncio.to_thread(self._folder.load)
         for one in logs:

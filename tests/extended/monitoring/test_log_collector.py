@@ -32,6 +32,7 @@ server.socket = context.wrap_socket(server.socket, server_side=True)
 server.serve_forever()
 """
 START_STORE = "setsid $PYTHON /srv/store.py </dev/null >/dev/null 2>&1 & echo $! >/srv/pid"
+BRIEF = "--stop-signal KILL swarm/demo sh -c 'echo slot $S; sleep 999'"
 JOB = "swarmctl service create --mode replicated-job --name {name} swarm/demo sh -c '{script}'"
 
 
@@ -78,8 +79,13 @@ def test_lines_reach_the_store_also_after_its_outage(runtime: str, tmp_path: Pat
 
         # The store stays away for longer than a limited socket lets a connection be idle.
         store.shell("kill -9 $(cat /srv/pid)")
-        run(JOB.format(name="unheard", script="seq 20000; sleep 30"))
+        run(JOB.format(name="unheard", script="seq 200000; sleep 30"))
+        # This task starts and leaves the cluster while the collector reads nothing.
+        run(f"swarmctl service create -d --name brief --replicas 2 -e S={{{{.Task.Slot}}}} {BRIEF}")
+        until(lambda: "slot 2" in run("swarmctl service logs brief"), saying="the second replica")
+        run("swarmctl service scale brief=1")
         store.machine.shell(START_STORE)
-        numbers = [int(entry["message"]) for entry in wait_for("unheard", "20000")]
-        assert numbers == [*range(1, 20001)]
+        assert len(wait_for("brief", "slot 2")) == 2
+        numbers = [int(entry["message"]) for entry in wait_for("unheard", "200000")]
+        assert numbers == [*range(1, 200001)]
         assert len(wait_for("early", "before the collector")) == 1

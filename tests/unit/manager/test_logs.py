@@ -481,7 +481,7 @@ async def test_following_continues_after_the_marked_backlog(
     methods = log_methods.LogMethods(
         manager, cast("Any", None), broker, cast("Any", SimpleNamespace(addresses=dict))
     )
-    selection = SimpleNamespace(tasks=lambda: tasks, has_ended=lambda _: True, service_ids=())
+    selection = SimpleNamespace(tasks=lambda: tasks, has_ended=lambda _: True, list_services=tuple)
     store.cluster = lambda: None
     monkeypatch.setattr(methods, "read", AsyncMock())
     monkeypatch.setattr(log_methods, "select_tasks", lambda *_: selection)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import nullcontext
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -14,6 +16,7 @@ from swarm.manager import older_logs
 from swarm.manager.api.services import logs
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.cluster.features import FEATURE_LEVEL
+from swarm.model.containers.log_positions import LogPositions
 
 WEB = api.Service(id="s1", name="web")
 RUNNING = api.TaskStatus(state=api.TASK_STATE_RUNNING)
@@ -58,7 +61,7 @@ def site(monkeypatch):
         addresses=lambda ids: {key: key for key in ids if key in site.answers},
         borrow_channel=lambda _, node_id: nullcontext(node_id),
     )
-    selection = SimpleNamespace(tasks=lambda: [KNOWN], service_ids=["s1"])
+    selection = SimpleNamespace(tasks=lambda: [KNOWN], list_services=lambda: ["s1"])
     broker = SimpleNamespace(read_logs=read_logs)
     methods = logs.LogMethods(SimpleNamespace(store=store), None, broker, agents)
     monkeypatch.setattr(methods, "read", AsyncMock())
@@ -77,6 +80,7 @@ def site(monkeypatch):
         return [(line.data, answer.is_unsorted) for answer in answers for line in answer.lines]
 
     site.read, site.selection = read, selection
+    site.open_older = partial(methods._open_older, selection)
     return site
 
 
@@ -147,3 +151,26 @@ async def test_known_tasks_are_read_before_they_leave_the_store(site):
     site.selection.tasks = lambda: [KNOWN, api.Task(id="ended", service_id="s1", node_id="n1")]
     site.answers["n2"] = [older_batch(b"old")]
     assert await site.read() == [(b"new", True), (b"old", True)]
+
+
+async def test_follower_gets_the_tasks_that_came_and_went_in_a_pause(site, monkeypatch):
+    batches = [older_batch(b"seen", b"new", task_id=key) for key in ("gone", "followed")]
+    for batch in batches:
+        batch.batch.lines[1].timestamp_ns = 1
+    site.answers["n1"] = [*batches, older_batch(b"gets a subscription", task_id="known")]
+    positions, now_ns = LogPositions(), 10**18
+    positions.ingest_lines([api.LogLine(task_id="gone")])
+    monkeypatch.setattr(time, "time_ns", lambda: now_ns)
+    missed = older_logs.MissedTasks(site.open_older, now_ns)
+
+    async def read():
+        found = missed.read(api.LogOptions(follow=True), {"followed"}, positions)
+        return [(line.task_id, line.data) async for batch in found for line in batch.lines]
+
+    now_ns += 10**9
+    assert (await read(), site.asked) == ([], {})
+    now_ns += 600 * 10**9
+    assert await read() == [("gone", b"new")]
+    assert site.asked["n1"].options.since_ns == 10**18 - 9 * 10**9
+    now_ns += 600 * 10**9
+    assert await read() == []

@@ -1,5 +1,6 @@
 """The control API's method for the logs of services and tasks."""
 
+import time
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Iterable
 from contextlib import aclosing
@@ -14,7 +15,7 @@ from swarm.manager.api.services.selection import Everything, Selection, select_t
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.logs import Backlog, LogBroker
-from swarm.manager.older_logs import OlderLogs
+from swarm.manager.older_logs import MissedTasks, OlderLogs
 from swarm.model.cluster.features import KEPT_LOGS_LEVEL, advise_upgrade, level_of_cluster
 from swarm.model.limits import TIME_NS_MAX
 from swarm.model.messages import copy_with
@@ -44,6 +45,7 @@ class LogMethods(ControlRequests):
         is_simple = len(tasks) <= 1 and options.tail < 0 and not options.grep
         is_resumed = bool(request.resume_ns_by_task)
         is_one_read = options.follow and (is_simple or is_resumed or options.tail == 0)
+        began_ns = max(request.resume_ns_by_task.values(), default=time.time_ns())
         past = self._read_past(request, source, backlog, is_one_read=is_one_read)
         async with aclosing(past):
             async for answer in past:
@@ -51,7 +53,8 @@ class LogMethods(ControlRequests):
         if options.follow:
             has_ended = partial(source.has_ended, options)
             resumed = None if is_one_read and not is_resumed else backlog
-            batches = self.logs.follow_logs(source.tasks, options, has_ended, resumed)
+            missed = MissedTasks(partial(self._open_older, source), began_ns)
+            batches = self.logs.follow_logs(source.tasks, options, has_ended, resumed, missed)
             async with aclosing(batches):
                 async for batch in batches:
                     answer = _respond(batch)
@@ -68,7 +71,7 @@ class LogMethods(ControlRequests):
     ) -> AsyncGenerator[api.ServiceLogsResponse]:
         """Yield the past lines, and then a response that says which ones are missing."""
         tasks, options = backlog.tasks, copy_with(request.options, follow=False)
-        service_ids = () if request.without_older else source.service_ids
+        service_ids = () if request.without_older else source.list_services()
         older = OlderLogs(self.agents, self.store, service_ids, tasks, options)
         service_by_task, found = {task.id: task.service_id for task in tasks}, Counter[str]()
         readers = [] if is_one_read else [self.logs.read_logs(tasks, options)]
@@ -97,6 +100,9 @@ class LogMethods(ControlRequests):
         last.notices.extend(_describe_gap(backlog.missing_until_ns))
         if last.ByteSize():
             yield last
+
+    def _open_older(self, source: Selection, options: api.LogOptions) -> OlderLogs:
+        return OlderLogs(self.agents, self.store, source.list_services(), source.tasks(), options)
 
     def _nodes_up(self, tasks: Iterable[api.Task]) -> set[str]:
         return {task.node_id for task in tasks if self.manager.core.is_up(task.node_id)}

@@ -18,6 +18,9 @@ class Selection:
     service_ids: Collection[str]
     task_ids: Collection[str]
 
+    def list_services(self) -> Collection[str]:
+        return self.service_ids
+
     def tasks(self) -> list[api.Task]:
         """Return the tasks that can have logs or usage. Unscheduled and rejected tasks can't."""
         return [
@@ -54,7 +57,10 @@ class Everything(Selection):
     """Selects all services, also those that are created later. It never ends."""
 
     def __init__(self, view: View) -> None:
-        super().__init__(view, {service.id: None for service in view.services()}, ())
+        super().__init__(view, (), ())
+
+    def list_services(self) -> Collection[str]:
+        return {service.id for service in self.store.services()}
 
     def _find_tasks(self) -> Iterable[api.Task | None]:
         return self.store.tasks()

@@ -61,6 +61,7 @@ class LogReader:
         self._end = (-1, 0)
         # A search with `tail` has found no match in these segments.
         self._unmatched: set[int] = set()
+        self._is_past_period = False
         self._surplus = 0  # The number of first matches that are before the tail.
 
     def read(self, *, is_over: bool = True) -> list[LogLine] | None:
@@ -73,7 +74,7 @@ class LogReader:
                 return self._select(self._search.flush()) if is_over and self._search else None
             found = self._search.find_lines(block) if self._search else segments.parse_block(block)
             if self._search and self._is_after_period(segments.parse_record(block[:32])):
-                self.is_done = True
+                self._leave_period()
             if (lines := self._select(found)) or self.is_done:
                 return lines
         return []
@@ -85,6 +86,16 @@ class LogReader:
             while not self.is_done:
                 count += sum(len(joiner.add(piece)) for piece in self.read() or ())
             return count + len(joiner.flush())
+        finally:
+            self.close()
+
+    def finds_anything(self) -> bool:
+        """Return True if the query selects a line, or meets a gap."""
+        try:
+            while not self.is_done:
+                if self.read():
+                    return True
+            return bool(self.missing_until_ns)
         finally:
             self.close()
 
@@ -100,6 +111,11 @@ class LogReader:
     def _is_after_period(self, line: LogLine | None) -> bool:
         return line is not None and 0 < self.query.until_ns < line.timestamp_ns
 
+    def _leave_period(self) -> None:
+        """Skip the open segment's rest. If the clock has stepped back, a later one may count."""
+        self.is_done |= self.query.follow
+        self._is_past_period = True
+
     def _filter(self, lines: Iterable[LogLine]) -> list[LogLine]:
         since_ns, streams = self.query.since_ns, self.query.streams
         return [line for line in lines if line.timestamp_ns >= since_ns and line.stream in streams]
@@ -108,7 +124,8 @@ class LogReader:
         if self.query.until_ns:
             after = (index for index, line in enumerate(lines) if self._is_after_period(line))
             if (end := next(after, None)) is not None:
-                lines, self.is_done = lines[:end], True
+                lines = lines[:end]
+                self._leave_period()
         lines = self._filter(lines)
         skipped = min(self._surplus, len(lines))
         self._surplus -= skipped
@@ -185,11 +202,13 @@ class LogReader:
             if block := self._read_block():
                 break
             if not newer:
-                if last < self._end[0]:  # The rest was deleted before this reader reached it.
+                if (
+                    last < self._end[0] and not self._is_past_period
+                ):  # The rest was deleted before this reader reached it.
                     self.missing_until_ns = time.time_ns()
                 break
-            if self._open_segment(newer[0]) and newer[0] != last + 1:
-                self._note_gap()
+            if self._open_segment(newer[0]):
+                self._enter_segment(has_gap=newer[0] != last + 1)
         return block
 
     def _list_newer(self, last: int) -> list[int]:
@@ -200,14 +219,17 @@ class LogReader:
         return [number for number in newer if self.query.follow or number <= self._end[0]]
 
     def _read_block(self) -> bytes:
-        if self._file is None or self._number in self._unmatched:
+        if self._file is None or self._is_past_period or self._number in self._unmatched:
             return b""
         is_last = not self.query.follow and self._number == self._end[0]
         return segments.read_block(self._file, self._end[1] if is_last else None)
 
-    def _note_gap(self) -> None:
+    def _enter_segment(self, *, has_gap: bool) -> None:
         assert self._file is not None
-        until_ns = segments.time_at(self._file, 0) or os.fstat(self._file.fileno()).st_mtime_ns
+        if not (has_gap or self._is_past_period):
+            return
+        first_ns = segments.time_at(self._file, 0) or os.fstat(self._file.fileno()).st_mtime_ns
         self._file.seek(0)
-        if until_ns > self.query.since_ns:
-            self.missing_until_ns = until_ns
+        self._is_past_period &= first_ns > self.query.until_ns
+        if has_gap and not self._is_past_period and first_ns > self.query.since_ns:
+            self.missing_until_ns = first_ns

@@ -16,6 +16,7 @@ LONG_LINE_BYTES = 16 * 1024
 LONG_LINE_S = 1.0
 # Docker stamps stdout and stderr separately, so a record may be this much older than the last.
 DISORDER_NS = 10_000_000
+_STEP_NS = 10**9
 # The agent keeps all logs within their budget. If it isn't running and the disk has less than this
 # share or size free, a log shrinks to a few segments by itself.
 _FREE_SHARE_MIN, _FREE_BYTES_MIN = 0.1, 2 << 30
@@ -97,6 +98,11 @@ def list_segments(folder: str) -> list[int]:
         return []
 
 
+def _parse_time(record: bytes) -> int:
+    digits = record.partition(b" ")[0]
+    return int(digits) if digits.isdigit() else 0
+
+
 class Log:
     """Appends records to the newest segment, and starts the next when it has `bytes_max`.
 
@@ -110,6 +116,7 @@ class Log:
         self._descriptor: int | None = None
         self._size = 0
         self._is_in_line = False
+        self._newest_ns = 0
         # These are True if lines are missing before the next record, or before the open segment.
         self._has_gap = self._is_after_gap = False
 
@@ -119,8 +126,10 @@ class Log:
             return
         # A search needs all pieces of a line in one segment.
         room = self.bytes_max - self._size + (LINE_BYTES_MAX if self._is_in_line else 0)
+        # Readers expect a segment's times to be in order, also if the clock has stepped back.
+        is_due = len(records) > room or _parse_time(records[:32]) < self._newest_ns - _STEP_NS
         try:
-            if self._descriptor is None or self._has_gap or (self._size and len(records) > room):
+            if self._descriptor is None or self._has_gap or (self._size and is_due):
                 self._start_segment()
             assert self._descriptor is not None
             written = os.write(self._descriptor, records)
@@ -130,6 +139,7 @@ class Log:
         self._has_gap = written < len(records)
         last = records.rfind(b"\n", 0, -1) + 1
         self._is_in_line = records[last : last + 32].split(b" ")[2:3] == [b"P"]
+        self._newest_ns = _parse_time(records[last : last + 32])
 
     def note_gap(self) -> None:
         """Record that lines are missing before the next ones."""

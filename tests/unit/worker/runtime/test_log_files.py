@@ -297,3 +297,13 @@ def test_last_lines_lost_on_a_full_disk_are_reported(tmp_path, monkeypatch):
     lines, missing_until_ns = read_all(tmp_path, LogQuery())
     assert numbers(lines) == [0, 1, 2]
     assert missing_until_ns
+
+
+@pytest.mark.parametrize("grep", ["", "line"])
+def test_period_is_found_after_the_clock_has_stepped_back(tmp_path, grep):
+    log = Log(str(tmp_path), 2000, None)
+    for second in (*range(1000, 1300), *range(100, 400)):
+        log.append(b"%d o F line %d\n" % (second * 10**9, second))
+    log.close()
+    lines, missing_ns = read_all(tmp_path, LogQuery(until_ns=200 * 10**9, grep=grep))
+    assert (numbers(lines), missing_ns) == ([*range(100, 201)], 0)
