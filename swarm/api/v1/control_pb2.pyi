@@ -950,6 +950,7 @@ class UpdateServiceRequest(_message.Message):
     ROLLBACK_TO_FIELD_NUMBER: _builtins.int
     CHECK_INDEX_FIELD_NUMBER: _builtins.int
     REGISTRY_AUTH_FIELD_NUMBER: _builtins.int
+    MAKES_RELEASE_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     service_id: _builtins.str
     version: _builtins.int
@@ -962,6 +963,10 @@ class UpdateServiceRequest(_message.Message):
     """The update is rejected if the spec changed after this store version."""
     registry_auth: _builtins.str
     """Secret registry credentials (Docker's X-Registry-Auth). Empty keeps the current credentials."""
+    makes_release: _builtins.bool
+    """If set, a change of what the tasks run is a release, if the service's stack has releases.
+    Docker's API leaves it unset, because `docker stack deploy` sends one request for each service.
+    """
     @_builtins.property
     def spec(self) -> _service_pb2.ServiceSpec: ...
     def __init__(
@@ -975,10 +980,11 @@ class UpdateServiceRequest(_message.Message):
         rollback_to: _builtins.int = ...,
         check_index: _builtins.int | None = ...,
         registry_auth: _builtins.str = ...,
+        makes_release: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "registry_auth", b"registry_auth", "request_id", b"request_id", "rollback", b"rollback", "rollback_to", b"rollback_to", "service_id", b"service_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "makes_release", b"makes_release", "registry_auth", b"registry_auth", "request_id", b"request_id", "rollback", b"rollback", "rollback_to", b"rollback_to", "service_id", b"service_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__check_index: _TypeAlias = _typing.Literal["check_index"]  # noqa: Y015
     _WhichOneofArgType__check_index: _TypeAlias = _typing.Literal["_check_index", b"_check_index"]  # noqa: Y015
@@ -992,6 +998,9 @@ class UpdateServiceResponse(_message.Message):
 
     SERVICE_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    release: _builtins.int
+    """The number of the release that the update has made, or 0. A repeated request gets 0."""
     @_builtins.property
     def service(self) -> Global___ServiceView: ...
     @_builtins.property
@@ -1001,10 +1010,11 @@ class UpdateServiceResponse(_message.Message):
         *,
         service: Global___ServiceView | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        release: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["service", b"service", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["release", b"release", "service", b"service", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1246,8 +1256,13 @@ class PlannedObject(_message.Message):
     NEW_SERVICE_FIELD_NUMBER: _builtins.int
     OLD_NODE_FIELD_NUMBER: _builtins.int
     NEW_NODE_FIELD_NUMBER: _builtins.int
+    KEPT_REPLICAS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
+    kept_replicas: _builtins.int
+    """If the service's update would still wait with another number of replicas than `new_service`
+    asks for, this is that number.
+    """
     @_builtins.property
     def old_service(self) -> _service_pb2.ServiceSpec: ...
     @_builtins.property
@@ -1265,10 +1280,11 @@ class PlannedObject(_message.Message):
         new_service: _service_pb2.ServiceSpec | None = ...,
         old_node: _node_pb2.NodeSpec | None = ...,
         new_node: _node_pb2.NodeSpec | None = ...,
+        kept_replicas: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["new_node", b"new_node", "new_service", b"new_service", "old_node", b"old_node", "old_service", b"old_service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "name", b"name", "new_node", b"new_node", "new_service", b"new_service", "old_node", b"old_node", "old_service", b"old_service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "kept_replicas", b"kept_replicas", "name", b"name", "new_node", b"new_node", "new_service", b"new_service", "old_node", b"old_node", "old_service", b"old_service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2813,6 +2829,7 @@ class ReleaseView(_message.Message):
     IS_SERVING_FIELD_NUMBER: _builtins.int
     SERVES_PARTLY_FIELD_NUMBER: _builtins.int
     HAS_SNAPSHOT_FIELD_NUMBER: _builtins.int
+    UNRELEASED_SERVICES_FIELD_NUMBER: _builtins.int
     is_serving: _builtins.bool
     """True if the stack's running tasks are this release's, whatever its result."""
     serves_partly: _builtins.bool
@@ -2827,6 +2844,12 @@ class ReleaseView(_message.Message):
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackChange]:
         """The services that differ from the release before. Empty if that one is no longer stored."""
 
+    @_builtins.property
+    def unreleased_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The services that run a version which no release has, such as one from Docker's own client.
+        Only the newest release and those that serve name them.
+        """
+
     def __init__(
         self,
         *,
@@ -2835,10 +2858,11 @@ class ReleaseView(_message.Message):
         is_serving: _builtins.bool = ...,
         serves_partly: _builtins.bool = ...,
         has_snapshot: _builtins.bool = ...,
+        unreleased_services: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["release", b"release"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "has_snapshot", b"has_snapshot", "is_serving", b"is_serving", "release", b"release", "serves_partly", b"serves_partly"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "has_snapshot", b"has_snapshot", "is_serving", b"is_serving", "release", b"release", "serves_partly", b"serves_partly", "unreleased_services", b"unreleased_services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -188,6 +188,7 @@ class Release(_message.Message):
     WITH_DATA_FIELD_NUMBER: _builtins.int
     FILES_FIELD_NUMBER: _builtins.int
     ADVICE_FIELD_NUMBER: _builtins.int
+    UPDATED_SERVICE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """The table's key, in the form "<stack>.<number>"."""
     stack: _builtins.str
@@ -201,6 +202,8 @@ class Release(_message.Message):
     """True if the release was replaced before its trial had ended, but all its replicas were up."""
     with_data: _builtins.bool
     """True if a rollback has returned the data too."""
+    updated_service: _builtins.str
+    """The name of the service, if an update or a rollback of only that service has made the release."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -252,10 +255,11 @@ class Release(_message.Message):
         with_data: _builtins.bool = ...,
         files: _abc.Iterable[_builtins.str] | None = ...,
         advice: _abc.Iterable[Global___Advice] | None = ...,
+        updated_service: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "meta", b"meta", "result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "commit", b"commit", "files", b"files", "id", b"id", "meta", b"meta", "number", b"number", "result", b"result", "rollback_to", b"rollback_to", "services", b"services", "snapshot_ids", b"snapshot_ids", "stack", b"stack", "was_up", b"was_up", "who", b"who", "with_data", b"with_data"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "commit", b"commit", "files", b"files", "id", b"id", "meta", b"meta", "number", b"number", "result", b"result", "rollback_to", b"rollback_to", "services", b"services", "snapshot_ids", b"snapshot_ids", "stack", b"stack", "updated_service", b"updated_service", "was_up", b"was_up", "who", b"who", "with_data", b"with_data"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -4,7 +4,7 @@ import math
 import shutil
 import sys
 from collections.abc import Collection, Generator, Iterable, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import click
@@ -19,13 +19,19 @@ from swarm.client import Client, SwarmError
 from swarm.client.operations.services import stack_name
 from swarm.client.operations.stacks.domains import wait_for_certificates
 from swarm.client.operations.waiting.convergence import check_stopped, wait_for_service
-from swarm.client.operations.waiting.deployment_monitor import describe_halted_update
+from swarm.client.operations.waiting.deployment_monitor import (
+    DeploymentError,
+    describe_halted_update,
+)
 from swarm.client.operations.waiting.health import wait_until_working
 from swarm.client.operations.waiting.progress import Convergence, ServiceProgress
 from swarm.model.networks.domains import list_sites
 from swarm.model.networks.proxy import CERTIFICATE_SERVICE
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.updates import has_canary, is_rolling_back
+
+# The release of a converged service can still wait for another service, such as at its canary.
+_CONFIRM_RELEASE_S = 5.0
 
 
 def report_change(
@@ -57,9 +63,17 @@ def report_change(
             raise
         show_certificates(client, domains, quiet=quiet, timeout_ns=timeout_ns)
         if isinstance(answer, api.UpdateServiceResponse):
+            if answer.release and not has_canary(view.service):
+                _await_release(client, stack_name(view))
             check_stacks_of(client, [view], timeout_ns, quiet=quiet)
     elif scaling:
         print_warnings(describe_halted_update(view.service))
+
+
+def _await_release(client: Client, stack: str) -> None:
+    """Give the leader a moment to confirm a release. The stack's verdict reports a failure."""
+    with explain_interrupt("stack ls"), suppress(DeploymentError):
+        wait_until_working(client, api.CheckHealthRequest(stack=stack), _CONFIRM_RELEASE_S)
 
 
 def check_stacks_of(

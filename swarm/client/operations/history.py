@@ -42,7 +42,9 @@ def describe_result(release: api.Release) -> str:
 
 
 def describe_role(view: api.ReleaseView) -> str:
-    """Return "serving", "partly serving", "starting" or "not serving"."""
+    """Return "serving", "serving with changes", "partly serving", "starting" or "not serving"."""
+    if view.is_serving and view.unreleased_services and not view.serves_partly:
+        return "serving with changes"
     if view.is_serving:
         return "partly serving" if view.serves_partly else "serving"
     is_starting = view.release.result.state == api.RELEASE_STATE_IN_PROGRESS

@@ -73,6 +73,7 @@ def _build_request(
         rollback=spec is None,
         rollback_to=rollback_to,
         check_index=check_index,
+        makes_release=True,
     )
 
 

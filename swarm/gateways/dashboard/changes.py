@@ -101,10 +101,8 @@ def _restart_service(client: Client, asked: Json) -> Change:
 
 
 def _roll_back_service(client: Client, asked: Json) -> Change:
-    request = api.UpdateServiceRequest(
-        service_id=asked["id"], rollback=True, rollback_to=asked["revision"]
-    )
-    return _plan_request(client, api.PlannedChange(update_service=request))
+    request = services.plan_change(client, asked["id"], None, rollback_to=asked["revision"])
+    return _plan_request(client, request)
 
 
 def _remove_service(client: Client, asked: Json) -> Change:

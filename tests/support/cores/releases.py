@@ -4,7 +4,13 @@ from swarm import api
 from swarm.manager.core.alerts.problems import problems_of_service
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.services import service
-from swarm.manager.core.controlapi.stacks import canaries, releases, stack, stack_rollback
+from swarm.manager.core.controlapi.stacks import (
+    canaries,
+    releases,
+    service_releases,
+    stack,
+    stack_rollback,
+)
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.requests import requests
@@ -53,6 +59,20 @@ class ReleaseCluster(SmallCluster):
         new.annotations.labels.update(self.store.spec(row.id, row.revision).annotations.labels)
         self.submit(service.update(self.store, row.id, 0, new, "ann"))
         self.pass_time(20)
+
+    def change_service(self, name: str, image: str = "", replicas: int = 0, **fields) -> int:
+        """Do what `swarmctl service update` does, and return the number of its release."""
+        row = self.store.service_by_name(name)
+        asked = api.UpdateServiceRequest(
+            service_id=row.id, spec=self.store.current_spec(row.id), makes_release=True, **fields
+        )
+        asked.spec.task.container.image = image or asked.spec.task.container.image
+        if replicas:
+            asked.spec.replicated.replicas = replicas
+        transaction, release = service_releases.update(self.store, asked, self.now_ns, "ann")
+        self.submit(transaction)
+        self.pass_time(20)
+        return release
 
     def remove(self, row) -> None:
         self.submit(objects.remove(self.store, type(row), row.id, "ann"))

@@ -15,7 +15,7 @@ from swarm.manager.core.controlapi.images.logins import attach_login
 from swarm.manager.core.controlapi.networks.served_domains import list_served
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.services.node_support import why_no_network
-from swarm.manager.core.controlapi.stacks import stack_images
+from swarm.manager.core.controlapi.stacks import service_releases, stack_images
 from swarm.manager.core.controlapi.stacks.releases import check_job_is_decided
 from swarm.manager.core.controlapi.warnings.services import find_warnings, warn_of_open_ports
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
@@ -127,13 +127,16 @@ class ServiceMethods(ServiceChanges):
     async def UpdateService(
         self, request: api.UpdateServiceRequest, caller: api.Caller
     ) -> api.UpdateServiceResponse:
+        release = 0
+
         def build() -> api.Transaction:
-            store, key, version = self.store, request.service_id, request.version
-            index, now_ns = index_of(request), time.time_ns()
+            nonlocal release
+            store = self.store
+            transaction, release = service_releases.update(
+                store, request, time.time_ns(), caller.who
+            )
             if request.rollback:
-                to = request.rollback_to
-                return service.rollback(store, key, version, now_ns, caller.who, to, index)
-            transaction = service.update(store, key, version, request.spec, caller.who, index)
+                return transaction
             return attach_login(store, transaction, request.spec, request.registry_auth)
 
         before = self.store.service(request.service_id) or api.Service()
@@ -147,7 +150,7 @@ class ServiceMethods(ServiceChanges):
             request.spec, replicas_in(old_spec), before.scaled_replicas, updated.desired_tasks
         )
         await self.retry_certificates([updated.spec])
-        return api.UpdateServiceResponse(service=updated, warnings=warnings)
+        return api.UpdateServiceResponse(service=updated, warnings=warnings, release=release)
 
     @on_leader
     async def RunService(

@@ -11,10 +11,17 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.controlapi.cluster import node
+from swarm.manager.core.controlapi.data.visible_data import new_revisions
 from swarm.manager.core.controlapi.networks import domains
 from swarm.manager.core.controlapi.objects import remove
 from swarm.manager.core.controlapi.services import service
-from swarm.manager.core.controlapi.stacks import canaries, previews, stack, stack_rollback
+from swarm.manager.core.controlapi.stacks import (
+    canaries,
+    previews,
+    service_releases,
+    stack,
+    stack_rollback,
+)
 from swarm.manager.core.controlapi.stacks.release_result import result_of
 from swarm.manager.core.controlapi.warnings.data_warnings import warn_of_data
 from swarm.manager.core.controlapi.warnings.interruptions import warn_of_interruptions
@@ -34,8 +41,9 @@ from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.transfers.drains import find_unmoved
 from swarm.model.messages import copy_with
-from swarm.model.services.modes import replicas_of
+from swarm.model.services.modes import replicas_in, replicas_of
 from swarm.model.services.updates import has_canary
+from swarm.model.stacks.stacks import stack_of
 
 # A plan lists at most this many tasks. The rest are only counted.
 _LISTED_MAX = 5_000
@@ -52,6 +60,8 @@ class _Objects:
     )
     nodes: dict[str, api.NodeSpec] = field(default_factory=dict[str, api.NodeSpec])
     names: dict[str, str] = field(default_factory=dict[str, str])
+    # The dry run stores specs with faster updates, so the requested ones are kept here.
+    new_specs: dict[str, api.ServiceSpec] = field(default_factory=dict[str, api.ServiceSpec])
     stack_changes: list[api.StackChange] = field(default_factory=list[api.StackChange])
     notes: list[str] = field(default_factory=list[str])
     warnings: list[str] = field(default_factory=list[str])
@@ -99,6 +109,7 @@ def plan(
         notes=[*objects.notes, *_describe_canaries(store, objects)],
         warnings=[*objects.warnings, *_service_warnings(store, objects)],
     )
+    answer.warnings.extend(_describe_kept_replicas(answer.objects))
     answer.started.extend(_planned_tasks(store, started))
     answer.stopped.extend(_planned_tasks(store, stopped))
     for task in answer.stopped:
@@ -168,7 +179,13 @@ def _apply_change(
             service_id = transaction.changes[0].create.service.id
         case "update_service":
             service_id = change.update_service.service_id
-            transaction = _update_service(store, change.update_service, now_ns)
+            # The versions were checked before the dry run changed the store.
+            asked = copy_with(change.update_service, version=0)
+            asked.ClearField("check_index")
+            transaction, release = service_releases.update(store, asked, now_ns, _WHO)
+            if release:
+                name = stack_of(store.current_spec(service_id).annotations.labels)
+                objects.notes.append(f"This makes release {release} of stack {name}.")
         case "remove_service":
             service_id = resolve.service(store, change.remove_service.reference).id
             transaction = remove(store, api.Service, service_id, _WHO)
@@ -211,6 +228,7 @@ def _apply_change(
     objects.warnings += warn_of_interruptions(store, transaction)
     objects.warnings += domains.warn_of_changes(store, transaction)
     _commit_or_raise(dry_run, user, transaction)
+    objects.new_specs |= {row.service_id: row.spec for row in new_revisions(transaction)}
     found = store.service(service_id)
     if found is not None:
         objects.names[service_id] = found.name
@@ -226,6 +244,21 @@ def _apply_change(
 def _service_warnings(view: View, objects: _Objects) -> list[str]:
     found = filter(None, map(view.service, objects.services))
     return find_warnings_of_all(view, [view.current_spec(row.id) for row in found])
+
+
+def _count_kept_replicas(view: View, row: api.Service) -> int:
+    """Return the number of replicas that a waiting update keeps, or 0 if the spec's applies."""
+    spec = view.current_spec(row.id)
+    count = replicas_of(row, spec)
+    return 0 if count == (row.scaled_replicas or replicas_in(spec)) else count
+
+
+def _describe_kept_replicas(planned: Iterable[api.PlannedObject]) -> Iterator[str]:
+    for one in (one for one in planned if one.kept_replicas):
+        yield (
+            f"The number of replicas of {one.name} stays {one.kept_replicas} while its update "
+            f"waits. It doesn't become {replicas_in(one.new_service)} yet."
+        )
 
 
 def _record_stack_changes(view: View, objects: _Objects, parts: Iterable[api.StackChange]) -> None:
@@ -249,12 +282,6 @@ def _commit_or_raise(dry_run: DryRun, user: api.User, transaction: api.Transacti
         raise rejection_error(result)
 
 
-def _update_service(view: View, asked: api.UpdateServiceRequest, now_ns: int) -> api.Transaction:
-    if asked.rollback:
-        return service.rollback(view, asked.service_id, 0, now_ns, _WHO, asked.rollback_to)
-    return service.update(view, asked.service_id, 0, asked.spec, _WHO)
-
-
 def _record_old_spec(view: View, objects: _Objects, service_id: str, node_id: str) -> None:
     found = view.service(service_id)
     if service_id and service_id not in objects.services:
@@ -269,12 +296,14 @@ def _record_old_spec(view: View, objects: _Objects, service_id: str, node_id: st
 def _planned_objects(view: View, objects: _Objects) -> Iterable[api.PlannedObject]:
     for service_id, old in objects.services.items():
         found = view.service(service_id)
-        new = view.spec(service_id, found.revision) if found is not None else None
+        stored = view.spec(service_id, found.revision) if found is not None else None
+        new = objects.new_specs.get(service_id, stored) if found is not None else None
         yield api.PlannedObject(
             id=service_id if old is not None else "",
             name=objects.names[service_id],
             old_service=old,
             new_service=new,
+            kept_replicas=_count_kept_replicas(view, found) if found is not None else 0,
         )
     for node_id, old_spec in objects.nodes.items():
         machine = view.node(node_id)

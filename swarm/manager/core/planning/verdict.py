@@ -18,6 +18,7 @@ from swarm.manager.core.controlapi.stacks.releases import may_have_changed_data,
 from swarm.manager.core.controlapi.stacks.serving import (
     find_running_releases,
     list_missing_services,
+    list_unreleased_services,
 )
 from swarm.manager.core.controlapi.warnings.services import name_open_ports, warn_of_open_ports
 from swarm.manager.core.datasets import rows, snapshots
@@ -135,23 +136,31 @@ def _judge_visitors(
     services = view.services_of_stack(stack)
     domains = {name for row in services for name in list_hosts(view.current_spec(row.id))}
     uncertified = join_names(list_uncertified(view, domains, now_ns), _NAMES_SHOWN)
+    is_running = any(view.running_tasks(row.id) for row in services)
     if reasons:
         head = f"doesn't work, because {' and '.join(reasons)}."
         if health.sites and not failed:
             head += f" Even so, {describe_answers(health.sites)}."
-    elif not any(view.running_tasks(row.id) for row in services):
+    elif not is_running:
         subject = name_release(newest) if newest else "the stack"
         head = f"{subject} is deployed, and nothing runs now."
-    elif uncertified:
-        # A visit accepts any certificate, but a browser doesn't.
-        head = f"{_describe_service(releases, newest, ())} But {uncertified} has no certificate."
     else:
-        head = _describe_service(releases, newest, health.sites)
+        # A visit accepts any certificate, but a browser doesn't.
+        sites = () if uncertified else health.sites
+        if newest and is_failed and newest in releases:
+            head = _describe_failed_service(releases, newest, outcome.reason, sites)
+        else:
+            head = _describe_service(releases, newest, sites)
+        if names := join_names(list_unreleased_services(view, stack), _NAMES_SHOWN):
+            head += f" No release has the present version of {names}."
+        head += f" But {uncertified} has no certificate." if uncertified else ""
     if newest and is_failed:
         because = "" if outcome.reason in reasons else f", because {outcome.reason}"
         # The old code would change nothing for visitors while earlier releases serve them.
         undo = _advise_on_rollback(view, newest, needs_code=bool(reasons or newest in releases))
-        return _line(_BAD, head, f"{capitalize(name_release(newest))} has failed{because}.", undo)
+        is_said = is_running and not reasons and newest in releases
+        failure = "" if is_said else f"{capitalize(name_release(newest))} has failed{because}."
+        return _line(_BAD, head, failure, undo)
     if reasons or uncertified:
         return _line(_BAD, head)
     if any(map(awaits_promotion, services)):
@@ -182,6 +191,20 @@ def _advise_on_rollback(view: View, failed: api.Release, *, needs_code: bool) ->
         )
         advice.append(f"run `{command}`.")
     return " ".join(advice)
+
+
+def _describe_failed_service(
+    releases: Sequence[api.Release],
+    failed: api.Release,
+    reason: str,
+    sites: Sequence[api.SiteAnswer],
+) -> str:
+    """Return one sentence about a release that has failed, although some of its tasks run."""
+    earlier = sorted((one for one in releases if one != failed), key=lambda one: one.number)
+    partly = f", partly with {' and '.join(map(name_release, earlier))}" if earlier else ""
+    urls = join_names(sorted(map(name_site, sites)), _NAMES_SHOWN)
+    service = f"the stack still {f'serves {urls}' if urls else 'runs'}{partly}"
+    return f"{name_release(failed)} has failed, because {reason}, but {service}."
 
 
 def _describe_service(

@@ -37,7 +37,7 @@ from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job, replicas_in, replicas_of
 from swarm.model.services.schedules import is_run_active, is_scheduled
 from swarm.model.services.settings import CANARY, SCHEDULE, SCHEDULE_OVERLAP
-from swarm.model.services.updates import has_canary
+from swarm.model.services.updates import has_canary, is_paused
 
 
 def create(view: View, spec: api.ServiceSpec, ids: Ids, who: str) -> api.Transaction:
@@ -80,8 +80,8 @@ def update(
     An unchanged spec creates no revision, but resumes an update that a failure has halted. Scaling
     doesn't resume it. A job without a schedule gets a new revision and runs again on every update.
     A stack's rollback passes `is_rollback`, and gets no canary. With it or with `is_release`, a new
-    number of replicas waits with the update. Raise InvalidRequest if `check_version` fails or the
-    spec is invalid.
+    number of replicas waits with the update, unless that stays paused. Raise InvalidRequest if
+    `check_version` fails or the spec is invalid.
     """
     current = check_version(view, service_id, version, check_index)
     old_spec = view.spec(service_id, current.revision)
@@ -102,7 +102,9 @@ def update(
             service.held = must_wait(view, current, service, spec)
     is_scaled = row is not None and service.task_revision == current.task_revision
     if is_release or is_rollback:
-        keep_count(current, old_spec, service, spec)
+        # An update that stays paused never continues, so a new number would wait forever.
+        if not (is_paused(service) and replicas_in(spec) != replicas_in(old_spec)):
+            keep_count(current, old_spec, service, spec)
     elif row is None and current.held and _has_other_count(current, spec):
         # A user scales a held service to the number that its spec already has.
         service.stable_replicas, is_scaled = 0, True

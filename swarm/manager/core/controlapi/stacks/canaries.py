@@ -72,7 +72,7 @@ def _release_before(
 ) -> int:
     """Return the number of the good release that the canaries' release replaces, or 0.
 
-    There is none if a canary or its old version came from `service update` or Docker's client.
+    There is none if a canary or its old version came from Docker's own client.
     """
     kept = view.releases_of(request.stack)
     good = releases.rollback_target(view, request.stack)

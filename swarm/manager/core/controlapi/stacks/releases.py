@@ -11,7 +11,7 @@ from swarm.manager.core.controlapi.stacks.release_result import (
     result_of,
     specs_of,
 )
-from swarm.manager.core.controlapi.stacks.serving import serving_releases
+from swarm.manager.core.controlapi.stacks.serving import list_unreleased_services, serving_releases
 from swarm.manager.core.datasets.snapshots import can_return_to
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.orchestrator.health.health_criteria import criteria_of
@@ -258,6 +258,8 @@ def _view_of(
     shown = api.ReleaseView(release=release, is_serving=release in serving)
     shown.serves_partly = shown.is_serving and len(serving) > 1
     shown.release.result.CopyFrom(result_of(view, release, now_ns))
+    if shown.is_serving or release.number == view.releases_of(release.stack)[-1].number:
+        shown.unreleased_services.extend(list_unreleased_services(view, release.stack))
     return shown
 
 

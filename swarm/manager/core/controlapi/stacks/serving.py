@@ -98,13 +98,32 @@ def find_running_releases(view: View, stack: str) -> list[api.Release]:
         tasks = sum(tasks_by_version[version] for version in alike)
         return tasks, equal, release.result.state == api.RELEASE_STATE_SUCCEEDED, release.number
 
-    # The best release also stands for a stack of jobs, and for tasks from `service update`.
+    # The best release also stands for a stack of jobs, and for tasks that no release has.
     serving: list[api.Release] = []
     while kept and (rank(best := max(kept, key=rank))[0] or not serving):
         serving.append(best)
         for version in matches[best.number][0]:
             del tasks_by_version[version]
     return serving
+
+
+def list_unreleased_services(view: View, stack: str) -> list[str]:
+    """Name the services with a version that no release has, such as one from Docker's client."""
+    kept = view.releases_of(stack)
+    unmatched = {row.name: row for row in view.services_of_stack(stack) if _is_lasting(view, row)}
+    entries = [entry for release in reversed(kept) for entry in release.services]
+    for entry in entries:
+        if (row := unmatched.get(entry.name)) is not None and _runs_entry(view, row, entry):
+            del unmatched[entry.name]
+    # A service that no release has is an addition, and changes nothing of a release.
+    return sorted(unmatched.keys() & {entry.name for entry in entries})
+
+
+def _runs_entry(view: View, service: api.Service, entry: api.ReleasedService) -> bool:
+    if (entry.service_id, entry.revision) == (service.id, service.revision):
+        return True
+    released, current = view.spec(entry.service_id, entry.revision), view.current_spec(service.id)
+    return released is not None and run_the_same(*map(without_restarts, (released, current)))
 
 
 def _is_lasting(view: View, service: api.Service) -> bool:

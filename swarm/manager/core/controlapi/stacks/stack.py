@@ -310,6 +310,7 @@ class Deployment:
         files: Sequence[str] = (),
         *,
         with_data: bool = False,
+        updated_service: str = "",
     ) -> bool:
         """Add a release after all services have been deployed. Return False if it has no news."""
         services = self.draft.services_of_stack(self.stack)
@@ -321,7 +322,7 @@ class Deployment:
         names = [change.name for change in self.done if change.table == api.TABLE_SERVICE]
         if not (with_data or releases.is_news(self.view, self.draft, release, names)):
             return False
-        release.with_data = with_data
+        release.with_data, release.updated_service = with_data, updated_service
         self.add_part(api.Transaction(changes=releases.record(self.view, release, now_ns)))
         self._replace_datasets(list(first_snapshots.request_snapshots(self.draft, release)))
         return True

@@ -26,10 +26,11 @@ class JobCode(NamedTuple):
 def choose_code(view: View, job: api.Service) -> JobCode:
     current = view.current_spec(job.id)
     releases = view.releases_of(stack_of(current.annotations.labels))
-    if not releases or _is_good(releases[-1]):
+    # A user who updates only the job means that code, whatever the other services do.
+    if not releases or _is_good(releases[-1]) or releases[-1].updated_service == job.name:
         return JobCode(job.revision)
     released = view.spec(job.id, _revision_in(releases[-1], job))
-    # `service update` and Docker's own client belong to no release.
+    # A change from Docker's own client belongs to no release.
     if released is None or not run_the_same(*map(without_restarts, (released, current))):
         return JobCode(job.revision)
     good = next(filter(_is_good, reversed(releases)), api.Release())

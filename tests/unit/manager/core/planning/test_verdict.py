@@ -242,7 +242,7 @@ def test_release_that_a_user_has_repaired_is_fine():
     cluster = ReleaseCluster()
     cluster.deploy(spec("web", "bad"))
     cluster.update(spec("web", "hotfix"))
-    assert texts(cluster)[0] == "release 1 runs."
+    assert texts(cluster)[0] == "release 1 runs. No release has the present version of web."
 
 
 def test_stacks_own_problem_appears_once(shop):
@@ -260,3 +260,34 @@ def test_advice_about_a_gap_outlasts_a_crash(shop):
     shop.release("crashes", has_data=True)
     assert not shop.running(shop.row("g_web").id)
     assert list(list_gaps(shop.store, [shop.row("g_web")])) == advice != []
+
+
+def test_change_after_a_failed_release_gets_one_sentence():
+    cluster = ReleaseCluster()
+    cluster.deploy(spec("db"), spec("web", replicas=2))
+    cluster.deploy(spec("db"), spec("web", "bad", 2))
+    cluster.deploy(spec("db", "v2"))
+    assert texts(cluster)[0] == (
+        "release 3 has failed, because the update of web paused, but the stack still runs, partly "
+        "with release 1. To go back, run `swarmctl stack rollback shop`."
+    )
+
+
+def test_failed_release_is_not_said_to_run():
+    cluster = ReleaseCluster()
+    cluster.deploy(spec("db"), spec("web", replicas=2))
+    cluster.update(spec("web", "hotfix", 2))
+    cluster.deploy(spec("db", "v2"), spec("web", "bad", 2))
+    assert texts(cluster)[0].startswith(
+        "release 2 has failed, because the update of web paused, but the stack still runs. To go"
+    )
+
+
+def test_version_from_dockers_client_is_named():
+    cluster = ReleaseCluster()
+    cluster.deploy(spec("db"), spec("web"))
+    cluster.update(spec("db", replicas=2))
+    cluster.update(spec("web", "v2"))
+    assert texts(cluster)[0] == "release 1 runs. No release has the present version of web."
+    cluster.rollback(to=1)
+    assert texts(cluster)[0] == "release 2 runs."

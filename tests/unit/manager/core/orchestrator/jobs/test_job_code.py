@@ -58,6 +58,12 @@ def test_update_of_only_the_job_takes_effect(shop):
     assert shop.run_job() == "mended"
 
 
+def test_release_of_only_the_job_takes_effect(shop):
+    shop.release("bad", "two")
+    assert shop.change_service("job", "mended")
+    assert shop.run_job() == "mended"
+
+
 def test_new_placement_doesnt_bring_the_failed_code(shop):
     shop.release("bad", "two")
     placed = copy_with(shop.store.current_spec(shop.job.id))

@@ -257,3 +257,21 @@ def test_rollback_skips_a_canary_that_nobody_promoted(shop):
     shop.scale(1)
     shop.deploy(web("v3", 2))
     assert shop.rollback().rollback_to == 1
+
+
+@pytest.mark.parametrize("replicas", [1, 4])
+def test_release_scales_a_service_whose_update_stays_paused(shop, replicas):
+    shop.deploy(spec("web", "v1", 2))
+    shop.deploy(spec("web", "bad", 2))
+    shop.deploy(spec("web", "bad", replicas))
+    assert shop.versions() == ["v1"] * replicas
+
+
+def test_plan_says_that_a_held_service_keeps_its_count(shop):
+    shop.deploy(*release("v1", "v1", 2))
+    shop.deploy(*release("v2", "bad", 2))
+    planned = shop.plan(deploy_stack={"name": "shop", "services": release("v2", "bad", 5)[-1:]})
+    assert [one.kept_replicas for one in planned.objects] == [2]
+    assert "of web stays 2 while its update waits. It doesn't become 5" in planned.warnings[-1]
+    planned = shop.plan(deploy_stack={"name": "shop", "services": release("v2", "v2", 5)})
+    assert not any(one.kept_replicas for one in planned.objects)

@@ -1,0 +1,90 @@
+"""A new version of one service is a release of its stack."""
+
+import pytest
+
+from swarm import api
+from swarm.client.operations.history import describe_role
+from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.controlapi.stacks import releases, service_releases
+from swarm.model.messages import copy_with
+from tests.support.cores.releases import FAILED, SUCCEEDED, ReleaseCluster, spec
+from tests.support.cores.verdicts import Shop
+
+
+@pytest.fixture
+def shop() -> ReleaseCluster:
+    cluster = ReleaseCluster()
+    cluster.deploy(spec("db"), spec("web"), files=["compose.yaml"])
+    return cluster
+
+
+def roles(shop: ReleaseCluster) -> list[str]:
+    return list(map(describe_role, releases.history(shop.store, "shop", shop.now_ns)))
+
+
+@pytest.mark.parametrize(("image", "state"), [("v2", SUCCEEDED), ("bad", FAILED)])
+def test_new_image_is_a_release_that_can_be_rolled_back(shop, image, state):
+    assert shop.change_service("web", image) == 2
+    assert shop.results() == {1: SUCCEEDED, 2: state}
+    assert roles(shop).index("serving") == (1 if state == SUCCEEDED else 0)
+    assert shop.store.releases_of("shop")[-1].files == ["compose.yaml"]
+    assert shop.rollback().rollback_to == 1
+    assert shop.images() == {"db": "v1", "web": "v1"}
+
+
+def test_scaling_and_restarts_make_no_release(shop):
+    assert shop.change_service("web", replicas=3) == shop.change_service("web") == 0
+    row = shop.store.service_by_name("web")
+    restarted = copy_with(shop.store.current_spec(row.id))
+    restarted.task.force_update += 1
+    asked = api.UpdateServiceRequest(service_id=row.id, spec=restarted, makes_release=True)
+    assert service_releases.update(shop.store, asked, shop.now_ns, "ann")[1] == 0
+
+
+@pytest.mark.parametrize("image", ["v3", "bad"])
+def test_rollback_of_the_service_is_one_of_the_stack(shop, image):
+    shop.change_service("web", "v2")
+    shop.change_service("web", image)
+    assert shop.change_service("web", rollback=True) == 4
+    assert shop.store.releases_of("shop")[-1].rollback_to == 2
+    assert (shop.results()[4], roles(shop)[-1]) == (SUCCEEDED, "serving")
+    shop.rollback()
+    assert shop.images()["web"] == "v2"
+
+
+def test_dockers_update_makes_no_release_and_is_shown(shop):
+    row = shop.store.service_by_name("web")
+    asked = api.UpdateServiceRequest(service_id=row.id, spec=shop.store.current_spec(row.id))
+    asked.spec.task.container.image = "v2"
+    shop.submit(service_releases.update(shop.store, asked, shop.now_ns, "ann")[0])
+    shop.pass_time(20)
+    assert roles(shop) == ["serving with changes"]
+
+
+def test_stack_without_releases_gets_none():
+    cluster, made = ReleaseCluster(), spec("web")
+    made.annotations.labels["com.docker.stack.namespace"] = "shop"
+    cluster.submit(service.create(cluster.store, made, cluster.ids, "ann"))
+    assert cluster.change_service("web", "v2") == 0
+
+
+def test_plan_names_the_release_and_the_requested_spec(shop):
+    row = shop.store.service_by_name("web")
+    asked = api.UpdateServiceRequest(service_id=row.id, makes_release=True)
+    asked.spec.CopyFrom(shop.store.current_spec(row.id))
+    asked.spec.task.container.image, asked.spec.replicated.replicas = "v2", 51
+    planned = shop.plan(update_service=asked)
+    assert planned.notes == ["This makes release 2 of stack shop."]
+    assert planned.objects[0].new_service.update == asked.spec.update
+
+
+def test_release_of_one_service_begins_with_a_snapshot():
+    shop = Shop()
+    row = shop.row("g_web")
+    asked = api.UpdateServiceRequest(service_id=row.id, makes_release=True)
+    asked.spec.CopyFrom(shop.store.current_spec(row.id))
+    asked.spec.task.container.image = "v2"
+    shop.submit(service_releases.update(shop.store, asked, shop.now_ns, "ann")[0])
+    shop.pass_time(80)
+    assert shop.verdict()[0] == "g: release 2 serves https://shop.example.com."
+    assert next(releases.history(shop.store, "g", shop.now_ns)).has_snapshot
