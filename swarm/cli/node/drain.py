@@ -13,8 +13,9 @@ from swarm.cli.output.progress import ProgressDisplay
 from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.plan import replica_name
 from swarm.cli.service.wait import explain_interrupt, new_display
-from swarm.cli.volume.transfers import describe_result, show_restart, show_transfer
+from swarm.cli.volume.transfers import show_restart, show_transfer
 from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.operations.data.transfer_results import describe_result
 from swarm.client.operations.data.transfers import DrainMoves, check_succeeded
 from swarm.client.operations.names import natural_key
 from swarm.model.quoting import quote_operand, quote_word

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
 
@@ -50,6 +50,10 @@ class Difference:
     path: str
     old: str | None
     new: str | None
+    # The keys that lead to the value. A key may have dots, so `path` can't be split.
+    keys: tuple[str, ...] = field(default=(), compare=False, repr=False)
+    # If an object was added to a list or removed from it, these are its fields.
+    parts: tuple[Difference, ...] = field(default=(), compare=False, repr=False)
 
     def __str__(self) -> str:
         sign = "+" if self.old is None else "-" if self.new is None else "~"
@@ -77,7 +81,14 @@ def _diff_values(path: tuple[str, ...], old: object, new: object) -> Iterator[Di
     elif list in (type(old), type(new)):
         yield from _compare_lists(path, _as_list(old), _as_list(new))
     else:
-        yield Difference(_format_path(path), _format_value(path, old), _format_value(path, new))
+        yield _new_difference(path, old, new)
+
+
+def _new_difference(path: tuple[str, ...], old: object, new: object) -> Difference:
+    item = new if old is None else old if new is None else None
+    parts = tuple(diff_specs({}, cast("Json", item))) if isinstance(item, dict) else ()
+    texts = _format_value(path, old), _format_value(path, new)
+    return Difference(_format_path(path), *texts, path, parts)
 
 
 def _is_object(value: object) -> bool:
@@ -93,11 +104,11 @@ def _compare_lists(
 ) -> Iterator[Difference]:
     gone, come = _list_missing(old, new), _list_missing(new, old)
     if not gone and not come:
-        yield Difference(_format_path(path), _format_value(path, old), _format_value(path, new))
+        yield _new_difference(path, old, new)
     for item in gone:
-        yield Difference(_format_path(path), _format_value(path, item), None)
+        yield _new_difference(path, item, None)
     for item in come:
-        yield Difference(_format_path(path), None, _format_value(path, item))
+        yield _new_difference(path, None, item)
 
 
 def _list_missing(items: Sequence[Any], others: Sequence[Any]) -> list[Any]:
@@ -120,7 +131,7 @@ def _format_value(path: tuple[str, ...], value: object) -> str | None:
         return words(value)
     if isinstance(value, dict):
         fields = diff_specs({}, cast("Json", value))
-        return ",".join(f"{field.path}={field.new}" for field in fields)
+        return ",".join(f"{one.path}={one.new}" for one in fields)
     if items := _as_list(value):
         return join_words(_format_value(path, item) or "" for item in items)
     return value if isinstance(value, str) else json.dumps(value)

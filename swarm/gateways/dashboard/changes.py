@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
+from typing import NamedTuple
 
 from swarm import api
-from swarm.client import Client
+from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations import services
 from swarm.client.operations.data.transfer_previews import preview_transfers
+from swarm.client.operations.history import find_differences
 from swarm.client.operations.images.digests import pin_new_image
-from swarm.client.operations.plans import plan_to_json
-from swarm.client.operations.services import services_of
+from swarm.client.operations.plans import find_changes, plan_to_json
+from swarm.client.operations.services import services_of, stack_name
 from swarm.client.operations.stacks.data_rollbacks import plan_data_rollback
 from swarm.client.operations.stacks.missing_inputs import check_inputs
 from swarm.client.operations.stacks.shared_volumes import share_unnamed_volumes
@@ -25,10 +28,12 @@ from swarm.client.operations.stacks.stacks import (
 from swarm.compose.project import format_notes
 from swarm.compose.stack import Stack
 from swarm.gateways.dashboard import definitions
+from swarm.gateways.dashboard.differences import difference_row
 from swarm.model.docker.enum_names import AVAILABILITY
 from swarm.model.docker.json_values import Json
 from swarm.model.messages import copy_with
 from swarm.model.services.autoscaling import warn_of_ignored_count
+from swarm.model.services.modes import replicas_in
 
 
 @dataclass(frozen=True)
@@ -37,41 +42,132 @@ class Change:
 
     plan: Json
     # This raises SwarmError if the managers refuse, for example because the plan is out of date.
+    # If it returns an Outcome, the page follows that.
     apply: Callable[[Client], object]
+    # The managers' answer, if they have tried the change in a dry run.
+    answer: api.PlanResponse = field(default_factory=api.PlanResponse)
+
+
+class Outcome(NamedTuple):
+    """An applied change. The page waits until its stack works, or else its service."""
+
+    text: str
+    stack: str = ""
+    service: str = ""
+    # The number of the release that the change has made, or 0.
+    release: int = 0
+    # The change that undoes this one, as `plan_change` takes it.
+    undo: Json | None = None
 
 
 def plan_change(client: Client, asked: Json) -> Change:
-    """Plan the change that `asked["kind"]` names. Raise SwarmError if that isn't possible."""
-    return _PLANNERS[asked["kind"]](client, asked)
+    """Plan the change that `asked["kind"]` names. Raise SwarmError if that isn't possible.
+
+    `asked["showsValues"]` needs no check here. The managers plan only for a user who may change
+    the stack, and that user may read its specs.
+    """
+    change = _PLANNERS[asked["kind"]](client, asked)
+    hidden, shown = (find_changes(change.answer, shows_values=one)[0] for one in (False, True))
+    chosen = shown if asked.get("showsValues") else hidden
+    # Networks, secrets and configs come first, and have no differences.
+    objects = change.plan["Objects"][len(change.answer.stack_changes) :]
+    for planned, differences in zip(objects, chosen, strict=True):
+        planned["Differences"] = list(map(difference_row, differences))
+    change.plan["HasHiddenValues"] = hidden != shown
+    return change
 
 
 def _plan_request(
-    client: Client, request: api.PlannedChange, warnings: Sequence[str] = ()
+    client: Client,
+    request: api.PlannedChange,
+    warnings: Sequence[str] = (),
+    rollback: api.PlannedChange | None = None,
 ) -> Change:
-    answer = client.cluster.plan([request])
-    getattr(request, request.WhichOneof("kind") or "").check_index = answer.index
+    """Plan a request. With `rollback`, that is carried out first."""
+    requests = [request] if rollback is None else [rollback, request]
+    answer = client.cluster.plan(requests)
+    for one in requests:
+        getattr(one, one.WhichOneof("kind") or "").check_index = answer.index
     answer.warnings[:0] = warnings
     plan = plan_to_json(answer)
     # A promotion changes no spec, and may have no other replica left to replace.
     plan["Changes"] |= request.HasField("end_canaries")
-    return Change(plan, partial(_send_request, request))
+    if rollback is None:
+        return Change(plan, partial(_send_request, request), answer)
+    send = partial(_roll_back_and_deploy, rollback.rollback_stack, request.deploy_stack)
+    return Change(plan, send, answer)
 
 
-def _send_request(request: api.PlannedChange, client: Client) -> None:
+def _send_request(request: api.PlannedChange, client: Client) -> Outcome | None:
     match request.WhichOneof("kind"):
         case "update_service":
-            client.services.update(request.update_service)
+            return _update_service(client, request.update_service)
         case "remove_service":
             removal = request.remove_service
             client.services.remove(removal.reference, check_index=removal.check_index)
         case "update_node":
             client.nodes.update(request.update_node)
         case "rollback_stack":
-            client.stacks.rollback(request.rollback_stack)
+            asked = request.rollback_stack
+            return _make_release(client, asked.name, lambda: client.stacks.rollback(asked).release)
         case "end_canaries":
-            client.cluster.end_canaries(request.end_canaries)
+            ending = request.end_canaries
+            client.cluster.end_canaries(ending)
+            text = f"You have {'promoted' if ending.promote else 'aborted'} the canary."
+            return Outcome(text, ending.stack, ending.service)
         case _:
-            client.stacks.deploy(request.deploy_stack)
+            sent = request.deploy_stack
+            return _make_release(client, sent.name, lambda: client.stacks.deploy(sent).release)
+    return None
+
+
+def _update_service(client: Client, request: api.UpdateServiceRequest) -> Outcome:
+    before = client.services.get(request.service_id)
+    stack, service = stack_name(before), before.service
+    replaced = _read_newest_release(client, stack) if stack else api.Release()
+    answer = client.services.update(request)
+    if answer.release:
+        return _describe_release(stack, answer.release, replaced)
+    if not find_differences(before.spec, answer.service.spec):
+        return Outcome(f"You have restarted {service.name}.", service=service.id)
+    undo = {"kind": "rollback", "id": service.id, "revision": service.revision}
+    return Outcome(f"You have changed {service.name}.", service=service.id, undo=undo)
+
+
+def _make_release(client: Client, stack: str, send: Callable[[], api.Release]) -> Outcome:
+    replaced = _read_newest_release(client, stack)
+    return _describe_release(stack, send().number, replaced)
+
+
+def _read_newest_release(client: Client, stack: str) -> api.Release:
+    """Return an empty release if the stack has none."""
+    with suppress(NotFoundError):
+        return client.stacks.history(stack, brief=True)[-1].release
+    return api.Release()
+
+
+def _describe_release(stack: str, number: int, replaced: api.Release) -> Outcome:
+    if number == replaced.number:
+        return Outcome(f"You have deployed {stack}, which made no new release.", stack)
+    undo = {"kind": "rollbackStack", "stack": stack, "release": replaced.number}
+    has_worked = replaced.result.state == api.RELEASE_STATE_SUCCEEDED
+    text = f"You have made release {number} of {stack}."
+    return Outcome(text, stack, release=number, undo=undo if has_worked else None)
+
+
+def _roll_back_and_deploy(
+    rollback: api.RollbackStackRequest, edits: api.DeployStackRequest, client: Client
+) -> Outcome:
+    """Edit an earlier release. One deployment of its specs would run its migrations again."""
+    restored = client.stacks.rollback(rollback).release
+    edits.check_index = max(edits.check_index, restored.meta.version)
+    try:
+        return _make_release(client, edits.name, lambda: client.stacks.deploy(edits).release)
+    except SwarmError as error:
+        raise SwarmError(
+            f"The stack has returned to release {rollback.to}, but your edits weren't deployed. "
+            f"{error.reason}"
+        ) from None
 
 
 def _describe_in_words(*notes: str, warnings: Sequence[str] = ()) -> Json:
@@ -141,14 +237,17 @@ def _deploy_stack(client: Client, asked: Json) -> Change:
 
 def _edit_stack(client: Client, asked: Json) -> Change:
     _refuse_viewer(client)
-    deployed = definitions.read_deployed_specs(client, asked["name"])
+    release = asked.get("release", 0)
+    rollback = definitions.request_rollback(asked["name"], release) if release else None
+    if rollback is not None and asked["text"] == asked["loadedText"]:
+        return _plan_request(client, rollback)
+    deployed = definitions.read_definition(client, asked["name"], release).specs
     before = definitions.read_pasted_stack(asked["name"], asked["loadedText"])
     after = definitions.read_pasted_stack(asked["name"], asked["text"])
     stack = definitions.edit_stack(deployed, before, after)
     warnings = definitions.finish_edits(client, stack.services, deployed)
-    return _plan_deployment(
-        client, stack, warnings, prune=not set(before.names) <= set(after.names)
-    )
+    prune = not set(before.names) <= set(after.names)
+    return _plan_deployment(client, stack, warnings, prune=prune, rollback=rollback)
 
 
 def _refuse_viewer(client: Client) -> None:
@@ -156,14 +255,29 @@ def _refuse_viewer(client: Client) -> None:
     client.cluster.plan([])
 
 
-def _plan_deployment(client: Client, stack: Stack, warnings: list[str], *, prune: bool) -> Change:
+def _plan_deployment(
+    client: Client,
+    stack: Stack,
+    warnings: list[str],
+    *,
+    prune: bool,
+    rollback: api.PlannedChange | None = None,
+) -> Change:
     check_domains(client, stack)
     running = services_of(client, stack.name)
     share_unnamed_volumes(client, stack, running)
     check_inputs(client, stack, [view.spec for view in running])
     request = api.PlannedChange(deploy_stack=deploy_request(stack, prune=prune))
     with locate_errors(stack):
-        return _plan_request(client, request, [*format_notes(stack.notes), *warnings])
+        change = _plan_request(client, request, [*format_notes(stack.notes), *warnings], rollback)
+    for one in change.answer.objects:
+        if one.kept_replicas and replicas_in(one.old_service) != replicas_in(one.new_service):
+            raise SwarmError(
+                f"The number of replicas of {one.name} would stay {one.kept_replicas}, because its "
+                "update waits for a service that has failed. Mend that service too, edit the "
+                f"release that serves, or press Scale on the page of {one.name}."
+            )
+    return change
 
 
 def _back_up(client: Client, asked: Json) -> Change:

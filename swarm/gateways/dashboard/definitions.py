@@ -1,4 +1,4 @@
-"""Read the Compose files that people paste, and let them edit what a stack runs.
+"""Read the Compose files that people paste, and let them edit a stack's release.
 
 See docs/design/monitoring.md.
 """
@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import errno
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from typing import NamedTuple
 
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
@@ -23,25 +24,91 @@ from swarm.compose.loader import Loader
 from swarm.compose.stack import Stack
 from swarm.model.messages import copy_with
 from swarm.model.services.autoscaling import warn_of_ignored_count
+from swarm.model.stacks.releases import describe_serving, name_release
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, short_name
+from swarm.model.text import join_names
 
 # A pasted Compose file is in no folder. Its relative paths are resolved against this made-up one.
 _FOLDER = "/pasted"
 _COMPOSE_FILE = f"{_FOLDER}/compose.yaml"
+# More names wouldn't fit into a sentence.
+_NAMES_SHOWN = 3
 
 _Specs = Mapping[str, api.ServiceSpec]
 
 
-def read_deployed_specs(client: Client, stack: str) -> _Specs:
-    """Map the names of a stack's services to their specs. Raise SwarmError if they are hidden."""
+class Definition(NamedTuple):
+    """What the editor begins with."""
+
+    # Maps the name of each service to its spec.
+    specs: _Specs
+    # Sentences that say which release the specs are, and whether it works.
+    origin: str
+    is_working: bool = True
+    # The number of an earlier release that the user may prefer to edit, or 0.
+    offered: int = 0
+
+
+def read_definition(client: Client, stack: str, release: int = 0) -> Definition:
+    """Return the stack's present specs, or those that a rollback to `release` would give it.
+
+    Raise SwarmError if they are hidden from the user, or if that rollback would be refused.
+    """
+    history: Sequence[api.ReleaseView] = ()
     # Other people's specs arrive without most fields. This call is refused for their stacks.
     with suppress(NotFoundError):
-        client.stacks.history(stack)
-    return {
-        view.service.name: view.spec
-        for view in services_of(client, stack)
-        if ONE_OFF_OF_LABEL not in view.spec.annotations.labels
-    }
+        history = client.stacks.history(stack)
+    views = services_of(client, stack)
+    views = [view for view in views if ONE_OFF_OF_LABEL not in view.spec.annotations.labels]
+    if not release:
+        return _describe_present(history, views)
+    specs = {view.service.name: view.spec for view in views}
+    # The release's own specs lack the passwords and domains that a rollback keeps.
+    planned = client.cluster.plan([request_rollback(stack, release)]).objects
+    for one in sorted(planned, key=lambda one: one.HasField("new_service")):
+        specs.pop(one.name, None)
+        specs |= {one.name: one.new_service} if one.HasField("new_service") else {}
+    origin = (
+        f"This is release {release}. The stack first rolls back to it, which undoes all later "
+        "changes, and then gets your edits."
+    )
+    return Definition(dict(sorted(specs.items())), origin)
+
+
+def request_rollback(stack: str, release: int) -> api.PlannedChange:
+    return api.PlannedChange(rollback_stack=api.RollbackStackRequest(name=stack, to=release))
+
+
+def _describe_present(
+    history: Sequence[api.ReleaseView], views: Sequence[api.ServiceView]
+) -> Definition:
+    specs = {view.service.name: view.spec for view in views}
+    if not history:
+        return Definition(specs, "This is what was deployed last. The stack has no releases.")
+    *earlier, newest = history
+    release, result, succeeded = newest.release, newest.release.result, api.RELEASE_STATE_SUCCEEDED
+    released = {(one.name, one.service_id, one.revision) for one in release.services}
+    present = {(view.service.name, view.service.id, view.service.revision) for view in views}
+    names = join_names(sorted({name for name, _, _ in released ^ present}), _NAMES_SHOWN)
+    origin = (
+        f"This is {name_release(release)}{f', with later changes to {names}' if names else ''}."
+    )
+    serving = [one.release for one in earlier if one.is_serving]
+    if result.state == succeeded and not serving:
+        state = "It serves now." if newest.is_serving else "No release is serving now."
+        return Definition(specs, f"{origin} {state}", newest.is_serving)
+    sentences = [origin]
+    if result.state != succeeded:
+        verb = "has failed" if result.state == api.RELEASE_STATE_FAILED else "hasn't finished"
+        sentences.append(f"It {verb}{f', because {result.reason}' if result.reason else ''}.")
+    all_serving = [*serving, release] if newest.is_serving else serving
+    sentences += describe_serving(release, result.state, all_serving, offers_rollback=False)
+    good = [one.release for one in earlier if one.release.result.state == succeeded]
+    offered = [one for one in serving if one in good] or serving
+    if result.state == api.RELEASE_STATE_FAILED and good and not offered:
+        offered = good
+        sentences.append(f"Release {good[-1].number} is the last one that succeeded.")
+    return Definition(specs, " ".join(sentences), False, offered[-1].number if offered else 0)
 
 
 def write_definition(stack: str, deployed: _Specs) -> str:

@@ -19,10 +19,10 @@ from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.errors import OutdatedPlanError
 from swarm.client.operations.data.backups import list_newest_first
 from swarm.client.operations.data.volumes import list_volumes
-from swarm.client.operations.history import author_of
+from swarm.client.operations.history import author_of, describe_result
 from swarm.client.operations.waiting.health import read_verdict
-from swarm.gateways.dashboard.changes import Change, plan_change
-from swarm.gateways.dashboard.definitions import read_deployed_specs, write_definition
+from swarm.gateways.dashboard.changes import Change, Outcome, plan_change
+from swarm.gateways.dashboard.definitions import read_definition, write_definition
 from swarm.gateways.dashboard.rows import (
     backup_row,
     coverage_row,
@@ -35,6 +35,7 @@ from swarm.gateways.dashboard.rows import (
     volume_row,
 )
 from swarm.gateways.dashboard.threads import Question, SharedAnswers
+from swarm.gateways.dashboard.transfers import list_transfer_rows
 from swarm.model.cluster.users import record_to_json
 from swarm.model.docker.json_values import Json
 from swarm.model.nodes.usage import USAGE_STEP_S
@@ -169,7 +170,32 @@ def _read_verdict(call: Call) -> Iterator[Json]:
 
 def _load_definition(call: Call) -> Iterator[Json]:
     stack = call.request["stack"]
-    yield {"text": write_definition(stack, read_deployed_specs(call.client, stack))}
+    found = read_definition(call.client, stack, call.request.get("release", 0))
+    yield {
+        "text": write_definition(stack, found.specs),
+        "origin": found.origin,
+        "isWorking": found.is_working,
+        "offered": found.offered,
+    }
+
+
+def _list_transfers(call: Call) -> Iterator[Json]:
+    """Yield the running backups and restores, and the results that the managers still have."""
+    user = call.client.users.get_caller().user
+    yield {"transfers": list_transfer_rows(call.client.transfers.list(), user)}
+
+
+def _check_result(call: Call) -> Iterator[Json]:
+    """Yield the result of an `Outcome`, which is that of its release, stack or service."""
+    client, stack, number = call.client, call.request["stack"], call.request["release"]
+    if number:
+        releases = (view.release for view in client.stacks.history(stack))
+        expired = api.ReleaseResult(state=api.RELEASE_STATE_UNFINISHED)
+        result = next((one.result for one in releases if one.number == number), expired)
+    else:
+        subject = {"stack": stack} if stack else {"service": call.request["service"]}
+        result = client.cluster.check_health(api.CheckHealthRequest(**subject)).result
+    yield {"state": describe_result(api.Release(result=result)), "reason": result.reason}
 
 
 def _list_volumes(client: Client) -> Json:
@@ -220,11 +246,11 @@ def _apply(call: Call) -> Iterator[Json]:
     if change is None:
         raise SwarmError("The plan has expired. Nothing was changed.")
     try:
-        change.apply(call.client)
+        outcome = change.apply(call.client)
     except OutdatedPlanError as error:
         # The managers' message names command-line flags, which the page doesn't have.
         raise SwarmError("Somebody else has made a change since you saw the plan.") from error
-    yield {}
+    yield {"outcome": outcome._asdict()} if isinstance(outcome, Outcome) else {}
 
 
 METHODS: dict[str, Callable[[Call], Iterator[Json]]] = {
@@ -240,6 +266,7 @@ METHODS: dict[str, Callable[[Call], Iterator[Json]]] = {
     "Volumes": partial(_share_answer, _list_volumes),
     "Coverage": partial(_share_answer, _sum_up_coverage),
     "Backups": _list_backups,
+    "Transfers": _list_transfers,
     "Images": partial(_share_answer, _list_images),
     "Users": _list_users,
     "ServiceLogs": _follow_logs,
@@ -247,4 +274,5 @@ METHODS: dict[str, Callable[[Call], Iterator[Json]]] = {
     "Drill": _drill,
     "Plan": _plan,
     "Apply": _apply,
+    "Result": _check_result,
 }

@@ -13,6 +13,7 @@ from swarm import api
 from swarm.client.operations.history import describe_result, describe_role, find_differences
 from swarm.client.operations.plans import VERB_BY_ACTION
 from swarm.client.operations.waiting.health import describe_verdict
+from swarm.gateways.dashboard.differences import difference_row
 from swarm.model.cluster.users import describe_rights, role_name
 from swarm.model.docker.certificate_configs import describe_certificate, is_of_certificates
 from swarm.model.docker.enum_names import (
@@ -299,12 +300,13 @@ def release_row(view: api.ReleaseView) -> Json:
         "commit": name_commit(release.commit),
         "role": describe_role(view),
         "isServing": view.is_serving,
+        "hasLaterChanges": bool(view.unreleased_services),
         "changes": changes,
     }
 
 
 def list_differences(old: api.ServiceSpec, new: api.ServiceSpec) -> list[Json]:
-    return [difference.to_json() for difference in find_differences(old, new)]
+    return list(map(difference_row, find_differences(old, new)))
 
 
 def _node_row(node: api.Node) -> Json:

@@ -4,14 +4,16 @@ import asyncio
 import json
 import re
 import ssl
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 
 import aiohttp
 import pytest
 
+from swarm import api
 from swarm.gateways.dashboard.server import TABS_MAX
 from swarm.gateways.dashboard.tab import CALLS_PER_TAB_MAX, WINDOW_BYTES
 from tests.support.dashboard.server import run_dashboard, write_certificate
+from tests.support.dashboard.tabs import call, open_tab
 from tests.support.loopback.cluster import on_oci
 from tests.support.users import create_user
 
@@ -46,24 +48,6 @@ async def http():
 async def status_of(http, url, **headers):
     async with http.get(url, headers=headers) as response:
         return response.status
-
-
-@asynccontextmanager
-async def open_tab(http, dashboard, key="", **headers):
-    async with http.ws_connect(f"{dashboard.url}/socket?key={key}", headers=headers) as socket:
-        assert "hello" in await socket.receive_json()
-        yield socket
-
-
-async def call(socket, method, request):
-    """Make a call, and return its first reply after waiting for its last."""
-    call.last_id = getattr(call, "last_id", 0) + 1
-    await socket.send_json({"id": call.last_id, "call": method, "request": request})
-    replies = []
-    while not replies or "item" in replies[-1]:
-        if (reply := await socket.receive_json())["id"] == call.last_id:
-            replies.append(reply)
-    return replies[0]
 
 
 async def watch_until(socket, text):
@@ -156,6 +140,45 @@ async def test_token_logs_in_over_tls_until_logout_or_removal(cluster, tokens, t
             assert "aren't logged in" in await ask("GET", ben)
             assert "revoked" in await ask("GET", anna)
             assert "revoked" in await log_in(tokens["anna"])
+
+
+async def test_expired_login_closes_the_tab_and_says_why(cluster, http):
+    async def log_in():
+        origin = {"Origin": dashboard.url}
+        async with http.post(f"{dashboard.url}/session", data=token, headers=origin) as response:
+            cookie = response.headers["Set-Cookie"].partition(";")[0]
+            return {"key": (await response.json())["key"], "Cookie": cookie}
+
+    async def ask_session(key, **headers):
+        async with http.get(f"{dashboard.url}/session?key={key}", headers=headers) as response:
+            return await response.text()
+
+    token = create_user(cluster, "anna", "shop")
+    try:
+        with run_dashboard(cluster.environment(), session_s=2) as dashboard:
+            anna = await log_in()
+            async with open_tab(http, dashboard, **anna) as socket:
+                await socket.send_json({"id": 0, "call": "Watch"})
+                await wait_until_closed(socket)
+            assert "session has expired" in await ask_session(**anna)
+            address = f"{dashboard.url}/socket?key={anna['key']}"
+            assert await status_of(http, address, Cookie=anna["Cookie"]) == 403
+            async with open_tab(http, dashboard, **await log_in()):
+                assert "aren't logged in" in await ask_session(**anna)
+    finally:
+        cluster.do("user", "rm", "anna")
+
+
+async def test_only_a_stacks_deployer_sees_values_in_a_plan(cluster, tokens, http):
+    create_user(cluster, "vera", "shop", role=api.USER_ROLE_VIEWER)
+    back = {"kind": "rollback", "id": "shop_web", "revision": 1}
+    with run_dashboard(cluster.environment(), *TEAM) as dashboard:
+        for name in ("anna", "ben", "vera", "nobody"):
+            async with open_tab(http, dashboard, **{"X-User": name}) as socket:
+                assert PASSWORD not in str(await call(socket, "Plan", back))
+                reply = await call(socket, "Plan", {**back, "showsValues": True})
+                assert (PASSWORD in str(reply)) == (name == "anna")
+                assert reply.get("isRefused", False) == (name != "anna")
 
 
 @pytest.mark.parametrize("who", ["guest", "ben"])

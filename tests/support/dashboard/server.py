@@ -14,6 +14,13 @@ from urllib.parse import urlsplit
 
 from swarm.security import certificates
 
+_WITH_SESSION = """
+import runpy
+from swarm.gateways.dashboard import access
+access.SESSION_S = {}
+runpy.run_module("swarm.cli", run_name="__main__")
+"""
+
 
 @dataclass(frozen=True)
 class Dashboard:
@@ -28,9 +35,15 @@ class Dashboard:
 
 
 @contextmanager
-def run_dashboard(environment: Mapping[str, str], *flags: str) -> Generator[Dashboard]:
-    """Run `swarmctl ui` on a free port. Afterwards, check that it stops without an error."""
-    command = [sys.executable, "-m", "swarm.cli", "ui", "--no-browser", "--listen", "127.0.0.1:0"]
+def run_dashboard(
+    environment: Mapping[str, str], *flags: str, session_s: float = 0
+) -> Generator[Dashboard]:
+    """Run `swarmctl ui` on a free port. Afterwards, check that it stops without an error.
+
+    With `session_s`, a login lasts only that long.
+    """
+    program = ("-c", _WITH_SESSION.format(session_s)) if session_s else ("-m", "swarm.cli")
+    command = [sys.executable, *program, "ui", "--no-browser", "--listen", "127.0.0.1:0"]
     pipes: Any = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
     with subprocess.Popen([*command, *flags], env=environment, **pipes) as process:
         try:

@@ -5,14 +5,21 @@ from __future__ import annotations
 import json
 import shlex
 import shutil
+import socket
 import subprocess
 import tempfile
+import threading
 import time
 from collections.abc import Generator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
+from socketserver import ThreadingTCPServer
 
+from tests.support.linux.namespaces import run_in_empty_network
 from tests.support.needs import find_program, require
+from tests.support.networks.callers import Caller
 from tests.support.networks.lab import STATE, Lab, Node
 from tests.support.waiting import until
 
@@ -36,7 +43,7 @@ class S3:
     It also answers with HTTPS as HTTPS_HOST, with the certificate of a private CA.
     """
 
-    def __init__(self, outside: Node, folder: Path) -> None:
+    def __init__(self, outside: Node | _Loopback, folder: Path) -> None:
         require("restic", "openssl")
         self.folder = folder
         self.location = f"s3:http://{outside.address}:{_PORT}/backups"
@@ -139,6 +146,41 @@ class S3:
 
 def serve_s3(lab: Lab, folder: Path) -> S3:
     return S3(lab.outside, folder)
+
+
+@dataclass(frozen=True)
+class _Loopback(Caller):
+    address: str = "127.0.0.1"
+
+
+@contextmanager
+def serve_s3_on_loopback(folder: Path) -> Generator[tuple[S3, str]]:
+    """Yield a server, and its location for the nodes on this machine.
+
+    SeaweedFS takes many fixed ports. So it gets its own network, and a free port leads there.
+    """
+
+    def copy(source: socket.socket, sink: socket.socket) -> None:
+        with suppress(OSError):
+            while data := source.recv(1 << 16):
+                sink.sendall(data)
+            sink.shutdown(socket.SHUT_WR)
+
+    def relay(outer: socket.socket, _address: object, _server: object) -> None:
+        with place.entered():
+            inner = socket.create_connection((place.address, _PORT))
+        with inner, ThreadPoolExecutor(1) as thread:
+            thread.submit(copy, inner, outer)
+            copy(outer, inner)
+
+    with run_in_empty_network() as pid, ThreadingTCPServer(("127.0.0.1", 0), relay) as server:
+        place = _Loopback(Path(f"/proc/{pid}"))
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        try:
+            with S3(place, folder) as s3:
+                yield s3, f"s3:http://127.0.0.1:{server.server_address[1]}/backups"
+        finally:
+            server.shutdown()
 
 
 def target_command(lab: Lab, name: str, location: str, password: str = PASSWORD) -> str:

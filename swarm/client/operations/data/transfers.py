@@ -77,11 +77,11 @@ def upload_archive(client: Client, view: api.TransferView, archive: Iterable[byt
 
 def check_succeeded(views: Iterable[api.TransferView]) -> None:
     """Raise SwarmError if one of the transfers has failed or was cancelled."""
-    if failures := [text for view in views if (text := _describe_failure(view))]:
+    if failures := [text for view in views if (text := describe_failure(view))]:
         raise SwarmError("\n".join(dict.fromkeys(failures)))
 
 
-def _describe_failure(view: api.TransferView) -> str:
+def describe_failure(view: api.TransferView) -> str:
     """Return why a transfer that has ended didn't succeed, or "" if it did."""
     what = describe_transfer(view.transfer)
     if view.transfer.cancelled:

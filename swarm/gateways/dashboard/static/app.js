@@ -21,6 +21,7 @@ import { StacksPage } from "./pages/stacks.js";
 import { UsersPage } from "./pages/users.js";
 import { VolumesPage } from "./pages/volumes.js";
 import { Loading, NotFound } from "./parts/basics.js";
+import { LastOutcome } from "./parts/plan.js";
 import { logOut } from "./socket.js";
 import { canDeploy, cluster, isAdmin, start } from "./store.js";
 
@@ -67,6 +68,7 @@ function App() {
       <div role="status">
         ${cluster.problem && html`<p class="notice">${cluster.problem} ${cluster.nodes.size > 0 && "You see the last known state."}</p>`}
       </div>
+      <${LastOutcome} />
       ${canShowPage ? html`<${Page} key=${location.href} name=${name} />` : html`<${Loading} />`}
     </main>
   `;

@@ -2,7 +2,7 @@
 
 import htm from "htm";
 import { h } from "preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { ask, open } from "./socket.js";
 import { cluster, subscribe } from "./store.js";
 
@@ -138,6 +138,32 @@ export function useRows(method, request, toRows) {
 
 /** Go to another page of the dashboard. */
 export function navigate(path) {
+  if (!mayLeaveFor(new URL(path, location.href).href)) return;
   history.pushState(null, "", path);
   dispatchEvent(new PopStateEvent("popstate"));
 }
+
+// The address of the page that has edits which nobody has deployed, or "".
+let editedAddress = "";
+
+/** Ask before the user leaves the page while `isEdited`. The returned function ends that. */
+export function useLeaveQuestion(/** @type {boolean} */ isEdited) {
+  const forget = () => void (editedAddress = "");
+  useLayoutEffect(() => ((editedAddress = isEdited ? location.href : ""), forget), [isEdited]);
+  return forget;
+}
+
+function mayLeaveFor(address) {
+  if (!editedAddress || address === editedAddress) return true;
+  if (!confirm("Leave this page? Your edits aren't deployed, and will be lost.")) return false;
+  editedAddress = "";
+  return true;
+}
+
+addEventListener("beforeunload", (event) => editedAddress && event.preventDefault());
+// A page can't cancel the back button, so it returns. This listener precedes that of app.js.
+addEventListener("popstate", (event) => {
+  if (mayLeaveFor(location.href)) return;
+  event.stopImmediatePropagation();
+  history.pushState(null, "", editedAddress);
+});

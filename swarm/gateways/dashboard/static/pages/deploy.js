@@ -1,7 +1,7 @@
-// Deploys a Compose file as one change. The user pastes the file, or edits what a stack runs now.
+// Deploys a Compose file as one change. The user pastes the file, or edits one of a stack's releases.
 
 import { useEffect, useState } from "preact/hooks";
-import { html, navigate } from "../hooks.js";
+import { html, navigate, useLeaveQuestion } from "../hooks.js";
 import { Loading, Notices } from "../parts/basics.js";
 import { PlanDialog } from "../parts/plan.js";
 import { ask } from "../socket.js";
@@ -17,7 +17,7 @@ const EXAMPLE = `services:
       replicas: 3`;
 
 export function DeployPage() {
-  const [name, setName] = useState("");
+  const [name, setName] = useState(new URLSearchParams(location.search).get("name") ?? "");
   const [prune, setPrune] = useState(false);
   return html`
     <h1>Deploy a Compose file</h1>
@@ -31,22 +31,31 @@ export function DeployPage() {
 }
 
 export function EditStackPage({ name }) {
+  const release = Number(/^\?release=(\d{1,9})$/.exec(location.search)?.[1] ?? 0);
   // The definition is loaded only once, because a second answer would replace the user's edits.
-  const [{ text, error }, setLoaded] = useState(/** @type {{text?: string, error?: string}} */ ({}));
+  const [{ text, origin, isWorking, offered, error }, setLoaded] = useState(/** @type {any} */ ({}));
   useEffect(
     () =>
-      void ask("Definition", { stack: name }).then(setLoaded, ({ message }) => setLoaded({ error: message })),
+      void ask("Definition", { stack: name, release }).then(setLoaded, ({ message }) =>
+        setLoaded({ error: message }),
+      ),
     [],
   );
+  const path = `${pathOfStack(name)}/edit`;
+  const other = release
+    ? html`<a href=${path}>Edit the newest release instead</a>`
+    : offered > 0 && html`<a href="${path}?release=${offered}">Edit release ${offered} instead</a>`;
   return html`
     <h1>Edit <a href=${pathOfStack(name)}>${name}</a></h1>
     <${Notices} texts=${[error]} />
+    ${error && other && html`<p>${other}</p>`}
     ${!text && !error && html`<${Loading} />`}
     ${
       text &&
-      html`<${Editor} label="Definition" initial=${text} change=${{ kind: "edit", name, loadedText: text }}>
-        <p>This is what runs now, written as a Compose file. Only your edits are deployed. Images keep their digests, and
-          settings that aren't shown stay as they are. Make the same edits in your own file, or its next deployment undoes them.</p>
+      html`<${Editor} label="Definition" initial=${text} change=${{ kind: "edit", name, release, loadedText: text }}>
+        <p class=${isWorking && !release ? "" : "notice"}>${origin} ${other}</p>
+        <p>Only your edits are deployed. Images keep their digests, and settings that aren't shown stay as they are.
+          ${" "}Make the same edits in your own file, or its next deployment undoes them.</p>
       <//>`
     }
   `;
@@ -55,6 +64,7 @@ export function EditStackPage({ name }) {
 function Editor({ label, initial = "", change, children }) {
   const [text, setText] = useState(initial);
   const [isPlanning, setPlanning] = useState(false);
+  const forgetEdits = useLeaveQuestion(text !== initial);
   const isTooLong = text.length > FILE_LENGTH_MAX;
   const readDropped = async (event) => {
     event.preventDefault();
@@ -73,7 +83,7 @@ function Editor({ label, initial = "", change, children }) {
     ${
       isPlanning &&
       html`<${PlanDialog} title="Deploy ${change.name}" change=${{ ...change, text }}
-      onClose=${() => setPlanning(false)} onDone=${() => navigate(pathOfStack(change.name))} />`
+      onClose=${() => setPlanning(false)} onDone=${() => (forgetEdits(), navigate(pathOfStack(change.name)))} />`
     }
   `;
 }

@@ -2,8 +2,8 @@
 
 import { addressesOf, statusOf } from "../applications.js";
 import { html, navigate } from "../hooks.js";
-import { RestoreOffer, StackBackups } from "../parts/backups.js";
-import { AddressLinks, Badge, NotFound, Problems, ServiceLink } from "../parts/basics.js";
+import { RestoreOffer, StackBackups, useTransfers } from "../parts/backups.js";
+import { AddressLinks, Badge, NotFound, Problems, ServiceLink, Summary } from "../parts/basics.js";
 import { Canaries } from "../parts/canaries.js";
 import { Releases } from "../parts/history.js";
 import { Job } from "../parts/job.js";
@@ -33,7 +33,9 @@ const ADDRESS_COLUMNS = [
 export function StackPage({ name }) {
   const services = servicesOfStack(name);
   const volumes = useVolumesOf(services, name);
-  if (!services.length) return html`<${NotFound} name=${name} />`;
+  const transfers = useTransfers(name);
+  if (!services.length)
+    return html`<${RemovedStack} name=${name} volumes=${volumes} transfers=${transfers} />`;
   const status = statusOf(services),
     ids = services.map((service) => service.id);
   const addresses = addressesOf(services).map((address, id) => ({ ...address, id }));
@@ -56,7 +58,7 @@ export function StackPage({ name }) {
       ${isOwnStack(name) && cluster.user.hasAudit && html`<a href="/audit?stack=${encodeURIComponent(name)}">Audit log</a>`}
       ${canChangeStack(name) && html`<button onClick=${() => navigate(`${pathOfStack(name)}/edit`)}>Edit</button>`}
     </div>
-    <${Verdict} key=${name} stack=${name} status=${status} />
+    <${Verdict} key=${name} stack=${name} status=${status} version=${transfers.rows.map((one) => one.endedAt)} />
     <${Canaries} services=${services} stack=${name} />
     <${Standbys} stack=${name} volumes=${volumes.own} />
     ${problems.length > 0 && html`<section><h2>Needs attention</h2><${Problems} problems=${problems} showsLogs=${isOwnStack(name)} /></section>`}
@@ -72,12 +74,28 @@ export function StackPage({ name }) {
     </section>
     ${jobs.length > 0 && html`<section><h2>Scheduled jobs</h2>${jobs.map((job) => html`<${Job} key=${job.id} service=${job} />`)}</section>`}
     <${VolumesSection} ...${volumes} />
-    ${hasData && isOwnStack(name) && html`<${StackBackups} key=${name} stack=${name} />`}
+    ${hasData && isOwnStack(name) && html`<${StackBackups} key=${name} stack=${name} transfers=${transfers} />`}
     ${
       isOwnStack(name)
         ? html`<section><${Releases} stack=${name} services=${services} /></section>`
         : html`<p class="quiet">Only admins and the users of this stack see its errors, logs and releases.</p>`
     }
+  `;
+}
+
+/** The cluster doesn't remember a removed stack, but its volumes and backups may be left. */
+function RemovedStack({ name, volumes, transfers }) {
+  if (!isOwnStack(name)) return html`<${NotFound} name=${name} />`;
+  return html`
+    <div class="heading">
+      <h1>${name}</h1>
+      ${canChangeStack(name) && html`<button onClick=${() => navigate(`/deploy?name=${encodeURIComponent(name)}`)}>Deploy a Compose file</button>`}
+    </div>
+    <${Summary} health=${{ level: "ended", text: "This stack was removed, or has never been deployed." }}>
+      <p class="detail">To bring it back with its data, restore a backup if its volumes are gone. Then deploy its Compose file.</p>
+    <//>
+    <${VolumesSection} ...${volumes} />
+    <${StackBackups} stack=${name} transfers=${transfers} isRemoved />
   `;
 }
 

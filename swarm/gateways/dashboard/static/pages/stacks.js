@@ -1,10 +1,11 @@
 // The table of all stacks, with the unhealthy ones first.
 
+import { useState } from "preact/hooks";
 import { addressesOf, listApplications } from "../applications.js";
 import { html, navigate } from "../hooks.js";
 import { AddressLinks, Badge } from "../parts/basics.js";
 import { TablePage } from "../parts/table.js";
-import { canDeploy } from "../store.js";
+import { canDeploy, pathOfStack } from "../store.js";
 
 const COLUMNS = [
   {
@@ -36,4 +37,20 @@ export const StacksPage = () => html`
   <${TablePage} label="Stacks" columns=${COLUMNS} rows=${listApplications().filter((one) => one.isStack)} empty="There are no stacks yet.">
     ${canDeploy() && html`<button class="primary" onClick=${() => navigate("/deploy")}>Deploy a Compose file</button>`}
   <//>
+  ${canDeploy() && html`<${RemovedStackForm} />`}
 `;
+
+/** Only the backup target knows a stack whose volumes are gone too, so the user names it. */
+function RemovedStackForm() {
+  const [name, setName] = useState("");
+  return html`
+    <details>
+      <summary>Restore a removed stack</summary>
+      <form class="buttons" onSubmit=${(event) => (event.preventDefault(), navigate(pathOfStack(name)))}>
+        <input required pattern="[a-zA-Z0-9][\\w.\\-]*" spellcheck=${false} autocapitalize="off" aria-label="Name of the removed stack"
+          placeholder="Name of the stack" value=${name} onInput=${(event) => setName(event.target.value.trim())} />
+        <button>Find its backups</button>
+      </form>
+    </details>
+  `;
+}

@@ -2,11 +2,12 @@
 
 import { ago, bytes } from "../format.js";
 import { html, usePolled } from "../hooks.js";
+import { TransferResults, useTransfers } from "../parts/backups.js";
 import { Badge, Message, NodeLink, Notices, UsedBy } from "../parts/basics.js";
 import { ChangeButton } from "../parts/plan.js";
 import { StandbyBadge } from "../parts/standbys.js";
 import { Table, TablePage, usedByColumn } from "../parts/table.js";
-import { canChangeStack, cluster, isDown, isOwn, isOwnStack, specOfService } from "../store.js";
+import { canChangeStack, cluster, isDown, isOwn, isOwnStack, pathOfStack, specOfService } from "../store.js";
 
 const ACTIVITY_BY_TRANSFER = {
   backup: "being backed up",
@@ -19,7 +20,7 @@ const ACTIVITY_BY_TRANSFER = {
 };
 
 const COLUMNS = [
-  { title: "Name", width: "16%", value: (volume) => volume.shortName },
+  { title: "Name", width: "16%", value: (volume) => volume.shortName, cell: describeName },
   {
     title: "Node",
     width: "10%",
@@ -58,7 +59,11 @@ const COLUMNS = [
 
 export function VolumesPage() {
   const { rows, error, warnings = [] } = useVolumes();
-  return html`<${TablePage} label="Volumes" columns=${COLUMNS} rows=${rows} notices=${[error, ...warnings]} empty="There are no volumes." />`;
+  const transfers = useTransfers();
+  return html`
+    <${TablePage} label="Volumes" columns=${COLUMNS} rows=${rows} notices=${[error, ...warnings]} empty="There are no volumes." />
+    ${transfers.rows.length > 0 && html`<section><h2>Recent backups and restores</h2><${TransferResults} rows=${transfers.rows} /></section>`}
+  `;
 }
 
 /** Return the volumes that the services use, and those that belong to `stack`. */
@@ -102,6 +107,13 @@ function useVolumes() {
     return { ...volume, users, transfer: answer.transfers[volume.id] };
   });
   return { rows, error, warnings: answer.warnings };
+}
+
+// The page of a removed stack has its backups, and the list of stacks lacks it.
+function describeName({ shortName, stack, users }) {
+  return stack && !users.length && isOwnStack(stack)
+    ? html`<a href=${pathOfStack(stack)}>${shortName}</a>`
+    : shortName;
 }
 
 // A node that is down can't tell the size, and a volume with very many files isn't measured.

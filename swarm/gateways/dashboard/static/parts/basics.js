@@ -143,9 +143,9 @@ export const DigestsChoice = ({ checked, onChange }) =>
 export const Differences = ({ subject, differences, showsDigests }) => html`
   <ul class="differences">
     ${(showsDigests ? differences : hideDigests(differences)).map(
-      ({ Path, Old, New }) => html`
+      ({ Name, Old, New }) => html`
       <li>
-        ${subject} <span class="quiet">${Path.replace("ContainerSpec.", "")}</span>${" "}
+        ${subject} <span class="quiet">${Name}</span>${" "}
         ${Old !== null && html`<del>${Old}</del>`}${Old !== null && New !== null && " → "}${New !== null && html`<ins>${New}</ins>`}
         ${Old === null && New === null && "changed"}
       </li>`,

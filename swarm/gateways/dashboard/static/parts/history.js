@@ -53,7 +53,10 @@ export function Releases({ stack, services }) {
       role: isServing && role,
       gist: summarizeChanges(changes),
       changes,
-      button: index > 0 && canChangeStack(stack) && html`<${Rollbacks} stack=${stack} ...${release} />`,
+      button:
+        (index > 0 || release.hasLaterChanges) &&
+        canChangeStack(stack) &&
+        html`<${Rollbacks} stack=${stack} ...${release} />`,
     };
   });
   return html`

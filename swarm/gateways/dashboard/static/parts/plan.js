@@ -1,14 +1,18 @@
 // The dialog that every change goes through. It shows the plan, and applies it on "Do it".
 
-import { useEffect, useState } from "preact/hooks";
-import { count } from "../format.js";
-import { html } from "../hooks.js";
+import { useEffect, useRef, useState } from "preact/hooks";
+import { count, sentence } from "../format.js";
+import { html, usePolled } from "../hooks.js";
 import { ask } from "../socket.js";
 import { Dialog, Differences, Message, Notices } from "./basics.js";
 
 // A plan is requested when the user has stopped typing for this long.
 const TYPING_PAUSE_MS = 300;
 const TASKS_SHOWN = 12;
+const LEVEL_BY_STATE = { succeeded: "good", failed: "bad", unfinished: "ended" };
+
+// The outcome outlives the page that has made the change, so `LastOutcome` keeps it.
+let showOutcome = (/** @type {object | undefined} */ _outcome) => {};
 
 /** A button that opens the plan of a change. Its other attributes go to the button. */
 export function ChangeButton({ title, change, onDone, children, ...attributes }) {
@@ -16,7 +20,7 @@ export function ChangeButton({ title, change, onDone, children, ...attributes })
   const [asked, setAsked] = useState(/** @type {object | null} */ (null));
   return html`
     <button ...${attributes} onClick=${() => setAsked({ title, change })}>${children}</button>
-    ${asked && html`<${PlanDialog} ...${asked} onClose=${() => setAsked(null)} onDone=${onDone} />`}
+    ${asked && html`<${PlanDialog} ...${asked} onClose=${() => setAsked(null)} onDone=${() => (setAsked(null), onDone?.())} />`}
   `;
 }
 
@@ -27,29 +31,64 @@ export function ChangeButton({ title, change, onDone, children, ...attributes })
 export function PlanDialog({ title, change, onClose, onDone = onClose, children }) {
   const [refusal, setRefusal] = useState({ text: "" });
   const [isApplying, setApplying] = useState(false);
-  const { plan, error } = usePlan(change, refusal);
+  const [showsValues, setShowsValues] = useState(false);
+  const { plan, error } = usePlan(change && { ...change, showsValues }, refusal);
   const canApply = plan?.Changes && !isApplying;
   const apply = async (event) => {
     event.preventDefault();
     if (!canApply) return;
     setApplying(true);
-    await ask("Apply", { plan: plan.ID }).then(onDone, (failure) => setRefusal({ text: failure.message }));
+    await ask("Apply", { plan: plan.ID }).then(
+      ({ outcome }) => (showOutcome(outcome), onDone()),
+      (failure) => setRefusal({ text: failure.message }),
+    );
     setApplying(false);
   };
   return html`
     <${Dialog} title=${title} onClose=${onClose}>
       <form onSubmit=${apply}>
         ${children}
-        ${refusal.text && html`<p class="notice bad" role="alert">${refusal.text} Here is a new plan.</p>`}
+        ${refusal.text && html`<p class="notice bad" role="alert"><${Message} text=${refusal.text} /> Here is a new plan.</p>`}
         <div class="plan" role="status">
           ${error ? html`<p class="notice bad"><${Message} text=${error} /></p>` : plan ? html`<${Plan} plan=${plan} />` : change && html`<p class="quiet">Planning…</p>`}
         </div>
+        ${
+          (showsValues || plan?.HasHiddenValues) &&
+          html`<label class="choice"><input type="checkbox" checked=${showsValues} onChange=${() => setShowsValues(!showsValues)} /> Show values, which may be passwords</label>`
+        }
         <div class="buttons">
           <button type="button" onClick=${onClose}>Cancel</button>
           <button class="primary" disabled=${!canApply}>Do it</button>
         </div>
       </form>
     <//>
+  `;
+}
+
+/** What the tab's last change has done, whether it works, and a button that undoes it. */
+export function LastOutcome() {
+  const [outcome, setOutcome] = useState(/** @type {any} */ (null));
+  showOutcome = (next) => setOutcome(next && { ...next, key: Date.now() });
+  return outcome && html`<${Outcome} ...${outcome} onClose=${() => setOutcome(null)} />`;
+}
+
+function Outcome({ text, stack, service, release, undo, onClose }) {
+  // Only a success is final, because a service that has failed can still recover.
+  const hasSucceeded = useRef(false);
+  const { answer, failure } = usePolled("Result", hasSucceeded.current ? null : { stack, service, release });
+  const { state = "", reason = "" } = failure ? {} : (answer ?? {});
+  hasSucceeded.current = state === "succeeded";
+  const result = {
+    succeeded: "It has succeeded.",
+    failed: `It has failed, because ${sentence(reason)}`,
+    "in progress": `It isn't done yet, because ${sentence(reason)}`,
+  }[state];
+  return html`
+    <div class="notice outcome ${LEVEL_BY_STATE[state] ?? "busy"}" role="status" aria-label="Your last change">
+      <p>${text} ${result}</p>
+      ${undo && html`<${ChangeButton} class="small" title="Undo your last change" change=${undo}>Undo<//>`}
+      <button class="small" onClick=${onClose}>Dismiss</button>
+    </div>
   `;
 }
 

@@ -9,11 +9,11 @@ const PERIOD_MS = 15_000;
 
 /**
  * The page's own `status` is shown until the managers have answered, and if they can't.
- * @param {{stack: string, status: import("../applications.js").Status}} props
+ * @param {{stack: string, status: import("../applications.js").Status, version: unknown}} props
  */
-export function Verdict({ stack, status }) {
+export function Verdict({ stack, status, version }) {
   // The managers are asked again as soon as the page sees a change.
-  const seen = [status, cluster.problems?.map((problem) => problem.id)];
+  const seen = [status, version, cluster.problems?.map((problem) => problem.id)];
   const { answer, failure } = usePolled("Verdict", isOwnStack(stack) ? { stack, seen } : null, PERIOD_MS);
   if (!answer || failure || cluster.problem)
     return html`<${Summary} health=${{ level: status.level, text: `${status.word}. ${status.text}` }} />`;
