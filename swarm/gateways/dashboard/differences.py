@@ -13,6 +13,7 @@ from swarm.model.text import capitalize
 _WORDS_BY_KEY = {
     **dict.fromkeys(("TaskTemplate", "ContainerSpec", "EndpointSpec", "Resources"), ""),
     **dict.fromkeys(("Privileges", "Replicated", "Spread", "File"), ""),
+    "Aliases": "alias",
     "Args": "command",
     "CapabilityAdd": "added capability",
     "CapabilityDrop": "dropped capability",

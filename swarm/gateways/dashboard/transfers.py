@@ -53,6 +53,7 @@ def _transfer_row(view: api.TransferView) -> Json:
     return {
         "id": transfer.id,
         "stack": _stack_of(transfer),
+        "volumes": [volume.name for volume in transfer.volumes],
         "endedAt": transfer.ended_at_ns // NS_PER_MS if has_ended(transfer) else 0,
         "level": level,
         "text": text,

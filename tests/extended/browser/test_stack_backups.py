@@ -3,7 +3,7 @@
 from playwright.sync_api import expect
 
 from swarm import api
-from tests.support.dashboard.browser import press
+from tests.support.dashboard.browser import press, take_pictures
 from tests.support.needs import TRANSFERS, needs
 from tests.support.users import create_user
 from tests.support.waiting import until
@@ -60,6 +60,7 @@ def test_stack_is_backed_up_and_restored(clusters, open_dashboard, tmp_path):
         expect(dialog).to_contain_text("paused for a moment: blog_db, blog_web")
         press(page, "Do it")
         expect(page.get_by_role("group", name="Volumes").get_by_text("to spare")).to_have_count(2)
+        expect(backups).to_contain_text("Backed up blog_rows")
         write_both(cluster, "new")
         press(page, "List the backups")
         expect(backups.get_by_role("row").last).to_contain_text("blog_rows, blog_uploads")
@@ -101,3 +102,43 @@ def test_stack_is_backed_up_and_restored(clusters, open_dashboard, tmp_path):
         page.goto("/stacks/blog")
         expect(page.get_by_role("group", name="Volumes")).to_be_visible()
         expect(page.get_by_role("region", name="Backups")).to_have_count(0)
+
+
+def test_removed_stack_is_restored(clusters, open_dashboard, tmp_path):
+    cluster = clusters.up(1, 1, "oci")
+    cluster.do("node", "update", "--label-add", "blog=yes", "worker-1")
+    (tmp_path / "blog.yaml").write_text(BLOG.replace("uploads:/data", "rows:/data"))
+    cluster.do("stack", "deploy", "-c", str(tmp_path / "blog.yaml"), "blog")
+    write_both(cluster, "old")
+    (tmp_path / "password").write_text("only for this test")
+    password = f"--password-file={tmp_path / 'password'}"
+    cluster.do("backup", "target", "add", password, "--schedule=manual", "spare", "node:manager-1")
+    with open_dashboard(cluster.environment()) as page:
+        backups = page.get_by_role("region", name="Backups")
+        saved = backups.get_by_role("row").filter(has_text="Backup")
+        page.goto("/stacks/blog")
+        press(page, "List the backups")
+        expect(page.get_by_role("button", name="Read again")).to_be_enabled()
+        press(page, "Back up the stack")
+        press(page, "Do it")
+        expect(backups).to_contain_text("Backed up blog_rows of stack blog")
+        expect(saved).to_have_count(1)
+        take_pictures(page, tmp_path / "saved")
+
+        cluster.do("compose", "-p", "blog", "down", "--volumes")
+        page.goto("/stacks")
+        page.get_by_text("Restore a removed stack").click()
+        page.get_by_label("Name of the removed stack").fill("blog")
+        take_pictures(page, tmp_path / "stacks")
+        press(page, "Find its backups")
+        press(page, "List the backups")
+        saved.get_by_role("button", name="Restore").click()
+        press(page, "Do it")
+        expect(backups).to_contain_text("Restored blog_rows of stack blog")
+        expect(page.get_by_role("group", name="Volumes")).to_contain_text("blog_rows")
+        take_pictures(page, tmp_path / "restored")
+        press(page, "Deploy a Compose file")
+        page.get_by_label("Paste the file").fill((tmp_path / "blog.yaml").read_text())
+        press(page, "Show the plan")
+        press(page, "Do it")
+        wait_for_both(cluster, "old")

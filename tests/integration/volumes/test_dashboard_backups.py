@@ -1,4 +1,4 @@
-"""The dashboard backs up a stack to a real S3 server, and restores it after its removal."""
+"""The dashboard backs up a stack to a real S3 server, and shows the result."""
 
 import asyncio
 import re
@@ -20,7 +20,7 @@ BLOG = """
 services:
   db:
     image: swarm/demo
-    command: [sh, -c, "[ -e /data/note ] && touch /data/found; echo saved >/data/note; sleep 999"]
+    command: [sh, -c, "echo saved >/data/note; sleep 999"]
     stop_signal: SIGKILL
     network_mode: none
     volumes: ["rows:/data"]
@@ -30,7 +30,9 @@ volumes: {rows: }
 
 @pytest.fixture
 def s3(cluster, tmp_path):
-    """Yield the server behind the shared cluster's default target."""
+    """Yield the server behind the shared cluster's default target. The blog starts meanwhile."""
+    (tmp_path / "blog.yaml").write_text(BLOG)
+    cluster.do("stack", "deploy", "--detach", "-c", str(tmp_path / "blog.yaml"), "blog")
     (folder := tmp_path / "s3").mkdir()
     keys = dict(line.split("=") for line in S3.format_keys("swarm").split())
     with serve_s3_on_loopback(folder) as (server, location), cluster.connect() as client:
@@ -42,44 +44,18 @@ def s3(cluster, tmp_path):
         client.backup_targets.remove("s3")
 
 
-async def do_it(socket, **change):
-    plan = (await call(socket, "Plan", change))["item"]
-    return (await call(socket, "Apply", {"plan": plan["ID"]}))["item"]
-
-
-async def read_result(socket):
-    """Wait until the newest backup or restore has ended, and return what the page shows."""
-    async with asyncio.timeout(60):
-        while not (row := (await call(socket, "Transfers", {}))["item"]["transfers"][0])["endedAt"]:
-            pass  # The server admits only some calls a second.
-    assert row["level"] == "good", row
-    return row["text"]
-
-
-async def test_stack_is_backed_up_and_restored_after_removal(cluster, s3):
-    def read_file(name):
-        return cluster.run("exec", "blog_db", "cat", f"/data/{name}")
-
-    deploy = {"kind": "deploy", "name": "blog", "text": BLOG}
-    with run_dashboard(cluster.environment()) as dashboard, cluster.connect() as client:
+async def test_stack_is_backed_up_to_s3(cluster, s3):
+    with run_dashboard(cluster.environment()) as dashboard:
         async with aiohttp.ClientSession(cookie_jar=aiohttp.CookieJar(unsafe=True)) as http:
             async with http.get(dashboard.link) as response:
                 [key] = re.findall(r'#key=([^"]+)', await response.text())
-            async with open_tab(http, dashboard, key) as socket:
-                await do_it(socket, **deploy)
-                until(lambda: read_file("note").stdout, saying="the note is written")
-                await do_it(socket, kind="backup", stack="blog")
-                assert "Backed up blog_rows of stack blog" in await read_result(socket)
-
-                cluster.do("stack", "rm", "--detach=false", "blog")
-                until(lambda: not any(one.in_use for one in client.volumes.list().volumes))
-                cluster.do("volume", "rm", "--force", "blog_rows")
-                [backup] = (await call(socket, "Backups", {"stack": "blog"}))["item"]["backups"]
-                assert s3.run_restic("blog", f"dump {backup['id']} volumes/blog_rows/note") == (
-                    "saved\n"
-                )
-                await do_it(socket, kind="restore", stack="blog", backup=backup["id"])
-                assert "Restored blog_rows of stack blog" in await read_result(socket)
-                await do_it(socket, **deploy)
-                until(lambda: read_file("note").stdout, saying="the service runs again")
-                assert read_file("found").returncode == 0
+            async with open_tab(http, dashboard, key) as socket, asyncio.timeout(90):
+                until(lambda: cluster.run("exec", "blog_db", "cat", "/data/note").stdout)
+                plan = (await call(socket, "Plan", {"kind": "backup", "stack": "blog"}))["item"]
+                assert "item" in await call(socket, "Apply", {"plan": plan["ID"]})
+                row = {"endedAt": 0}
+                while not row["endedAt"]:  # The server admits only some calls a second.
+                    row = (await call(socket, "Transfers", {}))["item"]["transfers"][0]
+    assert row["level"] == "good", row
+    assert row["text"].startswith("Backed up blog_rows of stack blog")
+    assert s3.run_restic("blog", "dump latest volumes/blog_rows/note") == "saved\n"

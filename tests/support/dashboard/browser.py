@@ -97,5 +97,14 @@ def press(page, name):
     page.get_by_role("button", name=name, exact=True).click()
 
 
+def take_pictures(page, path):
+    """Save the page at a desk's size and a phone's, and check that it fits the phone."""
+    page.screenshot(path=f"{path}.png", full_page=True)
+    page.set_viewport_size({"width": 390, "height": 844})
+    page.wait_for_function("() => document.documentElement.scrollWidth <= innerWidth")
+    page.screenshot(path=f"{path}-phone.png")
+    page.set_viewport_size(WINDOW)
+
+
 def summary_of(page):
     return page.locator(".summary").first

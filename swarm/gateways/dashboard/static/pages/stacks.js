@@ -46,9 +46,9 @@ function RemovedStackForm() {
   return html`
     <details>
       <summary>Restore a removed stack</summary>
-      <form class="buttons" onSubmit=${(event) => (event.preventDefault(), navigate(pathOfStack(name)))}>
+      <form onSubmit=${(event) => (event.preventDefault(), navigate(pathOfStack(name)))}>
         <input required pattern="[a-zA-Z0-9][\\w.\\-]*" spellcheck=${false} autocapitalize="off" aria-label="Name of the removed stack"
-          placeholder="Name of the stack" value=${name} onInput=${(event) => setName(event.target.value.trim())} />
+          placeholder="Name of the stack" value=${name} onInput=${(event) => setName(event.target.value.trim())} />${" "}
         <button>Find its backups</button>
       </form>
     </details>

@@ -76,15 +76,20 @@ export function useVolumesOf(services, stack = "") {
   return { own, error };
 }
 
-export const VolumesOf = ({ services }) => html`<${VolumesSection} ...${useVolumesOf(services)} />`;
+export function VolumesOf({ services }) {
+  const volumes = useVolumesOf(services);
+  const rows = useTransfers().rows.filter((row) => volumes.own.some((one) => row.volumes.includes(one.name)));
+  return html`<${VolumesSection} ...${volumes}><${TransferResults} rows=${rows} /><//>`;
+}
 
-export function VolumesSection({ own, error }) {
+export function VolumesSection({ own, error, children }) {
   if (!own.length) return null;
   return html`
     <section>
       <h2>Volumes</h2>
       <${Notices} texts=${[error]} />
       <${Table} label="Volumes" columns=${COLUMNS} rows=${own} />
+      ${children}
     </section>
   `;
 }

@@ -84,8 +84,8 @@ function Outcome({ text, stack, service, release, undo, onClose }) {
     "in progress": `It isn't done yet, because ${sentence(reason)}`,
   }[state];
   return html`
-    <div class="notice outcome ${LEVEL_BY_STATE[state] ?? "busy"}" role="status" aria-label="Your last change">
-      <p>${text} ${result}</p>
+    <div class="notice outcome ${LEVEL_BY_STATE[state] ?? "busy"}" role="group" aria-label="Your last change">
+      <p aria-live="polite">${text} ${result}</p>
       ${undo && html`<${ChangeButton} class="small" title="Undo your last change" change=${undo}>Undo<//>`}
       <button class="small" onClick=${onClose}>Dismiss</button>
     </div>
