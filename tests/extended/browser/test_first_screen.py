@@ -82,7 +82,7 @@ def test_silent_managers_need_attention_immediately(blog, show, silent, text):
 def test_differences_and_older_releases_are_folded(blog, show):
     with show(blog.freeze()) as page:
         page.goto("/stacks/blog")
-        releases, port = page.locator(".history > li"), page.get_by_text("PublishedPort=8085")
+        releases, port = page.locator(".history > li"), page.get_by_text("published port 8085")
         expect(releases).to_have_count(3)
         expect(port).to_be_hidden()
         releases.first.get_by_text("blog_wordpress updated").click()
