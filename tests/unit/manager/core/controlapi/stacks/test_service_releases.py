@@ -6,6 +6,8 @@ from swarm import api
 from swarm.client.operations.history import describe_role
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import releases, service_releases
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.requests.requests import check_transaction
 from swarm.model.messages import copy_with
 from tests.support.cores.releases import FAILED, SUCCEEDED, ReleaseCluster, spec
 from tests.support.cores.verdicts import Shop
@@ -88,3 +90,18 @@ def test_release_of_one_service_begins_with_a_snapshot():
     shop.pass_time(80)
     assert shop.verdict()[0] == "g: release 2 serves https://shop.example.com."
     assert next(releases.history(shop.store, "g", shop.now_ns)).has_snapshot
+
+
+def test_deployer_may_make_a_release_of_its_own_stack():
+    cluster = ReleaseCluster()
+    cluster.deploy(spec("shop_web"))
+    row = cluster.store.service_by_name("shop_web")
+    asked = api.UpdateServiceRequest(service_id=row.id, makes_release=True)
+    asked.spec.CopyFrom(cluster.store.current_spec(row.id))
+    asked.spec.task.container.hostname = "www"
+    transaction, _ = service_releases.update(cluster.store, asked, cluster.now_ns, "ann")
+    rights = api.UserSpec(role=api.USER_ROLE_DEPLOYER, stacks=["blog"], host_access=True)
+    with pytest.raises(InvalidRequest, match="may not"):
+        check_transaction(cluster.store, api.User(id="ann", spec=rights), transaction)
+    rights.stacks.append("shop")
+    check_transaction(cluster.store, api.User(id="ann", spec=rights), transaction)
