@@ -96,6 +96,7 @@ class Nemesis:
             behaviour.start_fails = rng.choice((0.0, 0.1))
             behaviour.exits = rng.choice((0.1, 0.5))
             behaviour.never_healthy = rng.choice((0.0, 0.2))
+            behaviour.some_are_deaf = True
         for name, (mean_s, fault) in self._faults.items():
             if name in faults:
                 spawn(cluster.loop, self._repeat_fault(name, mean_s, fault))
@@ -111,7 +112,7 @@ class Nemesis:
         behaviour = cluster.behaviour
         behaviour.prepare_fails = behaviour.start_fails = 0.0
         behaviour.exits = behaviour.never_healthy = 0.0
-        behaviour.ignore_signals = False
+        behaviour.ignore_signals = behaviour.some_are_deaf = False
         self._disks.repair_disks()
         for machine in cluster.machines.values():
             if machine.manager is not None:

@@ -81,6 +81,8 @@ class ContainerInvariants:
                 case _:
                     pass
         for old, new in task_updates(changes):
+            if new.status.closed_ports != old.status.closed_ports:
+                self._check_closed_ports(new)
             if old.status.state != new.status.state >= api.TASK_STATE_RUNNING:
                 container = self._disk_of(new.node_id).by_task.get(new.id)
                 if container is not None and self._is_routed_too_early(new, container):
@@ -92,6 +94,12 @@ class ContainerInvariants:
                         f"task {short_id(new.id)} is {state(new.status.state)} ({new.status.err}), "
                         f"but its container is {container.state.name} with {container.exit}",
                     )
+
+    def _check_closed_ports(self, task: api.Task) -> None:
+        container = self._disk_of(task.node_id).by_task.get(task.id)
+        if task.status.closed_ports.targets and container is not None and not container.is_deaf:
+            detail = f"task {short_id(task.id)} of {task.service_name}"
+            raise Violation("a port is reported as closed only if nothing listens", detail)
 
     def _is_routed_too_early(self, task: api.Task, container: Container) -> bool:
         is_ready = container.has_answered if task.must_be_ready else container.has_accepted

@@ -67,6 +67,8 @@ class Behaviour:
     never_healthy: float = 0.0
     # If set, containers ignore the stop signal and run until their grace period ends.
     ignore_signals: bool = False
+    # If set, every third container never opens its published ports.
+    some_are_deaf: bool = False
 
 
 class Mounted(NamedTuple):
@@ -87,6 +89,8 @@ class Container:
     is_healthy: bool = True
     has_accepted: bool = False
     has_answered: bool = False
+    # True if the program never opens its published ports.
+    is_deaf: bool = False
 
     @property
     def health(self) -> Health:
@@ -234,6 +238,7 @@ class Containers:
         container.started = Started(f"c{self._number}", self._number, now_ns, "", endpoints)
         container.first_check_at = self.loop.now + self.rng.uniform(0.0, 1.0)
         container.is_healthy = self.rng.random() >= self.behaviour.never_healthy
+        container.is_deaf = self.behaviour.some_are_deaf and self._number % 3 == 0
         if container.run.container.image == JOB_IMAGE:
             fails = self.rng.random() < self.behaviour.exits
             self.loop.after(self.rng.uniform(0.0, 2.0), self.end_container, task_id, int(fails))
@@ -281,6 +286,8 @@ class Containers:
         if not self.is_running(task_id) or self.loop.now < self.by_task[task_id].first_check_at:
             return events.PortsChecked(task_id)
         container = self.by_task[task_id]
+        if effect.is_quiet:
+            return events.PortsChecked(task_id, () if container.is_deaf else effect.ports)
         container.has_answered |= container.has_accepted and bool(effect.page_by_port)
         container.has_accepted = True
         status_by_port = dict.fromkeys(effect.page_by_port, 200 if container.has_answered else 503)

@@ -14,12 +14,14 @@ from swarm.cli.service.plan import replica_name, waiting_lines
 from swarm.client import Client
 from swarm.client.operations.history import describe_result, describe_role
 from swarm.client.operations.logs import read_tail
+from swarm.client.operations.waiting.convergence import find_task
 from swarm.client.operations.waiting.health import format_verdict, read_verdict
 from swarm.model.cluster.problems import describe_problem, drop_effects
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, TASK_STATE
 from swarm.model.nodes.conditions import conditions_of
 from swarm.model.quantities import bytes_size, format_cpus
 from swarm.model.services.sites import describe_answers
+from swarm.model.services.tasks import task_name
 from swarm.model.stacks.releases import name_release
 from swarm.model.text import truncate_id
 
@@ -52,6 +54,10 @@ def stack(session: Session, name: str) -> None:
         lines += ["", describe_problem(problem)]
         if problem.task_id and number < _LOGS_MAX:
             lines += _last_lines(session.client, problem.task_id)
+        for changed in filter(
+            None, (find_task(session.client, k) for k in problem.changed_task_ids)
+        ):
+            lines += _last_lines(session.client, changed.id, f"the log of {task_name(changed)}")
     advice = [f"{line.topic}: {line.remedy}" for line in answer.verdict if line.remedy]
     stored = (one for view in answer.releases for one in view.release.advice)
     advice += (": ".join(filter(None, (one.place, one.text))) for one in stored)
@@ -97,6 +103,8 @@ def node(session: Session, reference: str) -> None:
     lines += [f"  {problem.text}" for problem in answer.problems]
     if answer.note:
         lines.append(f"  {answer.note}")
+    drain = answer.node.drain
+    lines += [f"  {text}" for text in (*drain.obstacles, drain.advice) if text]
     if found.status.state == api.NODE_STATE_DOWN:
         lines.append("  If its machine is on, run `swarmctl info` and `swarmd check` there.")
     conditions = conditions_of(found)
@@ -169,11 +177,11 @@ def _failure_lines(slot: api.FailingSlot) -> Iterable[str]:
         yield f"    See the first failure with `swarmctl service logs {first}`."
 
 
-def _last_lines(client: Client, task_id: str) -> list[str]:
+def _last_lines(client: Client, task_id: str, log: str = "its log") -> list[str]:
     """Return the last lines of a task's log, or the reason why the log is unavailable."""
     texts, warnings = read_tail(client, task_id, _LOG_LINES)
     lines = [f"        {text}" for text in (*texts, *(f"({one})" for one in warnings))]
-    return ["    The last lines of its log:", *lines] if lines else []
+    return [f"    The last lines of {log}:", *lines] if lines else []
 
 
 def _format_usage(use: api.ResourceUse) -> str:

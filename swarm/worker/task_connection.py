@@ -20,6 +20,7 @@ from swarm.worker.runtime.driver import LOOPBACK, Endpoint, LogLine, Port, Runti
 
 _CONNECT_TIMEOUT_S = 10.0  # Inside a task, only a full backlog makes a connection wait.
 _CHECK_TIMEOUT_S = 1.0  # The check is repeated anyway.
+_ANY_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104
 _READ_BYTES = 256 << 10
 # Interim answers, such as "103 Early Hints", may come before the status.
 _FINAL_STATUS = re.compile(rb"^HTTP/1\.[01] ([2-9][0-9]{2})", re.MULTILINE)
@@ -56,9 +57,12 @@ async def connect_to_task(task: Started, port: int) -> TaskConnection:
 
 async def check_ports(effect: effects.CheckPorts) -> events.PortsChecked:
     """Find out which of the ports accept a connection. If one doesn't, list the task's servers."""
-    accepting: list[int] = []
+    listening = await _list_servers(effect.pid) if effect.is_quiet else []
+    listed = {port for host, port in listening if host in (*_ANY_ADDRESSES, *effect.addresses)}
+    accepting = [port for port in effect.ports if port in listed]
     status_by_port: dict[int, int] = {}
-    for port in effect.ports:
+    # The list may be incomplete, and the task's own firewall may redirect a port.
+    for port in (port for port in effect.ports if port not in listed):
         for address in effect.addresses:
             with suppress(OSError):
                 sock = _create_socket(f"/proc/{effect.pid}/ns/net", address)
@@ -67,11 +71,14 @@ async def check_ports(effect: effects.CheckPorts) -> events.PortsChecked:
                     if page := effect.page_by_port.get(port):
                         status_by_port[port] = await request_status(sock, page)
                 break
-    listening: list[tuple[str, int]] = []
-    if len(accepting) < len(effect.ports):
-        found = await asyncio.to_thread(list_listeners, effect.pid)
-        listening = [(host, port) for host, port in found if host != DOCKER_DNS_ADDRESS]
+    if len(accepting) < len(effect.ports) and not effect.is_quiet:
+        listening = await _list_servers(effect.pid)
     return events.PortsChecked(effect.task_id, accepting, listening, status_by_port)
+
+
+async def _list_servers(pid: int) -> list[tuple[str, int]]:
+    found = await asyncio.to_thread(list_listeners, pid)
+    return [(host, port) for host, port in found if host != DOCKER_DNS_ADDRESS]
 
 
 async def request_status(sock: socket.socket, page: Page) -> int:

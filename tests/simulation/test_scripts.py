@@ -481,6 +481,21 @@ def test_script_finds_its_planted_bug(name: str) -> None:
     assert raised.value.invariant == invariant, raised.value
 
 
+def test_managers_learn_which_tasks_dont_listen() -> None:
+    cluster = CheckedCluster(Scenario(seed=0, workloads=frozenset({"networks"})), Trace())
+    cluster.behaviour.some_are_deaf = True
+    cluster.start_machines()
+    cluster.loop.run_until(3.0)
+    spec = new_spec(replicas=15)
+    spec.endpoint.ports.add(target_port=80, published_port=8000)
+    spawn(cluster.loop, Client(cluster, 0).create_service(spec))
+    cluster.loop.run_until(75.0)
+    containers = (m.containers.by_task for m in cluster.machines.values())
+    deaf = {key for by_task in containers for key, one in by_task.items() if one.is_deaf}
+    tasks = cluster.leader().store.tasks()
+    assert {task.id for task in tasks if task.status.closed_ports.targets} == deaf != set()
+
+
 def test_new_key_at_reboot_would_cut_the_node_off(monkeypatch: pytest.MonkeyPatch) -> None:
     def change_key(machine: Machine) -> None:
         machine.router.data_path.wireguard_key = b"k" * 32

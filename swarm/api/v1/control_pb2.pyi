@@ -133,6 +133,7 @@ class NodeView(_message.Message):
     MANAGER_FIELD_NUMBER: _builtins.int
     VOLUMES_TO_MOVE_FIELD_NUMBER: _builtins.int
     MOVABLE_VOLUMES_FIELD_NUMBER: _builtins.int
+    DRAIN_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def node(self) -> _node_pb2.Node: ...
     @_builtins.property
@@ -147,6 +148,10 @@ class NodeView(_message.Message):
     def movable_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The volumes on a drained node that --move-volumes would move."""
 
+    @_builtins.property
+    def drain(self) -> Global___DrainStatus:
+        """Set if the node's availability is DRAIN."""
+
     def __init__(
         self,
         *,
@@ -154,14 +159,53 @@ class NodeView(_message.Message):
         manager: Global___ManagerView | None = ...,
         volumes_to_move: _abc.Iterable[_builtins.str] | None = ...,
         movable_volumes: _abc.Iterable[_builtins.str] | None = ...,
+        drain: Global___DrainStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["manager", b"manager", "node", b"node"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["drain", b"drain", "manager", b"manager", "node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["manager", b"manager", "movable_volumes", b"movable_volumes", "node", b"node", "volumes_to_move", b"volumes_to_move"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["drain", b"drain", "manager", b"manager", "movable_volumes", b"movable_volumes", "node", b"node", "volumes_to_move", b"volumes_to_move"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeView: _TypeAlias = NodeView  # noqa: Y015
+
+@_typing.final
+class DrainStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OBSTACLES_FIELD_NUMBER: _builtins.int
+    IS_STUCK_FIELD_NUMBER: _builtins.int
+    CAN_STOP_TASKS_FIELD_NUMBER: _builtins.int
+    CAN_MOVE_VOLUMES_FIELD_NUMBER: _builtins.int
+    ADVICE_FIELD_NUMBER: _builtins.int
+    is_stuck: _builtins.bool
+    """True if nothing more will leave the node until a user acts, or the node returns."""
+    can_stop_tasks: _builtins.bool
+    """True if tasks stay for their data, and --stop-stateful would stop them."""
+    can_move_volumes: _builtins.bool
+    """True if --move-volumes would move some of that data."""
+    advice: _builtins.str
+    """The user's choices, as sentences with commands."""
+    @_builtins.property
+    def obstacles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Sentences that say why tasks or data are still on the node. A move that goes well has none."""
+
+    def __init__(
+        self,
+        *,
+        obstacles: _abc.Iterable[_builtins.str] | None = ...,
+        is_stuck: _builtins.bool = ...,
+        can_stop_tasks: _builtins.bool = ...,
+        can_move_volumes: _builtins.bool = ...,
+        advice: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "can_move_volumes", b"can_move_volumes", "can_stop_tasks", b"can_stop_tasks", "is_stuck", b"is_stuck", "obstacles", b"obstacles"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DrainStatus: _TypeAlias = DrainStatus  # noqa: Y015
 
 @_typing.final
 class ServiceView(_message.Message):
@@ -1645,22 +1689,28 @@ class NodeUse(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     RESOURCES_FIELD_NUMBER: _builtins.int
     REFUSAL_FIELD_NUMBER: _builtins.int
+    DRAIN_FIELD_NUMBER: _builtins.int
     refusal: _builtins.str
     """Explains why the node accepts no tasks. Empty if it accepts tasks."""
     @_builtins.property
     def node(self) -> _node_pb2.Node: ...
     @_builtins.property
     def resources(self) -> _containers.RepeatedCompositeFieldContainer[Global___ResourceUse]: ...
+    @_builtins.property
+    def drain(self) -> Global___DrainStatus:
+        """Set if the node's availability is DRAIN."""
+
     def __init__(
         self,
         *,
         node: _node_pb2.Node | None = ...,
         resources: _abc.Iterable[Global___ResourceUse] | None = ...,
         refusal: _builtins.str = ...,
+        drain: Global___DrainStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["drain", b"drain", "node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node", "refusal", b"refusal", "resources", b"resources"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["drain", b"drain", "node", b"node", "refusal", b"refusal", "resources", b"resources"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -26,7 +26,7 @@ from swarm.api.v1 import drill_pb2 as swarm_dot_api_dot_v1_dot_drill__pb2
 from swarm.api.v1 import types_pb2 as swarm_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aswarm/api/v1/problem.proto\x12\x0cswarm.api.v1\x1a\x18swarm/api/v1/drill.proto\x1a\x18swarm/api/v1/types.proto\"\x90\x02\n\x07Problem\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07subject\x18\x02 \x01(\t\x12\x12\n\nsubject_id\x18\x03 \x01(\t\x12\x0c\n\x04name\x18\x04 \x01(\t\x12\r\n\x05stack\x18\x05 \x01(\t\x12\x0c\n\x04text\x18\x06 \x01(\t\x12\x0f\n\x07summary\x18\x0e \x01(\t\x12\x12\n\nis_warning\x18\x07 \x01(\x08\x12\x10\n\x08since_ns\x18\x08 \x01(\x03\x12\x17\n\x0fnotify_after_ns\x18\t \x01(\x03\x12\x0f\n\x07\x65pisode\x18\n \x01(\x04\x12\x10\n\x08\x63\x61use_id\x18\x0b \x01(\t\x12\x0f\n\x07task_id\x18\x0c \x01(\t\x12\x13\n\x0bincident_id\x18\r \x01(\t\x12\x10\n\x08is_muted\x18\x0f \x01(\x08\"*\n\x14WatchProblemsRequest\x12\x12\n\nwith_drill\x18\x01 \x01(\x08\"l\n\x15WatchProblemsResponse\x12\'\n\x08problems\x18\x01 \x03(\x0b\x32\x15.swarm.api.v1.Problem\x12*\n\x05\x64rill\x18\x02 \x01(\x0b\x32\x1b.swarm.api.v1.DrillResponse\"\x8b\x01\n\x06Notice\x12\x12\n\nproblem_id\x18\x01 \x01(\t\x12\x0f\n\x07\x65pisode\x18\x02 \x01(\x04\x12\x0f\n\x07summary\x18\x03 \x01(\t\x12\x13\n\x0bincident_id\x18\x04 \x01(\t\x12\x12\n\nis_warning\x18\x05 \x01(\x08\x12\x0f\n\x07is_over\x18\x06 \x01(\x08\x12\x11\n\tis_closed\x18\x07 \x01(\x08\"\xbb\x01\n\x07\x43hannel\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0b\n\x03url\x18\x04 \x01(\t\x12\x0e\n\x06scheme\x18\x05 \x01(\t\x12\r\n\x05stack\x18\x06 \x01(\t\x12%\n\x07notices\x18\x07 \x03(\x0b\x32\x14.swarm.api.v1.Notice\x12\x12\n\nsent_at_ns\x18\x08 \x03(\x03\x12\r\n\x05\x65rror\x18\t \x01(\t\"T\n\x14\x43reateChannelRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0b\n\x03url\x18\x03 \x01(\t\x12\r\n\x05stack\x18\x04 \x01(\t\"?\n\x15\x43reateChannelResponse\x12&\n\x07\x63hannel\x18\x01 \x01(\x0b\x32\x15.swarm.api.v1.Channel\"&\n\x11GetChannelRequest\x12\x11\n\treference\x18\x01 \x01(\t\"<\n\x12GetChannelResponse\x12&\n\x07\x63hannel\x18\x01 \x01(\x0b\x32\x15.swarm.api.v1.Channel\"\x15\n\x13ListChannelsRequest\"?\n\x14ListChannelsResponse\x12\'\n\x08\x63hannels\x18\x01 \x03(\x0b\x32\x15.swarm.api.v1.Channel\"=\n\x14RemoveChannelRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x11\n\treference\x18\x02 \x01(\t\"+\n\x15RemoveChannelResponse\x12\x12\n\nchannel_id\x18\x01 \x01(\t\"\'\n\x12TestChannelRequest\x12\x11\n\treference\x18\x01 \x01(\t\"\'\n\x13TestChannelResponse\x12\x10\n\x08hostname\x18\x01 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aswarm/api/v1/problem.proto\x12\x0cswarm.api.v1\x1a\x18swarm/api/v1/drill.proto\x1a\x18swarm/api/v1/types.proto\"\xaa\x02\n\x07Problem\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07subject\x18\x02 \x01(\t\x12\x12\n\nsubject_id\x18\x03 \x01(\t\x12\x0c\n\x04name\x18\x04 \x01(\t\x12\r\n\x05stack\x18\x05 \x01(\t\x12\x0c\n\x04text\x18\x06 \x01(\t\x12\x0f\n\x07summary\x18\x0e \x01(\t\x12\x12\n\nis_warning\x18\x07 \x01(\x08\x12\x10\n\x08since_ns\x18\x08 \x01(\x03\x12\x17\n\x0fnotify_after_ns\x18\t \x01(\x03\x12\x0f\n\x07\x65pisode\x18\n \x01(\x04\x12\x10\n\x08\x63\x61use_id\x18\x0b \x01(\t\x12\x0f\n\x07task_id\x18\x0c \x01(\t\x12\x13\n\x0bincident_id\x18\r \x01(\t\x12\x10\n\x08is_muted\x18\x0f \x01(\x08\x12\x18\n\x10\x63hanged_task_ids\x18\x10 \x03(\t\"*\n\x14WatchProblemsRequest\x12\x12\n\nwith_drill\x18\x01 \x01(\x08\"l\n\x15WatchProblemsResponse\x12\'\n\x08problems\x18\x01 \x03(\x0b\x32\x15.swarm.api.v1.Problem\x12*\n\x05\x64rill\x18\x02 \x01(\x0b\x32\x1b.swarm.api.v1.DrillResponse\"\x8b\x01\n\x06Notice\x12\x12\n\nproblem_id\x18\x01 \x01(\t\x12\x0f\n\x07\x65pisode\x18\x02 \x01(\x04\x12\x0f\n\x07summary\x18\x03 \x01(\t\x12\x13\n\x0bincident_id\x18\x04 \x01(\t\x12\x12\n\nis_warning\x18\x05 \x01(\x08\x12\x0f\n\x07is_over\x18\x06 \x01(\x08\x12\x11\n\tis_closed\x18\x07 \x01(\x08\"\xbb\x01\n\x07\x43hannel\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0b\n\x03url\x18\x04 \x01(\t\x12\x0e\n\x06scheme\x18\x05 \x01(\t\x12\r\n\x05stack\x18\x06 \x01(\t\x12%\n\x07notices\x18\x07 \x03(\x0b\x32\x14.swarm.api.v1.Notice\x12\x12\n\nsent_at_ns\x18\x08 \x03(\x03\x12\r\n\x05\x65rror\x18\t \x01(\t\"T\n\x14\x43reateChannelRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0b\n\x03url\x18\x03 \x01(\t\x12\r\n\x05stack\x18\x04 \x01(\t\"?\n\x15\x43reateChannelResponse\x12&\n\x07\x63hannel\x18\x01 \x01(\x0b\x32\x15.swarm.api.v1.Channel\"&\n\x11GetChannelRequest\x12\x11\n\treference\x18\x01 \x01(\t\"<\n\x12GetChannelResponse\x12&\n\x07\x63hannel\x18\x01 \x01(\x0b\x32\x15.swarm.api.v1.Channel\"\x15\n\x13ListChannelsRequest\"?\n\x14ListChannelsResponse\x12\'\n\x08\x63hannels\x18\x01 \x03(\x0b\x32\x15.swarm.api.v1.Channel\"=\n\x14RemoveChannelRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x11\n\treference\x18\x02 \x01(\t\"+\n\x15RemoveChannelResponse\x12\x12\n\nchannel_id\x18\x01 \x01(\t\"\'\n\x12TestChannelRequest\x12\x11\n\treference\x18\x01 \x01(\t\"\'\n\x13TestChannelResponse\x12\x10\n\x08hostname\x18\x01 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,33 +34,33 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.problem_pb2', 
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_PROBLEM']._serialized_start=97
-  _globals['_PROBLEM']._serialized_end=369
-  _globals['_WATCHPROBLEMSREQUEST']._serialized_start=371
-  _globals['_WATCHPROBLEMSREQUEST']._serialized_end=413
-  _globals['_WATCHPROBLEMSRESPONSE']._serialized_start=415
-  _globals['_WATCHPROBLEMSRESPONSE']._serialized_end=523
-  _globals['_NOTICE']._serialized_start=526
-  _globals['_NOTICE']._serialized_end=665
-  _globals['_CHANNEL']._serialized_start=668
-  _globals['_CHANNEL']._serialized_end=855
-  _globals['_CREATECHANNELREQUEST']._serialized_start=857
-  _globals['_CREATECHANNELREQUEST']._serialized_end=941
-  _globals['_CREATECHANNELRESPONSE']._serialized_start=943
-  _globals['_CREATECHANNELRESPONSE']._serialized_end=1006
-  _globals['_GETCHANNELREQUEST']._serialized_start=1008
-  _globals['_GETCHANNELREQUEST']._serialized_end=1046
-  _globals['_GETCHANNELRESPONSE']._serialized_start=1048
-  _globals['_GETCHANNELRESPONSE']._serialized_end=1108
-  _globals['_LISTCHANNELSREQUEST']._serialized_start=1110
-  _globals['_LISTCHANNELSREQUEST']._serialized_end=1131
-  _globals['_LISTCHANNELSRESPONSE']._serialized_start=1133
-  _globals['_LISTCHANNELSRESPONSE']._serialized_end=1196
-  _globals['_REMOVECHANNELREQUEST']._serialized_start=1198
-  _globals['_REMOVECHANNELREQUEST']._serialized_end=1259
-  _globals['_REMOVECHANNELRESPONSE']._serialized_start=1261
-  _globals['_REMOVECHANNELRESPONSE']._serialized_end=1304
-  _globals['_TESTCHANNELREQUEST']._serialized_start=1306
-  _globals['_TESTCHANNELREQUEST']._serialized_end=1345
-  _globals['_TESTCHANNELRESPONSE']._serialized_start=1347
-  _globals['_TESTCHANNELRESPONSE']._serialized_end=1386
+  _globals['_PROBLEM']._serialized_end=395
+  _globals['_WATCHPROBLEMSREQUEST']._serialized_start=397
+  _globals['_WATCHPROBLEMSREQUEST']._serialized_end=439
+  _globals['_WATCHPROBLEMSRESPONSE']._serialized_start=441
+  _globals['_WATCHPROBLEMSRESPONSE']._serialized_end=549
+  _globals['_NOTICE']._serialized_start=552
+  _globals['_NOTICE']._serialized_end=691
+  _globals['_CHANNEL']._serialized_start=694
+  _globals['_CHANNEL']._serialized_end=881
+  _globals['_CREATECHANNELREQUEST']._serialized_start=883
+  _globals['_CREATECHANNELREQUEST']._serialized_end=967
+  _globals['_CREATECHANNELRESPONSE']._serialized_start=969
+  _globals['_CREATECHANNELRESPONSE']._serialized_end=1032
+  _globals['_GETCHANNELREQUEST']._serialized_start=1034
+  _globals['_GETCHANNELREQUEST']._serialized_end=1072
+  _globals['_GETCHANNELRESPONSE']._serialized_start=1074
+  _globals['_GETCHANNELRESPONSE']._serialized_end=1134
+  _globals['_LISTCHANNELSREQUEST']._serialized_start=1136
+  _globals['_LISTCHANNELSREQUEST']._serialized_end=1157
+  _globals['_LISTCHANNELSRESPONSE']._serialized_start=1159
+  _globals['_LISTCHANNELSRESPONSE']._serialized_end=1222
+  _globals['_REMOVECHANNELREQUEST']._serialized_start=1224
+  _globals['_REMOVECHANNELREQUEST']._serialized_end=1285
+  _globals['_REMOVECHANNELRESPONSE']._serialized_start=1287
+  _globals['_REMOVECHANNELRESPONSE']._serialized_end=1330
+  _globals['_TESTCHANNELREQUEST']._serialized_start=1332
+  _globals['_TESTCHANNELREQUEST']._serialized_end=1371
+  _globals['_TESTCHANNELRESPONSE']._serialized_start=1373
+  _globals['_TESTCHANNELRESPONSE']._serialized_end=1412
 # @@protoc_insertion_point(module_scope)

@@ -41,10 +41,11 @@ class Problem(_message.Message):
     TASK_ID_FIELD_NUMBER: _builtins.int
     INCIDENT_ID_FIELD_NUMBER: _builtins.int
     IS_MUTED_FIELD_NUMBER: _builtins.int
+    CHANGED_TASK_IDS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """KIND:SUBJECT_ID. It stays the same for as long as the problem lasts."""
     subject: _builtins.str
-    """"node", "service" or "cluster"."""
+    """"node", "service", "stack" or "cluster". A stack's `subject_id` is that of one of its services."""
     subject_id: _builtins.str
     name: _builtins.str
     stack: _builtins.str
@@ -70,6 +71,12 @@ class Problem(_message.Message):
     """
     is_muted: _builtins.bool
     """True for a preview's problem, which no channel gets."""
+    @_builtins.property
+    def changed_task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """One task of each other service that has changed since the stack last worked. Their logs may
+        have the cause if that of `task_id` hasn't. The most likely one comes first.
+        """
+
     def __init__(
         self,
         *,
@@ -88,10 +95,11 @@ class Problem(_message.Message):
         task_id: _builtins.str = ...,
         incident_id: _builtins.str = ...,
         is_muted: _builtins.bool = ...,
+        changed_task_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause_id", b"cause_id", "episode", b"episode", "id", b"id", "incident_id", b"incident_id", "is_muted", b"is_muted", "is_warning", b"is_warning", "name", b"name", "notify_after_ns", b"notify_after_ns", "since_ns", b"since_ns", "stack", b"stack", "subject", b"subject", "subject_id", b"subject_id", "summary", b"summary", "task_id", b"task_id", "text", b"text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause_id", b"cause_id", "changed_task_ids", b"changed_task_ids", "episode", b"episode", "id", b"id", "incident_id", b"incident_id", "is_muted", b"is_muted", "is_warning", b"is_warning", "name", b"name", "notify_after_ns", b"notify_after_ns", "since_ns", b"since_ns", "stack", b"stack", "subject", b"subject", "subject_id", b"subject_id", "summary", b"summary", "task_id", b"task_id", "text", b"text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

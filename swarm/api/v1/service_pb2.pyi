@@ -1746,6 +1746,7 @@ class Service(_message.Message):
     SCALING_REASON_FIELD_NUMBER: _builtins.int
     NEEDS_MORE_REPLICAS_FIELD_NUMBER: _builtins.int
     SITE_FAILURE_FIELD_NUMBER: _builtins.int
+    ANSWERED_DOMAIN_NAMES_FIELD_NUMBER: _builtins.int
     NODE_ID_BY_PATH_FIELD_NUMBER: _builtins.int
     PATH_HOLDER_IDS_FIELD_NUMBER: _builtins.int
     IMAGE_KEEPER_IDS_FIELD_NUMBER: _builtins.int
@@ -1860,6 +1861,10 @@ class Service(_message.Message):
         """Set while one of the service's domains is down for visitors."""
 
     @_builtins.property
+    def answered_domain_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The domains on which a visit has ever succeeded, oldest first. Former domains stay for a while."""
+
+    @_builtins.property
     def node_id_by_path(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Maps each path in its tasks' `found_paths` to the first node that has reported it."""
 
@@ -1907,13 +1912,14 @@ class Service(_message.Message):
         scaling_reason: _builtins.str = ...,
         needs_more_replicas: _builtins.bool = ...,
         site_failure: _site_pb2.SiteFailure | None = ...,
+        answered_domain_names: _abc.Iterable[_builtins.str] | None = ...,
         node_id_by_path: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         path_holder_ids: _abc.Iterable[_builtins.str] | None = ...,
         image_keeper_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "port_change", b"port_change", "quarantine", b"quarantine", "run", b"run", "schedule", b"schedule", "site_failure", b"site_failure", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "connections", b"connections", "domain_names", b"domain_names", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "image_keeper_ids", b"image_keeper_ids", "joined_domain_names", b"joined_domain_names", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "path_holder_ids", b"path_holder_ids", "pending", b"pending", "port_change", b"port_change", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "site_failure", b"site_failure", "stable_replicas", b"stable_replicas", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "answered_domain_names", b"answered_domain_names", "canary", b"canary", "connections", b"connections", "domain_names", b"domain_names", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "image_keeper_ids", b"image_keeper_ids", "joined_domain_names", b"joined_domain_names", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "path_holder_ids", b"path_holder_ids", "pending", b"pending", "port_change", b"port_change", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "site_failure", b"site_failure", "stable_replicas", b"stable_replicas", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -69,21 +69,25 @@ class SiteAnswer(_message.Message):
     URL_FIELD_NUMBER: _builtins.int
     STATUS_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
+    HAS_EVER_ANSWERED_FIELD_NUMBER: _builtins.int
     url: _builtins.str
     status: _builtins.int
     """The HTTP status, or 0 if the site hasn't answered."""
     error: _builtins.str
     """Explains why it hasn't, as in "the proxy has no route for it"."""
+    has_ever_answered: _builtins.bool
+    """True if an earlier visit to the domain has succeeded. Only CheckHealth sets it."""
     def __init__(
         self,
         *,
         url: _builtins.str = ...,
         status: _builtins.int = ...,
         error: _builtins.str = ...,
+        has_ever_answered: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "status", b"status", "url", b"url"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "has_ever_answered", b"has_ever_answered", "status", b"status", "url", b"url"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -257,6 +257,7 @@ class TaskStatus(_message.Message):
     NODE_AT_FAULT_FIELD_NUMBER: _builtins.int
     STARTED_WITHOUT_PORT_FIELD_NUMBER: _builtins.int
     HAS_EXITED_FIELD_NUMBER: _builtins.int
+    CLOSED_PORTS_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     timestamp_ns: _builtins.int
     """When the state was reached."""
@@ -295,6 +296,10 @@ class TaskStatus(_message.Message):
     def path_kinds(self) -> _containers.ScalarMap[_builtins.str, Global___PathKind.ValueType]:
         """Maps the source of each bind mount to its kind, unless it is an ordinary folder."""
 
+    @_builtins.property
+    def closed_ports(self) -> Global___ClosedPorts:
+        """Set while the task runs, and nothing has listened on a published port for a while."""
+
     def __init__(
         self,
         *,
@@ -313,14 +318,55 @@ class TaskStatus(_message.Message):
         node_at_fault: _builtins.bool = ...,
         started_without_port: _builtins.bool = ...,
         has_exited: _builtins.bool = ...,
+        closed_ports: Global___ClosedPorts | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["container", b"container"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["closed_ports", b"closed_ports", "container", b"container"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "container", b"container", "data", b"data", "declared_paths", b"declared_paths", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "has_exited", b"has_exited", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "path_kinds", b"path_kinds", "started_without_port", b"started_without_port", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "closed_ports", b"closed_ports", "container", b"container", "data", b"data", "declared_paths", b"declared_paths", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "has_exited", b"has_exited", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "path_kinds", b"path_kinds", "started_without_port", b"started_without_port", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TaskStatus: _TypeAlias = TaskStatus  # noqa: Y015
+
+@_typing.final
+class ClosedPorts(_message.Message):
+    """All numbers are TCP ports inside the container."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TARGETS_FIELD_NUMBER: _builtins.int
+    ARE_ALL_FIELD_NUMBER: _builtins.int
+    LOCAL_TARGETS_FIELD_NUMBER: _builtins.int
+    OTHERS_FIELD_NUMBER: _builtins.int
+    are_all: _builtins.bool
+    """True if no other target accepts one either."""
+    @_builtins.property
+    def targets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The targets of published ports that accept no connection."""
+
+    @_builtins.property
+    def local_targets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Those of `targets` that are open only on an address such as 127.0.0.1."""
+
+    @_builtins.property
+    def others(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Ports on which the program listens, and that are no target."""
+
+    def __init__(
+        self,
+        *,
+        targets: _abc.Iterable[_builtins.int] | None = ...,
+        are_all: _builtins.bool = ...,
+        local_targets: _abc.Iterable[_builtins.int] | None = ...,
+        others: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["are_all", b"are_all", "local_targets", b"local_targets", "others", b"others", "targets", b"targets"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClosedPorts: _TypeAlias = ClosedPorts  # noqa: Y015
 
 @_typing.final
 class TaskVolume(_message.Message):
@@ -407,6 +453,7 @@ class Task(_message.Message):
     OUTGOING_FIELD_NUMBER: _builtins.int
     STARTS_FIRST_FIELD_NUMBER: _builtins.int
     MUST_BE_READY_FIELD_NUMBER: _builtins.int
+    SITE_HAS_ANSWERED_FIELD_NUMBER: _builtins.int
     RUN_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     REQUIRED_PATHS_FIELD_NUMBER: _builtins.int
@@ -458,6 +505,8 @@ class Task(_message.Message):
     passed its health check, even an advisory one, and its site answers. The value is final when
     the task is told to start.
     """
+    site_has_answered: _builtins.bool
+    """True if all domains of the service had answered before. So an error isn't normal for the site."""
     run: _builtins.int
     """The number of the scheduled job's run that the task belongs to."""
     stranded_id: _builtins.str
@@ -538,6 +587,7 @@ class Task(_message.Message):
         outgoing: _builtins.bool = ...,
         starts_first: _builtins.bool = ...,
         must_be_ready: _builtins.bool = ...,
+        site_has_answered: _builtins.bool = ...,
         run: _builtins.int = ...,
         volumes: _abc.Iterable[Global___TaskVolume] | None = ...,
         required_paths: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
@@ -547,7 +597,7 @@ class Task(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "status", b"status", "stop", b"stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "connections", b"connections", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "files_id", b"files_id", "hostname", b"hostname", "id", b"id", "meta", b"meta", "must_be_ready", b"must_be_ready", "node_id", b"node_id", "outgoing", b"outgoing", "rebalances", b"rebalances", "replaces", b"replaces", "required_paths", b"required_paths", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "run", b"run", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "starts_first", b"starts_first", "status", b"status", "stop", b"stop", "stranded_id", b"stranded_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "connections", b"connections", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "files_id", b"files_id", "hostname", b"hostname", "id", b"id", "meta", b"meta", "must_be_ready", b"must_be_ready", "node_id", b"node_id", "outgoing", b"outgoing", "rebalances", b"rebalances", "replaces", b"replaces", "required_paths", b"required_paths", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "run", b"run", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "site_has_answered", b"site_has_answered", "slot", b"slot", "start_after_ns", b"start_after_ns", "starts_first", b"starts_first", "status", b"status", "stop", b"stop", "stranded_id", b"stranded_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

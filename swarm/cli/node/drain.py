@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 import click
 
@@ -17,8 +17,7 @@ from swarm.cli.volume.transfers import describe_result, show_restart, show_trans
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.data.transfers import DrainMoves, check_succeeded
 from swarm.client.operations.names import natural_key
-from swarm.model.quoting import quote_operand, quote_word
-from swarm.model.services.modes import is_job
+from swarm.model.quoting import quote_operand
 from swarm.model.services.tasks import is_desired_running, is_terminal
 from swarm.model.time.durations import NS_PER_SECOND, format_duration
 from swarm.model.transfers import name_volumes
@@ -46,7 +45,13 @@ def wait_for_drain(
     timeout_s = None if has_moves else wait_limit_s(timeout_ns)
     with explain_interrupt(f"node ps {name}"):
         moved = _poll_drain(client, node_id, name, moves, quiet, timeout_s)
-    if left := client.nodes.get(node_id).movable_volumes:
+    found = client.nodes.get(node_id)
+    if found.node.status.state == api.NODE_STATE_DOWN:
+        click.echo(
+            f"verify: Node {name} is down, and has lost its tasks. If its containers still run, "
+            "they stop when it returns."
+        )
+    elif left := found.movable_volumes:
         click.echo(
             f"verify: Node {name} has no tasks, but still has the data of {name_volumes(left)}. "
             "To move it, drain the node with --move-volumes."
@@ -68,11 +73,12 @@ def _poll_drain(
     started, shown, display = time.monotonic(), "", new_display(quiet=quiet)
     moved: list[api.TransferView] = []
     while True:
-        left, volumes = _find_remaining(client, node_id, name)
-        text = _progress_line(client, left, volumes)
-        if text != shown:
-            display.finish(text)
-            shown = text
+        found, left = _read_drain(client, node_id, name), _list_remaining(client, node_id)
+        is_down = found.node.status.state == api.NODE_STATE_DOWN
+        volumes = () if is_down else found.volumes_to_move
+        text = _progress_line(left, volumes)
+        if (whole := "\n".join([text, *found.drain.obstacles]).strip()) != shown:
+            display.finish(shown := whole)
         for view in moves.poll(node_id):
             _show_move(display, view)
             moved += [view] if view.transfer.ended_at_ns else []
@@ -80,7 +86,11 @@ def _poll_drain(
             return moved
         if timeout_s is not None and time.monotonic() - started >= timeout_s:
             waited = format_duration(round(timeout_s * NS_PER_SECOND))
-            raise CliError(f"Node {name} is not empty after {waited}: {text}. {_continues(name)}")
+            head = f"Node {name} is not empty after {waited}: {text}."
+            if found.drain.advice:
+                advice = f"The drain continues. {found.drain.advice}"
+                raise CliError("\n".join([head, *found.drain.obstacles, advice]))
+            raise CliError(f"{head} {_continues(name)}")
         time.sleep(_PAUSE_S)
 
 
@@ -103,57 +113,34 @@ def _show_move(display: ProgressDisplay, view: api.TransferView) -> None:
     display.finish(describe_result(view))
 
 
-def _find_remaining(client: Client, node_id: str, name: str) -> tuple[list[api.Task], list[str]]:
-    """Return the node's unfinished tasks, and the volumes that have yet to move.
-
-    Raise CliError if the drain can't empty the node.
-    """
+def _read_drain(client: Client, node_id: str, name: str) -> api.NodeView:
+    """Return the node. Raise CliError if the drain can't empty it."""
     try:
         found = client.nodes.get(node_id)
     except NotFoundError as error:
         raise CliError(f"Node {name} was removed before it was empty.") from error
-    spec = found.node.spec
-    if spec.availability != api.NODE_AVAILABILITY_DRAIN:
+    if found.node.spec.availability != api.NODE_AVAILABILITY_DRAIN:
         raise CliError(f"Another update has ended the drain of node {name}.")
-    if found.volumes_to_move and found.node.status.state == api.NODE_STATE_DOWN:
-        raise CliError(
-            f"Node {name} is down, so {name_volumes(found.volumes_to_move)} can't move until it "
-            "returns. If the node is lost, run `swarmctl backup restore "
-            f"{quote_word(found.volumes_to_move[0])}`."
-        )
-    left = [view for view in client.tasks.list(node_ids=[node_id]) if not is_terminal(view.task)]
-    keeps_stateful = spec.HasField("drain") and not spec.drain.stop_stateful
-    if left and keeps_stateful and not found.volumes_to_move and all(map(_must_stay, left)):
-        names = ", ".join(sorted({replica_name(v.task.service_name, v.task.slot) for v in left}))
-        other = "To take their volumes along, add --move-volumes instead."
-        if spec.drain.move_volumes:
-            other = "Bind mounts aren't copied."
-        raise CliError(
-            f"Node {name} isn't empty, because these tasks have their data there: {names}. To "
-            f"stop them until the node is back, run `swarmctl node update --availability drain "
-            f"--stop-stateful {quote_operand(name)}`. {other}"
-        )
-    return [view.task for view in left], list(found.volumes_to_move)
+    if found.drain.is_stuck:
+        lines = [f"Node {name} isn't empty.", *found.drain.obstacles, found.drain.advice]
+        raise CliError("\n".join(filter(None, lines)))
+    return found
 
 
-def _must_stay(view: api.TaskView) -> bool:
-    return view.is_stateful and is_desired_running(view.task) and not is_job(view.spec)
+def _list_remaining(client: Client, node_id: str) -> list[api.Task]:
+    """Return the node's unfinished tasks. A node that is down can't confirm that one has ended."""
+    return [
+        view.task
+        for view in client.tasks.list(node_ids=[node_id])
+        if not is_terminal(view.task) and (is_desired_running(view.task) or not view.node_down)
+    ]
 
 
-def _progress_line(client: Client, left: Sequence[api.Task], volumes: Sequence[str]) -> str:
+def _progress_line(left: Sequence[api.Task], volumes: Sequence[str]) -> str:
     if not left:
         return f"volumes left: {name_volumes(volumes)}" if volumes else ""
     names = sorted({replica_name(task.service_name, task.slot) for task in left})
     shown = ", ".join(sorted(names, key=natural_key)[:_NAMES_MAX])
     more = f" and {len(left) - _NAMES_MAX} more" if len(left) > _NAMES_MAX else ""
     tasks = "task" if len(left) == 1 else "tasks"
-    # Until its volumes have moved, a service's reason would only advise the user to move them.
-    waits = "".join(f"; {line}" for line in _pending_reasons(client, () if volumes else left))
-    return f"{len(left)} {tasks} left: {shown}{more}{waits}"
-
-
-def _pending_reasons(client: Client, left: Iterable[api.Task]) -> Iterable[str]:
-    """Yield the reasons why replacement tasks can't be scheduled."""
-    for view in client.services.get_existing([task.service_id for task in left]):
-        if message := view.service.pending.message:
-            yield f"{view.service.name}: {message.removesuffix('.')}"
+    return f"{len(left)} {tasks} left: {shown}{more}"

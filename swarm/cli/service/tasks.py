@@ -19,7 +19,12 @@ from swarm.model.docker.task_status import desired_state, error_of, host_ports
 from swarm.model.images.reference import display_image
 from swarm.model.networks.ports import format_ports
 from swarm.model.services.restart import streak_of
-from swarm.model.services.tasks import health_remark, is_desired_running, task_name
+from swarm.model.services.tasks import (
+    describe_closed_ports,
+    health_remark,
+    is_desired_running,
+    task_name,
+)
 from swarm.model.text import ellipsis, join_lines, truncate_id
 
 task_flags = flags.option_group(
@@ -122,7 +127,7 @@ def _describe_error(view: api.TaskView) -> str:
     task, error = view.task, join_lines(error_of(view.task))
     if view.node_down and task.status.state <= api.TASK_STATE_RUNNING:
         error = error or "its node is down"
-    error = error or _describe_failures(task)
+    error = error or _describe_failures(task) or describe_closed_ports(task)
     return f'"{error}"' if error else ""
 
 

@@ -59,6 +59,7 @@ class Feed:
         self._backlogs: set[_Backlog] = set()
         # Each entry is a time in Unix milliseconds, and the node that has led since then.
         self._leaders: deque[tuple[int, str]] = deque(maxlen=_LEADER_CHANGES_KEPT)
+        self._reported_at = time.monotonic()
         self._mirror.put_row("cluster", "problem", "Connecting to the managers.")
 
     def connect(self, visitor: Visitor | None) -> Client:
@@ -101,6 +102,8 @@ class Feed:
             if isinstance(error, InvalidTokenError) and self._visitor != GUEST:
                 return error.reason
             self._mirror.put_row("cluster", "problem", _describe_problem(error))
+            if time.monotonic() - self._reported_at >= _SILENCE_S:
+                self._mirror.doubt_nodes(frozenset())
             is_refused = isinstance(error, RefusedError | InvalidTokenError)
             await asyncio.sleep(_REFUSED_PAUSE_S if is_refused else _RECONNECT_PAUSE_S)
 
@@ -159,6 +162,11 @@ class Feed:
         # A follower believes in a dead leader until its election timer fires.
         reachable = {health.node_id for health in report.managers if health.reachable}
         leader = report.leader_node_id if report.leader_node_id in reachable else ""
+        self._reported_at = time.monotonic()
+        voters = [health.reachable for health in report.managers if health.voter]
+        # Without a quorum, the store keeps calling a dead node ready.
+        has_quorum = 2 * sum(voters) > len(voters)
+        self._mirror.doubt_nodes(None if has_quorum else frozenset(reachable))
         if not self._leaders or self._leaders[-1][1] != leader:
             self._leaders.append((now_ms, leader))
         row = {

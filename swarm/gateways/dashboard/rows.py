@@ -84,6 +84,17 @@ class Mirror:
         self._changes: Tables = defaultdict(dict)
         # A new watch first lists all objects. These rows, as table and id, haven't been listed yet.
         self._unlisted: set[tuple[str, str]] = set()
+        # Maps a node's id to its row as the store has it.
+        self._stored_nodes: dict[str, Json] = {}
+        # While no leader can record who is down, only the nodes with these ids are known to be up.
+        self._confirmed_ids: frozenset[str] | None = None
+
+    def doubt_nodes(self, confirmed_ids: frozenset[str] | None) -> None:
+        """Show all other nodes as unknown, unless they are down. None ends that."""
+        if confirmed_ids != self._confirmed_ids:
+            self._confirmed_ids = confirmed_ids
+            for key, row in list(self._stored_nodes.items()):
+                self.put_row("node", key, row)
 
     def begin_listing(self) -> None:
         """Prepare for a new watch. Rows that its first listing lacks will be deleted."""
@@ -101,6 +112,8 @@ class Mirror:
 
     def put_row(self, table: str, key: str, row: Any) -> None:
         """Store a row, or delete it if `row` is None."""
+        if table == "node":
+            row = self._judge_node(key, row)
         rows = self.tables[table]
         if rows.get(key) == row:
             return
@@ -109,6 +122,15 @@ class Mirror:
         else:
             rows[key] = row
         self._changes[table][key] = row
+
+    def _judge_node(self, key: str, row: Json | None) -> Json | None:
+        if row is None:
+            self._stored_nodes.pop(key, None)
+            return None
+        self._stored_nodes[key] = row
+        if self._confirmed_ids is None or key in self._confirmed_ids or row["state"] == "down":
+            return row
+        return row | {"state": "unknown", "isUnconfirmed": True}
 
     def pop_changes(self) -> Tables:
         """Return the latest state of each row that changed since the previous call."""
@@ -146,6 +168,7 @@ def problem_row(problem: api.Problem) -> Json:
         "subjectId": problem.subject_id,
         "causeId": problem.cause_id,
         "taskId": problem.task_id,
+        "changedTaskIds": list(problem.changed_task_ids),
         "text": problem.text,
         "isWarning": problem.is_warning,
     }

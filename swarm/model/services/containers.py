@@ -19,6 +19,7 @@ from swarm.model.services.restart import should_restart
 from swarm.model.services.settings import has_schedule
 from swarm.model.services.tasks import (
     container_name_of,
+    describe_closed_ports,
     has_process,
     health_remark,
     is_desired_running,
@@ -357,4 +358,5 @@ class Container(NamedTuple):
         if state == "restarting":
             return f"Restarting {since(task.meta.created_at_ns)} ago"
         health = "starting" if task.status.state == api.TASK_STATE_STARTING else self.health
-        return f"Up {since(task.running_at_ns or task.status.timestamp_ns)}{health_remark(health)}"
+        text = f"Up {since(task.running_at_ns or task.status.timestamp_ns)}{health_remark(health)}"
+        return f"{text} ({closed})" if (closed := describe_closed_ports(task)) else text

@@ -74,6 +74,11 @@ def tolerated_ns(failure: api.SiteFailure) -> int:
     return SILENCE_TOLERATED_NS if all(map(is_silent, failure.answers)) else ERRORS_TOLERATED_NS
 
 
+def domain_of(url: str) -> str:
+    """Return the host of a URL that is visited."""
+    return url.removeprefix("https://").partition("/")[0]
+
+
 def name_site(answer: api.SiteAnswer) -> str:
     """Return the URL that was visited, without a path that the user hasn't chosen."""
     return answer.url.removesuffix(GRPC_CHECK_PATH).removesuffix("/")

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.text import join_lines
+from swarm.model.text import join_lines, name_all
 
 # If a replica fails more often in a row, its service is the likelier cause. Its image may be too
 # large for every node.
@@ -107,6 +107,12 @@ def runs_unhealthy(task: api.Task) -> bool:
 def health_remark(health: str) -> str:
     """Return the suffix that `docker ps` adds to a container's status, such as " (healthy)"."""
     return {"": "", "none": "", "starting": " (health: starting)"}.get(health, f" ({health})")
+
+
+def describe_closed_ports(task: api.Task) -> str:
+    """Return a text such as "nothing listens on port 80", or "" if all published ports are open."""
+    ports = [str(port) for port in task.status.closed_ports.targets]
+    return f"nothing listens on {name_all('port', ports)}" if ports else ""
 
 
 def runs_as_desired(task: api.Task) -> bool:

@@ -162,6 +162,8 @@ class CheckPorts:
     ports: tuple[int, ...]
     # These ports also get an HTTP request.
     page_by_port: Mapping[int, Page] = field(default_factory=dict[int, Page])
+    # If True, a port that is listed as open gets no connection. Many servers log empty ones.
+    is_quiet: bool = False
 
 
 @dataclass(frozen=True, slots=True)

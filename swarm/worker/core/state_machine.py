@@ -543,7 +543,7 @@ class AgentCore:
             return
         if task.revision != machine.task.revision and (spec := self._spec_of(task)):
             # A task keeps running if a domain is added or removed, and gets the new revision.
-            machine.port_wait.set_spec(spec)
+            machine.follow_spec(spec)
         if complete and task.status == machine.status:
             self._session.forget_status(task.id)
         elif complete and task.status.state <= machine.status.state:

@@ -7,6 +7,9 @@ import pytest
 from playwright.sync_api import expect
 
 from swarm import api
+from swarm.manager.core.planning.explanation import explain
+from swarm.model.messages import copy_with
+from tests.support.cores.data_cluster import shop
 from tests.support.cores.programs_cluster import NEVER, ProgramsCluster, service
 from tests.support.dashboard.made_up_cluster import MadeUpCluster
 from tests.support.waiting import until
@@ -51,7 +54,12 @@ def test_stack_is_up_only_if_its_services_can_answer(open_dashboard, tmp_path):
     real.deploy("finished", service("finished_script", "exits", restart=NEVER))
     nowhere = {"constraints": ["node.hostname==none"]}
     real.deploy("nowhere", service("nowhere_proxy", replicas=None, port=8081, placement=nowhere))
+    real.deploy("deaf", service("deaf_web", port=8084))
     real.pass_time(2)
+    deaf = copy_with(real.tasks(real.store.service_by_name("deaf_web").id)[0])
+    (port,) = real.store.service(deaf.service_id).ports
+    deaf.status.closed_ports.MergeFrom(api.ClosedPorts(targets=[port.target_port], are_all=True))
+    real.propose(lambda draft: draft.replace(deaf))
     weak = real.tasks(real.store.service_by_name("weakened_web").id)[0]
     real.report(weak, api.TASK_STATE_RUNNING, health="unhealthy")
     made_up.add_rows(real.store, real.problems())
@@ -67,6 +75,7 @@ def test_stack_is_up_only_if_its_services_can_answer(open_dashboard, tmp_path):
         "nightly": "Scheduled",
         "finished": "Idle",
         "nowhere": "Down",
+        "deaf": "Down",
     }
     with made_up.serve(tmp_path / "s") as env, open_dashboard(env) as page:
         attention = page.get_by_role("region", name="Needs attention")
@@ -139,3 +148,32 @@ def test_thousand_nodes_can_be_pointed_at_and_listed(open_dashboard, tmp_path):
         page.get_by_role("link", name="node-0", exact=True).first.press("End")
         expect(page.get_by_role("link", name="node-999")).to_be_focused()
         expect(page.get_by_role("link", name="node-999")).to_be_in_viewport()
+
+
+def test_dead_managers_are_unknown_without_a_quorum(open_dashboard, tmp_path):
+    made_up = MadeUpCluster(nodes=3, tasks=20, changes_per_s=0)
+    made_up.reachable_by_manager |= {node.id: False for node in made_up._nodes[1:]}
+    with made_up.serve(tmp_path / "s") as env, open_dashboard(env) as page:
+        page.goto("/nodes")
+        for name in ("node-0 ready", "node-1 unknown", "node-2 unknown"):
+            expect(page.get_by_role("row", name=name)).to_be_visible()
+        page.goto("/nodes/node-1")
+        expect(page.get_by_role("main")).to_contain_text("This manager doesn't answer.")
+
+
+def test_stuck_drain_says_why_and_offers_a_way_out(open_dashboard, tmp_path):
+    made_up, real = MadeUpCluster(nodes=1, tasks=0, changes_per_s=0), shop()
+
+    def drain(row: api.Node) -> None:
+        row.spec.availability, row.spec.drain.max_unavailable = api.NODE_AVAILABILITY_DRAIN, 1
+
+    real.change_node("a", drain)
+    made_up.add_rows(real.store, [])
+    request = api.ExplainRequest(node="a")
+    made_up.answer_by_method["Explain"] = explain(real.store, request, real.now_ns)
+    with made_up.serve(tmp_path / "s") as env, open_dashboard(env) as page:
+        page.goto("/nodes/a")
+        for words in ("can't finish", "because their data is on a", "Choose Drain again to move"):
+            expect(page.get_by_role("main")).to_contain_text(words)
+        page.get_by_role("button", name="Drain", exact=True).click()
+        expect(page.get_by_label("Tasks with data")).to_have_value("move")

@@ -810,6 +810,8 @@ async def test_port_check_tells_where_a_task_listens(runtime: Runtime):
     assert (found.accepting, found.status_by_port) == ([9000], {9000: 404})
     assert ("127.0.0.1", 8000) in found.listening
     assert sorted(port for _, port in found.listening) == [8000, 9000]
+    quiet = CheckPorts("t1", started.pid, ("127.0.0.2",), (7000, 8000, 9000), is_quiet=True)
+    assert (await check_ports(quiet)).accepting == [9000]
 
 
 async def test_restarted_driver_reports_the_same_stats(runtime: Runtime, node: Node):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Collection, Generator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
@@ -28,6 +28,7 @@ from swarm.model.services import defaults
 from swarm.model.services.schedules import is_scheduled
 from swarm.model.services.tasks import is_terminal, task_name
 from swarm.model.services.updates import is_rolling_back
+from swarm.model.stacks.stacks import stack_of
 
 # A single new service must stay up this long. It catches a bad setting, and keeps the command fast.
 QUICK_VERIFY_S = 2.0
@@ -95,7 +96,11 @@ def wait_for_services(
         return min(monitor.trial_left_s, deadline - time.monotonic())
 
     service_ids = [view.service.id for view in (*views, *dependencies)]
-    with closing(follow_states(client, service_ids, wake_in_s)) as changes, quote_log(client):
+    stack = stack_of(views[0].spec.annotations.labels) if is_release and views else ""
+    with (
+        closing(follow_states(client, service_ids, wake_in_s)) as changes,
+        quote_log(client, stack),
+    ):
         states = next(changes)
         monitor = DeploymentMonitor(
             states,
@@ -176,15 +181,41 @@ def _check_not_replaced(first: Sequence[api.ServiceView], states: Sequence[Servi
 
 
 @contextmanager
-def quote_log(client: Client) -> Generator[None]:
-    """Add the last lines of the failed task's log to a DeploymentError from the block."""
+def quote_log(client: Client, stack: str = "") -> Generator[None]:
+    """Add the last lines of the failed task's log to a DeploymentError from the block.
+
+    The logs of the stack's changed services follow, if the managers suspect them.
+    """
     try:
         yield
     except DeploymentError as error:
-        if error.task is None or not (lines := read_tail(client, error.task.id, _LOG_LINES)[0]):
-            raise
-        quoted = [f"The log of {task_name(error.task)} ends with:", *(f"  {one}" for one in lines)]
-        raise DeploymentError("\n".join([error.message, *quoted]), error.task) from None
+        lines = [error.message]
+        own = [] if error.task is None else [error.task]
+        others = [
+            task
+            for task in (_find_changed_tasks(client, stack) if stack else ())
+            if all(task.service_id != one.service_id for one in own)
+        ]
+        for task in (*own, *others):
+            if texts := read_tail(client, task.id, _LOG_LINES)[0]:
+                lines += [f"The log of {task_name(task)} ends with:", *(f"  {t}" for t in texts)]
+        raise DeploymentError("\n".join(lines), error.task) from None
+
+
+def _find_changed_tasks(client: Client, stack: str) -> list[api.Task]:
+    """Return the tasks whose logs may explain the stack's problems. A failed call returns none."""
+    ids: list[str] = []
+    with suppress(SwarmError):
+        problems = client.cluster.check_health(api.CheckHealthRequest(stack=stack)).problems
+        ids = [key for problem in problems for key in problem.changed_task_ids]
+    return list(filter(None, (find_task(client, key) for key in dict.fromkeys(ids))))
+
+
+def find_task(client: Client, task_id: str) -> api.Task | None:
+    """Return the task that a problem names, or None. It may have been deleted since."""
+    with suppress(NotFoundError):
+        return client.tasks.get(task_id).task if task_id else None
+    return None
 
 
 def wait_for_removal(client: Client, service_ids: Sequence[str]) -> None:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from swarm import api
 from swarm.client import Client, NotFoundError
 from swarm.client.operations.services import services_of
-from swarm.client.operations.waiting.convergence import quote_log
+from swarm.client.operations.waiting.convergence import find_task, quote_log
 from swarm.client.operations.waiting.deployment_monitor import DeploymentError
 from swarm.model.services.settings import SITE_CHECK
 from swarm.model.services.sites import ERRORS_TOLERATED_NS, is_silent, is_worse, list_failed
@@ -37,9 +37,9 @@ def wait_until_working(
     """Return the managers' answer as soon as it says that everything works, or is stopped.
 
     If that takes over a second, `on_waiting` gets each reason. Raise DeploymentError if something
-    has failed, or after `timeout_s`. The error names the cause, and ends with a task's log.
+    has failed, or after `timeout_s`. The error names the cause, and ends with the tasks' logs.
     """
-    with quote_log(client):
+    with quote_log(client, request.stack):
         answers = _poll_health(client, request, timeout_s, on_waiting)
         answer = next(one for one in answers if one.result.state != api.RELEASE_STATE_IN_PROGRESS)
         if answer.result.state == api.RELEASE_STATE_FAILED:
@@ -62,7 +62,7 @@ def wait_for_stack(
     request, limit_s = api.CheckHealthRequest(stack=stack), timeout_s or math.inf
     # The managers count a site's errors from its first one, which may be older than the restart.
     patient_until = time.monotonic() + min(limit_s, ERRORS_TOLERATED_NS / NS_PER_SECOND)
-    with suppress(NotFoundError), quote_log(client):
+    with suppress(NotFoundError), quote_log(client, stack):
         for answer in _poll_health(client, request, limit_s, on_waiting):
             if _is_serving(client, stack, answer):
                 return
@@ -95,7 +95,8 @@ def _poll_health(
     while True:
         yield (answer := client.cluster.check_health(request))
         if time.monotonic() >= deadline:
-            raise DeploymentError(f"Stopped waiting, because {answer.result.reason}.")
+            task = find_task(client, answer.problems[0].task_id) if answer.problems else None
+            raise DeploymentError(f"Stopped waiting, because {answer.result.reason}.", task)
         if pause_s == _PAUSE_MAX_S:
             on_waiting(answer.result.reason)
         time.sleep(pause_s)
@@ -157,10 +158,8 @@ def _build_error(client: Client, answer: api.CheckHealthResponse, failure: str) 
         return DeploymentError(f"{failure}, because {answer.result.reason}.")
     problem, failed = answer.problems[0], list_failed(answer.sites)
     lines = [problem.text]
-    if failed and failed[0].status:
-        lines.append(_PORT_ADVICE if is_silent(failed[0]) else _LABEL_ADVICE)
-    task = None
-    # The task may have been deleted since the answer.
-    with suppress(NotFoundError):
-        task = client.tasks.get(problem.task_id).task if problem.task_id else None
-    return DeploymentError("\n".join(lines), task)
+    if failed and failed[0].status and is_silent(failed[0]):
+        lines.append(_PORT_ADVICE)
+    elif failed and failed[0].status and not failed[0].has_ever_answered:
+        lines.append(_LABEL_ADVICE)
+    return DeploymentError("\n".join(lines), find_task(client, problem.task_id))

@@ -75,6 +75,12 @@ export function statusOf(/** @type {Service[]} */ services) {
   const answers = (servers.length ? servers : lasting).some((one) => healthOfService(one).serves);
   if (down.some((one) => isBad(one) || (one.isHeld && services.some(isBad))))
     return { level: "bad", word: answers ? "Partly down" : "Down", text };
+  const deaf = services.filter((one) => healthOfService(one).closedPort);
+  if (deaf.length) {
+    const isMute = (one) => deaf.includes(one) && isBad(one);
+    const word = servers.every(isMute) ? "Down" : "Partly down";
+    return { level: deaf.some(isBad) ? "bad" : "busy", word, text };
+  }
   if (down.length) return { level: "busy", word: "Starting", text };
   const isScheduled = services.some((one) => one.job?.nextAt);
   const isFine = lasting.length || servers.length ? answers : isScheduled;
@@ -84,10 +90,11 @@ export function statusOf(/** @type {Service[]} */ services) {
 }
 
 function describeState(/** @type {Service} */ service, isDown) {
-  const { level, running, desired, shouldRun, failure } = healthOfService(service);
+  const { level, running, desired, shouldRun, failure, closedPort } = healthOfService(service);
   if (service.isHeld) return "waits for other services";
   if (isDown) return level === "bad" ? "isn't working" : "is starting";
   if (service.updateState.endsWith("paused")) return "has a paused update";
+  if (closedPort) return "doesn't listen on a published port";
   if (failure || service.scheduleProblem) return "has failed";
   if (service.canary) return "has a canary";
   if (service.updateState === "updating") return "is being updated";

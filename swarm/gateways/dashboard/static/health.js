@@ -25,7 +25,7 @@ import {
  * @typedef {{level: Level, text: string}} Health
  * @typedef {{key: string, current: Task, tasks: Task[]}} Slot Newest task first.
  * @typedef {Health & {running: number, desired: number, shouldRun: boolean, serves: boolean, slots: Slot[], failure?: Task,
- *   isSiteDown: boolean, remark?: string}} ServiceHealth
+ *   isSiteDown: boolean, closedPort?: import("./store.js").Problem, remark?: string}} ServiceHealth
  */
 
 /** Sorting by these numbers puts problems first. */
@@ -84,6 +84,7 @@ function examineService(service) {
     shouldRun: isWanted && !hasEnded && !spec.mode.endsWith("job"),
     serves: wanted.some((task) => isRunning(task) && !task.isUnhealthy),
     isSiteDown: problems.some((problem) => problem.id.startsWith("site:")),
+    closedPort: problems.find((problem) => problem.id.startsWith("port:")),
     slots,
     failure: cluster.tasks.get(worst?.taskId ?? ""),
   };
@@ -161,6 +162,7 @@ export function describeNode(/** @type {import("./store.js").Node} */ node) {
 export function stateOfTask(/** @type {Task} */ task) {
   if (isTerminal(task)) return [hasFailed(task) ? "bad" : "ended", task.state];
   if (task.nodeId && isDown(task.nodeId)) return [isDesired(task) ? "bad" : "ended", "node down"];
+  if (cluster.nodes.get(task.nodeId)?.isUnconfirmed) return ["busy", "unknown"];
   if (!isDesired(task)) return ["ended", "stopping"];
   if (task.isUnhealthy) return ["bad", "unhealthy"];
   if (task.state === "running") return ["good", task.state];
@@ -170,6 +172,12 @@ export function stateOfTask(/** @type {Task} */ task) {
 /** @param {import("./store.js").Node} node @returns {Health} */
 export function healthOfNode(node) {
   if (node.state === "down") return { level: "bad", text: `This node went down ${ago(node.changedAt)}.` };
+  if (node.isUnconfirmed) {
+    const isSilent = cluster.report?.managers.some((one) => one.id === node.id && !one.isReachable);
+    const text = "Its state is unknown until most managers answer again.";
+    if (isSilent) return { level: "bad", text: `This manager doesn't answer. ${text}` };
+    return { level: "busy", text };
+  }
   if (node.quarantine) return { level: "bad", text: sentence(`This node is ${node.quarantine}`) };
   if (node.state === "restarting")
     return { level: "busy", text: "swarmd is restarting on this node. Its tasks keep running." };

@@ -7,7 +7,7 @@ import { connect, open } from "./socket.js";
  * @typedef {{id: string, name: string, role: string, state: string, availability: string,
  *   address: string, runtime: string, nanoCpus: number, memoryBytes: number,
  *   labels: Record<string, string>, changedAt: number, quarantine: string, conditions: string[],
- *   conditionKinds: string[], isBlocked: boolean}} Node
+ *   conditionKinds: string[], isBlocked: boolean, isUnconfirmed?: boolean}} Node
  * @typedef {{published: string, target: string, protocol: string, hostIp: string, isHostMode: boolean}} Port
  * @typedef {{number: number, state: string, startedAt: number, endedAt: number, reason: string}} Run
  * @typedef {{expression: string, timezone: string, nextAt: number, runs: Run[]}} Job
@@ -28,7 +28,8 @@ import { connect, open } from "./socket.js";
  * @typedef {{id: string, name: string, isVoter: boolean, isReachable: boolean, role: string,
  *   hasAnswered: boolean, commitIndex: number, appliedIndex: number, silentMs: number}} Manager
  * @typedef {{at: number, managers: Manager[], leader: string, leaders: [number, string][]}} Report
- * @typedef {{id: string, subjectId: string, causeId: string, taskId: string, text: string, isWarning: boolean}} Problem
+ * @typedef {{id: string, subjectId: string, causeId: string, taskId: string, changedTaskIds: string[],
+ *   text: string, isWarning: boolean}} Problem
  * @typedef {{serviceId: string, text: string, staysDown: boolean, needsRestore: boolean, failsOver: boolean,
  *   needsConfirmation: boolean, isAccepted: boolean}} Finding
  * @typedef {{startedAt: number, lossesPlanned: number, losses: {nodeId: string, findings: Finding[]}[]}} Drill

@@ -2,6 +2,7 @@
 
 from swarm import api
 from swarm.manager.api.calls.short_specs import is_small, shorten_spec
+from swarm.manager.core.controlapi.cluster.drain_status import judge_drain
 from swarm.manager.core.datasets.rows import list_ties, on_node
 from swarm.manager.core.orchestrator.health.health_criteria import is_left_as_is, is_on_down_node
 from swarm.manager.core.orchestrator.updates.depends_on import (
@@ -29,6 +30,7 @@ def node_view(node: api.Node, manager: Manager) -> api.NodeView:
             volume.name for row in find_unmoved(manager.store, node) for volume in row.volumes
         ),
         movable_volumes=sorted(volume.name for row in movable for volume in row.volumes),
+        drain=judge_drain(manager.store, node),
     )
 
 

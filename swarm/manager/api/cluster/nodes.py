@@ -7,7 +7,11 @@ from swarm.manager.api.calls.callers import CallContext
 from swarm.manager.api.calls.views import node_view
 from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.controlapi.cluster import node
-from swarm.manager.core.controlapi.warnings.nodes import drain_warnings, warn_of_lost_writes
+from swarm.manager.core.controlapi.warnings.nodes import (
+    drain_warnings,
+    warn_of_lost_writes,
+    warn_of_transfers,
+)
 
 
 class NodeMethods(requests.ControlRequests):
@@ -58,9 +62,8 @@ class NodeMethods(requests.ControlRequests):
         found = core.store.node(request.node_id)
         if found is None:
             return api.UpdateNodeResponse()
-        return api.UpdateNodeResponse(
-            node=node_view(found, self.manager), warnings=drain_warnings(core.store, found)
-        )
+        warnings = [*warn_of_transfers(core.store, found.id), *drain_warnings(core.store, found)]
+        return api.UpdateNodeResponse(node=node_view(found, self.manager), warnings=warnings)
 
     @requests.on_leader
     async def RemoveNode(

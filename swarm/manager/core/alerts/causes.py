@@ -6,7 +6,7 @@ told that it is resolved.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from swarm import api
 from swarm.manager.core.alerts.problems import (
@@ -20,15 +20,23 @@ from swarm.manager.core.alerts.problems import (
 from swarm.manager.core.controlapi.stacks.release_result import result_of, specs_of
 from swarm.manager.core.controlapi.stacks.releases import rollback_target
 from swarm.manager.core.controlapi.stacks.serving import serving_releases
+from swarm.manager.core.orchestrator.health.health_criteria import is_on_down_node
+from swarm.manager.core.orchestrator.health.visits import plan_visit
 from swarm.manager.core.store import View
+from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_scaled_to_zero, replicas_in
 from swarm.model.services.settings import has_schedule
+from swarm.model.services.tasks import is_terminal
 from swarm.model.stacks.releases import describe_serving, name_release
 from swarm.model.text import capitalize, join_names
 from swarm.model.time.durations import NS_PER_MINUTE
 
 # A service that breaks within this time after a deployment belongs to that release's incident.
 _RELEASE_BLAMED_NS = 5 * NS_PER_MINUTE
+# Each of these tasks costs its readers a call to a node.
+_CHANGED_TASKS_MAX = 8
+# The agent has stopped such a task for its answers, which may depend on another service.
+_STOPPED_FOR_ANSWERS = (api.TASK_CAUSE_UNHEALTHY, api.TASK_CAUSE_WRONG_PORT)
 
 
 def link_causes(view: View, stack: str, problems: Sequence[api.Problem]) -> list[api.Problem]:
@@ -43,7 +51,10 @@ def link_causes(view: View, stack: str, problems: Sequence[api.Problem]) -> list
     roots.sort(key=lambda p: (p.is_warning, not p.cause_id, p.subject_id in site_ids, p.name))
     causes = [root for root in roots if kind_of(root.id) == TASKS or not root.is_warning]
     heads = _merge_sites(view, stack, sites, causes)
-    return heads + [root for root in roots[:1] if root.cause_id not in {one.id for one in heads}]
+    heads += [root for root in roots[:1] if root.cause_id not in {one.id for one in heads}]
+    for head in heads:
+        head.changed_task_ids[:] = [task.id for task in _list_suspects(view, stack, head)]
+    return heads
 
 
 def describe_releases(view: View, stack: str, now_ns: int) -> Iterator[str]:
@@ -66,6 +77,59 @@ def _blame_release(view: View, stack: str, problems: Sequence[api.Problem]) -> N
             is_broken = kind_of(problem.id) in (SITE, TASKS) and not problem.is_warning
             if kind_of(problem.id) == UPDATE or (is_broken and is_soon):
                 problem.incident_id = problem.incident_id or f"release:{release.id}"
+
+
+def _list_suspects(view: View, stack: str, problem: api.Problem) -> list[api.Task]:
+    """Return a task of each other service whose change may have caused the problem."""
+    blamed = view.task(problem.task_id)
+    if blamed is None and not _is_timeout_possible(view, problem):
+        return []
+    working, since_ns = _working_revisions(view, stack), problem.since_ns - _RELEASE_BLAMED_NS
+    changed = list(_list_changed_tasks(view, stack, working, since_ns))
+    if blamed is not None:
+        has_crashed = is_terminal(blamed) and blamed.status.cause not in _STOPPED_FOR_ANSWERS
+        # A new version that crashes explains itself.
+        if has_crashed and blamed.revision > working.get(blamed.service_id, 0):
+            return []
+        changed = [task for task in changed if task.service_id != blamed.service_id]
+    needed = _list_dependencies(view, problem.name)
+    rank_by_name = {name: rank for rank, name in enumerate([problem.name, *needed])}
+    changed.sort(key=lambda t: (rank_by_name.get(t.service_name, len(needed) + 1), t.service_name))
+    return changed[:_CHANGED_TASKS_MAX]
+
+
+def _is_timeout_possible(view: View, problem: api.Problem) -> bool:
+    """Return True for a site whose proxy runs. Its application may then hang."""
+    service = view.service(problem.subject_id) if kind_of(problem.id) == SITE else None
+    visit = plan_visit(view, service) if service is not None else None
+    return visit is not None and bool(visit.node_ids)
+
+
+def _working_revisions(view: View, stack: str) -> dict[str, int]:
+    """Map each service's id to its revision in the last release that has succeeded."""
+    for release in reversed(view.releases_of(stack)):
+        if release.result.state == api.RELEASE_STATE_SUCCEEDED:
+            return {entry.service_id: entry.revision for entry in release.services}
+    return {}
+
+
+def _list_changed_tasks(
+    view: View, stack: str, working: Mapping[str, int], since_ns: int
+) -> Iterator[api.Task]:
+    """Yield the newest task of each service that has started an unproved version since then."""
+    for service in view.services_of_stack(stack):
+        spec, revision = view.current_spec(service.id), working.get(service.id, 0)
+        if service.task_revision <= revision or has_schedule(spec) or is_container(spec):
+            continue
+        started = (
+            task
+            for task in view.tasks_of_service(service.id)
+            if task.revision > revision and task.status.state >= api.TASK_STATE_STARTING
+            if not (task.status.never_started or is_on_down_node(view, task))
+        )
+        task = max(started, key=lambda task: task.meta.created_at_ns, default=None)
+        if task is not None and max(task.meta.created_at_ns, task.running_at_ns) >= since_ns:
+            yield task
 
 
 def _find_roots(view: View, problems: Sequence[api.Problem]) -> list[api.Problem]:

@@ -74,7 +74,7 @@ from swarm.model.services.updates import (
     was_rolled_back,
 )
 from swarm.model.stacks.stacks import stack_of
-from swarm.model.text import blank_unprintable, capitalize, ellipsis, join_names
+from swarm.model.text import blank_unprintable, capitalize, ellipsis, join_names, name_all
 from swarm.model.time.durations import NS_PER_HOUR, NS_PER_MINUTE, NS_PER_SECOND, human_duration
 from swarm.model.transfers import describe_transfer, has_ended, is_backup, kind_name
 from swarm.model.volumes import describe_volume
@@ -95,7 +95,7 @@ _ERROR_WIDTH_MAX = 300
 # The ids of these kinds of problems start with these words.
 DOWN, TASKS, UPDATE, SITE, STANDBY = "down", "tasks", "update", "site", "standby"
 BACKUP, CANARY, DNS, FAILED_OVER = "backup", "canary", "dns", "failed-over"
-SNAPSHOT, _RUN = "snapshot", "run"
+SNAPSHOT, PORT, _RUN = "snapshot", "port", "run"
 
 
 def problems_of_node(view: View, node: api.Node) -> list[api.Problem]:
@@ -132,6 +132,7 @@ def problems_of_data(view: View, owner_name: str, now_ns: int) -> list[api.Probl
         summary = f"The {rows.describe_dataset(row)} has several versions with different writes"
         found.append(_problem("data", capitalize(describe_doubt(view, row)), summary=summary))
     found += (problem for row in datasets for problem in _examine_room(view, row))
+    found += _examine_failovers(view, datasets)
     found += (problem for row in datasets for problem in _examine_standby(view, row))
     for loss in filter(None, (snapshots.describe_loss(view, row) for row in datasets)):
         summary = f"The newest release of {owner_name} has no snapshot"
@@ -153,6 +154,8 @@ def problems_of_data(view: View, owner_name: str, now_ns: int) -> list[api.Probl
     )
     for problem in found:
         problem.is_muted = is_muted
+        if kind_of(problem.id) == FAILED_OVER and problem.stack == owner_name:
+            problem.subject, problem.name = "stack", owner_name
         problem.id = f"{kind_of(problem.id)}:data of {owner_name}"  # It outlasts the service.
     return found
 
@@ -327,6 +330,44 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
         if describe_failed_run(service) and problem.task_id:
             problem.cause_id = f"{_RUN}:{service.id}"
         yield problem
+    yield from _examine_ports(view, service)
+
+
+def _examine_ports(view: View, service: api.Service) -> Iterator[api.Problem]:
+    """Yield a problem if a task doesn't listen on the target of a published port."""
+    published = {
+        port.target_port: port.published_port
+        for port in service.ports
+        if port.protocol == api.PROTOCOL_TCP
+    }
+    deaf = [
+        task
+        for task in (view.running_tasks(service.id) if published else ())
+        if task.status.HasField("closed_ports") and not is_down(view.node(task.node_id))
+        if not published.keys().isdisjoint(task.status.closed_ports.targets)
+    ]
+    if not deaf:
+        return
+    task = max(deaf, key=lambda task: task.status.closed_ports.are_all)
+    closed, spec = task.status.closed_ports, view.current_spec(service.id)
+    targets = [port for port in closed.targets if port in published]
+    ports = [
+        f"{key} (published as {published[key]})" if published[key] else str(key) for key in targets
+    ]
+    tasks = join_names(sorted(_name_task(view, one) for one in deaf), 3)
+    summary = f"Nothing listens on {name_all('port', ports)} of {tasks}."
+    if set(targets) & set(closed.local_targets):
+        advice = "The program must listen on 0.0.0.0, and not only on an address such as 127.0.0.1."
+    elif closed.others:
+        others = name_all("port", [str(port) for port in closed.others])
+        advice = f"The program listens on {others}. Correct the target port, or don't publish it."
+    else:
+        advice = "Check the program's log and settings, or don't publish the port."
+    # With another port or a domain, the service may still do its job. A container may be a shell.
+    make = _problem if closed.are_all and not (spec.domains or is_container(spec)) else _warning
+    problem = make(PORT, f"{summary} {advice}", SERVICE_ALERT_DELAY_NS, summary=summary)
+    problem.task_id = task.id
+    yield problem
 
 
 def _describe_site(view: View, service: api.Service) -> api.Problem:
@@ -404,15 +445,26 @@ def _describe_worst(judged: Iterable[api.Coverage]) -> Iterator[api.Problem]:
         yield make(BACKUP, worst.problem, delay_ns, summary=worst.summary)
 
 
+def _examine_failovers(view: View, datasets: Sequence[api.Dataset]) -> Iterator[api.Problem]:
+    """Yield one problem for the datasets whose lost writes are still on their old nodes."""
+    found = [
+        (dataset, failover)
+        for dataset in datasets
+        for failover in standbys.list_unmerged(view, dataset.failovers)[-1:]
+    ]
+    if not found:
+        return
+    found.sort(key=lambda pair: -pair[1].down_at_ns)
+    text = " ".join(standbys.describe_failover(view, *pair) for pair in found)
+    summary = standbys.summarize_failover(view, *found[0])
+    problem = _problem(FAILED_OVER, text, _FAILOVER_ALERT_DELAY_NS, summary=summary)
+    problem.incident_id = f"{DOWN}:{found[0][1].old_node_id}"
+    # The removal of the latest old generation must not repeat the message of an earlier one.
+    problem.episode = max(one.copied_at_ns for row in datasets for one in row.failovers[-1:])
+    yield problem
+
+
 def _examine_standby(view: View, dataset: api.Dataset) -> Iterator[api.Problem]:
-    if unmerged := standbys.list_unmerged(view, dataset.failovers):
-        text = standbys.describe_failover(view, dataset, unmerged[-1])
-        summary = standbys.summarize_failover(view, dataset, unmerged[-1])
-        problem = _problem(FAILED_OVER, text, _FAILOVER_ALERT_DELAY_NS, summary=summary)
-        problem.incident_id = f"{DOWN}:{unmerged[-1].old_node_id}"
-        # The removal of the latest old generation must not repeat the message of an earlier one.
-        problem.episode = dataset.failovers[-1].copied_at_ns
-        yield problem
     if damage := standbys.describe_damage(view, dataset):
         yield _problem("damage", damage, summary=f"The {rows.describe_dataset(dataset)} is damaged")
     if (shown := judge_standby(view, dataset)).problem:

@@ -20,12 +20,14 @@ from swarm.model.services.containers import is_one_off, is_stopped
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.settings import SHARED_VOLUMES
 from swarm.model.services.tasks import is_terminal
+from swarm.model.text import name_all
 from swarm.model.transfers import name_sharing_labels, name_volumes
 from swarm.model.volumes import (
     describe_owner,
     describe_volume,
     is_folder,
     is_scratch_path,
+    short_volume_name,
     writable_sources,
 )
 
@@ -219,6 +221,17 @@ def describe_dataset(dataset: api.Dataset) -> str:
     if len(dataset.volumes) == 1:
         return describe_volume(dataset.volumes[0].name)
     return f"data of {describe_owner(dataset.owner)}"
+
+
+def name_all_volumes(dataset: api.Dataset) -> str:
+    """Return a text such as "volumes shop_db, shop_files", which leaves out none."""
+    names = [short_volume_name(one.name) for one in dataset.volumes if not is_folder(one.name)]
+    return name_all("volume", names, len(names)) if names else describe_dataset(dataset)
+
+
+def describe_in_full(dataset: api.Dataset) -> str:
+    """Return a text such as "data of stack shop (volumes shop_db, shop_files)"."""
+    return f"data of {describe_owner(dataset.owner)} ({name_all_volumes(dataset)})"
 
 
 def list_volumes(dataset: api.Dataset) -> str:

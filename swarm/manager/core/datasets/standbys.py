@@ -27,11 +27,11 @@ from swarm.model.networks.networks import HOST, has_networks, predefined_network
 from swarm.model.nodes.conditions import is_shutting_down
 from swarm.model.services.containers import is_one_off
 from swarm.model.services.settings import FAILOVER
-from swarm.model.text import ellipsis, truncate_id
+from swarm.model.text import capitalize, ellipsis, truncate_id
 from swarm.model.time.cron import format_time
 from swarm.model.time.durations import NS_PER_SECOND
 from swarm.model.transfers import has_ended, is_backup
-from swarm.model.volumes import is_anonymous_name, is_folder, list_created
+from swarm.model.volumes import describe_owner, is_anonymous_name, is_folder, list_created
 
 _PATH_WIDTH_MAX = 200
 
@@ -277,8 +277,9 @@ def needs_no_former_standby(view: View, dataset: api.Dataset) -> bool:
 
 def summarize_failover(view: View, dataset: api.Dataset, failover: api.Failover) -> str:
     return (
-        f"{dataset.owner.name} has failed over from {view.node_name(failover.old_node_id)} to "
-        f"{failover.to_hostname}, with its data of {format_time(failover.copied_at_ns, 'UTC')}."
+        f"{capitalize(describe_owner(dataset.owner))} has failed over from "
+        f"{view.node_name(failover.old_node_id)} to {failover.to_hostname}, with the "
+        f"{rows.name_all_volumes(dataset)} as of {format_time(failover.copied_at_ns, 'UTC')}."
     )
 
 
@@ -291,10 +292,10 @@ def describe_failover(view: View, dataset: api.Dataset, failover: api.Failover) 
     volume = next(iter(volumes), "VOLUME")
     return (
         f"{text} {old} was found down at {format_time(failover.down_at_ns, 'UTC')}. Later writes "
-        f"are only on {old}. To read them while {old} is up, copy a volume as in `swarmctl volume "
-        f"create --from {key}/{volume} lost-writes`, and mount that with `swarmctl run -v`. Once "
-        f"you have saved what you need, delete the old data with `swarmctl volume generation rm "
-        f"{key}`."
+        f"are only on {old}. To read them while {old} is up, copy each volume as in `swarmctl "
+        f"volume create --from {key}/{volume} lost-writes`, and mount that with `swarmctl run -v`. "
+        "Once you have saved what you need, delete the old data with `swarmctl volume generation "
+        f"rm {key}`."
     )
 
 

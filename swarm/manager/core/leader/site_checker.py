@@ -13,7 +13,13 @@ from swarm.manager.core.orchestrator.health.visits import plan_visit, routes_del
 from swarm.manager.core.store import StoreChange, StoreObject, View
 from swarm.manager.core.store.reverse_index import ReverseIndex
 from swarm.model.messages import copy_with
-from swarm.model.services.sites import SILENCE_TOLERATED_NS, Visit, list_failed
+from swarm.model.services.sites import (
+    SILENCE_TOLERATED_NS,
+    Visit,
+    domain_of,
+    is_working,
+    list_failed,
+)
 from swarm.model.services.tasks import runs_as_desired
 from swarm.model.stacks.stacks import project_of
 from swarm.model.time.durations import NS_PER_SECOND
@@ -25,6 +31,8 @@ _RETRY_S, _LATE_RETRY_S = 1.0, 10.0
 # The visit after a change waits this long, so that the changes of many tasks share one.
 _AFTER_CHANGE_S = 2.0
 _OPEN_VISITS_MAX = 32
+# A row must not grow with each domain that its service has ever had.
+_FORMER_DOMAINS_MAX = 10
 
 
 class SiteChecker(Controller):
@@ -40,7 +48,7 @@ class SiteChecker(Controller):
         self._open_number_by_service: dict[str, int] = {}
         # Maps a service's id to the number of its last finished visit, and to its success.
         self._last_by_service: dict[str, tuple[int, bool]] = {}
-        self._failed_by_service: dict[str, Sequence[api.SiteAnswer]] = {}
+        self._answers_by_service: dict[str, Sequence[api.SiteAnswer]] = {}
 
     def load_row(self, row: StoreObject, view: View, now: float) -> None:
         if isinstance(row, api.Service):
@@ -81,11 +89,11 @@ class SiteChecker(Controller):
 
     def record_answers(self, service_id: str, answers: Sequence[api.SiteAnswer]) -> None:
         if (number := self._open_number_by_service.pop(service_id, None)) is not None:
-            failed = self._failed_by_service[service_id] = list_failed(answers)
-            self._last_by_service[service_id] = number, not failed
+            self._answers_by_service[service_id] = answers
+            self._last_by_service[service_id] = number, not list_failed(answers)
 
     def next_wakeup(self, ctx: PassContext) -> float | None:
-        if self._failed_by_service:
+        if self._answers_by_service:
             return ctx.now
         return self._due.earliest() if self._count_free() else None
 
@@ -93,10 +101,10 @@ class SiteChecker(Controller):
         for service_id in list(islice(self._due.pop_due(ctx.now), self._count_free())):
             with ctx.guard_service(service_id):
                 self._begin_visit(ctx, service_id)
-        results, self._failed_by_service = self._failed_by_service, {}
-        for service_id, failed in results.items():
+        results, self._answers_by_service = self._answers_by_service, {}
+        for service_id, answers in results.items():
             if service := ctx.draft.service(service_id):
-                self._store_result(ctx, service, failed)
+                self._store_result(ctx, service, answers)
 
     def _count_free(self) -> int:
         return _OPEN_VISITS_MAX - len(self._open_number_by_service)
@@ -111,7 +119,7 @@ class SiteChecker(Controller):
             self._stacks.remove_id(service_id)
             self._last_by_service.pop(service_id, None)
         if service is None or (visit := plan_visit(view, service)) is None:
-            self._failed_by_service[service_id] = ()
+            self._answers_by_service[service_id] = ()
         elif service_id in self._open_number_by_service:
             self._due.set(service_id, ctx.now + _RETRY_S)
         elif delay_ns := routes_delay_ns(view, service, ctx.now_ns):
@@ -122,11 +130,12 @@ class SiteChecker(Controller):
             self._visits.append(visit)
 
     def _store_result(
-        self, ctx: PassContext, service: api.Service, failed: Sequence[api.SiteAnswer]
+        self, ctx: PassContext, service: api.Service, answers: Sequence[api.SiteAnswer]
     ) -> None:
         changed = copy_with(service)
         changed.ClearField("site_failure")
-        if failed:
+        _record_answered(changed, answers)
+        if failed := list_failed(answers):
             since_ns = min(service.site_failure.since_ns or ctx.now_ns, ctx.now_ns)
             changed.site_failure.CopyFrom(api.SiteFailure(answers=failed, since_ns=since_ns))
             is_recent = ctx.now_ns - since_ns < SILENCE_TOLERATED_NS
@@ -136,6 +145,16 @@ class SiteChecker(Controller):
         if changed != service:
             with ctx.draft.group(("sites", service.id)):
                 ctx.replace_service(changed)
+
+
+def _record_answered(service: api.Service, answers: Sequence[api.SiteAnswer]) -> None:
+    """Add the domains that work for the first time. Later successes change nothing."""
+    known = service.answered_domain_names
+    working = {domain_of(one.url) for one in answers if is_working(one.status)}
+    if new := working.difference(known):
+        current = set(service.domain_names)
+        former = [name for name in known if name not in current][-_FORMER_DOMAINS_MAX:]
+        known[:] = [*former, *(name for name in known if name in current), *sorted(new)]
 
 
 def _is_serving(task: StoreObject) -> bool:

@@ -9,6 +9,7 @@ from typing import TypeVar
 from swarm import api
 from swarm.manager.core.allocator.port_changes import with_serving_ports
 from swarm.manager.core.allocator.revision import run_the_same
+from swarm.manager.core.orchestrator.health.visits import has_ever_answered
 from swarm.manager.core.orchestrator.updates.order import must_be_ready, why_stop_first
 from swarm.manager.core.orchestrator.work_queue import Slice, WorkQueue
 from swarm.manager.core.quarantine import Guard, Quarantine
@@ -18,6 +19,7 @@ from swarm.manager.core.scheduler.overcommit import excess_tasks
 from swarm.manager.core.scheduler.scheduler import Scheduler, outgoing_before
 from swarm.manager.core.store import Draft, Ids
 from swarm.model.messages import copy_with
+from swarm.model.networks.domains import list_sites
 from swarm.model.services.containers import last_started
 from swarm.model.services.modes import is_job
 from swarm.model.services.restart import FailureStreak, backoff_ns
@@ -129,6 +131,8 @@ class PassContext:
             failures=streak.failures,
             failing_since_ns=streak.since_ns,
         )
+        if service.domain_names and (urls := list_sites(self.draft.current_spec(service.id))):
+            task.site_has_answered = has_ever_answered(self.draft, service, urls)
         old = outgoing_before(self.draft, task)
         if old is not None and not continues(self.draft, old, task.revision):
             task.starts_first = not why_stop_first(self.draft, service, old, status)

@@ -18,6 +18,7 @@ from swarm.manager.core.alerts.problems import (
     problems_of_service,
 )
 from swarm.manager.core.controlapi import resolve
+from swarm.manager.core.controlapi.cluster.drain_status import judge_drain
 from swarm.manager.core.controlapi.warnings.docker_socket import warn_of_worker_socket
 from swarm.manager.core.datasets import sole_writers
 from swarm.manager.core.datasets.rows import describe_dataset, of_service, of_task
@@ -247,6 +248,7 @@ def _explain_node(view: View, node: api.Node) -> api.ExplainResponse:
             node=node,
             resources=_resource_uses(info),
             refusal=explain_rejection(info, "", NO_DEMAND) or "",
+            drain=judge_drain(view, node),
         ),
     )
 

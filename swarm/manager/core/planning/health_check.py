@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from swarm import api
 from swarm.manager.core.alerts.causes import link_causes
 from swarm.manager.core.alerts.problems import (
+    PORT,
     STANDBY,
     kind_of,
     problems_of_data,
@@ -16,9 +17,10 @@ from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.controlapi.stacks import releases, stack
 from swarm.manager.core.controlapi.stacks.release_result import Judgement
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
-from swarm.manager.core.orchestrator.health.visits import routes_delay_ns
+from swarm.manager.core.orchestrator.health.visits import has_ever_answered, routes_delay_ns
 from swarm.manager.core.store import View
 from swarm.model.cluster.problems import drop_effects
+from swarm.model.messages import copy_with
 from swarm.model.services.sites import describe_answers, list_failed
 
 
@@ -52,11 +54,20 @@ class HealthCheck:
             link_causes(view, name, problems)
             problems += problems_of_data(view, name, now_ns)
         if result.state != api.RELEASE_STATE_SUCCEEDED:
-            # The first problem is taken for the cause, and a missing standby breaks nothing.
-            problems = [one for one in problems if one.is_warning or kind_of(one.id) != STANDBY]
+            # The first problem is taken for the cause, and these kinds fail no release.
+            problems = [
+                one for one in problems if one.is_warning or kind_of(one.id) not in (STANDBY, PORT)
+            ]
+        proved = {
+            url
+            for visit in self.judgement.visits
+            if (service := view.service(visit.service_id)) is not None
+            for url in visit.request.urls
+            if has_ever_answered(view, service, [url])
+        }
         return api.CheckHealthResponse(
             result=result,
-            sites=answers,
+            sites=[copy_with(one, has_ever_answered=one.url in proved) for one in answers],
             problems=sorted(drop_effects(problems), key=lambda problem: problem.is_warning),
             releases=releases.summarize(view, name, now_ns) if name else (),
         )

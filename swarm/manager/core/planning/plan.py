@@ -18,10 +18,10 @@ from swarm.manager.core.controlapi.stacks import canaries, previews, stack, stac
 from swarm.manager.core.controlapi.stacks.release_result import result_of
 from swarm.manager.core.controlapi.warnings.data_warnings import warn_of_data
 from swarm.manager.core.controlapi.warnings.interruptions import warn_of_interruptions
-from swarm.manager.core.controlapi.warnings.nodes import drain_warnings
+from swarm.manager.core.controlapi.warnings.nodes import drain_warnings, warn_of_transfers
 from swarm.manager.core.controlapi.warnings.services import find_warnings_of_all, warn_of_open_ports
 from swarm.manager.core.controlapi.warnings.snapshot_warnings import warn_of_snapshots
-from swarm.manager.core.datasets.rows import describe_dataset
+from swarm.manager.core.datasets.rows import describe_dataset, list_fixed
 from swarm.manager.core.errors import InvalidRequest, rejection_error
 from swarm.manager.core.planning.dry_run import DryRun
 from swarm.manager.core.planning.explanation import sort_tasks, waiting_groups
@@ -29,7 +29,7 @@ from swarm.manager.core.requests.requests import check_transaction
 from swarm.manager.core.scheduler.destinations import Destinations
 from swarm.manager.core.scheduler.nodes import is_active, list_nodes
 from swarm.manager.core.scheduler.scheduler import needs_node
-from swarm.manager.core.store import Ids, Store, View
+from swarm.manager.core.store import Ids, Store, View, is_down
 from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.transfers.drains import find_unmoved
@@ -83,8 +83,7 @@ def plan(
     for change in changes:
         _apply_change(dry_run, user, change, ids, objects)
     complete = dry_run.run_until_idle() and complete
-    if notes := [text for key in objects.nodes for text in _move_drained_data(dry_run, key)]:
-        objects.notes += notes
+    if sum(_move_drained_data(dry_run, key, objects) for key in objects.nodes):
         complete = dry_run.run_until_idle() and complete
     stopped = [task for task in before if not is_active(store.task(task.id) or api.Task())]
     started = list(dry_run.placed.values())
@@ -131,20 +130,29 @@ def _describe_unfinished(
                 yield f"Release {release.number} is still in progress. The plan leaves it out."
 
 
-def _move_drained_data(dry_run: DryRun, node_id: str) -> Iterator[str]:
-    """Give the data that a drain moves to its next node, and yield a note for each dataset."""
-    store = dry_run.store
-    drained = store.node(node_id) or api.Node()
+def _move_drained_data(dry_run: DryRun, node_id: str, objects: _Objects) -> int:
+    """Give the data that a drain moves to its next node. Return the number of moves."""
+    store, count = dry_run.store, 0
+    drained = store.node(node_id)
+    # `drain_warnings` says that the data of a node that is down waits.
+    if drained is None or is_down(drained):
+        return 0
     for dataset in find_unmoved(store, drained):
-        places = Destinations(store, list_nodes(store), dataset)
+        places, what = Destinations(store, list_nodes(store), dataset), describe_dataset(dataset)
         to_id = places.choose_node() if drained.spec.drain.move_volumes else dataset.standby_node_id
-        if (info := places.nodes.get(to_id)) is not None and not places.why_unfit(info):
-            moved = copy_with(dataset, node_id=to_id, standby_node_id="")
-            dry_run.commit(api.Transaction(changes=[replacement_of(moved)]))
-            yield (
-                f"The {describe_dataset(dataset)} moves to {store.node_name(to_id)}. Its services "
-                "stop while the last changes are copied."
-            )
+        info = places.nodes.get(to_id)
+        reason = places.describe_lack() if info is None else places.why_unfit(info)
+        if reason := next(list_fixed(store, dataset), reason):
+            objects.warnings.append(f"The {what} can't move, so the drain can't finish. {reason}")
+            continue
+        moved = copy_with(dataset, node_id=to_id, standby_node_id="")
+        dry_run.commit(api.Transaction(changes=[replacement_of(moved)]))
+        objects.notes.append(
+            f"The {what} moves to {store.node_name(to_id)}. Its services stop while the last "
+            "changes are copied."
+        )
+        count += 1
+    return count
 
 
 def _describe_canaries(view: View, objects: _Objects) -> Iterator[str]:
@@ -219,6 +227,8 @@ def _apply_change(
             objects.warnings += warn_of_open_ports([found])
     if stack_name := change.deploy_stack.name or change.rollback_stack.name:
         objects.warnings += warn_of_open_ports(store.services_of_stack(stack_name))
+    if node_id:
+        objects.warnings += warn_of_transfers(store, node_id)
     if (machine := store.node(node_id)) is not None:
         objects.warnings += drain_warnings(store, machine)
 

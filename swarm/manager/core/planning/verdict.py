@@ -94,6 +94,12 @@ def judge_stack(
         names = join_names(sorted(unknown), _NAMES_SHOWN)
         survival = _line(_WEAK, survival.text, f"But DNS gave no address for {names}.")
     covered = (*_KINDS_OF_DATA, *(() if visitors.level == _GOOD else _KINDS_OF_VISITORS))
+    for closed in [p for p in problems if (p.stack, kinds.kind_of(p.id)) == (stack, kinds.PORT)][
+        :1
+    ]:
+        level = max(visitors.level, _WEAK if closed.is_warning else _BAD)
+        visitors = _line(level, visitors.text, closed.text)
+        problems = [problem for problem in problems if problem is not closed]
     if strays := find_strays(view, addresses_by_domain):
         but = f"DNS sends some visitors to {join_names(strays, _NAMES_SHOWN)}, where no node is up."
         visitors = _line(max(visitors.level, _WEAK), visitors.text, but)

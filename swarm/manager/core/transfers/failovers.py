@@ -165,7 +165,8 @@ def judge_standby(view: View, dataset: api.Dataset) -> api.StandbyView:
             shown.summary, details = f"{what} {start}.", obstacle.text
     if shown.is_failing_over or shown.needs_confirmation:
         state, remedy = standbys.explain_takeover(view, dataset)
-        shown.summary, details = f"{what} {state}", f"{remedy} {details}"
+        shown.summary = f"The {rows.describe_in_full(dataset)} {state}"
+        details = f"{remedy} {details}"
     shown.problem = f"{shown.summary} {details}".strip()
     return shown
 

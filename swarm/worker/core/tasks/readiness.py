@@ -35,6 +35,10 @@ _NAMED_PORTS_MAX = 3
 _TARGETS_MAX = 10  # A range can publish thousands, and each check connects to all.
 # A tmpfs in these folders holds no database.
 _TEMPORARY = ("/tmp", "/var/tmp", "/run", "/var/run", "/var/cache", "/dev")  # noqa: S108
+# If the site has answered before, this advice would only hide a broken release.
+_CHECK_ADVICE = (
+    f". If that is normal, set the label {SITE_CHECK.label} to another path, or to {NO_SITE_CHECK}"
+)
 
 TaskWithSpec = tuple[api.Task, api.ServiceSpec]
 
@@ -154,6 +158,8 @@ class PortWait:
             can_fail, limit_s = is_update, _OTHER_PORT_S if self._has_domain else _TAKEOVER_S
         else:
             self.obstacle = _describe_errors(self._pages, found.status_by_port)
+            if self.obstacle and not self._task.site_has_answered:
+                self.obstacle += _CHECK_ADVICE
             can_fail, limit_s = is_update and self._task.must_be_ready, _TAKEOVER_S
         waited_s = now - (self._listens_since if self._has_domain else self._began)
         if not self.obstacle or (not can_fail and waited_s >= limit_s):
@@ -165,10 +171,7 @@ def _describe_errors(page_by_port: Mapping[int, Page], status_by_port: Mapping[i
     for port, status in status_by_port.items():
         if (page := page_by_port.get(port)) and not is_working(status):
             answer = f"answers {status}" if status else "gives no HTTP answer"
-            return (
-                f"port {port} {answer} for {page.host}{page.path}. If that is normal, set the "
-                f"label {SITE_CHECK.label} to another path, or to {NO_SITE_CHECK}"
-            )
+            return f"port {port} {answer} for {page.host}{page.path}"
     return ""
 
 

@@ -38,6 +38,8 @@ def next_status(
     status.never_started = (
         previous.state < api.TASK_STATE_STARTING and state > api.TASK_STATE_RUNNING
     )
+    if state == api.TASK_STATE_RUNNING and previous.HasField("closed_ports"):
+        status.closed_ports.CopyFrom(previous.closed_ports)
     if previous.HasField("container"):
         status.container.CopyFrom(previous.container)
     if started is not None:

@@ -38,6 +38,7 @@ from swarm.worker.core.network.facts import strip_prefix
 from swarm.worker.core.retries import Retries
 from swarm.worker.core.tasks import task_messages
 from swarm.worker.core.tasks.draining import BackendState
+from swarm.worker.core.tasks.port_watch import PortWatch
 from swarm.worker.core.tasks.readiness import PortWait
 from swarm.worker.core.tasks.run import (
     NodeFacts,
@@ -153,7 +154,8 @@ class TaskStateMachine:
         self._is_linking = False
         self._started: Started | None = None
         self._health: HealthStatus | None = None
-        self.port_wait = PortWait(self.task, spec)
+        self._port_wait = PortWait(self.task, spec)
+        self._port_watch = PortWatch(spec)
         # The failure to report if the agent itself decides to stop the task.
         self._fault: Failure | None = None
         # Says how the task's machine has ended it. Its exit code then means nothing.
@@ -272,12 +274,17 @@ class TaskStateMachine:
         networks = self._networks or ()
         return task_run(self.task, self.spec, self.node, self._dependencies, networks, volumes)
 
+    def follow_spec(self, spec: api.ServiceSpec) -> None:
+        """Check the domains and ports of a later revision, which the task runs unchanged."""
+        self._port_wait.set_spec(spec)
+        self._port_watch.set_spec(spec)
+
     def row(self) -> bytes:
         return self.task.SerializeToString()
 
     def next_wakeup(self) -> float | None:
         times = (self._retries.next_wakeup(), self._backend.next_wakeup(), self.routed_at)
-        times += (self.port_wait.next_check_at,)
+        times += (self._port_wait.next_check_at, self._port_watch.next_check_at)
         return min((at for at in times if at is not None), default=None)
 
     def handle(
@@ -312,7 +319,8 @@ class TaskStateMachine:
                 self._on_saved(now_ns)
             case task_messages.Due():
                 self._retries.end_pauses(now)
-                self.port_wait.end_pause(now)
+                self._port_wait.end_pause(now)
+                self._port_watch.end_pause(now)
             case events.Prepared():
                 self._on_prepared(event, now_ns)
             case events.PathsDeclared(paths=paths):
@@ -597,12 +605,24 @@ class TaskStateMachine:
             self._put_status(self._next_status(self.status.state, self.status.timestamp_ns + 1))
 
     def _ports_checked(self, found: events.PortsChecked, now: float) -> None:
-        if self._is_ending or self.status.state != api.TASK_STATE_STARTING:
+        if self._is_ending:
             return
-        if self.port_wait.record_check(found, now):
-            self._fault = Failure(f"task: {self.port_wait.obstacle}", api.TASK_CAUSE_WRONG_PORT)
-        elif self.port_wait.obstacle:
-            self._report_wait(self.port_wait.obstacle)
+        if self.status.state == api.TASK_STATE_RUNNING:
+            self._report_closed(self._port_watch.record_check(found, self.status.closed_ports, now))
+        elif self.status.state != api.TASK_STATE_STARTING:
+            return
+        elif self._port_wait.record_check(found, now):
+            self._fault = Failure(f"task: {self._port_wait.obstacle}", api.TASK_CAUSE_WRONG_PORT)
+        elif self._port_wait.obstacle:
+            self._report_wait(self._port_wait.obstacle)
+
+    def _report_closed(self, closed: api.ClosedPorts) -> None:
+        if closed != self.status.closed_ports:
+            status = copy_with(self.status, timestamp_ns=self.status.timestamp_ns + 1)
+            status.ClearField("closed_ports")
+            if closed.targets:
+                status.closed_ports.CopyFrom(closed)
+            self._put_status(status)
 
     def _links_added(self, added: events.LinksAdded, now: float) -> None:
         self._is_linking = False
@@ -736,14 +756,23 @@ class TaskStateMachine:
             self._watches_health = True
             self._out.append(effects.WatchHealth(self.id))
         is_fit = self._health is not None if self._health_is_advisory else self._health in _HEALTHY
-        if not is_fit or self.status.state == api.TASK_STATE_RUNNING:
+        if not is_fit:
             return
-        if not self.port_wait.is_over(self._networks, is_healthy=self._health_word == "healthy"):
-            self._out += self.port_wait.begin_check(self._started, self._networks, now)
+        if self.status.state == api.TASK_STATE_RUNNING:
+            self._watch_ports(self._started, self._networks, now)
+            return
+        if not self._port_wait.is_over(self._networks, is_healthy=self._health_word == "healthy"):
+            self._out += self._port_wait.begin_check(self._started, self._networks, now)
         elif not self._backend.is_opening:
-            obstacle = self.port_wait.obstacle if self.port_wait.ports else ""
+            obstacle = self._port_wait.obstacle if self._port_wait.ports else ""
             message = f"started, although {obstacle}" if obstacle else "started"
             self._set_state(api.TASK_STATE_RUNNING, message, now_ns, lacks_port=bool(obstacle))
+            self._watch_ports(self._started, self._networks, now)
+
+    def _watch_ports(self, started: Started, networks: Sequence[TaskNetwork], now: float) -> None:
+        # An advisory health check says that the program is still starting.
+        if self._health is not HealthStatus.STARTING:
+            self._out += self._port_watch.begin_check(self.task, started, networks, now)
 
     def _task_ports(self) -> list[effects.TaskPort]:
         """Return the ports on which the agent should listen on the task's behalf."""

@@ -333,3 +333,23 @@ def test_invalid_use_of_max_unavailable_is_rejected(
     refused = swarmctl("node", "update", *words, "beta")
     assert (refused.code, refused.err) == (125, error)
     assert not manager.calls
+
+
+def test_drain_that_is_held_up_says_why(manager, cluster, swarmctl) -> None:
+    cluster.create(api.ServiceSpec(annotations={"name": "web"}, replicated={"replicas": 1}))
+    status = cluster.nodes["m1"].drain
+    status.MergeFrom(api.DrainStatus(obstacles=["It has no room."], advice="Add a node."))
+    words = ("node", "update", "--availability", "drain", "--max-unavailable", "1", "alpha")
+    waited = swarmctl(*words, "--wait-timeout", "1ms")
+    assert waited.out.endswith("1 task left: web.1\nIt has no room.\n")
+    assert waited.err.endswith("It has no room.\nThe drain continues. Add a node.\n")
+    status.is_stuck = True
+    stuck = swarmctl(*words)
+    assert (stuck.code, stuck.err) == (1, "Node alpha isn't empty.\nIt has no room.\nAdd a node.\n")
+
+
+def test_ps_says_that_nothing_listens_on_a_port(manager, cluster, swarmctl) -> None:
+    cluster.create(api.ServiceSpec(annotations={"name": "web"}, replicated={"replicas": 1}))
+    for task in cluster.tasks.values():
+        task.status.closed_ports.targets.append(80)
+    assert '"nothing listens on port 80"' in swarmctl("node", "ps", "--no-trunc", "alpha").out

@@ -57,3 +57,22 @@ async def test_tab_that_falls_behind_gets_one_complete_copy():
         assert await receive() == (True, "latest")
         publish("next")
         assert await receive() == (False, "next")
+
+
+def test_nodes_are_unknown_while_most_managers_are_silent():
+    feed = Feed(Client(parse_endpoints(["unix:///nowhere"])))
+    states = dict.fromkeys(("m1", "m2", "m3", "worker"), api.NODE_STATE_READY)
+    for key, state in (states | {"dead": api.NODE_STATE_DOWN}).items():
+        event = api.WatchEvent(object={"node": {"id": key, "status": {"state": state}}})
+        feed._mirror.apply_watch(api.WatchResponse(events=[event]))
+
+    def list_states(*answering):
+        managers = [
+            api.ManagerHealth(node_id=key, voter=True, reachable=key in answering)
+            for key in ("m1", "m2", "m3")
+        ]
+        feed._record_report(api.WatchManagersResponse(managers=managers))
+        return [row["state"] for row in feed._mirror.tables["node"].values()]
+
+    assert list_states("m1") == ["ready", "unknown", "unknown", "unknown", "down"]
+    assert list_states("m1", "m2") == ["ready", "ready", "ready", "ready", "down"]

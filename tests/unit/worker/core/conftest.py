@@ -267,7 +267,9 @@ class FakeNode:
 
     def _do_CheckPorts(self, effect: effects.CheckPorts) -> events.Event:
         accepting = [
-            port for host, port in self.listening if host in ("0.0.0.0", *effect.addresses)
+            port
+            for host, port in self.listening
+            if port in effect.ports and host in ("0.0.0.0", *effect.addresses)
         ]
         statuses = {port: self.http_status for port in effect.page_by_port if port in accepting}
         return events.PortsChecked(effect.task_id, accepting, list(self.listening), statuses)

@@ -3,8 +3,8 @@
 import { useState } from "preact/hooks";
 import { ago, bytes, compareText, cores, count, pairs } from "../format.js";
 import { healthOfNode } from "../health.js";
-import { html, useAnswer, useStream } from "../hooks.js";
-import { Facts, MoreLinks, NotFound, ServiceLink, Summary, TaskState } from "../parts/basics.js";
+import { html, useAnswer, usePolled, useStream } from "../hooks.js";
+import { Facts, Message, MoreLinks, NotFound, ServiceLink, Summary, TaskState } from "../parts/basics.js";
 import { NodeDrill } from "../parts/drill.js";
 import { PlanDialog } from "../parts/plan.js";
 import { Table } from "../parts/table.js";
@@ -18,6 +18,7 @@ const DATA_CHOICES = {
   stop: "Stop them all until the node is back (--stop-stateful).",
   move: "Move them all with their volumes (--move-volumes).",
 };
+const DRAIN_POLL_MS = 2000;
 
 const COLUMNS = [
   {
@@ -53,6 +54,9 @@ export function NodePage({ name }) {
       .map((task) => task.id)
       .sort(),
   );
+  const isDraining = node?.availability === "drain";
+  const { answer, isOutdated } = usePolled("Explain", isDraining ? { node: node.id } : null, DRAIN_POLL_MS);
+  const drain = isDraining && !isOutdated ? answer?.node?.drain : undefined;
   if (!node) return html`<${NotFound} name=${name} />`;
 
   const rows = tasks.map((task) => ({ ...task, usage: usageByTask.get(task.id) }));
@@ -65,11 +69,11 @@ export function NodePage({ name }) {
         isAdmin() &&
         Object.entries(VERB_BY_AVAILABILITY).map(
           ([value, verb]) => html`
-        <button disabled=${node.availability === value} onClick=${() => setAvailability(value)}>${verb}</button>`,
+        <button disabled=${node.availability === value && !isDraining} onClick=${() => setAvailability(value)}>${verb}</button>`,
         )
       }
     </div>
-    <${Summary} health=${healthOfNode(node)} />
+    <${Summary} health=${describeHealth(node, drain)}><${DrainObstacles} drain=${drain} node=${node} /><//>
     <${Facts} pairs=${[
       ["Role", node.id === cluster.report?.leader ? "manager, leader" : node.role],
       ["Address", node.address],
@@ -89,7 +93,26 @@ export function NodePage({ name }) {
     </section>
     <${RefusedTasks} node=${node} />
     ${isAdmin() && node.state !== "down" && html`<${NodeDrill} key=${node.id} node=${node} />`}
-    ${availability && html`<${AvailabilityDialog} node=${node} availability=${availability} onClose=${() => setAvailability("")} />`}
+    ${availability && html`<${AvailabilityDialog} node=${node} availability=${availability} drain=${drain} onClose=${() => setAvailability("")} />`}
+  `;
+}
+
+/** @returns {import("../health.js").Health} */
+function describeHealth(node, drain) {
+  if (!drain?.isStuck || node.state !== "ready") return healthOfNode(node);
+  return { level: "bad", text: "The drain of this node can't finish." };
+}
+
+/** Why tasks or data are still on a drained node, and what the buttons can do about it. */
+function DrainObstacles({ drain, node }) {
+  if (!drain?.obstacles.length) return null;
+  const forData = drain.canMoveVolumes
+    ? "to move these tasks with their volumes, or to stop them until the node is back"
+    : "to stop these tasks until the node is back";
+  const choice = drain.canStopTasks ? forData : "to stop all tasks immediately";
+  return html`
+    ${drain.obstacles.map((text) => html`<p class="detail"><${Message} text=${text} /></p>`)}
+    ${isAdmin() && node.state !== "down" && tasksOfNode(node.id).length > 0 && html`<p class="detail">Choose Drain again ${choice}. Activate ends the drain.</p>`}
   `;
 }
 
@@ -139,9 +162,10 @@ function RefusedTasks({ node }) {
   );
 }
 
-function AvailabilityDialog({ node, availability, onClose }) {
-  const [isRolling, setRolling] = useState(true);
-  const [data, setData] = useState("keep");
+function AvailabilityDialog({ node, availability, drain, onClose }) {
+  // If the drain is held up, the dialog begins with a choice that gets it further.
+  const [isRolling, setRolling] = useState(!drain?.obstacles.length || drain.canStopTasks);
+  const [data, setData] = useState(drain?.canMoveVolumes ? "move" : drain?.canStopTasks ? "stop" : "keep");
   const isDrain = availability === "drain";
   const choice = (value, text) => html`
     <label class="choice"><input type="radio" name="pace" checked=${isRolling === value} onChange=${() => setRolling(value)} /> ${text}</label>`;

@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { compareText, removeDigests } from "../format.js";
 import { stateOfTask } from "../health.js";
 import { html, useStream } from "../hooks.js";
-import { cluster, nameOfNode, pathOfNode, pathOfService } from "../store.js";
+import { cluster, nameOfNode, nameOfTask, pathOfNode, pathOfService } from "../store.js";
 import { removeColours } from "./ansi.js";
 
 const PROBLEMS_SHOWN = 4;
@@ -51,14 +51,18 @@ export function Problems({ problems: all, showsLogs }) {
   `;
 }
 
-const Problem = ({ subjectId, taskId, text, isWarning, showsLog }) => html`
+const Problem = ({ subjectId, taskId, changedTaskIds = [], text, isWarning, showsLog }) => html`
   <li class="summary ${isWarning ? "busy" : "bad"}">
     ${cluster.services.has(subjectId) && html`<${ServiceLink} service=${cluster.services.get(subjectId)} />`}
     ${cluster.nodes.has(subjectId) && html`<${NodeLink} id=${subjectId} />`}
     ${" "}<span><${Message} text=${text} /></span>
     ${showsLog && taskId && html`<${LastLines} taskId=${taskId} />`}
+    ${showsLog && changedTaskIds.map((id) => html`<${ChangedTask} key=${id} task=${cluster.tasks.get(id)} />`)}
   </li>
 `;
+
+const ChangedTask = ({ task }) =>
+  task && html`<p class="detail">${nameOfTask(task)} has changed.</p><${LastLines} taskId=${task.id} />`;
 
 /** The end of a task's log, if the task has one. @param {{taskId: string}} props */
 export function LastLines({ taskId }) {

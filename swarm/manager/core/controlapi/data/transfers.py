@@ -100,12 +100,24 @@ class _Plan:
         view, request = self.view, self.request
         datasets = _find_backed_up(view, request)
         saved = [row for row in datasets if list_saved(view, row)] or datasets[:1]
+        unmet_by_id: dict[str, str] = {}
         for dataset in saved:
             policy = policy_of(view, specs_of_owner(view, dataset))
             target = find_target(view, request.target or (policy.target_name if policy else ""))
             row = backups.new_backup(view, self.ids.new(), dataset, target)
-            # One of several that can't start fails later, so that the others are still saved.
+            unmet_by_id[dataset.id] = find_unmet_precondition(view, NodeSet(), row)
             self.add_row(row, is_checked=len(saved) == 1 or view.is_test_restore)
+        # One of several that can't start fails later, so that the others are still saved. But a
+        # plan must not promise it.
+        sound = [row for row in saved if not unmet_by_id[row.id]]
+        if len(sound) < len(saved) and (request.dry_run or not sound):
+            dataset = next(row for row in saved if unmet_by_id[row.id])
+            what = f"{rows.describe_dataset(dataset)} on {rows.node_name(view, dataset)}"
+            text = f"The {what} can't be backed up. {unmet_by_id[dataset.id]}"
+            for other in sound[:1]:
+                command = f"swarmctl backup create {rows.reference_to(view, other)}"
+                text += f" To back up the data on {rows.node_name(view, other)}, run `{command}`."
+            raise FailedPrecondition(text)
 
     def add_restores(self, found: Sequence[api.VolumeBackup]) -> None:
         view, request = self.view, self.request

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from swarm import api
 from swarm.manager.core.orchestrator.health.health_criteria import is_on_down_node
 from swarm.manager.core.store import View
 from swarm.model.networks.domains import list_sites
 from swarm.model.services.modes import is_job, is_scaled_to_zero
-from swarm.model.services.sites import Visit
+from swarm.model.services.sites import Visit, domain_of
+from swarm.model.stacks.stacks import stack_of
 from swarm.model.time.durations import NS_PER_SECOND
 
 # The proxy asks for the domains every second, and needs a moment to apply them.
@@ -54,3 +57,13 @@ def routes_delay_ns(view: View, service: api.Service, now_ns: int) -> int:
     if old is not None and old.domains == row.spec.domains:
         return 0
     return row.meta.created_at_ns + _ROUTES_DELAY_NS - now_ns
+
+
+def has_ever_answered(view: View, service: api.Service, urls: Iterable[str]) -> bool:
+    """Return True if a visit has succeeded on the domain of each URL, in the service's stack."""
+    missing = set(map(domain_of, urls)).difference(service.answered_domain_names)
+    # A release may have moved the domain to another service, such as a new proxy.
+    stack = stack_of(view.current_spec(service.id).annotations.labels) if missing else ""
+    for other in view.services_of_stack(stack) if stack else ():
+        missing.difference_update(other.answered_domain_names)
+    return not missing

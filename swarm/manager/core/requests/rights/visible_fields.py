@@ -246,7 +246,7 @@ class _Reader:
                 return task is None or self.is_own(task)
             case api.WaitingTasks() | api.FailingSlot():
                 stack = stack_of_service_name(view, message.service_name)
-            case api.Problem(subject="service"):
+            case api.Problem(subject="service" | "stack"):
                 stack = self._stack_of_service(message.subject_id, 0)
             case api.Problem():
                 kind = message.id.partition(":")[0]

@@ -14,6 +14,7 @@ from swarm.model.networks.domains import list_sites
 from tests.support.cores.releases import FAILED, SUCCEEDED, job, reason, spec, with_migration
 from tests.support.cores.routed_cluster import report_path
 from tests.support.cores.sites import SiteCluster, site
+from tests.support.cores.verdicts import check_stack
 
 IN_PROGRESS = api.RELEASE_STATE_IN_PROGRESS
 DOWN = "https://shop.example.com answers 500"
@@ -285,3 +286,64 @@ def test_each_domain_except_a_wildcard_gets_one_request(fields, check, urls):
     made = site("web", domain="a.org", check=check)
     made.domains.add(**fields)
     assert list_sites(made) == urls
+
+
+def list_suspects(shop: SiteCluster) -> list[str]:
+    problem = shop.check().problems[0]
+    return [shop.store.task(key).service_name for key in problem.changed_task_ids]
+
+
+@pytest.mark.parametrize("is_release", [True, False])
+def test_broken_site_names_the_tasks_that_have_changed(shop, is_release):
+    shop.deploy(spec("app"), spec("cache"))
+    shop.forced_status = 500
+    (shop.deploy if is_release else shop.update)(spec("app", "v2"))
+    assert list_suspects(shop) == ["app"]
+    # The first change may still be the cause.
+    shop.deploy(spec("cache", "v2"))
+    assert list_suspects(shop) == ["app", "cache"]
+    shop.rollback(to=1)
+    assert "db" not in list_suspects(shop)
+
+
+def test_site_that_breaks_by_itself_blames_no_change(shop):
+    shop.update(spec("db", "v2"))
+    shop.pass_time(400)
+    shop.forced_status = 500
+    shop.pass_time(70)
+    assert list_suspects(shop) == []
+
+
+def test_new_version_that_crashes_needs_no_other_log(shop):
+    shop.deploy(spec("db", "v2"), site("web", "bad"))
+    assert list_suspects(shop) == []
+
+
+def test_domain_that_has_answered_once_is_remembered(shop):
+    shop.forced_status = 500
+    shop.deploy(site("web", "v2"), site("api", domain="api.example.com"))
+    shop.fail_over()
+    known = {one.url: one.has_ever_answered for one in shop.check().sites}
+    assert known == {"https://shop.example.com/": True, "https://api.example.com/": False}
+    tasks = (shop.running(shop.row(name).id)[0] for name in ("web", "api"))
+    assert [task.site_has_answered for task in tasks] == [True, False]
+    shop.deploy(spec("web", "v2"), site("nginx"))
+    assert sum(one.has_ever_answered for one in shop.check().sites) == 1
+
+
+@pytest.mark.parametrize("are_all", [True, False])
+def test_closed_port_is_a_problem_and_in_the_verdict(shop, are_all):
+    shop.deploy(spec("api", endpoint={"ports": [{"published_port": 8080, "target_port": 80}]}))
+    task = copy_with(shop.running(shop.row("api").id)[0])
+    task.status.closed_ports.MergeFrom(
+        api.ClosedPorts(targets=[80], are_all=are_all, others=[3000])
+    )
+    shop.propose(lambda draft: draft.replace(task))
+    answer = check_stack(shop, "shop")
+    (problem,) = answer.problems
+    assert problem.is_warning != are_all
+    assert problem.text.startswith(
+        "Nothing listens on port 80 (published as 8080) of api.1. The program listens on port 3000."
+    )
+    assert [problem.summary in line.text for line in answer.verdict].count(True) == 1
+    assert answer.verdict[0].level == (api.VERDICT_LEVEL_BAD if are_all else api.VERDICT_LEVEL_WEAK)

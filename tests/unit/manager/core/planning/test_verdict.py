@@ -251,7 +251,7 @@ def test_stacks_own_problem_appears_once(shop):
     shop.release("v2")
     shop.lose(shop.pair()[0])
     shop.pass_time(100)
-    assert texts(shop, "g")[5].startswith("Service g_db: g has failed over")
+    assert texts(shop, "g")[5].startswith("Stack g has failed over")
 
 
 def test_advice_about_a_gap_outlasts_a_crash(shop):

@@ -280,6 +280,20 @@ def test_target_on_the_datas_own_node_is_refused() -> None:
     assert "Run `swarmctl volume move g`" in cluster.list_problems()[0]
 
 
+def test_plan_refuses_if_one_replica_is_on_the_targets_node() -> None:
+    cluster = DataCluster()
+    cluster.deploy(db("g_data:/d", replicas=None))
+    add_target(cluster, "node:a", schedule="manual")
+    with pytest.raises(InvalidRequest, match=r"on a can't be backed up.*create --node b g"):
+        cluster.plan("backup", dry_run=True)
+    assert len(cluster.plan("backup", node="b", dry_run=True)) == 1
+    # The request itself still saves what it can.
+    assert len(cluster.plan("backup")) == 2
+    cluster.lose("b")
+    with pytest.raises(InvalidRequest, match="can't be backed up"):
+        cluster.plan("backup")
+
+
 def test_backup_to_another_target_expires_nothing() -> None:
     cluster = shop()
     add_target(cluster, "s3:host/other", "second")

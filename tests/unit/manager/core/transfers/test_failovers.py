@@ -3,6 +3,7 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.alerts.problems import problems_of_data
 from swarm.manager.core.controlapi.cluster import node
 from swarm.manager.core.controlapi.data.volumes import check_free
 from swarm.manager.core.controlapi.warnings.nodes import warn_of_lost_writes
@@ -13,6 +14,7 @@ from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
 from swarm.manager.core.transfers.steps import assignments_of_node
 from swarm.manager.core.transfers.work_queue import RECONNECT_S
+from swarm.model.cluster.problems import describe_problem
 from swarm.model.time.cron import format_time
 from swarm.model.time.durations import NS_PER_SECOND
 from tests.support.cores.data_cluster import HOUR_S, add_target, as_job, db, shop_specs
@@ -53,7 +55,7 @@ def test_standby_takes_over_and_the_loss_needs_attention() -> None:
     cluster.is_copying = True
     cluster.bring_back("a")
     (message,) = cluster.list_problems()
-    assert message.startswith("g has failed over from a to b, with its data of ")
+    assert message.startswith("Stack g has failed over from a to b, with the volume g_data as of ")
     assert message.endswith(f"`swarmctl volume generation rm {old.generation.id[:12]}`.")
     assert f"`swarmctl volume create --from {old.generation.id[:12]}/g_data " in message
     assert cluster.list_transfers()[0].warning == message
@@ -147,7 +149,7 @@ def test_all_views_say_when_the_standby_takes_over(late_s: int) -> None:
     cluster.pass_time(2)
     at = format_time(since_ns + 300 * NS_PER_SECOND, "UTC")
     sentence = f"is failing over to b, which takes over at {at} unless a returns."
-    assert f"The volume g_data {sentence}" in cluster.problem()
+    assert f"The data of stack g (volume g_data) {sentence}" in cluster.problem()
     assert cluster.problem() in cluster.list_problems()
     assert sentence in cluster.why_pending()
 
@@ -681,3 +683,13 @@ def test_unknown_copy_stays_until_all_nodes_have_reported() -> None:
     cluster.propose(lambda draft: draft.delete(api.TABLE_NODE, "a"))
     agent.receive()
     assert any(send.full_message().assignments.data.obsolete_copy_ids for send in agent.sends)
+
+
+def test_failover_names_the_stack_and_all_its_volumes() -> None:
+    names = [f"g_more{number}" for number in range(6)]
+    cluster = with_standby(db("g_data:/d", *(f"{name}:/{name}" for name in names)))
+    cluster.lose("a")
+    (problem,) = (p for p in problems_of_data(cluster.store, "g", cluster.now_ns) if p.episode)
+    start = f"Stack g has failed over from a to b, with the volumes g_data, {', '.join(names)} as"
+    assert describe_problem(problem).startswith(start)
+    assert describe_problem(problem, is_brief=True).startswith(start)

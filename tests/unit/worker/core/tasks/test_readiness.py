@@ -340,3 +340,73 @@ def test_restarted_agent_checks_only_a_starting_task(node, is_running):
 def test_task_on_a_node_without_a_router_does_not_wait(world):
     assign(world, "t1", site(8080))
     assert world.status("t1").state == api.TASK_STATE_RUNNING
+
+
+def test_site_that_has_answered_gets_no_advice_to_hide_errors(node):
+    node.listening, node.http_status = [("0.0.0.0", 8080)], 500
+    start_site(node, 8080, must_be_ready=True, site_has_answered=True)
+    node.pass_time(125)
+    assert node.status("t1").err == "task: port 8080 answers 500 for p8080.example.com/"
+
+
+def publish(node, *targets: int, protocol=api.PROTOCOL_TCP, **fields) -> None:
+    ports = [{"target_port": port, "protocol": protocol} for port in targets]
+    start_site(node, spec=api.ServiceSpec(endpoint={"ports": ports}, **fields))
+
+
+@pytest.mark.parametrize(
+    ("listening", "quiet_s", "expected"),
+    [
+        ([], 55, {"are_all": True}),
+        ([("0.0.0.0", 3000)], 25, {"are_all": True, "others": [3000]}),
+        ([("127.0.0.1", 80)], 25, {"are_all": True, "local_targets": [80]}),
+    ],
+)
+def test_closed_port_is_reported_until_it_opens(node, listening, quiet_s, expected):
+    node.listening = listening
+    publish(node, 80)
+    node.pass_time(quiet_s)
+    assert not node.status("t1").HasField("closed_ports")
+    node.pass_time(12)
+    assert node.status("t1").closed_ports == api.ClosedPorts(targets=[80], **expected)
+    node.crash()
+    node.start()
+    node.pass_time(12)
+    assert node.status("t1").closed_ports.targets == [80]
+    node.listening = [("0.0.0.0", 80)]
+    node.pass_time(6)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+    assert not node.status("t1").HasField("closed_ports")
+
+
+def test_port_that_closes_later_is_reported(node):
+    node.listening = [("0.0.0.0", 80), ("0.0.0.0", 443)]
+    publish(node, 80, 443)
+    node.pass_time(600)
+    assert len(node.of(effects.CheckPorts)) <= 11
+    node.listening.pop()
+    node.pass_time(100)
+    assert node.status("t1").closed_ports == api.ClosedPorts(targets=[443])
+
+
+@pytest.mark.parametrize(
+    ("targets", "fields"),
+    [
+        ([53], {"protocol": api.PROTOCOL_UDP}),
+        ([80], {"replicated_job": {}}),
+        ([80], {"annotations": {"labels": {"swarm.site.check": "off"}}}),
+        (range(21000, 21010), {}),
+    ],
+)
+def test_some_published_ports_may_stay_closed(node, targets, fields):
+    publish(node, *targets, **fields)
+    node.pass_time(200)
+    assert not node.of(effects.CheckPorts)
+
+
+def test_ports_wait_for_an_advisory_health_check(node):
+    node.health["t1"] = HealthStatus.STARTING
+    publish(node, 80, task={"container": {"health_is_advisory": True}})
+    node.pass_time(200)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+    assert not node.of(effects.CheckPorts)
