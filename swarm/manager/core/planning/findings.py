@@ -109,6 +109,10 @@ class Aftermath:
             finding = _stays_down("it has no restart policy, so it isn't started again.", "")
         elif is_per_node(spec):
             finding = None if new or is_job(spec) else _lost_last_task()
+        elif service.HasField("quarantine"):
+            # A dry run retries the service as a new leader does, but a node's loss is no retry.
+            remedy = f"See `swarmctl explain service {service.name}`."
+            finding = _stays_down("it is in quarantine, so its tasks aren't replaced.", remedy)
         else:
             finding = self._examine_replicas(spec, old, new)
         if finding is not None:

@@ -10,6 +10,7 @@ from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.dns_records import DnsRecords
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Draft, Store
+from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.transfers.steps import steps_of
 from swarm.model.messages import copy_with
 from swarm.model.networks.proxy import CERTIFICATE_SERVICE
@@ -387,3 +388,16 @@ def test_record_of_a_node_that_is_down_helps_nobody(cluster):
         view.replace(node)
     [finding] = DnsRecords(view, {"a.org": {"192.0.2.2", "192.0.2.3"}}).list_findings(["b"])
     assert "lead to no other node" in finding.problem
+
+
+def test_service_in_quarantine_stays_down(cluster):
+    start_on_a(cluster, spec(1))
+    started = start_drill(cluster, lose=["a"])
+    # A real quarantine returns after the dry run's retry, and so is there when the drill begins.
+    row = copy_with(started._store.service("web"))
+    row.quarantine.reason = "a bug"
+    change = replacement_of(row)
+    payload = api.LogPayload(transactions=[api.Transaction(changes=[change])])
+    started._store.apply(started._store.applied_index + 1, 1, payload)
+    (finding,) = started.try_loss(started.losses[0]).findings
+    assert (finding.result, "in quarantine" in finding.problem) == (STAYS_DOWN, True)
