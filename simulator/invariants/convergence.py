@@ -209,6 +209,12 @@ def _nodes_problem(store: Store) -> str | None:
     return None
 
 
+def _ports_problem(name: str, store: Store) -> str | None:
+    """Report a task that counts as having a closed port, although all programs listen by now."""
+    closed = (task for task in store.tasks_of_node(name) if task.status.closed_ports.targets)
+    return next((f"task {short_id(task.id)} still has a closed port" for task in closed), None)
+
+
 def _version_problem(containers: Containers) -> str | None:
     """Report a volume that has the project's files of none of the tasks that run with it."""
     images_by_volume: dict[tuple[str, str], set[str]] = {}
@@ -246,6 +252,7 @@ def _machines_problem(cluster: CheckedCluster, store: Store) -> str | None:
             # A compromised worker forges task statuses, so the store may disagree with its agent.
             or (not is_hostile and status_problem(name, machine.agent.core, store))
             or (not is_hostile and _health_problem(machine.containers, store))
+            or (not is_hostile and _ports_problem(name, store))
             or ingress.table_problem(cluster, name, store)
             or _version_problem(machine.containers)
         )

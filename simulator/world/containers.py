@@ -67,7 +67,7 @@ class Behaviour:
     never_healthy: float = 0.0
     # If set, containers ignore the stop signal and run until their grace period ends.
     ignore_signals: bool = False
-    # If set, every third container never opens its published ports.
+    # If set, every third container doesn't open its published ports.
     some_are_deaf: bool = False
 
 
@@ -89,7 +89,7 @@ class Container:
     is_healthy: bool = True
     has_accepted: bool = False
     has_answered: bool = False
-    # True if the program never opens its published ports.
+    # True if the program doesn't open its published ports while `some_are_deaf` is set.
     is_deaf: bool = False
 
     @property
@@ -287,7 +287,8 @@ class Containers:
             return events.PortsChecked(task_id)
         container = self.by_task[task_id]
         if effect.is_quiet:
-            return events.PortsChecked(task_id, () if container.is_deaf else effect.ports)
+            is_closed = container.is_deaf and self.behaviour.some_are_deaf
+            return events.PortsChecked(task_id, () if is_closed else effect.ports)
         container.has_answered |= container.has_accepted and bool(effect.page_by_port)
         container.has_accepted = True
         status_by_port = dict.fromkeys(effect.page_by_port, 200 if container.has_answered else 503)
