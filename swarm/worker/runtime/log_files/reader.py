@@ -202,9 +202,8 @@ class LogReader:
             if block := self._read_block():
                 break
             if not newer:
-                if (
-                    last < self._end[0] and not self._is_past_period
-                ):  # The rest was deleted before this reader reached it.
+                # The rest may have been deleted before this reader reached it.
+                if last < self._end[0] and not self._is_past_period:
                     self.missing_until_ns = time.time_ns()
                 break
             if self._open_segment(newer[0]):

@@ -3,7 +3,7 @@
 import { addressesOf, statusOf } from "../applications.js";
 import { html, navigate } from "../hooks.js";
 import { RestoreOffer, StackBackups, useTransfers } from "../parts/backups.js";
-import { AddressLinks, Badge, NotFound, Problems, ServiceLink, Summary } from "../parts/basics.js";
+import { AddressLinks, Badge, Message, NotFound, Problems, ServiceLink, Summary } from "../parts/basics.js";
 import { Canaries } from "../parts/canaries.js";
 import { Releases } from "../parts/history.js";
 import { Job } from "../parts/job.js";
@@ -107,5 +107,5 @@ function Certificate({ domain }) {
     validUntil > now()
       ? [state === "failed" ? "busy" : "good", `Valid until ${date(validUntil)}`]
       : [state === "ordering" ? "busy" : "bad", validUntil ? `Expired on ${date(validUntil)}` : "None yet"];
-  return html`<${Badge} level=${level}>${word}<//> ${remark && sentence(remark)}`;
+  return html`<${Badge} level=${level}>${word}<//> ${remark && html`<${Message} text=${sentence(remark)} />`}`;
 }

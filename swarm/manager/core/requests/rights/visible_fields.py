@@ -248,7 +248,7 @@ class _Reader:
                 stack = self._stack_of_service(message.service_id, 0)
             case api.WaitingTasks() | api.FailingSlot():
                 stack = stack_of_service_name(view, message.service_name)
-            case api.Problem(subject="service"):
+            case api.Problem(subject="service" | "stack"):
                 stack = self._stack_of_service(message.subject_id, 0)
             case api.Problem():
                 kind = message.id.partition(":")[0]
