@@ -215,10 +215,14 @@ def _ports_problem(name: str, store: Store) -> str | None:
     return next((f"task {short_id(task.id)} still has a closed port" for task in closed), None)
 
 
-def _version_problem(containers: Containers) -> str | None:
-    """Report a volume that has the project's files of none of the tasks that run with it."""
+def _version_problem(containers: Containers, store: Store) -> str | None:
+    """Report a volume that has the project's files of none of the tasks that run with it.
+
+    A task copies its files when it is prepared, and a quarantine can keep it from starting.
+    """
+    frozen = (key for key in containers.unstarted_ids() if _is_frozen_before_start(store, key))
     images_by_volume: dict[tuple[str, str], set[str]] = {}
-    for container in map(containers.by_task.__getitem__, containers.running_ids()):
+    for container in map(containers.by_task.__getitem__, (*containers.running_ids(), *frozen)):
         for mount in container.run.container.mounts:
             if mount.type == api.MOUNT_TYPE_IMAGE:
                 volume = container.mounts[mount.target.removeprefix(COPY_FOLDER)].volume
@@ -227,6 +231,13 @@ def _version_problem(containers: Containers) -> str | None:
                 )
     stale = (name for (name, found), wanted in images_by_volume.items() if found not in wanted)
     return next((f"volume {name} has the files of no running task" for name in stale), None)
+
+
+def _is_frozen_before_start(store: Store, task_id: str) -> bool:
+    task = store.task(task_id) or api.Task()
+    service = store.service(task.service_id) or api.Service()
+    is_prepared = task.status.state == task.desired_state == api.TASK_STATE_READY
+    return is_prepared and service.HasField("quarantine")
 
 
 def _machines_problem(cluster: CheckedCluster, store: Store) -> str | None:
@@ -254,7 +265,7 @@ def _machines_problem(cluster: CheckedCluster, store: Store) -> str | None:
             or (not is_hostile and _health_problem(machine.containers, store))
             or (not is_hostile and _ports_problem(name, store))
             or ingress.table_problem(cluster, name, store)
-            or _version_problem(machine.containers)
+            or _version_problem(machine.containers, store)
         )
         if problem:
             return problem

@@ -70,6 +70,8 @@ class RollbackInvariants:
             spec.task.force_update = 0
             for network in spec.task.networks:
                 network.network_id = ""
+            # No update changes only the order of networks, because that would restart the tasks.
+            spec.task.networks.sort(key=lambda network: network.network_name)
         return [terms.without_routes(spec, is_protected=has_passwords) for spec in specs]
 
     def _check_new(self, release: api.Release, changes: Sequence[StoreChange]) -> None:
