@@ -19,20 +19,26 @@ from simulator.world.cluster import Cluster
 from simulator.world.containers import BROKEN_IMAGE, JOB_IMAGE
 from simulator.world.sites import BROKEN_SITE
 from swarm import api
-from swarm.manager.core.controlapi.stacks import releases, stack, stack_rollback
+from swarm.manager.core.controlapi import resolve
+from swarm.manager.core.controlapi.stacks import releases, service_releases, stack, stack_rollback
 from swarm.manager.core.store import Ids, View
+from swarm.model.messages import copy_with
 from swarm.model.time.durations import NS_PER_SECOND
 
 _WEB, _WORKER = f"{STACK}_web", f"{STACK}_worker"
 
 
 class ReleaseUser(StackUser):
-    """Deploys good releases, bad ones and earlier ones, rolls back, and ends with a good one."""
+    """Deploys good releases, bad ones and earlier ones, rolls back, and ends with a good one.
+
+    Some releases come from an update or a rollback of one service.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster, STACK)
         self._is_job = self._rng.random() < 0.5
         self._site_rng = cluster.streams.of("sites")
+        self._service_rng = cluster.streams.of("service releases")
         self._has_site = cluster.scenario.has_networks
         self._releases: list[list[api.ServiceSpec]] = []
 
@@ -45,6 +51,9 @@ class ReleaseUser(StackUser):
                 yield from self._survive_bad_release()
             else:
                 yield from self._act_randomly()
+            while self._cluster.loop.now < until and self._service_rng.random() < 0.4:
+                yield from self._change_service()
+                yield self._service_rng.expovariate(0.7)
         while self._caller.has_open_write:
             yield 0.2
         services = self._draw_release(failure_rate=0.0)
@@ -143,6 +152,29 @@ class ReleaseUser(StackUser):
 
         return self._write(must_succeed(build, exists), "removes")
 
+    def _change_service(self) -> control.Steps:
+        """Do what `service update` or `service rollback` does."""
+        rng = self._service_rng
+        name, is_rollback = rng.choice((_WEB, _WEB, _WORKER)), rng.random() < 0.4
+        image = rng.choice(("image:0", "image:1", BROKEN_IMAGE))
+
+        def build(view: View, _ids: Ids, now_ns: int) -> api.Transaction:
+            key = resolve.service(view, name).id
+            spec = copy_with(view.current_spec(key))
+            spec.task.container.image = image
+            request = api.UpdateServiceRequest(
+                service_id=key, spec=spec, rollback=is_rollback, makes_release=True
+            )
+            transaction, number = service_releases.update(view, request, now_ns, STACK)
+            _check_released(view, transaction, number)
+            return transaction
+
+        def is_valid(view: View) -> bool:
+            return not is_rollback and view.service_by_name(name) is not None
+
+        verb = "rolls back" if is_rollback else "updates"
+        return self._write(must_succeed(build, is_valid), verb, name)
+
     def _roll_back(self, to: int = 0) -> control.Steps:
         request = api.RollbackStackRequest(name=STACK, to=to)
 
@@ -158,6 +190,17 @@ class ReleaseUser(StackUser):
             return bool(kept and list_targets({one.number: one for one in kept})[-1])
 
         return (yield from self._write(must_succeed(build, has_target), "rolls back"))
+
+
+def _check_released(view: View, transaction: api.Transaction, number: int) -> None:
+    """Raise Violation unless a new image makes a release, and the user is told its number."""
+    created = [change.create for change in transaction.changes]
+    if number != max(one.release.number for one in created):
+        raise Violation(HAS_EFFECT, f"the transaction doesn't make release {number}")
+    for row in (one.service_revision for one in created if one.HasField("service_revision")):
+        old = view.current_spec(row.service_id)
+        if not number and old.task.container.image != row.spec.task.container.image:
+            raise Violation(HAS_EFFECT, f"a new image of {old.annotations.name} is no release")
 
 
 def _check_running(view: View, release: api.Release) -> None:
