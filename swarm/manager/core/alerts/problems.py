@@ -364,7 +364,11 @@ def _examine_ports(view: View, service: api.Service) -> Iterator[api.Problem]:
     else:
         advice = "Check the program's log and settings, or don't publish the port."
     # With another port or a domain, the service may still do its job. A container may be a shell.
-    make = _problem if closed.are_all and not (spec.domains or is_container(spec)) else _warning
+    # The node checks neither UDP ports nor ranges, so those may be open.
+    is_unreachable = closed.are_all and all(
+        port.protocol == api.PROTOCOL_TCP and port.target_port in targets for port in service.ports
+    )
+    make = _problem if is_unreachable and not (spec.domains or is_container(spec)) else _warning
     problem = make(PORT, f"{summary} {advice}", SERVICE_ALERT_DELAY_NS, summary=summary)
     problem.task_id = task.id
     yield problem

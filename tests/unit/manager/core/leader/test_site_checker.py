@@ -331,6 +331,16 @@ def test_domain_that_has_answered_once_is_remembered(shop):
     assert sum(one.has_ever_answered for one in shop.check().sites) == 1
 
 
+def test_closed_port_next_to_a_udp_port_is_a_warning(shop):
+    ports = [{"target_port": 53, "protocol": one} for one in (api.PROTOCOL_TCP, api.PROTOCOL_UDP)]
+    shop.deploy(spec("dns", endpoint={"ports": ports}))
+    task = copy_with(shop.running(shop.row("dns").id)[0])
+    task.status.closed_ports.MergeFrom(api.ClosedPorts(targets=[53], are_all=True))
+    shop.propose(lambda draft: draft.replace(task))
+    (problem,) = check_stack(shop, "shop").problems
+    assert problem.is_warning
+
+
 @pytest.mark.parametrize("are_all", [True, False])
 def test_closed_port_is_a_problem_and_in_the_verdict(shop, are_all):
     shop.deploy(spec("api", endpoint={"ports": [{"published_port": 8080, "target_port": 80}]}))
