@@ -72,16 +72,28 @@ def _release_before(
 ) -> int:
     """Return the number of the good release that the canaries' release replaces, or 0.
 
-    There is none if a canary or its old version came from Docker's own client.
+    There is none if a canary or its old version came from Docker's own client. Updates of
+    single services also record the scaling since the good release, which an abort must not undo.
     """
     kept = view.releases_of(request.stack)
     good = releases.rollback_target(view, request.stack)
     if good is None:
         return 0
     old, new = specs_of(view, good), specs_of(view, kept[-1])
+    is_deployed = any(one.number > good.number and not one.updated_service for one in kept)
+    if not (is_deployed or _abort_restores(view, good, rows)):
+        return 0
     pairs = [(old.get(row.name), view.spec(row.id, row.stable_revision)) for row in rows]
     pairs += [(new.get(row.name), view.spec(row.id, row.task_revision)) for row in rows]
     return good.number if all(a and b and runs_alike(a, b) for a, b in pairs) else 0
+
+
+def _abort_restores(view: View, release: api.Release, rows: Sequence[api.Service]) -> bool:
+    """Return True if the stack equals the release once only these canaries have gone back."""
+    services = view.services_of_stack(release.stack)
+    specs = {row.name: view.current_spec(row.id) for row in services}
+    specs |= {row.name: view.spec(row.id, row.previous_revision) for row in rows}
+    return releases.has_specs(view, release, specs)
 
 
 def _describe_absence(request: api.EndCanariesRequest, rows: Sequence[api.Service]) -> str:

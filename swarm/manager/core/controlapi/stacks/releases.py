@@ -278,6 +278,15 @@ def _changes_between(
         yield change
 
 
+def has_specs(
+    view: View, release: api.Release, spec_by_name: Mapping[str, api.ServiceSpec | None]
+) -> bool:
+    """Return True if the release has exactly these services. One-off containers don't count."""
+    released = specs_of(view, release)
+    lasting = {name: spec for name, spec in spec_by_name.items() if not is_one_off(spec)}
+    return all(is_same_spec(lasting.get(name), released.get(name)) for name in lasting | released)
+
+
 def is_same_spec(one: api.ServiceSpec | None, other: api.ServiceSpec | None) -> bool:
     """Return True if both specs are None, or equal except for forced restarts."""
     if one is None or other is None:

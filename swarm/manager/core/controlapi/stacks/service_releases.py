@@ -7,7 +7,6 @@ from swarm.manager.core.allocator.revision import run_the_same, without_restarts
 from swarm.manager.core.controlapi.data.visible_data import new_revisions
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import releases
-from swarm.manager.core.controlapi.stacks.release_result import specs_of
 from swarm.manager.core.controlapi.stacks.stack import Deployment
 from swarm.manager.core.store import View
 from swarm.model.services.containers import is_container
@@ -35,10 +34,10 @@ def update(
     work = Deployment(view, stack, None, who)
     work.add_part(change)
     restored = _find_restored(view, work.draft, stack) if request.rollback else api.Release()
-    work.record_release(
+    has_release = work.record_release(
         now_ns, restored.commit, rollback_to=restored.number, updated_service=new.annotations.name
     )
-    return work.to_transaction(), work.draft.releases_of(stack)[-1].number
+    return work.to_transaction(), work.draft.releases_of(stack)[-1].number if has_release else 0
 
 
 def _is_new_version(old: api.ServiceSpec, new: api.ServiceSpec) -> bool:
@@ -54,11 +53,5 @@ def _find_restored(before: View, after: View, stack: str) -> api.Release:
     A later rollback of the stack then skips the version that the user has just left.
     """
     specs = {row.name: after.current_spec(row.id) for row in after.services_of_stack(stack)}
-    specs = {name: spec for name, spec in specs.items() if not releases.is_one_off(spec)}
-    for release in reversed(before.releases_of(stack)):
-        released = specs_of(before, release)
-        if released.keys() == specs.keys() and all(
-            releases.is_same_spec(spec, released[name]) for name, spec in specs.items()
-        ):
-            return release
-    return api.Release()
+    kept = reversed(before.releases_of(stack))
+    return next((one for one in kept if releases.has_specs(before, one, specs)), api.Release())

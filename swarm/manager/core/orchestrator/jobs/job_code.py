@@ -25,7 +25,12 @@ class JobCode(NamedTuple):
 
 def choose_code(view: View, job: api.Service) -> JobCode:
     current = view.current_spec(job.id)
-    releases = view.releases_of(stack_of(current.annotations.labels))
+    # A failing update of another service has brought no code for the job, so it takes none back.
+    releases = [
+        one
+        for one in view.releases_of(stack_of(current.annotations.labels))
+        if one.updated_service in ("", job.name) or _is_good(one)
+    ]
     # A user who updates only the job means that code, whatever the other services do.
     if not releases or _is_good(releases[-1]) or releases[-1].updated_service == job.name:
         return JobCode(job.revision)

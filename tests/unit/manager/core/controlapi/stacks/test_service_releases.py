@@ -7,9 +7,18 @@ from swarm.client.operations.history import describe_role
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import releases, service_releases
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.orchestrator.jobs.job_code import choose_code
 from swarm.manager.core.requests.requests import check_transaction
 from swarm.model.messages import copy_with
-from tests.support.cores.releases import FAILED, SUCCEEDED, ReleaseCluster, spec
+from tests.support.cores.releases import (
+    FAILED,
+    SUCCEEDED,
+    CanaryCluster,
+    ReleaseCluster,
+    job,
+    spec,
+    web,
+)
 from tests.support.cores.verdicts import Shop
 
 
@@ -105,3 +114,49 @@ def test_deployer_may_make_a_release_of_its_own_stack():
         check_transaction(cluster.store, api.User(id="ann", spec=rights), transaction)
     rights.stacks.append("shop")
     check_transaction(cluster.store, api.User(id="ann", spec=rights), transaction)
+
+
+def code_of_job(shop: ReleaseCluster) -> str:
+    row = shop.store.service_by_name("job")
+    return shop.store.spec(row.id, choose_code(shop.store, row).revision).task.container.image
+
+
+@pytest.mark.parametrize("is_from_docker", [True, False])
+def test_failed_update_of_another_service_keeps_a_jobs_code(is_from_docker):
+    shop = ReleaseCluster()
+    shop.deploy(spec("db"), spec("web"), job("manual"))
+    shop.change_service("web", "bad")
+    if is_from_docker:
+        shop.update(job("manual", "v2"))
+    else:
+        shop.change_service("job", "v2")
+    assert code_of_job(shop) == "v2"
+    shop.change_service("db", "bad")
+    assert code_of_job(shop) == "v2"
+
+
+def test_failed_update_starts_no_job_of_a_failed_release():
+    shop = ReleaseCluster()
+    shop.deploy(spec("db"), spec("web"), job("manual"))
+    shop.deploy(spec("db"), spec("web", "bad"), job("manual", "v2"))
+    shop.change_service("db", "bad")
+    assert code_of_job(shop) == "v1"
+
+
+@pytest.mark.parametrize("scaled", ["", "db", "web"])
+def test_abort_of_an_updates_canary_keeps_earlier_scaling(scaled):
+    shop = CanaryCluster()
+    shop.deploy(spec("db", replicas=2), web("v1", replicas=2), seconds=60)
+    if scaled:
+        shop.change_service(scaled, replicas=3)
+    before = shop.versions("db"), shop.versions("web")
+    shop.change_service("web", "v2")
+    shop.end(stack="shop")
+    assert (shop.versions("db"), shop.versions("web")) == before
+    assert shop.store.releases_of("shop")[-1].rollback_to == (0 if scaled else 1)
+
+
+def test_start_of_the_released_version_names_no_release(shop):
+    shop.update(spec("web", "v2", replicas=0))
+    assert shop.change_service("web", "v1", replicas=1) == 0
+    assert shop.results() == {1: SUCCEEDED}
