@@ -21,8 +21,8 @@ from simulator.world.sites import BROKEN_SITE
 from swarm import api
 from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.controlapi.stacks import releases, service_releases, stack, stack_rollback
+from swarm.manager.core.controlapi.stacks.release_result import specs_of
 from swarm.manager.core.store import Ids, View
-from swarm.model.messages import copy_with
 from swarm.model.time.durations import NS_PER_SECOND
 
 _WEB, _WORKER = f"{STACK}_web", f"{STACK}_worker"
@@ -155,25 +155,26 @@ class ReleaseUser(StackUser):
     def _change_service(self) -> control.Steps:
         """Do what `service update` or `service rollback` does."""
         rng = self._service_rng
-        name, is_rollback = rng.choice((_WEB, _WEB, _WORKER)), rng.random() < 0.4
-        image = rng.choice(("image:0", "image:1", BROKEN_IMAGE))
+        name, wants_rollback = rng.choice((_WEB, _WEB, _WORKER)), rng.random() < 0.4
+        images = rng.sample(("image:0", "image:1", BROKEN_IMAGE), 2)
 
         def build(view: View, _ids: Ids, now_ns: int) -> api.Transaction:
-            key = resolve.service(view, name).id
-            spec = copy_with(view.current_spec(key))
-            spec.task.container.image = image
+            row = resolve.service(view, name)
             request = api.UpdateServiceRequest(
-                service_id=key, spec=spec, rollback=is_rollback, makes_release=True
+                service_id=row.id, spec=view.current_spec(row.id), makes_release=True
             )
+            request.rollback = wants_rollback and _can_roll_back(view, row)
+            # An unchanged spec would ask to scale a held service.
+            container = request.spec.task.container
+            container.image = next(image for image in images if image != container.image)
             transaction, number = service_releases.update(view, request, now_ns, STACK)
             _check_released(view, transaction, number)
             return transaction
 
         def is_valid(view: View) -> bool:
-            return not is_rollback and view.service_by_name(name) is not None
+            return not wants_rollback and view.service_by_name(name) is not None
 
-        verb = "rolls back" if is_rollback else "updates"
-        return self._write(must_succeed(build, is_valid), verb, name)
+        return self._write(must_succeed(build, is_valid), "changes", name)
 
     def _roll_back(self, to: int = 0) -> control.Steps:
         request = api.RollbackStackRequest(name=STACK, to=to)
@@ -190,6 +191,19 @@ class ReleaseUser(StackUser):
             return bool(kept and list_targets({one.number: one for one in kept})[-1])
 
         return (yield from self._write(must_succeed(build, has_target), "rolls back"))
+
+
+def _can_roll_back(view: View, service: api.Service) -> bool:
+    """Return True if the previous version needs no other migration than one that has succeeded.
+
+    A service's rollback is an emergency exit, and never begins a wait for the migration.
+    """
+    kept = view.releases_of(STACK)
+    good = (one for one in kept if one.result.state == api.RELEASE_STATE_SUCCEEDED)
+    known = [spec for one in good if (spec := specs_of(view, one).get(service.name))]
+    versions = set(map(release_of, (view.current_spec(service.id), *known)))
+    previous = view.spec(service.id, service.previous_revision)
+    return previous is not None and release_of(previous) in versions
 
 
 def _check_released(view: View, transaction: api.Transaction, number: int) -> None:
