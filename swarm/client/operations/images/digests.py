@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from swarm import api
 from swarm.client import Client, SwarmError
-from swarm.model.images.reference import InvalidReference, is_demo, parse, short_name
+from swarm.model.images.reference import InvalidReference, display_image, is_demo, parse, short_name
+from swarm.model.messages import copy_with
 from swarm.model.text import name_all
 
 Lookup = tuple[api.ServiceSpec, api.ResolvedImage]
@@ -70,11 +71,21 @@ def pin_new_image(
     deployed: api.ServiceSpec,
     login: Callable[[str], str] | None,
 ) -> list[str]:
-    """Pin the image of `spec`, which is an edited copy of `deployed`. Return warnings."""
-    if spec.task.placement.platforms and "@" in deployed.task.container.image:
+    """Pin the image of `spec`, which is an edited copy of `deployed`. Return warnings.
+
+    If the image turns out to be the deployed one, it keeps its spelling, so that no task restarts.
+    """
+    old, placement = deployed.task.container.image, copy_with(spec.task.placement)
+    if placement.platforms and "@" in old:
         # These platform constraints were derived from the old image's digest.
         spec.task.placement.ClearField("platforms")
-    return pin_images(client, [spec], {deployed.annotations.name: deployed}, login)
+    warnings = pin_images(client, [spec], {deployed.annotations.name: deployed}, login)
+    new = spec.task.container.image
+    if display_image(new) == display_image(old) and new.partition("@")[2] == old.partition("@")[2]:
+        spec.task.container.image = old
+        if placement.platforms:
+            spec.task.placement.CopyFrom(placement)
+    return warnings
 
 
 def needs_digest(image: str) -> bool:
