@@ -74,6 +74,7 @@ def _matches(record: api.AuditRecord, request: api.AuditRequest) -> bool:
     # The author of "root for anna" is found under both names.
     return (
         record.at_ns >= request.since_ns
+        and not audit.is_bookkeeping(record)
         and (not request.user or request.user in record.caller.who.split(" ")[::2])
         and (not request.stack or request.stack in record.stacks)
         and (record.refused or not request.only_refused)

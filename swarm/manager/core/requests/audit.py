@@ -5,6 +5,7 @@ A record names objects and fields. It quotes no value that could be a secret.
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any
 
 from google.protobuf.message import Message
@@ -37,6 +38,10 @@ from swarm.model.transfers import describe_transfer
 # The parts of these fields are named one by one.
 _OPENED_FIELDS = frozenset({"spec", "annotations", "task", "container", "secrets", "registry"})
 _UNNAMED_FIELDS = frozenset({"meta", "who", "explicit_defaults", "confined"})
+# The managers write these fields of a dataset for their own use.
+_INTERNAL_DATASET_FIELDS = frozenset({"release_snapshot", "last_images"})
+# `volume rm` is recorded before any data is deleted. This step then updates the store.
+_FORGET_VOLUMES = "forget volumes"
 _SHORT_DIGEST_LENGTH = len("sha256:") + 12
 _WORDS_BY_FIELD = {"args": "arguments", "env": "environment", "dir": "working directory"}
 _ACTION_BY_TRANSFER_KIND = {
@@ -59,15 +64,28 @@ def describe_transaction(
     new_specs = {new.id: new.spec for _, new in changes if isinstance(new, api.ServiceRevision)}
     stacks = (stack for change in changes for stack in stacks_of_change(view, change))
     parts = (_describe_change(view, change, new_specs) for change in changes)
-    record = _new_record(caller, stacks, _join_parts(parts) or "nothing changed")
+    # The release comes first, because a long record is cut.
+    details = _join_parts(chain(_name_new_releases(changes), parts))
+    record = _new_record(caller, stacks, details or "nothing changed")
     work = list(_list_work(changes))
     record.action = _refine_action(caller.method, changes, work) or record.action
     # An older manager would add no record at the end, and its log would differ from the others'.
     if level_of_cluster(view.cluster()) >= AUDIT_ENDING_LEVEL:
         record.awaited.extend(dict.fromkeys(kind.key_of(row_id) for kind, row_id in work))
-        if any(kind is not Work.UPDATE for kind, _ in work):
+        if any(kind not in (Work.UPDATE, Work.DEPLOYMENT) for kind, _ in work):
             record.result = api.AUDIT_RESULT_STARTED
     return record
+
+
+def _name_new_releases(changes: Iterable[RowChange]) -> Iterator[str]:
+    for old, new in changes:
+        if old is None and isinstance(new, api.Release):
+            yield f"release {new.number}"
+
+
+def is_bookkeeping(record: api.AuditRecord) -> bool:
+    """Return True if the record is about a step of a command that has its own record."""
+    return record.action in (action_of("RecordAdvice"), _FORGET_VOLUMES) and not record.refused
 
 
 def _list_work(changes: Sequence[RowChange]) -> Iterator[tuple[Work, str]]:
@@ -79,6 +97,8 @@ def _list_work(changes: Sequence[RowChange]) -> Iterator[tuple[Work, str]]:
                 yield Work.TRANSFER, transfer.id
             case None, api.Release() as release if release.rollback_to:
                 yield Work.STACK_ROLLBACK, release.id
+            case None, api.Release() as release:
+                yield Work.DEPLOYMENT, release.id
             case api.Node() as old, api.Node() as new if begins_drain(old.spec, new.spec):
                 yield Work.DRAIN, new.id
             case api.Service() as old, api.Service() as new:
@@ -105,7 +125,9 @@ def _refine_action(
         case "UpdateService" if kinds & {Work.SERVICE_ROLLBACK, Work.STACK_ROLLBACK}:
             return "service rollback"
         case "EndCanaries":
-            return "canary abort" if kinds else "canary promote"
+            return "canary abort" if kinds - {Work.DEPLOYMENT} else "canary promote"
+        case "RemoveVolumes":
+            return _FORGET_VOLUMES
         case "CreateTransfer":
             transfers = (new for _, new in changes if isinstance(new, api.Transfer))
             return next((_ACTION_BY_TRANSFER_KIND[one.kind] for one in transfers), "")
@@ -226,7 +248,7 @@ def _describe_change(view: View, change: RowChange, new_specs: Mapping[str, Any]
         return describe_rollback(new)
     if row is None or isinstance(row, api.ServiceRevision | api.Release | api.Member):
         return ""
-    if isinstance(old, api.Dataset) and isinstance(new, api.Dataset) and _is_snapshot(old, new):
+    if isinstance(old, api.Dataset) and isinstance(new, api.Dataset) and _is_internal(old, new):
         return ""
     if isinstance(row, api.Image):
         return _describe_image(change, row)
@@ -242,9 +264,9 @@ def _describe_change(view: View, change: RowChange, new_specs: Mapping[str, Any]
     return f"{name}: {said}" if said else name
 
 
-def _is_snapshot(old: api.Dataset, new: api.Dataset) -> bool:
-    """Return True if the change only asks for a release's snapshot, as each release does."""
-    return set(_changed_fields(old, new)) == {"release_snapshot"}
+def _is_internal(old: api.Dataset, new: api.Dataset) -> bool:
+    fields = _changed_fields(old, new)
+    return bool(fields) and _INTERNAL_DATASET_FIELDS.issuperset(fields)
 
 
 def _describe_image(change: RowChange, row: api.Image) -> str:

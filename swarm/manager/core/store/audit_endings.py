@@ -14,6 +14,7 @@ from swarm import api
 from swarm.manager.core.store.changes import StoreChange
 from swarm.manager.core.store.kinds import by_involved_node, by_node
 from swarm.manager.core.store.view import View
+from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.tasks import is_terminal
 from swarm.model.services.updates import is_paused
 from swarm.model.transfers import describe_transfer, has_ended, name_volumes
@@ -22,6 +23,7 @@ from swarm.model.volumes import is_folder
 _RESULT_BY_RELEASE_STATE = {
     api.RELEASE_STATE_SUCCEEDED: api.AUDIT_RESULT_SUCCEEDED,
     api.RELEASE_STATE_FAILED: api.AUDIT_RESULT_FAILED,
+    api.RELEASE_STATE_UNFINISHED: api.AUDIT_RESULT_REPLACED,
 }
 _REPLACED = "another change has replaced it"
 _COMPLETED_STATES = (api.UPDATE_STATE_COMPLETED, api.UPDATE_STATE_ROLLBACK_COMPLETED)
@@ -36,6 +38,8 @@ class Work(StrEnum):
     STACK_ROLLBACK = "release"
     # Only the failure of an update gets a record, because most updates succeed.
     UPDATE = "update"
+    # A deployment's release gets a record only if it has failed from the start.
+    DEPLOYMENT = "deployment"
 
     def key_of(self, row_id: str) -> str:
         return f"{self}:{row_id}"
@@ -83,10 +87,30 @@ def find_endings(
 
 
 def find_instant_endings(view: View, keys: Iterable[str]) -> Iterator[Ending]:
-    """Yield the work that has nothing to do, which is the drain of an empty node."""
+    """Yield the work that ends with its request: an empty node's drain, and a deployment."""
     for kind, _, row_id in (key.partition(":") for key in keys):
         if kind == Work.DRAIN:
             yield from _end_drain(view, row_id)
+        elif kind == Work.DEPLOYMENT:
+            yield _end_deployment(view, row_id)
+
+
+def _end_deployment(view: View, release_id: str) -> Ending:
+    key, release = Work.DEPLOYMENT.key_of(release_id), view.get(api.Release, release_id)
+    if release is None or not (names := list_paused_services(view, release)):
+        return Ending(key)
+    details = f"release {release.number}: the update of {names[0]} is still paused"
+    return Ending(key, api.AUDIT_RESULT_FAILED, details)
+
+
+def list_paused_services(view: View, release: api.Release) -> list[str]:
+    """Name the services whose paused updates make the release count as failed."""
+    rows = filter(None, (view.service(entry.service_id) for entry in release.services))
+    return [
+        row.name
+        for row in rows
+        if is_paused(row) and not is_scaled_to_zero(view.current_spec(row.id))
+    ]
 
 
 def _end_transfer(transfer: api.Transfer, is_removed: bool) -> Iterator[Ending]:

@@ -296,3 +296,16 @@ def test_former_stack_sees_no_later_change_of_a_service(cluster: SmallCluster) -
             write(cluster, lambda: service.update(store, row.id, 0, spec, ""))
     assert store.spec(row.id, 1) is None
     assert "shop" not in store.audit.all_records()[-1].to_message().stacks
+
+
+@pytest.mark.parametrize("method", ["RecordAdvice", "RemoveVolumes"])
+def test_bookkeeping_is_hidden_unless_it_is_refused(cluster: SmallCluster, method: str) -> None:
+    store, caller = cluster.store, copy_with(ROOT, method=method)
+    assert audit.is_bookkeeping(audit.describe_transaction(store, caller, api.Transaction()))
+    assert not audit.is_bookkeeping(audit.describe_refusal(store, caller, None, ""))
+
+
+def test_removal_of_a_volume_is_shown(cluster: SmallCluster) -> None:
+    caller = copy_with(ROOT, method="RemoveVolumes")
+    request = api.RemoveVolumesRequest(volumes=[{"name": "a"}])
+    assert not audit.is_bookkeeping(audit.describe_call(cluster.store, caller, request))

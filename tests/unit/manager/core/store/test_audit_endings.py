@@ -46,8 +46,8 @@ def restore(cluster: DataCluster) -> None:
     ask(cluster, "CreateTransfer", transfers.store_transfers(cluster.store, planned, ""))
 
 
-def deploy(cluster: SmallCluster, image: str, **update) -> None:
-    specs = [service("g_web", image, update=update)]
+def deploy(cluster: SmallCluster, image: str, name="g_web", **update) -> None:
+    specs = [service(name, image, update=update)]
     request = api.DeployStackRequest(name="g", services=specs)
     transaction, _ = stack.deploy(cluster.store, request, cluster.ids, cluster.now_ns, "")
     ask(cluster, "DeployStack", transaction)
@@ -153,7 +153,7 @@ def test_rollback_of_a_stack_gets_its_result(behaviour: str, ending: str) -> Non
     built, _ = stack_rollback.rollback(cluster.store, request, cluster.ids, cluster.now_ns, "")
     ask(cluster, "RollbackStack", built, wait_s=120)
     first, second = last_records(cluster, 2)
-    assert first.startswith("stack rollback | started | g_web: image runs:2 -> runs:1")
+    assert first.startswith("stack rollback | started | release 3; g_web: image runs:2 -> runs:1")
     assert second == f"stack rollback | {ending}"
 
 
@@ -189,3 +189,37 @@ def test_no_result_is_awaited_next_to_an_older_manager() -> None:
     cluster.apply([objects.replace(older, "")])
     set_node(cluster, "b", api.NODE_AVAILABILITY_DRAIN, wait_s=0)
     assert last_records(cluster, 1)[0].startswith("node drain | ok |")
+
+
+def test_replaced_rollback_is_not_cancelled() -> None:
+    cluster = with_two_releases()
+    request = api.RollbackStackRequest(name="g", to=1)
+    built, _ = stack_rollback.rollback(cluster.store, request, cluster.ids, cluster.now_ns, "")
+    ask(cluster, "RollbackStack", built, wait_s=0)
+    deploy(cluster, "runs:3")
+    assert last_records(cluster, 2) == [
+        "stack rollback | replaced | rollback of stack g to release 1",
+        "stack deploy | ok | release 4; g_web: image runs:1 -> runs:3",
+    ]
+
+
+@pytest.mark.parametrize("level", [AUDIT_ENDING_LEVEL - 1, AUDIT_ENDING_LEVEL])
+def test_release_next_to_a_paused_update_fails(level: int) -> None:
+    cluster = with_two_releases()
+    deploy(cluster, "crashes")
+    cluster.apply([objects.replace(copy_with(cluster.store.cluster(), feature_level=level), "")])
+    deploy(cluster, "runs:1", name="g_other")
+    expected = ["stack deploy | ok | release 4; g_other: created with image runs:1"]
+    if level == AUDIT_ENDING_LEVEL:
+        expected += ["stack deploy | failed | release 4: the update of g_web is still paused"]
+    assert last_records(cluster, len(expected)) == expected
+    assert not cluster.store.audit.number_by_awaited
+
+
+def test_removal_of_a_stack_names_no_internal_field() -> None:
+    cluster = shop()
+    [dataset] = cluster.store.rows(api.Dataset)
+    changed = copy_with(dataset)
+    changed.last_images.add(service_name="g_db")
+    ask(cluster, "RemoveStack", objects.replace(changed, ""), wait_s=0)
+    assert last_records(cluster, 1) == ["stack rm | ok | nothing changed"]
