@@ -19,7 +19,12 @@ from swarm.manager.core.alerts.problems import (
 )
 from swarm.manager.core.controlapi.stacks.release_result import result_of, specs_of
 from swarm.manager.core.controlapi.stacks.releases import rollback_target
-from swarm.manager.core.controlapi.stacks.serving import serving_releases
+from swarm.manager.core.controlapi.stacks.serving import (
+    describe_fallbacks,
+    find_running_releases,
+    list_missing_services,
+    serving_releases,
+)
 from swarm.manager.core.orchestrator.health.health_criteria import is_on_down_node
 from swarm.manager.core.orchestrator.health.visits import plan_visit
 from swarm.manager.core.store import View
@@ -66,6 +71,9 @@ def describe_releases(view: View, stack: str, now_ns: int) -> Iterator[str]:
             yield f"{capitalize(name_release(newest))} has failed."
         can_undo = has_failed and rollback_target(view, stack) is not None
         serving = serving_releases(view, stack, now_ns)
+        if has_failed and not serving:
+            missing = list_missing_services(view, stack, find_running_releases(view, stack), now_ns)
+            yield from describe_fallbacks(view, stack, missing)
         yield from describe_serving(newest, state, serving, offers_rollback=can_undo)
 
 

@@ -16,6 +16,7 @@ from swarm.manager.core.controlapi.ownership import find_source
 from swarm.manager.core.controlapi.stacks.release_result import result_of, specs_of
 from swarm.manager.core.controlapi.stacks.releases import may_have_changed_data, rollback_target
 from swarm.manager.core.controlapi.stacks.serving import (
+    describe_fallbacks,
     find_running_releases,
     list_missing_services,
     list_unreleased_services,
@@ -166,7 +167,7 @@ def _judge_visitors(
         undo = _advise_on_rollback(view, newest, needs_code=bool(reasons or newest in releases))
         is_said = is_running and not reasons and newest in releases
         failure = "" if is_said else f"{capitalize(name_release(newest))} has failed{because}."
-        return _line(_BAD, head, failure, undo)
+        return _line(_BAD, head, failure, *describe_fallbacks(view, stack, missing), undo)
     if reasons or uncertified:
         return _line(_BAD, head)
     if any(map(awaits_promotion, services)):

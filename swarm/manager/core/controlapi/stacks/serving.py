@@ -5,7 +5,7 @@ the release before it serves if it hasn't. None serves if a site or one of its s
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
 from swarm import api
@@ -18,12 +18,15 @@ from swarm.model.networks.ports import is_server
 from swarm.model.services.health import Phase, ReplicaState, judge_replica, judge_service
 from swarm.model.services.modes import is_job, is_scaled_to_zero
 from swarm.model.services.tasks import slot_key
-from swarm.model.services.updates import is_paused
+from swarm.model.services.updates import is_paused, writes_data
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL
+from swarm.model.text import join_names
 
 # A service's id, and the revision that some of its tasks run.
 _Version = tuple[str, int]
 _UP = (ReplicaState.ON_TRIAL, ReplicaState.HEALTHY)
+# More names wouldn't fit into a sentence.
+_NAMES_SHOWN = 3
 
 
 def serving_releases(view: View, stack: str, now_ns: int) -> list[api.Release]:
@@ -57,6 +60,35 @@ def list_missing_services(
         elif _lacks_replicas(view, row, now_ns):
             missing.append(row.name)
     return sorted(missing)
+
+
+def describe_fallbacks(view: View, stack: str, missing: Collection[str]) -> Iterator[str]:
+    """Yield a sentence for each release whose version the missing services get again."""
+    names_by_number: dict[int, list[str]] = {}
+    for row in view.services_of_stack(stack):
+        if row.name in missing and (number := _find_fallback(view, stack, row)):
+            names_by_number.setdefault(number, []).append(row.name)
+    for number, names in sorted(names_by_number.items()):
+        yield (
+            f"The cluster is restarting {join_names(sorted(names), _NAMES_SHOWN)} with the version "
+            f"of release {number}."
+        )
+
+
+def _find_fallback(view: View, stack: str, service: api.Service) -> int:
+    """Return the number of the release whose version a paused service's new tasks get, or 0."""
+    spec, stable = view.current_spec(service.id), view.spec(service.id, service.stable_revision)
+    if stable is None or not is_paused(service):
+        return 0
+    # A replica keeps a version that has started on its data (`PassContext.target_revision`).
+    has_data = writes_data(spec) or any(t.status.data for t in view.tasks_of_service(service.id))
+    if has_data or spec.task.restart.condition == api.RESTART_CONDITION_NONE:
+        return 0
+    for release in reversed(view.releases_of(stack)):
+        released = specs_of(view, release).get(service.name)
+        if released and run_the_same(*map(without_restarts, (released, stable))):
+            return release.number
+    return 0
 
 
 def _lacks_replicas(view: View, service: api.Service, now_ns: int) -> bool:

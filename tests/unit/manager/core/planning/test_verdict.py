@@ -3,10 +3,12 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.alerts.causes import describe_releases
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.warnings.interruptions import list_gaps
 from swarm.manager.core.planning import verdict
 from swarm.model.messages import copy_with
+from swarm.model.services.updates import is_paused
 from tests.support.cores.data_cluster import db
 from tests.support.cores.releases import ReleaseCluster, spec, web, with_migration
 from tests.support.cores.sites import site
@@ -291,3 +293,22 @@ def test_version_from_dockers_client_is_named():
     assert texts(cluster)[0] == "release 1 runs. No release has the present version of web."
     cluster.rollback(to=1)
     assert texts(cluster)[0] == "release 2 runs."
+
+
+def test_restart_with_the_old_version_is_announced():
+    cluster = ReleaseCluster()
+    cluster.deploy(spec("web"), spec("worker"))
+    cluster.deploy(spec("web"), spec("worker", "bad"), seconds=0)
+    while not is_paused(cluster.store.service_by_name("worker")):
+        cluster.pass_time(0.5)
+    sentence = "The cluster is restarting worker with the version of release 1."
+    assert sentence in texts(cluster)[0]
+    assert sentence in describe_releases(cluster.store, "shop", cluster.now_ns)
+    cluster.pass_time(30)
+    assert cluster.images()["worker"] == "v1"
+    assert "restarting" not in texts(cluster)[0]
+
+
+def test_no_old_version_is_announced_for_a_service_with_data(shop):
+    shop.release("crashes", has_data=True)
+    assert "restarting" not in shop.verdict()[0]
