@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -34,6 +34,10 @@ from swarm.model.docker.json_values import Json
 from swarm.model.messages import copy_with
 from swarm.model.services.autoscaling import warn_of_ignored_count
 from swarm.model.services.modes import replicas_in
+from swarm.model.text import join_names
+
+# More names wouldn't fit into a sentence.
+_NAMES_SHOWN = 3
 
 
 @dataclass(frozen=True)
@@ -58,6 +62,17 @@ class Outcome(NamedTuple):
     release: int = 0
     # The change that undoes this one, as `plan_change` takes it.
     undo: Json | None = None
+    # If `undo` doesn't restore exactly the state before the change, this says what it does.
+    caveat: str = ""
+
+
+class _StackState(NamedTuple):
+    """A stack just before a change."""
+
+    # This is empty if the stack has no release.
+    newest: api.Release
+    # Maps the name of each service to its spec, which may have changed since that release.
+    specs: Mapping[str, api.ServiceSpec]
 
 
 def plan_change(client: Client, asked: Json) -> Change:
@@ -124,10 +139,10 @@ def _send_request(request: api.PlannedChange, client: Client) -> Outcome | None:
 def _update_service(client: Client, request: api.UpdateServiceRequest) -> Outcome:
     before = client.services.get(request.service_id)
     stack, service = stack_name(before), before.service
-    replaced = _read_newest_release(client, stack) if stack else api.Release()
+    replaced = _read_stack_state(client, stack) if stack else _StackState(api.Release(), {})
     answer = client.services.update(request)
     if answer.release:
-        return _describe_release(stack, answer.release, replaced)
+        return _describe_release(client, stack, answer.release, replaced)
     if not find_differences(before.spec, answer.service.spec):
         return Outcome(f"You have restarted {service.name}.", service=service.id)
     undo = {"kind": "rollback", "id": service.id, "revision": service.revision}
@@ -135,24 +150,50 @@ def _update_service(client: Client, request: api.UpdateServiceRequest) -> Outcom
 
 
 def _make_release(client: Client, stack: str, send: Callable[[], api.Release]) -> Outcome:
-    replaced = _read_newest_release(client, stack)
-    return _describe_release(stack, send().number, replaced)
+    replaced = _read_stack_state(client, stack)
+    return _describe_release(client, stack, send().number, replaced)
 
 
-def _read_newest_release(client: Client, stack: str) -> api.Release:
-    """Return an empty release if the stack has none."""
+def _read_stack_state(client: Client, stack: str) -> _StackState:
+    newest = api.Release()
     with suppress(NotFoundError):
-        return client.stacks.history(stack, brief=True)[-1].release
-    return api.Release()
+        newest = client.stacks.history(stack, brief=True)[-1].release
+    return _StackState(newest, {one.service.name: one.spec for one in services_of(client, stack)})
 
 
-def _describe_release(stack: str, number: int, replaced: api.Release) -> Outcome:
-    if number == replaced.number:
+def _describe_release(client: Client, stack: str, number: int, replaced: _StackState) -> Outcome:
+    earlier = replaced.newest.number
+    if number == earlier:
         return Outcome(f"You have deployed {stack}, which made no new release.", stack)
-    undo = {"kind": "rollbackStack", "stack": stack, "release": replaced.number}
-    has_worked = replaced.result.state == api.RELEASE_STATE_SUCCEEDED
-    text = f"You have made release {number} of {stack}."
-    return Outcome(text, stack, release=number, undo=undo if has_worked else None)
+    outcome = Outcome(f"You have made release {number} of {stack}.", stack, release=number)
+    if replaced.newest.result.state != api.RELEASE_STATE_SUCCEEDED:
+        return outcome
+    # The change has been made, so a failed call must not make it look refused.
+    with suppress(SwarmError):
+        names = join_names(_list_earlier_changes(client, stack, number, replaced), _NAMES_SHOWN)
+        caveat = f"Going back to release {earlier} also undoes an earlier change to {names}."
+        return _offer_rollback(outcome, earlier, caveat if names else "")
+    return outcome
+
+
+def _list_earlier_changes(
+    client: Client, stack: str, number: int, replaced: _StackState
+) -> list[str]:
+    """Name the services that had changed since the release before `number`, as by scaling."""
+    released = {one.service.name: one.spec for one in services_of(client, stack)}
+    for view in client.stacks.history(stack):
+        if view.release.number == number:
+            released |= {change.name: change.before for change in view.changes}
+    return [
+        name
+        for name, spec in sorted(released.items())
+        if find_differences(spec, replaced.specs.get(name, api.ServiceSpec()), shows_values=True)
+    ]
+
+
+def _offer_rollback(outcome: Outcome, release: int, caveat: str) -> Outcome:
+    undo = {"kind": "rollbackStack", "stack": outcome.stack, "release": release}
+    return outcome._replace(undo=undo, caveat=caveat)
 
 
 def _roll_back_and_deploy(
@@ -162,12 +203,16 @@ def _roll_back_and_deploy(
     restored = client.stacks.rollback(rollback).release
     edits.check_index = max(edits.check_index, restored.meta.version)
     try:
-        return _make_release(client, edits.name, lambda: client.stacks.deploy(edits).release)
+        outcome = _make_release(client, edits.name, lambda: client.stacks.deploy(edits).release)
     except SwarmError as error:
         raise SwarmError(
             f"The stack has returned to release {rollback.to}, but your edits weren't deployed. "
             f"{error.reason}"
         ) from None
+    if not outcome.release:
+        return outcome
+    caveat = f"Going back to release {rollback.to} undoes only your edits."
+    return _offer_rollback(outcome, rollback.to, caveat)
 
 
 def _describe_in_words(*notes: str, warnings: Sequence[str] = ()) -> Json:

@@ -37,6 +37,7 @@ from swarm.manager.core.scheduler.destinations import Destinations
 from swarm.manager.core.scheduler.nodes import is_active, list_nodes
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import Ids, Store, View, is_down
+from swarm.manager.core.store.audit_endings import list_paused_services
 from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.objects import replacement_of
 from swarm.manager.core.transfers.drains import find_unmoved
@@ -90,8 +91,14 @@ def plan(
     before = [task for task in store.tasks() if is_active(task)]
     waited = frozenset(task.id for task in store.tasks_unassigned())
     dry_run.record_placements()
+    known_releases = {release.id for release in store.rows(api.Release)}
     for change in changes:
         _apply_change(dry_run, user, change, ids, objects)
+    # Several changes may concern one stack, and only its final state counts.
+    stacks = (one.deploy_stack.name or one.rollback_stack.name for one in changes)
+    for name in dict.fromkeys(filter(None, stacks)):
+        objects.warnings += warn_of_open_ports(store.services_of_stack(name))
+    objects.warnings += _warn_of_paused_updates(store, known_releases)
     complete = dry_run.run_until_idle() and complete
     if sum(_move_drained_data(dry_run, key, objects) for key in objects.nodes):
         complete = dry_run.run_until_idle() and complete
@@ -106,7 +113,7 @@ def plan(
         cut_off=not complete,
         stack_changes=objects.stack_changes,
         notes=[*objects.notes, *_describe_canaries(store, objects)],
-        warnings=[*objects.warnings, *_service_warnings(store, objects)],
+        warnings=dict.fromkeys([*objects.warnings, *_service_warnings(store, objects)]),
     )
     answer.warnings.extend(_describe_kept_replicas(answer.objects))
     answer.started.extend(_planned_tasks(store, started))
@@ -139,6 +146,16 @@ def _describe_unfinished(
         for release in view.releases_of(change.deploy_stack.name)[-1:]:
             if result_of(view, release, now_ns).state == api.RELEASE_STATE_IN_PROGRESS:
                 yield f"Release {release.number} is still in progress. The plan leaves it out."
+
+
+def _warn_of_paused_updates(view: View, known_releases: Collection[str]) -> Iterator[str]:
+    """Yield a warning for each paused update that makes a new release fail immediately."""
+    for release in (one for one in view.rows(api.Release) if one.id not in known_releases):
+        for name in list_paused_services(view, release):
+            yield (
+                f"The update of {name} is still paused. Your change is applied, but release "
+                f"{release.number} counts as failed. Fix {name} too, or roll the stack back first."
+            )
 
 
 def _move_drained_data(dry_run: DryRun, node_id: str, objects: _Objects) -> int:
@@ -243,8 +260,6 @@ def _apply_change(
         old_spec = objects.services[service_id] or api.ServiceSpec()
         if store.current_spec(service_id).endpoint != old_spec.endpoint:
             objects.warnings += warn_of_open_ports([found])
-    if stack_name := change.deploy_stack.name or change.rollback_stack.name:
-        objects.warnings += warn_of_open_ports(store.services_of_stack(stack_name))
     if node_id:
         objects.warnings += warn_of_transfers(store, node_id)
     if (machine := store.node(node_id)) is not None:

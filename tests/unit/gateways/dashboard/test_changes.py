@@ -166,3 +166,60 @@ def test_scaling_can_be_undone_but_a_restart_cannot(page):
     assert page.versions() == ["v1"] * 2
     assert page.do_it(kind="restart", id="shop_web")["undo"] is None
     assert len(page.store.releases_of("shop")) == 1
+
+
+def test_undo_names_the_earlier_change_that_it_undoes(page):
+    page.do_it(kind="scale", id="shop_web", replicas=1)
+    outcome = page.do_it(**page.edit("\n  migrate:\n", "\n  migrate:\n    hostname: a\n"))
+    assert outcome["caveat"] == "Going back to release 1 also undoes an earlier change to shop_web."
+    page.do_it(kind="restart", id="shop_web")
+    outcome = page.do_it(**page.edit("  web:\n", "  web:\n    hostname: b\n"))
+    assert (outcome["undo"]["release"], outcome["caveat"]) == (2, "")
+    page.do_it(kind="scale", id="shop_web", replicas=3)
+    assert "shop_web" in page.do_it(**page.edit("replicas: 3", "replicas: 1"))["caveat"]
+
+
+def test_edit_of_an_earlier_release_can_be_undone(page):
+    page.deploy(*migrated("bad", "v2"))
+    outcome = page.do_it(**page.edit("replicas: 2", "replicas: 3", release=1))
+    assert outcome["caveat"] == "Going back to release 1 undoes only your edits."
+    page.do_it(**outcome["undo"])
+    assert page.versions() == ["v1"] * 2
+
+
+def test_rollback_before_an_edit_blames_no_service(page):
+    page.deploy(*migrated("v2", "v2"))
+    page.do_it(**page.edit("replicas: 2", "replicas: 3", release=1))
+    assert page.store.releases_of("shop")[2].result.reason == "release 4 has replaced it"
+
+
+def test_edit_of_an_earlier_release_warns_once(page):
+    endpoint = {"ports": [{"target_port": 80, "published_port": 8080}]}
+    for image in ("v2", "bad"):
+        page.deploy(spec("shop_web", image, 2, endpoint=endpoint), prune=True)
+    warnings = page.ask("Plan", **page.edit("replicas: 2", "replicas: 3", release=2))["Warnings"]
+    assert sum("Open to everybody" in text for text in warnings) == 1
+    assert "paused" not in str(warnings)
+
+
+def test_plan_warns_of_another_services_paused_update(page):
+    for image in ("v1", "bad"):
+        page.deploy(spec("shop_worker", image))
+    warning = "The update of shop_worker is still paused. Your change is applied, but release 4"
+    edit = page.edit("  web:\n", "  web:\n    hostname: www\n")
+    for change in (edit, {"kind": "image", "id": "shop_web", "image": "swarm/demo"}):
+        assert warning in str(page.ask("Plan", **change)["Warnings"])
+    assert not page.ask("Plan", kind="scale", id="shop_web", replicas=3)["Warnings"]
+    assert page.ask("Result", **page.do_it(**edit))["state"] == "failed"
+
+
+@pytest.mark.parametrize(
+    ("image", "shown"),
+    [("swarm/demo", "swarm/demo:latest"), (f"app@sha256:{'a' * 64}", f"app@sha256:{'a' * 64}")],
+)
+def test_untouched_image_field_changes_nothing(page, image, shown):
+    web = spec("shop_web", image)
+    web.task.placement.platforms.add(os="linux")
+    page.deploy(web, prune=True)
+    assert not page.ask("Plan", kind="image", id="shop_web", image=shown)["Changes"]
+    assert page.ask("Plan", kind="image", id="shop_web", image="swarm/demo:2")["Changes"]

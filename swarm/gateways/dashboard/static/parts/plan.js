@@ -72,7 +72,7 @@ export function LastOutcome() {
   return outcome && html`<${Outcome} ...${outcome} onClose=${() => setOutcome(null)} />`;
 }
 
-function Outcome({ text, stack, service, release, undo, onClose }) {
+function Outcome({ text, stack, service, release, undo, caveat, onClose }) {
   // Only a success is final, because a service that has failed can still recover.
   const hasSucceeded = useRef(false);
   const { answer, failure } = usePolled("Result", hasSucceeded.current ? null : { stack, service, release });
@@ -83,10 +83,11 @@ function Outcome({ text, stack, service, release, undo, onClose }) {
     failed: `It has failed, because ${sentence(reason)}`,
     "in progress": `It isn't done yet, because ${sentence(reason)}`,
   }[state];
+  const back = caveat && `Go back to release ${undo.release}`;
   return html`
     <div class="notice outcome ${LEVEL_BY_STATE[state] ?? "busy"}" role="group" aria-label="Your last change">
-      <p aria-live="polite">${text} ${result}</p>
-      ${undo && html`<${ChangeButton} class="small" title="Undo your last change" change=${undo}>Undo<//>`}
+      <p aria-live="polite">${text} ${result} ${caveat}</p>
+      ${undo && html`<${ChangeButton} class="small" title=${back || "Undo your last change"} change=${undo}>${back || "Undo"}<//>`}
       <button class="small" onClick=${onClose}>Dismiss</button>
     </div>
   `;

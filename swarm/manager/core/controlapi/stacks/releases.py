@@ -89,6 +89,10 @@ def record(before: View, release: api.Release, now_ns: int) -> list[api.Change]:
     if not earlier:
         return [api.Change(create=wrap(release))]
     last = with_final_result(before, earlier[-1], now_ns)
+    is_cut_short = last.result.state == api.RELEASE_STATE_UNFINISHED
+    if last.rollback_to and is_cut_short and not earlier[-1].HasField("result"):
+        # An edit of an earlier release follows its rollback before any task can be ready.
+        last.result.reason = f"release {release.number} has replaced it"
     release.advice.extend(last.advice)
     last.ClearField("advice")
     changes = [api.Change(create=wrap(release)), replacement_of(last)]
