@@ -7,7 +7,15 @@ import asyncio
 import secrets
 import time
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Callable,
+    Container,
+    Iterable,
+    Iterator,
+    Sequence,
+)
 from contextlib import aclosing
 from copy import copy
 from dataclasses import dataclass, field
@@ -43,7 +51,10 @@ _SILENCES_S = (10, 600)
 # time.
 _ROUND_S = 1.0
 _RESUBSCRIBE_WINDOW_S = 10.0
+# Afterwards, a follower checks this often whether such a node has returned.
+_RETURN_CHECK_S = 3.0
 
+IsUp = Callable[[str], bool]
 _BatchQueue = asyncio.Queue[api.LogBatch | None]
 
 
@@ -118,6 +129,18 @@ class _Round:
     tasks: set[str]
     store_version: int
     began: float = field(default_factory=time.monotonic)
+    # These nodes have got a subscription in this round.
+    reached_node_ids: set[str] = field(default_factory=set[str])
+    # The time of the last subscription, or of the last search for a node without one.
+    checked: float = field(default_factory=time.monotonic)
+
+    def lacks_node(self, tasks: Callable[[], Iterable[api.Task]], is_up: IsUp) -> bool:
+        """Return True if a followed task's node has returned, and has no subscription."""
+        if time.monotonic() < self.checked + _RETURN_CHECK_S:
+            return False
+        self.checked = time.monotonic()
+        node_ids = {task.node_id for task in tasks() if task.id in self.tasks}
+        return any(map(is_up, node_ids - self.reached_node_ids))
 
 
 @dataclass(slots=True)
@@ -136,6 +159,9 @@ class Backlog:
             self.positions.ingest_lines(batch.lines)
         if batch.done and batch.node_id:
             self.answered_node_ids.add(batch.node_id)
+
+    def unread_task_ids(self) -> set[str]:
+        return {task.id for task in self.tasks if task.node_id not in self.answered_node_ids}
 
     def finished_task_ids(self) -> set[str]:
         """Return the ids of the tasks that can have no further lines."""
@@ -184,9 +210,12 @@ class LogBroker:
                 )
 
     async def read_local(
-        self, task_ids: Sequence[str], options: api.LogOptions
+        self, task_ids: Sequence[str], options: api.LogOptions, *, names_nodes: bool = False
     ) -> AsyncIterator[api.LogBatch]:
-        """Yield the logs of the tasks whose agents are connected to this manager."""
+        """Yield the logs of the tasks whose agents are connected to this manager.
+
+        With `names_nodes`, a follower first gets an empty batch from each of these nodes.
+        """
         by_session: dict[str, tuple[AgentSession, list[str]]] = {}
         for task_id in task_ids:
             task = self._manager.store.task(task_id)
@@ -198,6 +227,8 @@ class LogBroker:
         try:
             for session, ids in by_session.values():
                 reader.subscribe(_Subscription(session, {i: LogPositions() for i in ids}), options)
+                if names_nodes and options.follow:
+                    reader.add_batch(api.LogBatch(node_id=session.node_id))
             while not reader.has_ended:
                 yield await reader.next_batch()
         finally:
@@ -230,14 +261,22 @@ class LogBroker:
         has_ended: Callable[[], bool],
         backlog: Backlog | None = None,
         missed: MissedTasks | None = None,
+        is_up: IsUp = lambda _: False,
     ) -> AsyncGenerator[api.LogBatch, None]:
         """Follow the tasks' logs until `has_ended` returns True and all lines are read.
 
         New tasks are included as they appear. If an agent moves to another manager, each task
-        resumes after its last line. The lines of `backlog` aren't sent again.
+        resumes after its last line. The lines of `backlog` aren't sent again. If a node was away,
+        its tasks resume once `is_up` returns True for it.
         """
         positions = backlog.positions if backlog else LogPositions()
         finished = backlog.finished_task_ids() if backlog else set[str]()
+        # `tail` still applies to the tasks whose past lines couldn't be read.
+        unread = backlog.unread_task_ids() if backlog else set[str]()
+
+        def unfinished() -> Iterable[api.Task]:
+            return (task for task in tasks_now() if task.id not in finished)
+
         said: set[str] = set()
         resubscribe_until = 0.0
         first = backlog is None
@@ -247,7 +286,11 @@ class LogBroker:
             this = _Round(asked, self._manager.store.store_version)
             queue: _BatchQueue = asyncio.Queue(_QUEUE_MAX)
             sources = self._start_from(
-                asked - finished, positions.start_request(), options, first, queue
+                asked - finished,
+                positions.start_request(),
+                options,
+                asked if first else unread,
+                queue,
             )
             errors = set[str]()
             if first and options.tail == 0:
@@ -265,12 +308,15 @@ class LogBroker:
                         async with aclosing(missed.read(options, this.tasks, positions)) as lost:
                             async for batch in lost:
                                 yield batch
+                    if queue.empty() and this.lacks_node(unfinished, is_up):
+                        break
                     all_read = queue.empty() and all(source.done() for source in sources)
                     if all_read and time.monotonic() >= resubscribe_until and has_ended():
                         return
                     batch = await _poll_queue(queue)
                     if batch is None:
                         continue
+                    this.reached_node_ids.add(batch.node_id)
                     if batch.error:
                         errors.add(batch.error)
                         if batch.error not in said:
@@ -290,12 +336,14 @@ class LogBroker:
         asked: Iterable[str],
         positions: dict[str, int],
         options: api.LogOptions,
-        first: bool,
+        tailed_ids: Container[str],
         queue: _BatchQueue,
     ) -> "list[asyncio.Task[None]]":
         """Subscribe to each task's logs, continuing after the last line received, if any."""
-        whole = options if first else _without_tail(options)
-        sources = self._start_sources([i for i in asked if i not in positions], whole, queue)
+        fresh = [i for i in asked if i not in positions]
+        sources = self._start_sources([i for i in fresh if i in tailed_ids], options, queue)
+        whole = [i for i in fresh if i not in tailed_ids]
+        sources += self._start_sources(whole, _without_tail(options), queue)
         known = {task_id: positions[task_id] for task_id in asked if task_id in positions}
         for together in _group_by_idle_time(known):
             rest = _without_tail(options, min(positions[task_id] for task_id in together))
@@ -311,8 +359,11 @@ class LogBroker:
         if store_version == this.store_version:
             return []
         this.store_version = store_version
-        new = [task.id for task in tasks_now() if task.id not in this.tasks and _is_accepted(task)]
+        new_tasks = [t for t in tasks_now() if t.id not in this.tasks and _is_accepted(t)]
+        new = [task.id for task in new_tasks]
         this.tasks.update(new)
+        if any(task.node_id not in this.reached_node_ids for task in new_tasks):
+            this.checked = time.monotonic()
         return new
 
     def _start_sources(
@@ -325,7 +376,7 @@ class LogBroker:
         return [
             asyncio.create_task(
                 self._fill_queue(
-                    self.read_local(task_ids, options)
+                    self.read_local(task_ids, options, names_nodes=True)
                     if member.raft_id == own
                     else self._read_remote(member.address, task_ids, options),
                     queue,

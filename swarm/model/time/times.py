@@ -16,30 +16,34 @@ _LAST_NS = 2**63 - 1
 
 
 def parse_time(flag: str, text: str | None, now_ns: int) -> int:
-    """Parse a relative time ("42m"), Unix time or RFC 3339 time into Unix nanoseconds.
+    """Parse a relative time ("42m" or "2d"), a time of day, a Unix time or an RFC 3339 time.
 
-    Return 0 if `text` is empty. Raise ValueError if it is invalid.
+    Return Unix nanoseconds, or 0 if `text` is empty. Raise ValueError if it is invalid.
     """
     if not text:
         return 0
     if text == "0":
         return 1  # as in Docker, "0" means the epoch and not zero seconds ago
     try:
-        at_ns = now_ns - parse_duration(text)
+        days = re.fullmatch("([0-9]{1,5})d", text)
+        at_ns = now_ns - parse_duration(f"{24 * int(days[1])}h" if days else text)
     except ValueError:
-        at_ns = _absolute_ns(flag, text)
+        at_ns = _absolute_ns(flag, text, now_ns)
     # Clamp dates such as 9999-12-31, which overflow 64-bit nanoseconds.
     return min(max(at_ns, 1), _LAST_NS)
 
 
-def _absolute_ns(flag: str, text: str) -> int:
+def _absolute_ns(flag: str, text: str, now_ns: int) -> int:
     try:
+        if re.fullmatch(_TIME_OF_DAY, text):
+            return parse_past_time(text, now_ns)
         if seconds := re.fullmatch(_SECONDS, text):
             return int(seconds[1]) * NS_PER_SECOND + int((seconds[2] or "").ljust(9, "0")[:9])
         return _timestamp_ns(text)
     except ValueError:
         raise ValueError(
-            f'invalid value for "{flag}": failed to parse value as time or duration: "{text}"'
+            f'invalid value for "{flag}": failed to parse value as time or duration: "{text}". '
+            "Write a time such as 42m, 2d, 14:05 or 2027-01-05T14:05."
         ) from None
 
 
@@ -55,8 +59,8 @@ def _timestamp_ns(text: str) -> int:
 def parse_past_time(text: str, now_ns: int) -> int:
     """Parse a moment as a person types it into Unix nanoseconds.
 
-    Besides the values of `parse_time`, this takes a time of day within the last day, and the
-    results of `format_local_time`. Raise ValueError unless the text names exactly one past moment.
+    Besides the values of `parse_time`, this takes the results of `format_local_time`. A time of day
+    is within the last day. Raise ValueError unless the text names exactly one past moment.
     """
     text, zone = text.strip(), ""
     if named := re.fullmatch(r"(.*:[0-9]{2}) ([A-Za-z]{3,5})", text):
@@ -75,7 +79,7 @@ def parse_past_time(text: str, now_ns: int) -> int:
 
 def _read_moment(text: str, now_ns: int, *, is_utc: bool) -> datetime | None:
     """Return the date and time in the text, or None for a duration or a Unix time."""
-    if re.fullmatch(f"{_UNIX_TIME}|[0-9].*[hms]", text):
+    if re.fullmatch(f"{_UNIX_TIME}|[0-9].*[dhms]", text):
         return None
     zone = UTC if is_utc else None
     if not re.fullmatch(_TIME_OF_DAY, text):

@@ -407,6 +407,40 @@ async def test_silent_task_does_not_make_busy_task_resend(
     assert {ids[0]: since_ns for ids, since_ns in again} == wrote
 
 
+async def test_follower_resumes_when_a_node_returns_much_later(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(logs, "_ROUND_S", 0.01)
+    monkeypatch.setattr(logs, "_RETURN_CHECK_S", 0.01)
+    store = SimpleNamespace(store_version=7, current_members=lambda: [MANAGER])
+    manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
+    broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
+    checks, tails = 0, list[int]()
+
+    def is_up(_: str) -> bool:
+        nonlocal checks
+        checks += 1
+        return checks > 3
+
+    async def agent(_: str, __: list[str], options: api.LogOptions) -> AsyncIterator[api.LogBatch]:
+        tails.append(options.tail)
+        if checks > 3:
+            yield api.LogBatch(node_id="n1")
+            await asyncio.sleep(0.1)
+            yield api.LogBatch(lines=[api.LogLine(task_id="t1", data=b"back")])
+
+    monkeypatch.setattr(broker, "_read_remote", agent)
+    tasks = [api.Task(id="t1", node_id="n1", status={"state": api.TASK_STATE_RUNNING})]
+    options = api.LogOptions(follow=True, tail=10)
+    batches = broker.follow_logs(
+        lambda: tasks, options, lambda: False, logs.Backlog(tasks), is_up=is_up
+    )
+    async with asyncio.timeout(WAIT_S):
+        assert (await anext(batches)).lines[0].data == b"back"
+    await batches.aclose()
+    assert tails == [10, 10]
+
+
 async def test_held_back_line_survives_a_lost_agent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logs, "_ROUND_S", 0.01)
     monkeypatch.setattr(logs, "_RESUBSCRIBE_WINDOW_S", 600)

@@ -56,7 +56,8 @@ class ManagersApi(ManagersServicer):
         """
         with suppress(Unavailable):
             await self._manager.read(_CATCH_UP_S)
-        async for batch in self._logs.read_local(request.task_ids, request.options):
+        batches = self._logs.read_local(request.task_ids, request.options, names_nodes=True)
+        async for batch in batches:
             yield batch
 
     async def Attach(  # type: ignore[override]

@@ -54,7 +54,9 @@ class LogMethods(ControlRequests):
             has_ended = partial(source.has_ended, options)
             resumed = None if is_one_read and not is_resumed else backlog
             missed = MissedTasks(partial(self._open_older, source), began_ns)
-            batches = self.logs.follow_logs(source.tasks, options, has_ended, resumed, missed)
+            batches = self.logs.follow_logs(
+                source.tasks, options, has_ended, resumed, missed, self._can_follow
+            )
             async with aclosing(batches):
                 async for batch in batches:
                     answer = _respond(batch)
@@ -100,6 +102,11 @@ class LogMethods(ControlRequests):
         last.notices.extend(_describe_gap(backlog.missing_until_ns))
         if last.ByteSize():
             yield last
+
+    def _can_follow(self, node_id: str) -> bool:
+        # An older manager doesn't say which nodes it has reached.
+        has_level = level_of_cluster(self.store.cluster()) >= KEPT_LOGS_LEVEL
+        return has_level and self.manager.core.is_up(node_id)
 
     def _open_older(self, source: Selection, options: api.LogOptions) -> OlderLogs:
         return OlderLogs(self.agents, self.store, source.list_services(), source.tasks(), options)

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
 from swarm.worker.runtime.driver import LogLine
 from swarm.worker.runtime.line_joiner import LineJoiner
 from swarm.worker.runtime.log_files.segments import parse_block, parse_record
+
+# People search for what they see, and a colour's code may stand inside it (ECMA-48, CSI).
+_TERMINAL_CODE = re.compile(rb"\x1b\[[0-?]*[@-~]")
 
 
 class Search:
@@ -12,6 +17,7 @@ class Search:
 
     def __init__(self, text: str, *, ignore_case: bool) -> None:
         self._ignore_case = ignore_case
+        self._skips_codes = "\x1b" not in text
         self._is_ascii = text.isascii()
         self._text = self._fold(text.encode())
         self._joiner = LineJoiner()
@@ -30,21 +36,24 @@ class Search:
 
     def _find_candidates(self, block: bytes) -> list[LogLine]:
         """Parse the records that contain the text, if only in their timestamp."""
-        folded = self._fold(block)
-        if self._ignore_case and not self._is_ascii:  # Folding may have moved the offsets.
-            return parse_block(block) if self._text in folded else []
+        folded, records = self._fold(block), None
         lines: list[LogLine] = []
-        end = 0
+        number = end = 0
         while (at := folded.find(self._text, end)) >= 0:
-            start, end = block.rfind(b"\n", 0, at) + 1, block.index(b"\n", at) + 1
-            if line := parse_record(block[start : end - 1]):
+            # Folding moves the offsets, but keeps the number of each record.
+            records = records or block.split(b"\n")
+            number += folded.count(b"\n", end, at)
+            if line := parse_record(records[number]):
                 lines.append(line)
+            number, end = number + 1, folded.index(b"\n", at) + 1
         return lines
 
     def _matches(self, line: LogLine) -> bool:
         return self._text in self._fold(line.data)
 
     def _fold(self, data: bytes) -> bytes:
+        if self._skips_codes and b"\x1b" in data:
+            data = _TERMINAL_CODE.sub(b"", data)
         if not self._ignore_case:
             return data
         if self._is_ascii:

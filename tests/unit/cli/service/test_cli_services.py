@@ -454,11 +454,13 @@ def test_log_flags_reach_the_request(manager, cluster, swarmctl) -> None:
         (("-n", "x", "web"), 'tail value must be a positive integer or "all"'),
         (
             ("--since", "foo", "web"),
-            'invalid value for "since": failed to parse value as time or duration: "foo"',
+            'invalid value for "since": failed to parse value as time or duration: "foo". '
+            "Write a time such as 42m, 2d, 14:05 or 2027-01-05T14:05.",
         ),
         (
             ("--since", "99999999999", "web"),
-            'invalid value for "since": failed to parse value as time or duration: "99999999999"',
+            'invalid value for "since": failed to parse value as time or duration: "99999999999". '
+            "Write a time such as 42m, 2d, 14:05 or 2027-01-05T14:05.",
         ),
         (("nosuch",), "no such task or service: nosuch"),
     ],

@@ -26,6 +26,11 @@ def test_moments(text, at_ns):
     assert parse_time("since", text, NOW_NS) == at_ns
 
 
+def test_days_and_times_of_day_are_understood():
+    assert parse_time("since", "2d", NOW_NS) == parse_time("since", "48h", NOW_NS)
+    assert 0 <= NOW_NS - parse_time("since", "14:05", NOW_NS) < 25 * 3600 * 10**9
+
+
 def test_invalid_time_is_rejected():
     with pytest.raises(ValueError, match='invalid value for "since"'):
         parse_time("since", "yesterday", NOW_NS)

@@ -307,3 +307,12 @@ def test_period_is_found_after_the_clock_has_stepped_back(tmp_path, grep):
     log.close()
     lines, missing_ns = read_all(tmp_path, LogQuery(until_ns=200 * 10**9, grep=grep))
     assert (numbers(lines), missing_ns) == ([*range(100, 201)], 0)
+
+
+@pytest.mark.parametrize(
+    ("text", "found"), [("red ERROR green", [2]), ("31m", [3]), ("\x1b[31mred", [2]), ("R", [1, 2])]
+)
+def test_search_finds_what_a_terminal_shows(tmp_path, text, found):
+    coloured = b"\x1b[31mred ERR\x1b[0mOR \x1b[1;32mgreen"
+    (tmp_path / "0").write_bytes(b"1 o F \x1b[0mR\n2 o F %b\n3 o F took 31ms\n" % coloured)
+    assert [line.timestamp_ns for line in read_all(tmp_path, LogQuery(grep=text))[0]] == found

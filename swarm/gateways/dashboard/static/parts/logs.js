@@ -3,7 +3,7 @@
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { count } from "../format.js";
 import { html, useStream } from "../hooks.js";
-import { cluster, nameOfTask, now } from "../store.js";
+import { cluster, isDown, nameOfTask, now } from "../store.js";
 import { interpretCodes } from "./ansi.js";
 import { Filter, Message, Notices } from "./basics.js";
 import { LogLine } from "./log-line.js";
@@ -51,7 +51,8 @@ export function Logs({ services, task, onShowAll }) {
   const references = task ? [task.id] : services.map((service) => service.id);
   const { log, error } = useLog(
     isTooLong ? null : { references, options },
-    services.map((service) => service.revision).join(),
+    // A node that returns brings lines that were missing.
+    [...services.map((service) => service.revision), ...[...cluster.nodes.keys()].filter(isDown)].join(),
     () => setFollows(false),
   );
   useEffect(() => setFollows(true), [search, period, task?.id]);
@@ -64,7 +65,9 @@ export function Logs({ services, task, onShowAll }) {
 
   const failure = isTooLong ? `Search for a text of at most ${count(SEARCH_BYTES_MAX, "byte")}.` : error;
   const remedy =
-    period || search ? "Narrow the search, or use `swarmctl service logs`." : "Search, or choose a period.";
+    period || search
+      ? `Narrow the search, or use \`swarmctl ${services.length > 1 ? "stack" : "service"} logs\`.`
+      : "Search, or choose a period.";
   const cut =
     isCut && `Only the newest ${count(lines.length, search ? "matching line" : "line")} are shown. ${remedy}`;
   const waiting = search ? "Searching…" : "Loading…";
