@@ -22,6 +22,11 @@ BAD_MOUNT = (
     'invalid argument "foo" for "--mount" flag: invalid field \'foo\' must be a key=value pair'
 )
 
+BAD_TIME = (
+    'invalid value for "since": failed to parse value as time or duration: "{}". '
+    "Write a time such as 42m, 2d, 14:05 or 2027-01-05T14:05."
+)
+
 
 def spec(name: str = "web", replicas: int = 3) -> api.ServiceSpec:
     made = api.ServiceSpec(annotations=api.Annotations(name=name))
@@ -454,13 +459,11 @@ def test_log_flags_reach_the_request(manager, cluster, swarmctl) -> None:
         (("-n", "x", "web"), 'tail value must be a positive integer or "all"'),
         (
             ("--since", "foo", "web"),
-            'invalid value for "since": failed to parse value as time or duration: "foo". '
-            "Write a time such as 42m, 2d, 14:05 or 2027-01-05T14:05.",
+            BAD_TIME.format("foo"),
         ),
         (
             ("--since", "99999999999", "web"),
-            'invalid value for "since": failed to parse value as time or duration: "99999999999". '
-            "Write a time such as 42m, 2d, 14:05 or 2027-01-05T14:05.",
+            BAD_TIME.format("99999999999"),
         ),
         (("nosuch",), "no such task or service: nosuch"),
     ],
