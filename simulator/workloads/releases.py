@@ -19,7 +19,9 @@ from simulator.world.cluster import Cluster
 from simulator.world.containers import BROKEN_IMAGE, JOB_IMAGE
 from simulator.world.sites import BROKEN_SITE
 from swarm import api
-from swarm.manager.core.controlapi.stacks import releases, stack, stack_rollback
+from swarm.manager.core.controlapi import resolve
+from swarm.manager.core.controlapi.stacks import releases, service_releases, stack, stack_rollback
+from swarm.manager.core.controlapi.stacks.release_result import specs_of
 from swarm.manager.core.store import Ids, View
 from swarm.model.time.durations import NS_PER_SECOND
 
@@ -27,12 +29,16 @@ _WEB, _WORKER = f"{STACK}_web", f"{STACK}_worker"
 
 
 class ReleaseUser(StackUser):
-    """Deploys good releases, bad ones and earlier ones, rolls back, and ends with a good one."""
+    """Deploys good releases, bad ones and earlier ones, rolls back, and ends with a good one.
+
+    Some releases come from an update or a rollback of one service.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster, STACK)
         self._is_job = self._rng.random() < 0.5
         self._site_rng = cluster.streams.of("sites")
+        self._service_rng = cluster.streams.of("service releases")
         self._has_site = cluster.scenario.has_networks
         self._releases: list[list[api.ServiceSpec]] = []
 
@@ -45,6 +51,9 @@ class ReleaseUser(StackUser):
                 yield from self._survive_bad_release()
             else:
                 yield from self._act_randomly()
+            while self._cluster.loop.now < until and self._service_rng.random() < 0.4:
+                yield from self._change_service()
+                yield self._service_rng.expovariate(0.7)
         while self._caller.has_open_write:
             yield 0.2
         services = self._draw_release(failure_rate=0.0)
@@ -143,6 +152,30 @@ class ReleaseUser(StackUser):
 
         return self._write(must_succeed(build, exists), "removes")
 
+    def _change_service(self) -> control.Steps:
+        """Do what `service update` or `service rollback` does."""
+        rng = self._service_rng
+        name, wants_rollback = rng.choice((_WEB, _WEB, _WORKER)), rng.random() < 0.4
+        images = rng.sample(("image:0", "image:1", BROKEN_IMAGE), 2)
+
+        def build(view: View, _ids: Ids, now_ns: int) -> api.Transaction:
+            row = resolve.service(view, name)
+            request = api.UpdateServiceRequest(
+                service_id=row.id, spec=view.current_spec(row.id), makes_release=True
+            )
+            request.rollback = wants_rollback and _can_roll_back(view, row)
+            # An unchanged spec would ask to scale a held service.
+            container = request.spec.task.container
+            container.image = next(image for image in images if image != container.image)
+            transaction, number = service_releases.update(view, request, now_ns, STACK)
+            _check_released(view, transaction, number)
+            return transaction
+
+        def is_valid(view: View) -> bool:
+            return not wants_rollback and view.service_by_name(name) is not None
+
+        return self._write(must_succeed(build, is_valid), "changes", name)
+
     def _roll_back(self, to: int = 0) -> control.Steps:
         request = api.RollbackStackRequest(name=STACK, to=to)
 
@@ -158,6 +191,30 @@ class ReleaseUser(StackUser):
             return bool(kept and list_targets({one.number: one for one in kept})[-1])
 
         return (yield from self._write(must_succeed(build, has_target), "rolls back"))
+
+
+def _can_roll_back(view: View, service: api.Service) -> bool:
+    """Return True if the previous version needs no other migration than one that has succeeded.
+
+    A service's rollback is an emergency exit, and never begins a wait for the migration.
+    """
+    kept = view.releases_of(STACK)
+    good = (one for one in kept if one.result.state == api.RELEASE_STATE_SUCCEEDED)
+    known = [spec for one in good if (spec := specs_of(view, one).get(service.name))]
+    versions = set(map(release_of, (view.current_spec(service.id), *known)))
+    previous = view.spec(service.id, service.previous_revision)
+    return previous is not None and release_of(previous) in versions
+
+
+def _check_released(view: View, transaction: api.Transaction, number: int) -> None:
+    """Raise Violation unless a new image makes a release, and the user is told its number."""
+    created = [change.create for change in transaction.changes]
+    if number != max(one.release.number for one in created):
+        raise Violation(HAS_EFFECT, f"the transaction doesn't make release {number}")
+    for row in (one.service_revision for one in created if one.HasField("service_revision")):
+        old = view.current_spec(row.service_id)
+        if not number and old.task.container.image != row.spec.task.container.image:
+            raise Violation(HAS_EFFECT, f"a new image of {old.annotations.name} is no release")
 
 
 def _check_running(view: View, release: api.Release) -> None:
