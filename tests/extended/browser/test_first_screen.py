@@ -60,6 +60,24 @@ def test_dead_node_and_quorum_are_each_told_once(blog, show):
         expect(page.get_by_text("Bring the node back.")).to_be_in_viewport(ratio=1)
 
 
+@pytest.mark.parametrize("is_drill_old", [False, True])
+def test_services_that_need_the_quorum_would_stay_down(blog, show, is_drill_old):
+    for name in ("blog_wordpress", "blog_database"):
+        blog.remove_service(blog.store.service_by_name(name).id)
+    blog.kill("n2")
+    for name in ("api", "web"):
+        blog.create_service(name, blog.spec(1))
+        blog.pass_time(10)
+    assert {blog.node_of("api"), blog.node_of("web")} == {"n1", "n3"}
+    made_up = blog.freeze()
+    if is_drill_old:
+        made_up._problems.drill.ClearField("losses")
+    with show(made_up) as page:
+        for name in ("api", "web"):
+            line = f"Without {blog.node_of(name)}, {name} would stay down."
+            expect(page.get_by_text(line)).to_be_visible()
+
+
 def test_dead_node_needs_attention_before_it_is_listed(blog, show):
     blog.kill("n3")
     made_up = blog.freeze()

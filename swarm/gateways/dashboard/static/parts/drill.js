@@ -8,10 +8,12 @@ import {
   cluster,
   isAboutQuorum,
   isAdmin,
+  isDesired,
   isDown,
   isFailing,
   isRunning,
   nameOfNode,
+  specOfService,
   tasksOfNode,
   tasksOfService,
 } from "../store.js";
@@ -40,7 +42,7 @@ export function ClusterDrill() {
   // Without a leader, the drill describes a cluster that no longer exists.
   if (!cluster.problems || healthOfManagers().level === "bad") return null;
   const quorum = cluster.problems.find(isAboutQuorum);
-  const losses = (cluster.drill?.losses ?? [])
+  const losses = listLosses(Boolean(quorum))
     .map((loss) => judgeLoss(loss, Boolean(quorum)))
     .filter((loss) => loss.findings.length && !isDown(loss.nodeId))
     .sort((a, b) => a.findings[0].rank - b.findings[0].rank || compareText(a.name, b.name));
@@ -58,6 +60,16 @@ export function ClusterDrill() {
       </div>
     </section>
   `;
+}
+
+/** Return the drill's losses. It may be older than the risk to the quorum, and then lacks managers. */
+function listLosses(isQuorumAtRisk) {
+  const losses = cluster.drill?.losses ?? [];
+  if (!isQuorumAtRisk || !cluster.drill?.lossesPlanned) return losses;
+  const unlisted = [...cluster.nodes.values()].filter(
+    (node) => node.role === "manager" && !losses.some((loss) => loss.nodeId === node.id),
+  );
+  return [...losses, ...unlisted.map((node) => ({ nodeId: node.id, findings: [] }))];
 }
 
 /** @returns {import("../health.js").Health} */
@@ -139,7 +151,7 @@ function judgeLoss({ nodeId, findings }, isQuorumShown = false) {
     return needsRestore ? OUTCOMES.restore : failsOver ? OUTCOMES.failover : OUTCOMES.gap;
   };
   const order = Object.values(OUTCOMES);
-  const judged = findings
+  const judged = [...findings, ...(losesQuorum ? listUnreplaced(nodeId, findings) : [])]
     .filter((one) => (one.serviceId ? cluster.services.has(one.serviceId) : !isQuorumShown))
     .map((one) => {
       const outcome = outcomeOf(one);
@@ -147,6 +159,34 @@ function judgeLoss({ nodeId, findings }, isQuorumShown = false) {
       return { ...one, service: cluster.services.get(one.serviceId), outcome, rank };
     });
   return { nodeId, name: nameOfNode(nodeId), findings: judged.sort((a, b) => a.rank - b.rank) };
+}
+
+/**
+ * Return a finding for each service that only a quorum would move off the node. The drill has one
+ * finding for all of them.
+ * @param {Finding[]} findings
+ * @returns {Finding[]}
+ */
+function listUnreplaced(nodeId, findings) {
+  const serviceIds = new Set(
+    tasksOfNode(nodeId)
+      .filter(isDesired)
+      .map((task) => task.serviceId),
+  );
+  return [...serviceIds]
+    .flatMap((id) => cluster.services.get(id) ?? [])
+    .filter((service) => specOfService(service).mode === "replicated")
+    .filter((service) => !findings.some((one) => one.serviceId === service.id))
+    .sort((a, b) => compareText(a.name, b.name))
+    .map((service) => ({
+      serviceId: service.id,
+      text: "its tasks aren't replaced, because the managers lose their majority.",
+      staysDown: true,
+      needsRestore: false,
+      failsOver: false,
+      needsConfirmation: false,
+      isAccepted: false,
+    }));
 }
 
 /** Says what the loss of a node would do. Only the reasons and remedies are folded. */
