@@ -11,6 +11,7 @@ from itertools import cycle
 
 from swarm import api
 from swarm.client import Client, InvalidTokenError, RefusedError, SwarmError
+from swarm.client.endpoints import Endpoint
 from swarm.client.errors import UnavailableError
 from swarm.gateways.dashboard.access import GUEST
 from swarm.gateways.dashboard.rows import (
@@ -40,6 +41,7 @@ _RECONNECT_PAUSE_S = 0.1
 _REFUSED_PAUSE_S = 10.0
 # The page shows the leaders of the last five minutes. Even an unstable cluster rarely has more.
 _LEADER_CHANGES_KEPT = 200
+_NO_QUORUM = "The managers have no quorum, because too few of them answer."
 
 
 class Feed:
@@ -61,6 +63,8 @@ class Feed:
         # Each entry is a time in Unix milliseconds, and the node that has led since then.
         self._leaders: deque[tuple[int, str]] = deque(maxlen=_LEADER_CHANGES_KEPT)
         self._reported_at = time.monotonic()
+        # The manager whose report was the last one, if that report showed no quorum.
+        self._minority_endpoint: Endpoint | None = None
         self._mirror.put_row("cluster", "problem", "Connecting to the managers.")
 
     def connect(self, visitor: Visitor | None) -> Client:
@@ -98,14 +102,20 @@ class Feed:
         endpoints = cycle(self._client.endpoints)
         while True:
             self._endpoint = next(endpoints)
+            began_at = time.monotonic()
             error = await self._follow_manager()
             # A guest has no token, so the error would be about the dashboard's own.
             if isinstance(error, InvalidTokenError) and self._visitor != GUEST:
                 return error.reason
-            self._mirror.put_row("cluster", "problem", _describe_problem(error))
+            if self._endpoint == self._minority_endpoint and self._reported_at < began_at:
+                self._minority_endpoint = None
+            is_refused = isinstance(error, RefusedError | InvalidTokenError)
+            # While one manager still answers, the errors of the dead ones would hide the cause.
+            lacks_quorum = self._minority_endpoint is not None and not is_refused
+            problem = _NO_QUORUM if lacks_quorum else _describe_problem(error)
+            self._mirror.put_row("cluster", "problem", problem)
             if time.monotonic() - self._reported_at >= _SILENCE_S:
                 self._mirror.doubt_nodes(frozenset())
-            is_refused = isinstance(error, RefusedError | InvalidTokenError)
             await asyncio.sleep(_REFUSED_PAUSE_S if is_refused else _RECONNECT_PAUSE_S)
 
     async def _follow_manager(self) -> BaseException:
@@ -168,6 +178,7 @@ class Feed:
         voters = [health.reachable for health in report.managers if health.voter]
         # Without a quorum, the store keeps calling a dead node ready.
         has_quorum = 2 * sum(voters) > len(voters)
+        self._minority_endpoint = self._endpoint if voters and not has_quorum else None
         self._mirror.doubt_nodes(None if has_quorum else frozenset(reachable))
         if not self._leaders or self._leaders[-1][1] != leader:
             self._leaders.append((now_ms, leader))

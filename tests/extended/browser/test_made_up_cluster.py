@@ -230,6 +230,35 @@ def test_dead_managers_are_unknown_without_a_quorum(open_dashboard, tmp_path):
             expect(page.get_by_role("row", name=name)).to_be_visible()
         page.goto("/nodes/node-1")
         expect(page.get_by_role("main")).to_contain_text("This manager doesn't answer.")
+        unknown = re.compile(r"The state of \d+ of 20 tasks is unknown")
+        page.goto("/")
+        expect(page.locator(".applications .badge")).to_have_text("Unknown")
+        expect(page.locator(".applications")).to_contain_text(unknown)
+        page.goto("/services")
+        expect(page.get_by_role("row", name="app-0")).to_contain_text("?/20")
+        expect(page.get_by_role("row", name="app-0")).to_contain_text(unknown)
+
+
+def test_call_that_waits_or_fails_says_why(open_dashboard, tmp_path):
+    made_up = MadeUpCluster(nodes=2, tasks=20, changes_per_s=0)
+    with ExitStack() as manager:
+        env = manager.enter_context(made_up.serve(tmp_path / "s"))
+        with open_dashboard(env) as page:
+            main = page.get_by_role("main")
+            # The made-up manager has no method for a service's history.
+            page.goto("/services/app-0")
+            expect(main).to_contain_text(re.compile("History.*swarmd doesn't support"))
+            page.goto("/services/app-0/logs")
+            expect(main).to_contain_text("There are no lines yet.")
+            manager.close()
+            reason = re.compile("(no answer yet. |Follow|Audit log.*)Cannot connect to swarmd")
+            page.get_by_label("Search the logs").fill("needle")
+            expect(main).to_contain_text(reason)
+            expect(main).not_to_contain_text("Searching…")
+            page.get_by_role("link", name="Audit").click()
+            expect(main.get_by_role("heading", name="Audit log")).to_be_visible()
+            expect(main).to_contain_text(reason)
+            expect(main).not_to_contain_text("Loading…")
 
 
 def test_stuck_drain_says_why_and_offers_a_way_out(open_dashboard, tmp_path):

@@ -1,7 +1,7 @@
 // An application is a stack, or a service outside any stack. This says whether it is up, and where.
 
 import { compareText, count, listWords } from "./format.js";
-import { healthOfService, RANK } from "./health.js";
+import { describeUnknown, healthOfService, RANK } from "./health.js";
 import {
   cluster,
   hasAddress,
@@ -15,7 +15,7 @@ import {
 
 /**
  * @typedef {import("./store.js").Service} Service
- * @typedef {import("./health.js").Health & {word: string}} Status
+ * @typedef {import("./health.js").Health & {word: string, isUnknown?: boolean}} Status
  * @typedef {{id: string, name: string, isStack: boolean, services: Service[], status: Status}} Application
  * @typedef {{text: string, url: string, domain: string, service: Service}} Address `url` may be "".
  */
@@ -81,6 +81,9 @@ export function statusOf(/** @type {Service[]} */ services) {
     const word = servers.every(isMute) ? "Down" : "Partly down";
     return { level: deaf.some(isBad) ? "bad" : "busy", word, text };
   }
+  const unknown = services.reduce((sum, one) => sum + healthOfService(one).unknown, 0);
+  if (unknown)
+    return { level: "busy", word: "Unknown", text: describeUnknown(unknown, running), isUnknown: true };
   if (down.length) return { level: "busy", word: "Starting", text };
   const isScheduled = services.some((one) => one.job?.nextAt);
   const isFine = lasting.length || servers.length ? answers : isScheduled;
@@ -90,12 +93,13 @@ export function statusOf(/** @type {Service[]} */ services) {
 }
 
 function describeState(/** @type {Service} */ service, isDown) {
-  const { level, running, desired, shouldRun, failure, closedPort } = healthOfService(service);
+  const { level, running, unknown, desired, shouldRun, failure, closedPort } = healthOfService(service);
   if (service.isHeld) return "waits for other services";
   if (isDown) return level === "bad" ? "isn't working" : "is starting";
   if (service.updateState.endsWith("paused")) return "has a paused update";
   if (closedPort) return "doesn't listen on a published port";
   if (failure || service.scheduleProblem) return "has failed";
+  if (unknown) return "is in an unknown state";
   if (service.canary) return "has a canary";
   if (service.updateState === "updating") return "is being updated";
   if (service.updateState.startsWith("rollback") && !service.previousRevision) return "was rolled back";

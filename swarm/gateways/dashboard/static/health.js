@@ -24,7 +24,7 @@ import {
  * @typedef {"bad" | "busy" | "good" | "ended"} Level
  * @typedef {{level: Level, text: string}} Health
  * @typedef {{key: string, current: Task, tasks: Task[]}} Slot Newest task first.
- * @typedef {Health & {running: number, desired: number, shouldRun: boolean, serves: boolean, slots: Slot[], failure?: Task,
+ * @typedef {Health & {running: number, unknown: number, desired: number, shouldRun: boolean, serves: boolean, slots: Slot[], failure?: Task,
  *   isSiteDown: boolean, closedPort?: import("./store.js").Problem, remark?: string}} ServiceHealth
  */
 
@@ -80,6 +80,8 @@ function examineService(service) {
   const isWanted = desired > 0 || isStranded || (spec.mode === "global" && (isServer || Boolean(worst)));
   const counts = {
     running: wanted.filter(isRunning).length,
+    // These are among the running tasks, but their nodes may have died.
+    unknown: wanted.filter((task) => isRunning(task) && cluster.nodes.get(task.nodeId)?.isUnconfirmed).length,
     desired,
     shouldRun: isWanted && !hasEnded && !spec.mode.endsWith("job"),
     serves: wanted.some((task) => isRunning(task) && !task.isUnhealthy),
@@ -98,10 +100,18 @@ function examineService(service) {
     };
   }
   if (worst) return { ...counts, level: "bad", text: worst.text };
+  if (counts.unknown)
+    return { ...counts, level: "busy", text: describeUnknown(counts.unknown, counts.running) };
   const [level, text] = describeProgress(service, counts, wanted);
   if (problems.length && level !== "busy")
     return { ...counts, level: "busy", text, remark: problems[0].text };
   return { ...counts, level, text };
+}
+
+/** Say how many of the tasks that ran at the last report may have died since. */
+export function describeUnknown(unknown, running) {
+  const tasks = unknown < running ? `${unknown} of ${running} tasks` : count(unknown, "task");
+  return `The state of ${tasks} is unknown until most managers answer again.`;
 }
 
 /** @param {Service} service @returns {Slot[]} */

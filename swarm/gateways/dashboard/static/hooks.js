@@ -39,6 +39,7 @@ export function useCluster() {
 /**
  * Keep a call open, and return its error or "". The call starts again if `request` changes, or if it
  * fails for another reason than missing rights. A null request makes no call.
+ * An error lasts until the next result. A call that waits during an outage has the outage as its error.
  * `onStart` must discard the results of the previous call.
  * @param {string} method
  * @param {object | null} request
@@ -47,25 +48,34 @@ export function useCluster() {
  * @param {unknown} version The call also starts again if this value changes.
  */
 export function useStream(method, request, onItem, onStart = () => {}, version = null) {
-  const [error, setError] = useState("");
+  const key = JSON.stringify([method, request]);
+  const [failure, setFailure] = useState({ key, text: "" });
+  const [answeredKey, setAnsweredKey] = useState("");
   const latest = useRef({ onItem, onStart });
   latest.current = { onItem, onStart };
   useEffect(() => {
     if (!request || !cluster.isConnected) return;
     let call, timer;
+    const recordAnswer = () => {
+      setAnsweredKey(key);
+      setFailure((old) => (old.text ? { key, text: "" } : old));
+    };
     const start = () => {
       latest.current.onStart();
-      setError("");
-      call = open(method, request, (item) => latest.current.onItem(item));
-      call.ended.catch((failure) => {
-        setError(failure.message);
-        if (!failure.isRefused) timer = setTimeout(start, RETRY_MS);
+      setAnsweredKey("");
+      call = open(method, request, (item) => (recordAnswer(), latest.current.onItem(item)));
+      call.ended.then(recordAnswer, (error) => {
+        setFailure({ key, text: error.message });
+        if (!error.isRefused) timer = setTimeout(start, RETRY_MS);
       });
     };
     start();
     return () => (call.cancel(), clearTimeout(timer));
-  }, [method, JSON.stringify(request), cluster.isConnected, JSON.stringify(cluster.user), version]);
-  return error;
+  }, [key, cluster.isConnected, JSON.stringify(cluster.user), version]);
+  if (failure.key === key && failure.text) return failure.text;
+  return request && answeredKey !== key && cluster.problem
+    ? `There is no answer yet. ${cluster.problem}`
+    : "";
 }
 
 /**
@@ -76,11 +86,14 @@ export function useStream(method, request, onItem, onStart = () => {}, version =
  * @param {unknown} version
  * @returns {any}
  */
-export function useAnswer(method, request, version = null) {
+export const useAnswer = (method, request, version = null) => useAnswerOrError(method, request, version)[0];
+
+/** Return the result of `useAnswer`, and the error of `useStream`. @returns {[any, string]} */
+export function useAnswerOrError(method, request, version) {
   const key = JSON.stringify(request);
   const [answer, setAnswer] = useState({ key, result: undefined });
-  useStream(method, request, (result) => setAnswer({ key, result }), undefined, version);
-  return answer.key === key ? answer.result : undefined;
+  const error = useStream(method, request, (result) => setAnswer({ key, result }), undefined, version);
+  return [answer.key === key ? answer.result : undefined, error];
 }
 
 /**

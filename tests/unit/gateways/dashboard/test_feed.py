@@ -4,7 +4,7 @@ import json
 from contextlib import aclosing
 
 from swarm import api
-from swarm.client import Client
+from swarm.client import Client, InvalidTokenError, SwarmError
 from swarm.client.endpoints import parse_endpoints
 from swarm.gateways.dashboard.feed import BACKLOG_BYTES_MAX, Feed
 from swarm.gateways.dashboard.rows import Mirror
@@ -76,3 +76,24 @@ def test_nodes_are_unknown_while_most_managers_are_silent():
 
     assert list_states("m1") == ["ready", "unknown", "unknown", "unknown", "down"]
     assert list_states("m1", "m2") == ["ready", "ready", "ready", "ready", "down"]
+
+
+async def test_lost_quorum_is_named_while_one_manager_answers(monkeypatch):
+    feed = Feed(Client(parse_endpoints(["unix:///m1", "unix:///m2", "unix:///m3"])))
+    managers = [api.ManagerHealth(node_id=key, voter=True, reachable=key == "1") for key in "123"]
+    # The first manager answers in the first round, and is dead in the second.
+    answers, problems = [True, False, False, False, False], []
+
+    async def follow_manager():
+        problems.append(feed._mirror.tables["cluster"]["problem"])
+        if not answers:
+            return InvalidTokenError("The test is over.")
+        if answers.pop(0):
+            feed._record_report(api.WatchManagersResponse(managers=managers))
+            return SwarmError("The managers have no leader.")
+        return SwarmError("Cannot connect.")
+
+    monkeypatch.setattr(feed, "_follow_manager", follow_manager)
+    await feed._follow_managers()
+    no_quorum = "The managers have no quorum, because too few of them answer."
+    assert problems[1:] == [no_quorum] * 3 + ["Cannot connect."] * 2

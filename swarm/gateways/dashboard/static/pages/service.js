@@ -52,7 +52,10 @@ export function ServicePage({ name }) {
     <${Facts} pairs=${[
       ["Image", spec.image],
       ["Mode", spec.mode],
-      ["Tasks", `${health.running} of ${health.desired}`],
+      [
+        "Tasks",
+        `${health.running - health.unknown} of ${health.desired}${health.unknown ? `, and ${health.unknown} unknown` : ""}`,
+      ],
       [
         "Addresses",
         addresses.length > 0 && html`<${AddressLinks} addresses=${addresses} most=${Infinity} />`,

@@ -22,7 +22,7 @@ export const SERVICE_COLUMNS = [
     width: "8%",
     value: (row) => row.health.running,
     cell: ({ health, service }) =>
-      html`<${Badge} level=${health.level}>${health.shouldRun || health.running ? `${health.running}/${health.desired}` : service.job ? "job" : "none"}<//>`,
+      html`<${Badge} level=${health.level}>${health.shouldRun || health.running ? `${health.unknown ? "?" : health.running}/${health.desired}` : service.job ? "job" : "none"}<//>`,
   },
   {
     title: "State",

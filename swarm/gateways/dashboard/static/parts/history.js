@@ -3,9 +3,9 @@
 import { useRef, useState } from "preact/hooks";
 import { ago, count, listWords, sentence } from "../format.js";
 import { healthOfService } from "../health.js";
-import { html, POLL_MS, useAnswer } from "../hooks.js";
+import { html, POLL_MS, useAnswerOrError } from "../hooks.js";
 import { canChange, canChangeStack } from "../store.js";
-import { Badge, Differences, DigestsChoice, Loading, Message } from "./basics.js";
+import { Badge, Differences, DigestsChoice, Loading, Message, Notices } from "./basics.js";
 import { ChangeButton } from "./plan.js";
 
 // A rollback seldom goes further back.
@@ -15,8 +15,8 @@ const LEVEL_BY_RESULT = { succeeded: "good", failed: "bad", "in progress": "busy
 
 /** @param {{service: import("../store.js").Service}} props */
 export function Revisions({ service }) {
-  const revisions = useAnswer("History", { reference: service.id }, service.revision)?.revisions;
-  const entries = revisions?.map(({ revision, createdAt, author, differences }) => ({
+  const [answer, error] = useAnswerOrError("History", { reference: service.id }, service.revision);
+  const entries = answer?.revisions?.map(({ revision, createdAt, author, differences }) => ({
     title: `Revision ${revision}`,
     origin: `${revision === 1 ? "created" : "changed"} ${ago(createdAt)} by ${author}`,
     role: revision === service.revision && "current",
@@ -28,7 +28,7 @@ export function Revisions({ service }) {
       html`<${ChangeButton} class="small" title="Go back to revision ${revision} of ${service.name}"
         change=${{ kind: "rollback", id: service.id, revision }}>Go back to this one<//>`,
   }));
-  return html`<${History} title="History" entries=${entries} />`;
+  return html`<${History} title="History" entries=${entries} error=${error} />`;
 }
 
 /** @param {{stack: string, services: import("../store.js").Service[]}} props */
@@ -40,7 +40,8 @@ export function Releases({ stack, services }) {
   // A trial ends without such a change, so a release in progress is also read regularly.
   const isOpen = useRef(false);
   const round = isOpen.current ? Math.floor(Date.now() / POLL_MS) : 0;
-  const releases = useAnswer("Releases", { stack }, `${state} ${round}`)?.releases;
+  const [answer, error] = useAnswerOrError("Releases", { stack }, `${state} ${round}`);
+  const releases = answer?.releases;
   isOpen.current = releases?.[0]?.result === "in progress";
   const entries = releases?.map((release, index) => {
     const { number, createdAt, author, result, reason, commit, role, isServing, changes } = release;
@@ -60,7 +61,7 @@ export function Releases({ stack, services }) {
     };
   });
   return html`
-    <${History} title="Releases" entries=${entries} />
+    <${History} title="Releases" entries=${entries} error=${error} />
     ${releases?.length === 0 && html`<p class="quiet">This stack has no releases, because Docker's own client doesn't record them.</p>`}
   `;
 }
@@ -87,10 +88,11 @@ function summarizeChanges(changes) {
 }
 
 /** `entries` is undefined while they are loading. */
-function History({ title, entries }) {
+function History({ title, entries, error }) {
   const [showsAll, setShowsAll] = useState(false);
   const [showsDigests, setShowsDigests] = useState(false);
-  if (!entries) return html`<h2>${title}</h2><${Loading} />`;
+  if (!entries)
+    return html`<h2>${title}</h2>${error ? html`<${Notices} texts=${[error]} />` : html`<${Loading} />`}`;
   const older = entries.length - ENTRIES_SHOWN;
   return html`
     <div class="heading"><h2>${title}</h2><${DigestsChoice} checked=${showsDigests} onChange=${setShowsDigests} /></div>

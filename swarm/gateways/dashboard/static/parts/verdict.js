@@ -15,7 +15,7 @@ export function Verdict({ stack, status, version }) {
   // The managers are asked again as soon as the page sees a change.
   const seen = [status, version, cluster.problems?.map((problem) => problem.id)];
   const { answer, failure } = usePolled("Verdict", isOwnStack(stack) ? { stack, seen } : null, PERIOD_MS);
-  if (!answer || failure || cluster.problem)
+  if (!answer || failure || cluster.problem || status.isUnknown)
     return html`<${Summary} health=${{ level: status.level, text: `${status.word}. ${status.text}` }} />`;
   const [first, ...others] = answer.lines;
   return html`
