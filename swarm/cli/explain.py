@@ -117,9 +117,9 @@ def node(session: Session, reference: str) -> None:
     if answer.waiting:
         lines += ["", "can't run here"]
         for group in answer.waiting:
-            waits = "waits" if group.tasks == 1 else "wait"
+            tasks = "1 task" if group.tasks == 1 else f"{group.tasks} tasks"
             reason = group.refusals[0].reason
-            lines.append(f"  {group.tasks} of {group.service_name} {waits}: {reason}")
+            lines.append(f"  {tasks} of {group.service_name}, because this node {reason}")
     click.echo("\n".join(lines))
 
 

@@ -29,7 +29,9 @@ def test_service(manager, cluster, swarmctl) -> None:
                 service_name="web",
                 tasks=1,
                 slots=[3],
-                refusals=[api.NodeRefusal(hostname="beta", reason="needs 2 CPUs, 0.5 free")],
+                refusals=[
+                    api.NodeRefusal(hostname="beta", reason="has no room for 2 CPUs (0.5 free)")
+                ],
                 advice="update with --update-order stop-first",
             )
         ],
@@ -52,7 +54,7 @@ def test_service(manager, cluster, swarmctl) -> None:
         "service web: 1 of 3 tasks run\n"
         "\n"
         "web.3 fits on no node\n"
-        "    beta: needs 2 CPUs, 0.5 free\n"
+        "    beta: has no room for 2 CPUs (0.5 free)\n"
         "    update with --update-order stop-first\n"
         "It starts as soon as one of these nodes can run it.\n"
         "\n"
@@ -117,7 +119,7 @@ def test_node(manager, cluster, swarmctl) -> None:
         "  agent  reserves nothing\n"
         "\n"
         "can't run here\n"
-        "  2 of db wait: is paused\n"
+        "  2 tasks of db, because this node is paused\n"
     )
     assert manager.requests[-1].node == "m1"
     cluster.explanation.node.node.status.state = api.NODE_STATE_DOWN

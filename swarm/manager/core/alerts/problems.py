@@ -156,8 +156,12 @@ def problems_of_data(view: View, owner_name: str, now_ns: int) -> list[api.Probl
         problem.is_muted = is_muted
         if kind_of(problem.id) == FAILED_OVER and problem.stack == owner_name:
             problem.subject, problem.name = "stack", owner_name
-        problem.id = f"{kind_of(problem.id)}:data of {owner_name}"  # It outlasts the service.
+        problem.id = _data_problem_id(kind_of(problem.id), owner_name)
     return found
+
+
+def _data_problem_id(kind: str, owner_name: str) -> str:
+    return f"{kind}:data of {owner_name}"  # It outlasts the service.
 
 
 def problem_without_leader(hostname: str, since_ns: int) -> api.Problem:
@@ -615,6 +619,12 @@ def _describe_unplaced(
         TASKS, text, SERVICE_ALERT_DELAY_NS, summary=summary
     )
     problem.cause_id = problem.incident_id = cause_id
+    if not cause_id and Reason.NOT_AVAILABLE in service.pending.filters:
+        # After a drain, the dead node's problem no longer names the service. The standby's does.
+        for row in rows.of_service(view, service):
+            if standbys.needs_confirmation(view, row):
+                problem.cause_id = _data_problem_id(STANDBY, row.owner.name)
+                problem.incident_id = _blame_node(view, [row.node_id])
     return problem
 
 

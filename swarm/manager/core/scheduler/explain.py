@@ -301,10 +301,9 @@ def format_reservations(demand: Demand) -> str:
 
 
 def _why_unavailable(node: api.Node) -> str:
-    if node.spec.availability == api.NODE_AVAILABILITY_DRAIN:
-        return "is drained"
-    if node.spec.availability == api.NODE_AVAILABILITY_PAUSE:
-        return "is paused"
+    if node.spec.availability in (api.NODE_AVAILABILITY_DRAIN, api.NODE_AVAILABILITY_PAUSE):
+        closed = "drained" if _is_drained(node) else "paused"
+        return f"is down and {closed}" if is_down(node) else f"is {closed}"
     if was_shut_down(node):
         return "was shut down"
     assert node.status.state != api.NODE_STATE_READY, "an active node that is ready is available"
@@ -315,15 +314,15 @@ def _explain_resources(info: NodeInfo, demand: Demand) -> str:
     parts: list[str] = []
     if demand.nano_cpus > max(0, info.free_nano_cpus):
         free = format_cpus(max(0, info.free_nano_cpus))
-        parts.append(f"needs {_cpu_count(demand.nano_cpus)}, {free} free")
+        parts.append(f"{_cpu_count(demand.nano_cpus)} ({free} free)")
     if demand.memory_bytes > max(0, info.free_memory_bytes):
         free = bytes_size(max(0, info.free_memory_bytes))
-        parts.append(f"needs {bytes_size(demand.memory_bytes)} of memory, {free} free")
+        parts.append(f"{bytes_size(demand.memory_bytes)} of memory ({free} free)")
     for kind, amount in demand.generic:
         free = info.free_generic.get(kind, 0)
         if amount > free:
-            parts.append(f"needs {amount} {kind}, {max(0, free)} free")
-    return "; ".join(parts)
+            parts.append(f"{amount} {kind} ({max(0, free)} free)")
+    return f"has no room for {' and '.join(parts)}"
 
 
 def _cpu_count(nano_cpus: int) -> str:

@@ -34,7 +34,7 @@ def web(cluster):
                 tasks=9,
                 slots=[4, 5, 6, 7, 8, 9],
                 refusals=[
-                    api.NodeRefusal(hostname="alpha", reason="needs 2 CPUs, 0.5 free"),
+                    api.NodeRefusal(hostname="alpha", reason="has no room for 2 CPUs (0.5 free)"),
                     api.NodeRefusal(hostname="beta", reason="is drained"),
                 ],
             )
@@ -58,7 +58,7 @@ def test_plan_is_printed_as_text(manager, web, swarmctl) -> None:
         "update service web\n  ~ Mode.Replicated.Replicas: 1 -> 4\n\ntasks\n  + web.2  "
         "starts on alpha\n  + agent  starts on beta\n  + 6999 more start (--format json "
         "lists them)\n  - web.1  stops on beta\n  ! web.4, web.5, web.6, web.7, web.8 and "
-        "4 more fit on no node\n        alpha: needs 2 CPUs, 0.5 free\n        beta: is "
+        "4 more fit on no node\n        alpha: has no room for 2 CPUs (0.5 free)\n        beta: is "
         "drained\n\nPlan: 7001 to start, 1 to stop, 9 without a node. Nothing was changed.\n"
         "To do exactly this, add --check-index 42\n"
     )

@@ -4,6 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.client.operations.history import find_differences
+from swarm.client.operations.plans import Difference
 from swarm.gateways.dashboard.differences import difference_row
 
 
@@ -41,3 +42,8 @@ def test_field_is_named_in_words(fields, name, value):
     new.MergeFrom(api.ServiceSpec(**fields))
     rows = map(difference_row, find_differences(old, new, shows_values=True))
     assert (name, value) in [(row["Name"], row["New"]) for row in rows]
+
+
+def test_pace_of_a_drain_is_named_in_words():
+    row = difference_row(Difference("Drain.MaxUnavailable", None, "1", ("Drain", "MaxUnavailable")))
+    assert row["Name"] == "Drain moves this many tasks of a service at a time"

@@ -1,7 +1,7 @@
 // One node: its state, resources and tasks, and the waiting tasks that it can't run.
 
 import { useState } from "preact/hooks";
-import { ago, bytes, compareText, cores, count, pairs } from "../format.js";
+import { ago, bytes, compareText, cores, count, pairs, sentence } from "../format.js";
 import { healthOfNode } from "../health.js";
 import { html, useAnswer, usePolled, useStream } from "../hooks.js";
 import { Facts, Message, MoreLinks, NotFound, ServiceLink, Summary, TaskState } from "../parts/basics.js";
@@ -153,7 +153,7 @@ function RefusedTasks({ node }) {
           ({ serviceId, serviceName, tasks, refusals }) => html`
           <li class="summary busy">
             ${cluster.services.has(serviceId) ? html`<${ServiceLink} service=${cluster.services.get(serviceId)} />` : serviceName}
-            ${" "}<span>${count(Number(tasks), "task")}: <${Message} text=${refusals[0]?.reason ?? ""} /></span>
+            ${" "}<span><${Message} text=${sentence(`${count(Number(tasks), "task")} can't run here, because this node ${refusals[0].reason}`)} /></span>
           </li>`,
         )}
       </ul>
@@ -177,11 +177,12 @@ function AvailabilityDialog({ node, availability, drain, onClose }) {
       ${
         isDrain &&
         isRolling &&
-        html`<label class="field">Tasks with data
-          <select value=${data} onChange=${(event) => setData(event.target.value)}>
-            ${Object.entries(DATA_CHOICES).map(([value, text]) => html`<option value=${value}>${text}</option>`)}
-          </select>
-        </label>`
+        html`<div class="field" role="radiogroup" aria-label="Tasks with data">Tasks with data
+          ${Object.entries(DATA_CHOICES).map(
+            ([value, text]) => html`
+            <label class="choice"><input type="radio" name="data" checked=${data === value} onChange=${() => setData(value)} /> ${text}</label>`,
+          )}
+        </div>`
       }
     <//>
   `;

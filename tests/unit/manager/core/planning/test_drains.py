@@ -3,9 +3,11 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.alerts.tracker import ProblemTracker
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
+from swarm.model.cluster.problems import drop_effects
 from swarm.model.messages import copy_with
 from swarm.model.services.tasks import is_desired_running
 from tests.support.cores.data_cluster import as_job, cluster_with_rows, shop
@@ -52,6 +54,18 @@ def test_data_of_a_dead_node_waits(has_standby, move_volumes):
     assert not any(words in said for words in ("are copied", "keeps running", "--move-volumes"))
     status = drain(cluster, move_volumes=move_volumes)
     assert (status.is_stuck, list(status.obstacles)) == (True, [said])
+
+
+def test_drained_dead_node_is_down_and_its_data_is_told_once():
+    cluster, tracker = with_standby(), ProblemTracker()
+    cluster.set_default("manual")
+    cluster.lose("a")
+    drain(cluster)
+    pending = cluster.store.service_by_name("g_db").pending
+    assert "is on a, which is down and drained." in pending.message
+    list(tracker.refresh(cluster.store, cluster.now_ns))
+    texts = [problem.text for problem in drop_effects(tracker.list_problems())]
+    assert sum("waits for a, and loses nothing" in text for text in texts) == 1, texts
 
 
 @pytest.mark.parametrize("availability", [DRAIN, PAUSE])

@@ -88,13 +88,13 @@ FILTERS = {
     "cpus": (
         lambda c: fill(c, "a", nano_cpus=int(3.5 * CPU)),
         lambda c: c.spec(1, resources=reserving(nano_cpus=2 * CPU)),
-        "needs 2 CPUs, 0.5 free",
+        "has no room for 2 CPUs (0.5 free)",
         free_cpu,
     ),
     "memory": (
         lambda c: fill(c, "a", memory_bytes=7 * GIB),
         lambda c: c.spec(1, resources=reserving(nano_cpus=5 * CPU, memory_bytes=2 * GIB)),
-        "needs 5 CPUs, 4 free; needs 2GiB of memory, 1GiB free",
+        "has no room for 5 CPUs (4 free) and 2GiB of memory (1GiB free)",
         None,
     ),
     "generic": (
@@ -102,7 +102,7 @@ FILTERS = {
         lambda c: c.spec(
             1, resources=reserving(generic=[api.GenericResource(kind="gpu", count=2)])
         ),
-        "needs 2 gpu, 0 free",
+        "has no room for 2 gpu (0 free)",
         lambda c: c.change_node(
             "a",
             lambda node: node.description.resources.generic.add(kind="gpu", count=2),

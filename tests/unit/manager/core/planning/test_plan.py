@@ -100,8 +100,8 @@ def test_plan_lists_a_rejection_reason_for_every_node(cluster) -> None:
     (waiting,) = answer.waiting
     assert (waiting.service_name, waiting.tasks, waiting.slots[:]) == ("web", 2, [3, 4])
     assert [(refusal.hostname, refusal.reason) for refusal in waiting.refusals] == [
-        ("a", "needs 2 CPUs, 0 free"),
-        ("b", "needs 2 CPUs, 0.5 free"),
+        ("a", "has no room for 2 CPUs (0 free)"),
+        ("b", "has no room for 2 CPUs (0.5 free)"),
         ("c", "is paused"),
     ]
 

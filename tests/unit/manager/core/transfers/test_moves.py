@@ -234,7 +234,7 @@ def test_destination_needs_room_for_all_services() -> None:
     cluster.change_node(
         "b", lambda node: setattr(node.description.resources, "nano_cpus", 3 * 10**9)
     )
-    with pytest.raises(InvalidRequest, match="b can't run g_web: it needs 2 CPUs, 1 free"):
+    with pytest.raises(InvalidRequest, match="b can't run g_web: it has no room for 2 CPUs"):
         cluster.plan("move")
 
 
