@@ -153,7 +153,7 @@ def test_drain_and_activate_move_tasks_after_a_plan(page, cluster):
     expect(summary_of(page)).to_have_text("This node is ready, and has 0 tasks.")
     page.get_by_role("main").get_by_role("link", name="Events").click()
     events = page.get_by_role("group", name="Events")
-    expect(events).to_contain_text("availability.new=drain")
+    expect(events).to_contain_text("Availability active → drain.")
     expect(events).not_to_contain_text("manager-1")
 
 

@@ -13,7 +13,7 @@ from swarm.manager.core.planning.explanation import explain
 from swarm.model.messages import copy_with
 from tests.support.cores.data_cluster import shop
 from tests.support.cores.programs_cluster import NEVER, ProgramsCluster, service
-from tests.support.dashboard.browser import press
+from tests.support.dashboard.browser import press, take_pictures
 from tests.support.dashboard.made_up_cluster import MadeUpCluster
 from tests.support.waiting import until
 
@@ -176,7 +176,7 @@ def test_lists_say_that_they_are_loading(open_dashboard, tmp_path):
         page.goto("/events")
         expect(main).to_contain_text(re.compile("Events.*Loading…"))
         events += [api.EventsResponse(events=[event]), api.EventsResponse(store_version=1)]
-        expect(main).to_contain_text("update updating → rollback started")
+        expect(main).to_contain_text("Update updating → rollback started.")
 
 
 def test_list_is_not_empty_before_all_rows_have_arrived(open_dashboard, tmp_path):
@@ -219,6 +219,7 @@ def test_logout_without_a_network_forgets_the_key(open_dashboard, tmp_path):
             expect(tab.get_by_role("status")).to_have_text("You aren't logged in.")
         page.reload()
         expect(page.get_by_role("status")).to_have_text("You aren't logged in.")
+        expect(page.get_by_role("main")).to_contain_text("run swarmctl ui again")
 
 
 def test_dead_managers_are_unknown_without_a_quorum(open_dashboard, tmp_path):
@@ -276,4 +277,46 @@ def test_stuck_drain_says_why_and_offers_a_way_out(open_dashboard, tmp_path):
         for words in ("can't finish", "because their data is on a", "Choose Drain again to move"):
             expect(page.get_by_role("main")).to_contain_text(words)
         page.get_by_role("button", name="Drain", exact=True).click()
-        expect(page.get_by_label("Tasks with data")).to_have_value("move")
+        expect(page.get_by_role("radio", name="Move them all")).to_be_checked()
+        take_pictures(page, tmp_path / "drain")
+
+
+def test_node_says_why_a_task_cannot_run_on_it(open_dashboard, tmp_path):
+    made_up, real = MadeUpCluster(nodes=1, tasks=0, changes_per_s=0), shop()
+    real.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
+    real.pass_time(12)
+    made_up.add_rows(real.store, [])
+    request = api.ExplainRequest(node="a")
+    made_up.answer_by_method["Explain"] = explain(real.store, request, real.now_ns)
+    with made_up.serve(tmp_path / "s") as env, open_dashboard(env) as page:
+        page.goto("/nodes/a")
+        line = "g_db 1 task can't run here, because this node is drained."
+        expect(page.get_by_role("main")).to_contain_text(line)
+
+
+def test_events_are_told_in_sentences(open_dashboard, tmp_path):
+    made_up = MadeUpCluster(nodes=1, tasks=0, changes_per_s=0)
+    run = "Run 11 succeeded at 2027-01-08 03:00:00 UTC."
+    cases = [
+        ("service", {"run": "11", "runstate": "succeeded", "schedule": run}, run),
+        ("service", {"run": "12", "runstate": "failed"}, "Run 12 failed."),
+        ("service", {"replicas.old": "1", "replicas.new": "2"}, "Replicas 1 → 2."),
+        ("service", {"pending": ""}, "No task waits for a node any longer."),
+        ("node", {"condition.old": "network"}, "It no longer reports a network fault."),
+        ("node", {"condition.new": "disk"}, "It reports a full disk."),
+        ("node", {"blocked.new": "true"}, "It gets no new tasks."),
+        ("transfer", {"kind": "move", "to": "n3"}, "Move to n3."),
+        ("task", {"error": "task: non-zero exit (3)", "exitCode": "3"}, "Exit code 3."),
+        ("task", {"error": "task: unhealthy container"}, "Unhealthy container."),
+        (
+            "task",
+            {"count": "4", "first": "2027-01-08T03:00:00Z"},
+            "4 times since 2027-01-08 03:00:00.",
+        ),
+    ]
+    events = [api.ClusterEvent(kind=kind, attributes=fields) for kind, fields, _ in cases]
+    made_up.answers_by_stream["Events"].append(api.EventsResponse(events=events, store_version=1))
+    with made_up.serve(tmp_path / "s") as env, open_dashboard(env, timezone_id="UTC") as page:
+        page.goto("/events")
+        for _, _, text in cases:
+            expect(page.get_by_role("cell", name=text, exact=True)).to_be_visible()

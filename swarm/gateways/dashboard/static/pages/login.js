@@ -31,6 +31,7 @@ export function LoginPage({ reason }) {
       <h1><img src="/static/icon.svg" alt="" width="22" height="22" /> Log in to swarm</h1>
       <p role="status"><${Message} text=${reason} /></p>
       ${form}
+      <p class="quiet">If you came by a link, run <code>swarmctl ui</code> again. Each link works only once.</p>
     </main>
   `;
 }
