@@ -60,7 +60,7 @@ def test_drained_dead_node_is_down_and_its_data_is_told_once():
     cluster, tracker = with_standby(), ProblemTracker()
     cluster.set_default("manual")
     cluster.lose("a")
-    drain(cluster)
+    drain(cluster, stop_stateful=True)
     pending = cluster.store.service_by_name("g_db").pending
     assert "is on a, which is down and drained." in pending.message
     list(tracker.refresh(cluster.store, cluster.now_ns))
