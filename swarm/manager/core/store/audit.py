@@ -4,6 +4,7 @@ from collections import deque
 from collections.abc import Iterable
 from itertools import takewhile
 from typing import NamedTuple
+from unicodedata import ucd_3_2_0
 
 from swarm import api
 from swarm.manager.core.store.audit_endings import Ending
@@ -24,6 +25,11 @@ def clean_details(details: str) -> str:
     if len(data) > AUDIT_DETAILS_BYTES_MAX:
         data = data[: AUDIT_DETAILS_BYTES_MAX - 4] + b" ..."
     return data.decode(errors="ignore")
+
+
+def _drop_new_characters(text: str) -> str:
+    """Replace what Python's versions may classify differently, so that all managers agree."""
+    return "".join("?" if ucd_3_2_0.category(char) == "Cn" else char for char in text)
 
 
 class StoredRecord(NamedTuple):
@@ -75,7 +81,7 @@ class AuditLog:
             self._record_by_number[number] = StoredRecord.from_message(start)
             if result != api.AUDIT_RESULT_OK:
                 ending = copy_with(start, result=result, start_number=number)
-                ending.details = clean_details(details)
+                ending.details = clean_details(_drop_new_characters(details))
                 ending.ClearField("awaited")
                 self.append_record(ending, at_ns)
 

@@ -223,3 +223,8 @@ def test_removal_of_a_stack_names_no_internal_field() -> None:
     changed.last_images.add(service_name="g_db")
     ask(cluster, "RemoveStack", objects.replace(changed, ""), wait_s=0)
     assert last_records(cluster, 1) == ["stack rm | ok | nothing changed"]
+
+
+def test_ending_is_the_same_on_each_version_of_python():
+    # Python 3.11 doesn't know the last character, and 3.15 prints it.
+    assert audit_log._drop_new_characters("данные \U0001fae9") == "данные ?"
