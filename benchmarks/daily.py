@@ -156,7 +156,8 @@ def measure_logs(comparison: Comparison) -> None:
             if system.name != SWARM and system.run(f"{_LOGS} --grep absent 2>&1"):
                 row.extra["lines"] = "some are missing"
             comparison.report.add(row)
-            comparison.report.compare(row.what, system.name, SWARM)
+            if system.name != SWARM:
+                comparison.report.compare(row.what, system.name, SWARM)
         comparison.take_turns(f"search{suffix}", _search_log)
         tail = partial(System.check, script=f"{_LOGS} --tail 10 | wc -l", expected=10)
         comparison.take_turns(f"--tail 10{suffix}", tail)
