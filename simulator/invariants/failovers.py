@@ -158,5 +158,8 @@ def _find_lack(view: View, row: api.Dataset) -> str:
     is_behind = row.id in (view.node(row.node_id) or api.Node()).description.data.copy_errors
     if copy is None or is_behind or not created <= set(copy.volumes):
         return "has no current copy"
+    # The next copy drops such a volume, and the standby then reports that.
+    if set(copy.volumes) - {volume.name for volume in row.volumes}:
+        return "has a copy with a removed volume"
     # Many things can prevent a lease. The faults check that the data fails over.
     return "" if row.lease_id == copy.label.lease_id else "has a copy of another lease"

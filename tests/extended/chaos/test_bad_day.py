@@ -209,7 +209,7 @@ def read_failovers(lab: Lab, volume: str) -> list[tuple[float, set[str]]]:
     found: list[tuple[float, set[str]]] = []
     for row in (view.transfer for view in lab.client.transfers.list()):
         if row.kind == api.TRANSFER_KIND_FAILOVER and not row.error:
-            (time_text,) = re.findall(r"with its data of (.{19}) UTC", row.warning)
+            (time_text,) = re.findall(r" as of (.{19}) UTC", row.warning)
             copy = f"lost{len(found)}_{volume}"
             lab.swarmctl(f"volume create --from {row.generation_id}/{volume} {copy}")
             keys = set((find_folder(lab, copy) / "log").read_text().split())

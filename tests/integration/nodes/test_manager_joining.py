@@ -316,7 +316,7 @@ async def test_full_join_port_evicts_the_greediest_address(
 async def test_wrong_tokens_leave_the_rate_limit_to_nodes(manager: OneManager) -> None:
     root = manager.root.certificate_pem
     async with join_channel(manager.addresses.join_address, root) as channel:
-        for _ in range(3 * limits.JOIN_REQUESTS.burst):
+        for _ in range(limits.JOIN_PORT_CALLS.burst):  # The port itself refuses more.
             code, _ = await refused(JoinStub(channel).JoinCluster(api.JoinClusterRequest()))
             assert code is grpc.StatusCode.PERMISSION_DENIED
 

@@ -205,7 +205,7 @@ class Story:
         tidy = "nft delete table inet readme_test || true; echo done"
         wait_for(lambda: self.laptop.run_on(old, tidy), f"{old.name} allows a login")
         explained = self.laptop.run("swarmctl explain cluster || true")
-        (copied,) = set(re.findall(r"with its data of (.*?) UTC", " ".join(explained.split())))
+        (copied,) = set(re.findall(r" as of (.*?) UTC", " ".join(explained.split())))
         copied_at = datetime.fromisoformat(f"{copied}Z").timestamp()
         lost = self._customer.list_lost(self._list_orders())
         assert all(one.confirmed_at >= copied_at for one in lost), f"{lost} precede {copied}."

@@ -118,7 +118,7 @@ class Customers:
         self.await_acks(old)
         survivor = next(node for node in self._lab.nodes if node.name != old.name)
         explained = show(survivor, "explain cluster")
-        times = re.findall(rf"from {old.name} to \w+, with its data of (.*?) UTC", explained)
+        times = re.findall(rf"from {old.name} to \w+, with the [^\n]*? as of (.*?) UTC", explained)
         copied_at = datetime.fromisoformat(f"{max(times)}Z").timestamp()
         lost = self.list_lost(survivor)
         lost_s = lost[-1].at - lost[0].at if lost else 0
