@@ -137,6 +137,7 @@ def test_call_that_names_another_stack_is_refused(cluster: StacksWithUsers) -> N
         api.StackHistoryRequest(name="bank"),
         api.ServiceHistoryRequest(reference="bank_db"),
         api.ServiceLogsRequest(references=["shop_web", "bank_db.1"]),
+        api.ServiceLogsRequest(references=["shop_web"], all_services=True),
         api.ExplainRequest(task=task_id),
         api.StopContainerRequest(id=task_id),
         api.KillContainerRequest(task_id=task_id),
@@ -403,12 +404,13 @@ def test_transfer_touches_only_own_volumes_and_services(cluster: StacksWithUsers
 
 def test_service_takes_its_tasks_to_another_stack(cluster: StacksWithUsers) -> None:
     task = cluster.task_of("shop_web")
-    lines = api.ServiceLogsResponse(lines=[api.LogLine(task_id=task.id, data=b"x")])
+    older = api.LogLine(task_id="gone", service_id=task.service_id, data=b"x")
+    lines = api.ServiceLogsResponse(lines=[api.LogLine(task_id=task.id, data=b"x"), older])
     assert cluster.show(cluster.deployer, lines) == lines
     spec = cluster.store.spec(task.service_id, 1).__deepcopy__()
     spec.annotations.labels[STACK_LABEL] = "bank"
     cluster.update_service(task.service_id, spec)
-    assert not cluster.show(cluster.deployer, lines).lines[0].data
+    assert [line.data for line in cluster.show(cluster.deployer, lines).lines] == [b"", b""]
     assert_refused(cluster, *entries_of(task.id), api.LeaveVolumesRequest(service="shop_web"))
 
 
