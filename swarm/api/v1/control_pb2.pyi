@@ -3372,12 +3372,15 @@ class ServiceLogsResponse(_message.Message):
     IS_UNSORTED_FIELD_NUMBER: _builtins.int
     NOTICES_FIELD_NUMBER: _builtins.int
     IS_COMPLETE_FIELD_NUMBER: _builtins.int
+    IS_SEARCHED_FIELD_NUMBER: _builtins.int
     is_unsorted: _builtins.bool
     """With `backlog_first`, this marks the past lines of several tasks. They end with the first
     response that isn't marked.
     """
     is_complete: _builtins.bool
     """With `backlog_first`, this marks the response after the last past line."""
+    is_searched: _builtins.bool
+    """The lines were selected by `LogOptions.grep`, which an older manager ignores."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[_logs_pb2.LogLine]: ...
     @_builtins.property
@@ -3396,10 +3399,11 @@ class ServiceLogsResponse(_message.Message):
         is_unsorted: _builtins.bool = ...,
         notices: _abc.Iterable[_builtins.str] | None = ...,
         is_complete: _builtins.bool = ...,
+        is_searched: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_complete", b"is_complete", "is_unsorted", b"is_unsorted", "lines", b"lines", "notices", b"notices", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_complete", b"is_complete", "is_searched", b"is_searched", "is_unsorted", b"is_unsorted", "lines", b"lines", "notices", b"notices", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 from swarm import api
 from swarm.client import Client, SwarmError
@@ -90,18 +90,6 @@ def follow_logs(
             yield answer
 
 
-def _check_searched(lines: Iterable[api.LogLine], options: api.LogOptions) -> None:
-    """Raise SwarmError if the manager has ignored the text to search for, as 0.5.0 does."""
-    text = options.grep.casefold()
-    if text and any(
-        not line.partial and text not in line.data.decode(errors="replace").casefold()
-        for line in lines
-    ):
-        raise SwarmError(
-            "The manager is too old to search logs. Upgrade the cluster, or leave out --grep."
-        )
-
-
 def _read_logs(
     client: Client, references: Sequence[str] | None, options: api.LogOptions
 ) -> Iterator[api.ServiceLogsResponse]:
@@ -126,7 +114,10 @@ def _read_logs(
         return copy_with(request)
 
     for answer in client.services.logs(next_request):
-        _check_searched(answer.lines, options)
+        if options.grep and answer.lines and not answer.is_searched:
+            raise SwarmError(
+                "The manager is too old to search logs. Upgrade the cluster, or leave out --grep."
+            )
         is_in_backlog = answer.is_unsorted
         fresh = positions.ingest_lines(answer.lines)
         if len(fresh) < len(answer.lines):

@@ -152,9 +152,10 @@ class LocalControl(ControlServicer):
 
     async def ServiceLogs(self, request: api.ServiceLogsRequest, context: Context) -> None:
         """Send the logs of the referenced tasks, one task after the other."""
+        is_searched = bool(request.options.grep)
 
         async def send(batch: api.LogBatch) -> None:
-            await context.write(api.ServiceLogsResponse(lines=batch.lines))
+            await context.write(api.ServiceLogsResponse(lines=batch.lines, is_searched=is_searched))
 
         machines = await self._find_machines(request.references, context)
         for task in [machine.task for machine in machines if machine.has_output]:

@@ -134,7 +134,7 @@ def test_log_outlives_its_tasks_and_says_what_is_missing(
 ) -> None:
     cluster = clusters.up(1, 1, runtime_name)
     create = "service create --name=web --constraint=node.role==worker --env=N={{.Task.Slot}}"
-    script = "echo Error $N; echo ready >&2; sleep 999"
+    script = r"echo Error $N; printf 're\033[0mady\n' >&2; sleep 999"
     quick = ("--stop-signal=KILL", "--update-monitor=1s")
     cluster.do(*create.split(), *quick, "swarm/demo", "sh", "-c", script)
 
@@ -151,6 +151,7 @@ def test_log_outlives_its_tasks_and_says_what_is_missing(
     with cluster.connect() as client:
         until(lambda: len(client.tasks.list()) == 1, saying="that the second task is forgotten")
     assert search() == (lines, "")
+    assert search("--grep=ready")[1].count("re\x1b[0mady") == 2
     assert search("--tail=1") == (lines[:1], "")
 
     cluster.do("local", "kill", "worker-1")

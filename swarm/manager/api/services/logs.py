@@ -59,7 +59,7 @@ class LogMethods(ControlRequests):
             )
             async with aclosing(batches):
                 async for batch in batches:
-                    answer = _respond(batch)
+                    answer = _respond(batch, options)
                     answer.notices.extend(_describe_gap(batch.missing_until_ns))
                     yield answer
 
@@ -91,7 +91,8 @@ class LogMethods(ControlRequests):
                         found.update(service_by_task.get(line.task_id, "") for line in batch.lines)
                     is_mixed |= bool(batch.lines and batch.lines[0].service_id)
                     if batch.lines or batch.error:
-                        yield _respond(batch, is_unsorted=request.backlog_first and is_mixed)
+                        is_unsorted = request.backlog_first and is_mixed
+                        yield _respond(batch, options, is_unsorted=is_unsorted)
         reached = self._nodes_up(tasks) if is_one_read else backlog.answered_node_ids
         unreached = {t.node_id for t in tasks if t.status.state > api.TASK_STATE_ASSIGNED} - reached
         last = api.ServiceLogsResponse(
@@ -125,9 +126,16 @@ def _check_search(view: View, text: str) -> None:
         )
 
 
-def _respond(batch: api.LogBatch, *, is_unsorted: bool = False) -> api.ServiceLogsResponse:
+def _respond(
+    batch: api.LogBatch, options: api.LogOptions, *, is_unsorted: bool = False
+) -> api.ServiceLogsResponse:
     warnings = [batch.error] if batch.error else []
-    return api.ServiceLogsResponse(lines=batch.lines, warnings=warnings, is_unsorted=is_unsorted)
+    return api.ServiceLogsResponse(
+        lines=batch.lines,
+        warnings=warnings,
+        is_unsorted=is_unsorted,
+        is_searched=bool(options.grep),
+    )
 
 
 def _describe_unreached(view: View, node_ids: Collection[str]) -> list[str]:

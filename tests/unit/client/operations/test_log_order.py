@@ -48,6 +48,7 @@ def test_lines_before_an_error_are_not_lost():
 
 def test_search_fails_if_an_old_manager_ignores_it():
     answers = [api.ServiceLogsResponse(lines=[{"data": data}]) for data in (b"an Error", b"fine")]
+    answers[0].is_searched = True  # The second answer comes from another manager.
     client = SimpleNamespace(services=SimpleNamespace(logs=lambda _: iter(answers)))
     found = follow_logs(client, ["web"], api.LogOptions(grep="error", ignore_case=True))
     assert next(found).lines[0].data == b"an Error"

@@ -406,6 +406,7 @@ def test_service_takes_its_tasks_to_another_stack(cluster: StacksWithUsers) -> N
     task = cluster.task_of("shop_web")
     older = api.LogLine(task_id="gone", service_id=task.service_id, data=b"x")
     lines = api.ServiceLogsResponse(lines=[api.LogLine(task_id=task.id, data=b"x"), older])
+    lines.is_searched, lines.notices[:] = True, ["Some lines are missing."]
     assert cluster.show(cluster.deployer, lines) == lines
     spec = cluster.store.spec(task.service_id, 1).__deepcopy__()
     spec.annotations.labels[STACK_LABEL] = "bank"
