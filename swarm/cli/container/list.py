@@ -124,16 +124,17 @@ def ps(
     with hint_on_worker("ps"):
         nodes = hostnames(session.client)
     every = all or most or "status" in filters
+    services = list(session.client.services.list())
     found = [
         container
-        for container in list_containers(session.client)
+        for container in list_containers(session.client, listed=services)
         if (every or container.state in ALIVE_STATES) and passes(container)
     ]
     columns = _list_columns(nodes, no_trunc=no_trunc)
     print_list(found[: most or None], columns, format=format, quiet=quiet, no_trunc=no_trunc)
     # Scripts read stdout, and the flags that they use ask for nothing else.
     if not quiet and format in (None, "table"):
-        click.echo(_point_to_services(session.client.services.list()), err=True, nl=False)
+        click.echo(_point_to_services(services), err=True, nl=False)
 
 
 def _point_to_services(views: Iterable[api.ServiceView]) -> str:

@@ -19,12 +19,16 @@ from swarm.model.stacks.stacks import CONTAINER_NAME_LABEL
 from swarm.model.text import SHORT_ID_LENGTH
 
 
-def list_containers(client: Client, *, with_tasks: bool = False) -> list[Container]:
+def list_containers(
+    client: Client, *, with_tasks: bool = False, listed: list[api.ServiceView] | None = None
+) -> list[Container]:
     """Return the standalone containers, newest first.
 
     With `with_tasks`, also return a container for each started task of an ordinary service.
+    Pass all services as `listed` if you have them already.
     """
-    services = [view for view in client.services.list() if is_container(view.spec)]
+    listed = list(client.services.list()) if listed is None else listed
+    services = [view for view in listed if is_container(view.spec)]
     service_ids = None if with_tasks else [view.service.id for view in services]
     tasks = client.tasks.list(service_ids=service_ids) if with_tasks or services else ()
     runs: defaultdict[str, list[api.TaskView]] = defaultdict(list)

@@ -305,12 +305,17 @@ def without_restarts(spec: api.ServiceSpec) -> api.ServiceSpec:
     return copy
 
 
+def is_same_version(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
+    """Return True if both specs run the same tasks, apart from forced restarts."""
+    return run_the_same(without_restarts(one), without_restarts(other))
+
+
 def runs_alike(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
     """Return True if the tasks of one spec show whether the other spec works."""
     return (
         one.task.placement == other.task.placement
         and is_scaled_to_zero(one) == is_scaled_to_zero(other)
-        and run_the_same(without_restarts(one), without_restarts(other))
+        and is_same_version(one, other)
     )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm import api
-from swarm.manager.core.allocator.revision import run_the_same, without_restarts
+from swarm.manager.core.allocator.revision import is_same_version
 from swarm.manager.core.controlapi.data.visible_data import new_revisions
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import releases
@@ -44,7 +44,7 @@ def _is_new_version(old: api.ServiceSpec, new: api.ServiceSpec) -> bool:
     """Return True if no task of `new` would belong to the release that has `old`."""
     stays = stack_of(old.annotations.labels) == stack_of(new.annotations.labels)
     is_released = stays and not (releases.is_one_off(new) or is_container(new))
-    return is_released and not run_the_same(without_restarts(old), without_restarts(new))
+    return is_released and not is_same_version(old, new)
 
 
 def _find_restored(before: View, after: View, stack: str) -> api.Release:

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
 from swarm import api
-from swarm.manager.core.allocator.revision import run_the_same, without_restarts
+from swarm.manager.core.allocator.revision import is_same_version, without_restarts
 from swarm.manager.core.controlapi.stacks.release_result import specs_of
 from swarm.manager.core.orchestrator.health.health_criteria import criteria_of
 from swarm.manager.core.orchestrator.updates.depends_on import is_migration
@@ -86,7 +86,7 @@ def _find_fallback(view: View, stack: str, service: api.Service) -> int:
         return 0
     for release in reversed(view.releases_of(stack)):
         released = specs_of(view, release).get(service.name)
-        if released and run_the_same(*map(without_restarts, (released, stable))):
+        if released and is_same_version(released, stable):
             return release.number
     return 0
 
@@ -155,7 +155,7 @@ def _runs_entry(view: View, service: api.Service, entry: api.ReleasedService) ->
     if (entry.service_id, entry.revision) == (service.id, service.revision):
         return True
     released, current = view.spec(entry.service_id, entry.revision), view.current_spec(service.id)
-    return released is not None and run_the_same(*map(without_restarts, (released, current)))
+    return released is not None and is_same_version(released, current)
 
 
 def _is_lasting(view: View, service: api.Service) -> bool:
@@ -175,7 +175,7 @@ def _match_versions(
     for service_id, revision in running:
         current, started = view.current_spec(service_id), view.spec(service_id, revision)
         released = specs.get(current.annotations.name)
-        if released and started and run_the_same(*map(without_restarts, (released, started))):
+        if released and started and is_same_version(released, started):
             alike.append((service_id, revision))
             equal += without_restarts(released) == without_restarts(current)
     return alike, equal

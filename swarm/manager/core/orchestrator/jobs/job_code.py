@@ -9,7 +9,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from swarm import api
-from swarm.manager.core.allocator.revision import run_the_same, runs_alike, without_restarts
+from swarm.manager.core.allocator.revision import (
+    is_same_version,
+    runs_alike,
+)
 from swarm.manager.core.store import View
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.stacks.stacks import stack_of
@@ -36,7 +39,7 @@ def choose_code(view: View, job: api.Service) -> JobCode:
         return JobCode(job.revision)
     released = view.spec(job.id, _revision_in(releases[-1], job))
     # A change from Docker's own client belongs to no release.
-    if released is None or not run_the_same(*map(without_restarts, (released, current))):
+    if released is None or not is_same_version(released, current):
         return JobCode(job.revision)
     good = next(filter(_is_good, reversed(releases)), api.Release())
     kept = view.spec(job.id, revision := _revision_in(good, job))
