@@ -1,5 +1,5 @@
 """Benchmarks that compare this project with Docker Swarm on one machine.
 
-Run them as modules, for example `python -m benchmarks.writes`. docs/about/speed.md describes the
+Run them as modules, for example `python -m benchmarks.suite`. docs/about/speed.md describes the
 method. Each benchmark cleans up after itself, even if it is interrupted.
 """

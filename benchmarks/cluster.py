@@ -12,7 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
@@ -66,11 +66,11 @@ async def wait_until(
     return result
 
 
-def sleeping_service(name: str, replicas: int) -> api.ServiceSpec:
+def sleeping_service(name: str, replicas: int, image: str = DEMO) -> api.ServiceSpec:
     """Return the spec of a service that only sleeps, with no restart delay or grace period."""
     spec = api.ServiceSpec()
     spec.annotations.name = name
-    spec.task.container.image = DEMO
+    spec.task.container.image = image
     spec.task.container.command.extend(("sleep", "100000"))
     spec.task.container.stop_grace_period_ns = 0
     spec.task.restart.delay_ns = 0
@@ -150,8 +150,6 @@ class Cluster:
     network: Network | None = None
     # The request with which the first manager initializes the cluster.
     init: api.InitRequest = field(default_factory=api.InitRequest)
-    # A command in which each daemon runs, such as one that enters a Docker engine's namespaces.
-    wrapper: Sequence[str] = ()
     # If True, each daemon that is started serves metrics on its address.
     metrics: bool = False
     folder: Path = field(init=False)
@@ -213,7 +211,6 @@ class Cluster:
             [
                 *before,
                 *(self.network.machine(node.number).inside() if self.network is not None else ()),
-                *self.wrapper,
                 *(sys.executable, "-m", "swarm.node.main"),
                 *("--state-dir", node.folder / "state", "--socket", node.socket),
                 *("--listen-addr", node.address, "--hostname", node.name),
@@ -318,16 +315,6 @@ class Cluster:
             return len(await self.running_tasks(node, service_id)) >= count
 
         await wait_until(all_run, timeout_s, 0.02)
-
-    async def remove_and_wait(self, node: NodeProcess, service_id: str) -> None:
-        """Remove a service, and wait until its tasks are gone."""
-        await self.remove_service(node, service_id)
-
-        async def gone() -> bool:
-            listing = api.ListTasksRequest(service_ids=[service_id])
-            return not (await node.control.ListTasks(listing, timeout=5)).tasks
-
-        await wait_until(gone, 120, 0.1)
 
     async def remove_service(self, node: NodeProcess, service_id: str) -> None:
         """Remove a service without waiting for its tasks to stop."""

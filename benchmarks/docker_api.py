@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import json
 import socket
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -48,6 +49,14 @@ class EngineApi:
         if answer.status >= 400:
             raise EngineError(f"{answer.status}: {content.decode(errors='replace')}")
         return json.loads(content) if content.strip() else None
+
+    def stream(self, path: str) -> Iterator[bytes]:
+        """Yield the body of a GET in chunks, or raise EngineError."""
+        self._connection.request("GET", f"/{_VERSION}{path}")
+        answer = self._connection.getresponse()
+        if answer.status >= 400:
+            raise EngineError(f"{answer.status}: {answer.read().decode(errors='replace')}")
+        yield from iter(lambda: answer.read(1 << 20), b"")
 
     def running_tasks(self, service: str, lost_node_id: str = "") -> int:
         """Count the service's running tasks, excluding those on the lost node."""

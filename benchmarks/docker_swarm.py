@@ -1,4 +1,4 @@
-"""Measure write throughput and failover of Docker Swarm with three managers."""
+"""Measure the failover of Docker Swarm with three managers."""
 
 from __future__ import annotations
 
@@ -7,15 +7,12 @@ import secrets
 import time
 from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any
 
-from benchmarks.closed_loop import System
 from benchmarks.cluster import DEMO
 from benchmarks.docker_api import EngineApi, EngineError
 from benchmarks.engines import Engine
 from benchmarks.network import Network
-from benchmarks.report import SWARM
 
 _RECOVERY_TIMEOUT_S = 180.0
 
@@ -28,7 +25,7 @@ def three_managers() -> Generator[list[Engine], None, None]:
         stack.callback(network.close)
         engines: list[Engine] = []
         for number in (1, 2, 3):
-            engine = Engine(f"m{number}", network.machine(number), has_bridge=False)
+            engine = Engine(f"m{number}", network.machine(number))
             stack.callback(engine.stop)
             engine.start()
             engines.append(engine)
@@ -56,39 +53,13 @@ def _count_reachable(api: EngineApi) -> int:
     return sum(manager.get("Reachability") == "reachable" for manager in managers)
 
 
-def service_json(name: str, replicas: int = 0) -> dict[str, object]:
-    container = {"Image": DEMO, "Command": ["sleep", "100000"], "StopGracePeriod": 0}
+def service_json(name: str, replicas: int = 0, image: str = DEMO) -> dict[str, object]:
+    container = {"Image": image, "Command": ["sleep", "100000"], "StopGracePeriod": 0}
     return {
         "Name": name,
         "TaskTemplate": {"ContainerSpec": container, "RestartPolicy": {"Delay": 0}},
         "Mode": {"Replicated": {"Replicas": replicas}},
     }
-
-
-@dataclass(frozen=True, slots=True)
-class _Writer:
-    api: EngineApi
-
-    def create(self, name: str) -> None:
-        self.api.call("POST", "/services/create", service_json(name))
-
-    def update(self, name: str, label: str) -> None:
-        current = self.api.call("GET", f"/services/{name}")
-        path = f"/services/{current['ID']}/update?version={current['Version']['Index']}"
-        self.api.call("POST", path, {**current["Spec"], "Labels": {"x": label}})
-
-
-@contextlib.contextmanager
-def _connect(engine: Engine) -> Generator[_Writer]:
-    with contextlib.closing(engine.api) as api:
-        yield _Writer(api)
-
-
-@contextlib.contextmanager
-def serve_writes() -> Generator[System]:
-    with three_managers() as engines:
-        pids = [pid for engine in engines for pid in engine.pids()]
-        yield System(SWARM, pids, partial(_connect, engines[0]))
 
 
 @dataclass(slots=True)

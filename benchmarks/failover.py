@@ -16,7 +16,7 @@ import contextlib
 import secrets
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 
 import grpc
 import grpc.aio
@@ -41,6 +41,18 @@ REPLACED = "its tasks run elsewhere"
 _REPLICAS = 10
 _ATTEMPT_S = 1.0
 _LOST_S = 60.0
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """The command's flags."""
+
+    rounds: int = 20
+    worker_rounds: int = 5
+    writers: int = 4
+    swarm: int = 0
+    silent: bool = False
+    on: str = "oci"
 
 
 @dataclass(slots=True)
@@ -153,12 +165,10 @@ async def lose_node(
     await cluster.remove_service(asked, service_id)
 
 
-async def run_rounds(
-    cluster: Cluster, arguments: argparse.Namespace, report: Report, writers: Writers
-) -> None:
-    network = cluster.network if arguments.silent else None
+async def run_rounds(cluster: Cluster, options: Options, report: Report, writers: Writers) -> None:
+    network = cluster.network if options.silent else None
     how = "packets dropped" if network is not None else "SIGKILL"
-    for what, count in (("leader", arguments.rounds), ("worker", arguments.worker_rounds)):
+    for what, count in (("leader", options.rounds), ("worker", options.worker_rounds)):
         times = Times()
         for number in range(count):
             lost = await cluster.leader() if what == "leader" else cluster.nodes[-1]
@@ -195,14 +205,14 @@ def _add_rows(report: Report, what: str, times: Times) -> None:
             report.add(Row(f"{what}: {name}", OURS, "s", values))
 
 
-async def measure(arguments: argparse.Namespace, report: Report) -> None:
-    network = Network() if arguments.silent or arguments.on == "oci" else None
+async def measure(options: Options, report: Report) -> None:
+    network = Network() if options.silent or options.on == "oci" else None
     try:
-        async with Cluster(managers=3, workers=2, runtime=arguments.on, network=network) as cluster:
+        async with Cluster(managers=3, workers=2, runtime=options.on, network=network) as cluster:
             writers = Writers(cluster)
-            writers.start(arguments.writers, 0.1)
+            writers.start(options.writers, 0.1)
             try:
-                await run_rounds(cluster, arguments, report, writers)
+                await run_rounds(cluster, options, report, writers)
             finally:
                 await writers.stop()
             lost = await writers.lost_writes()
@@ -211,8 +221,8 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
     finally:
         if network is not None:
             network.close()
-    if arguments.swarm:
-        await _measure_docker_swarm(arguments.swarm, report)
+    if options.swarm:
+        await _measure_docker_swarm(options.swarm, report)
 
 
 async def _measure_docker_swarm(count: int, report: Report) -> None:
@@ -225,15 +235,18 @@ async def _measure_docker_swarm(count: int, report: Report) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.failover", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=20, help="leaders lost")
-    parser.add_argument("--worker-rounds", type=int, default=5, help="workers lost")
-    parser.add_argument("--writers", type=int, default=4)
-    parser.add_argument(
-        "--swarm", type=int, default=0, metavar="N", help="leaders of Docker Swarm lost, as root"
-    )
+    parser.add_argument("--rounds", type=int, help="leaders lost")
+    parser.add_argument("--worker-rounds", type=int, help="workers lost")
+    parser.add_argument("--writers", type=int)
+    parser.add_argument("--swarm", type=int, metavar="N", help="leaders of Docker Swarm lost")
     parser.add_argument("--silent", action="store_true", help="drop packets instead")
-    parser.add_argument("--on", choices=("oci", "process"), default="oci", help="our runtime")
-    run_benchmark("A node lost, with writers at work", parser, measure)
+    parser.add_argument("--on", choices=("oci", "process"), help="our runtime")
+    parser.set_defaults(**(defaults := asdict(Options())))
+    run_benchmark(
+        "A node lost, with writers at work",
+        parser,
+        lambda flags, report: measure(Options(*(getattr(flags, one) for one in defaults)), report),
+    )
 
 
 if __name__ == "__main__":

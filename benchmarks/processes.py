@@ -9,6 +9,7 @@ import os
 import shutil
 import signal
 import subprocess
+import time
 from array import array
 from collections.abc import Coroutine, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -83,17 +84,16 @@ def kill(pids: Sequence[int]) -> None:
             os.kill(pid, signal.SIGKILL)
 
 
-def cpu_seconds(pids: Sequence[int], *, with_children: bool = False) -> float:
-    """Return the total user and system CPU time of these processes (Linux only).
-
-    `with_children` adds the time of their children that have ended.
-    """
-    ticks = 0
+def cpu_seconds(pids: Sequence[int]) -> float:
+    """Return the CPU time of these processes, and of their children that have ended."""
+    seconds = 0.0
     for pid in pids:
         with contextlib.suppress(OSError):
+            # This is the process's clock, as clock_getcpuclockid(3) returns it on Linux.
+            seconds += time.clock_gettime(~pid << 3 | 2)
             fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-            ticks += sum(map(int, fields[11 : 15 if with_children else 13]))
-    return ticks / os.sysconf("SC_CLK_TCK")
+            seconds += sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK")
+    return seconds
 
 
 def resident_mib(pid: int) -> float:

@@ -52,9 +52,9 @@ class Report:
     def add(self, row: Row) -> None:
         """Add a row and print it immediately, so that long runs show progress."""
         self.rows.append(row)
-        extra = ", ".join(f"{key} {_format_value(value)}" for key, value in row.extra.items())
+        extra = ", ".join(f"{key} {format_value(value)}" for key, value in row.extra.items())
         print(
-            f"  {row.what} · {row.system}: {_format_value(row.median)} {row.unit}"
+            f"  {row.what} · {row.system}: {format_value(row.median)} {row.unit}"
             + (f" (n={len(row.values)})" if len(row.values) > 1 else "")
             + (f"; {extra}" if extra else ""),
             flush=True,
@@ -77,21 +77,20 @@ class Report:
         for column in ("what", "system", "median", "best", "worst", "n", "more"):
             table.add_column(column, justify="left" if column in ("what", "system") else "right")
         for row in self.rows:
-            extra = ", ".join(f"{key} {_format_value(value)}" for key, value in row.extra.items())
+            extra = ", ".join(f"{key} {format_value(value)}" for key, value in row.extra.items())
             table.add_row(
                 row.what,
                 row.system,
-                f"{_format_value(row.median)} {row.unit}",
-                _format_value(min(row.values)),
-                _format_value(max(row.values)),
+                f"{format_value(row.median)} {row.unit}",
+                format_value(min(row.values)),
+                format_value(max(row.values)),
                 str(len(row.values)),
                 extra,
             )
         console = Console(width=None if os.isatty(1) else 140)
         console.print(table)
-        print(self._describe_machine())
 
-    def _describe_machine(self) -> str:
+    def describe_machine(self) -> str:
         load = os.getloadavg()[0]
         return (
             f"{self.started}, {os.cpu_count()} CPUs, Python {platform.python_version()}, "
@@ -102,7 +101,7 @@ class Report:
     def write_json(self, path: Path) -> None:
         content: dict[str, Any] = {
             "title": self.title,
-            "machine": self._describe_machine(),
+            "machine": self.describe_machine(),
             "rows": [asdict(row) for row in self.rows],
         }
         path.write_text(json.dumps(content, indent=2, ensure_ascii=False) + "\n")
@@ -112,18 +111,20 @@ def run_benchmark(
     title: str,
     parser: argparse.ArgumentParser,
     measure: Callable[[argparse.Namespace, Report], Coroutine[None, None, None] | None],
+    print_results: Callable[[Report], None] = Report.print_table,
 ) -> None:
     """Parse the command line, run `measure`, which may be async, and output the results."""
     parser.add_argument("--json", type=Path, metavar="FILE", help="also save the results as JSON")
     arguments, report = parser.parse_args(), Report(title)
     if coroutine := measure(arguments, report):
         processes.run(coroutine)
-    report.print_table()
+    print_results(report)
+    print(report.describe_machine())
     if arguments.json is not None:
         report.write_json(arguments.json)
 
 
-def _format_value(value: float | int | str) -> str:
+def format_value(value: float | int | str) -> str:
     if isinstance(value, str):
         return value
     return f"{value:.0f}" if abs(value) >= 100 or value == int(value) else f"{value:.3g}"

@@ -1,4 +1,4 @@
-"""Measure copies to a standby, and pgbench in a plain folder, in the pool and with snapshots.
+"""Measure what copies to a standby and snapshots cost.
 
 Both nodes run in this process, and share one disk. This needs root, btrfs and PostgreSQL. Set
 TMPDIR to choose the file system.
@@ -9,31 +9,26 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-import re
 import resource
-import shutil
-import subprocess
 import tempfile
 import time
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from benchmarks.postgres import measure_rate, run_postgres, run_program
 from benchmarks.report import OURS, Report, Row, run_benchmark
 from swarm.host.background import cancel_and_wait
 from swarm.host.trees import tree_bytes
-from swarm.worker.runtime.mounts import file_system_type
 from tests.support.volumes.nodes import StepNode, StepNodes
 from tests.support.volumes.snapshots import measure_kept, take_snapshot
 from tests.support.volumes.standbys import pair_up, send_copy
 
 _FILES, _FILE_BYTES = 50_000, 40_000
-_SCALE = 20  # pgbench's tables then take 300 MB.
 _PERIOD_S = 10
 # Two days have this many snapshots, and we put this many transactions between two of them.
 _HOURS, _PER_HOUR = 48, 2000
 _POOL_FREE_BYTES = 1 << 30
-_AS_NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
 
 
 async def _time_copy(node: StepNode) -> float:
@@ -80,57 +75,15 @@ async def _measure_files(node: StepNode, data: Path, rounds: int, report: Report
     report.add(row)
 
 
-def _find_program(name: str) -> Path:
-    return max(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"))
-
-
-async def _run_program(home: Path, program: str, *arguments: str | Path) -> str:
-    command = [*_AS_NOBODY, _find_program(program), *arguments]
-    env = {**os.environ, "PGHOST": str(home), "PGDATA": "data/db", "PGDATABASE": "postgres"}
-    ended = await asyncio.to_thread(
-        subprocess.run, command, cwd=home, env=env, capture_output=True, text=True, check=True
-    )
-    return ended.stdout
-
-
-@asynccontextmanager
-async def _run_postgres(data: Path) -> AsyncGenerator[Path]:
-    """Yield a folder with the server's socket. A mount lets its user reach `data`."""
-    home = Path(tempfile.mkdtemp())
-    (home / "data").mkdir()
-    for folder in (home, data):
-        os.chown(folder, 65534, 65534)
-    await asyncio.to_thread(subprocess.run, ["mount", "--bind", data, home / "data"], check=True)
-    try:
-        await _run_program(home, "initdb", "--no-sync")
-        await _run_program(home, "pg_ctl", "start", "--log=log", f"--options=-h '' -k {home}")
-        try:
-            await _run_program(home, "pgbench", "--initialize", f"--scale={_SCALE}")
-            await _run_program(home, "psql", "--command=CHECKPOINT")
-            yield home
-        finally:
-            await _run_program(home, "pg_ctl", "stop", "--mode=immediate")
-    finally:
-        await asyncio.to_thread(subprocess.run, ["umount", home / "data"], check=True)
-        shutil.rmtree(home)
-
-
-async def _measure_rate(home: Path, clients: int) -> float:
-    output = await _run_program(home, "pgbench", f"--client={clients}", "--time=8")
-    return float(re.findall(r"tps = ([\d.]+)", output)[0])
-
-
 async def _measure_snapshots(node: StepNode, data: Path, rounds: int, report: Report) -> None:
     await node.store.put_in_pool("other")
     (other := node.store.data_of("other", "data")).mkdir(parents=True)
-    async with _run_postgres(data) as kept, _run_postgres(other) as bare:
+    async with run_postgres(data) as kept, run_postgres(other) as bare:
         times = Row("one snapshot", OURS, "s", [])
         for _ in range(_HOURS):
             for home in (kept, bare):
-                await _run_program(
-                    home, "pgbench", "--client=4", f"--transactions={_PER_HOUR // 4}"
-                )
-                await _run_program(home, "psql", "--command=CHECKPOINT")
+                await run_program(home, "pgbench", "--client=4", f"--transactions={_PER_HOUR // 4}")
+                await run_program(home, "psql", "--command=CHECKPOINT")
             started = time.perf_counter()
             await take_snapshot(node)
             times.values.append(time.perf_counter() - started)
@@ -146,18 +99,17 @@ async def _measure_snapshots(node: StepNode, data: Path, rounds: int, report: Re
             for _ in range(rounds):
                 await take_snapshot(node)
                 for row, home in zip(rows, (kept, bare), strict=True):
-                    row.values.append(await _measure_rate(home, clients))
+                    row.values.append(await measure_rate(home, clients, 8))
             for row in rows:
                 report.add(row)
             report.compare(what, OURS, "pool", more_is_better=True)
 
 
 async def _measure_database(node: StepNode, data: Path, rounds: int, report: Report) -> None:
-    (plain := node.store.root / "plain").mkdir()
-    async with _run_postgres(data) as pooled, _run_postgres(plain) as outside:
+    async with run_postgres(data) as pooled:
         await _time_copy(node)
         flags = ("--client=4", "--rate=200", f"--time={rounds * _PERIOD_S + 3}", "--log")
-        load = asyncio.create_task(_run_program(pooled, "pgbench", *flags))
+        load = asyncio.create_task(run_program(pooled, "pgbench", *flags))
         times, sizes = Row("copy at 200 transactions a second", OURS, "s", []), list[int]()
         for _ in range(rounds):
             await asyncio.sleep(_PERIOD_S - sum(times.values[-1:]))
@@ -172,12 +124,6 @@ async def _measure_database(node: StepNode, data: Path, rounds: int, report: Rep
         worst_s = max(int(line[2]) - int(line[-1]) for line in lines) / 1e6
         times.extra = {"MB": max(sizes) / 1e6, "slowest transaction in s": worst_s}
         report.add(times)
-        for clients in (1, 8):
-            what, kind = f"pgbench with {clients} clients", file_system_type(plain)
-            for system, home in ((OURS, pooled), (kind, outside)):
-                rate = await _measure_rate(home, clients)
-                report.add(Row(what, system, "transactions/s", [rate]))
-            report.compare(what, OURS, kind, more_is_better=True)
 
 
 _PARTS = {
@@ -188,19 +134,26 @@ _PARTS = {
 }
 
 
+@asynccontextmanager
+async def start_pair() -> AsyncGenerator[tuple[StepNode, Path]]:
+    """Yield a node that has a standby, and the folder of its data in the pool."""
+    with tempfile.TemporaryDirectory() as folder:
+        nodes, watchers = StepNodes(Path(folder)), list[asyncio.Task[None]]()
+        try:
+            node, standby = await nodes.add("node"), await nodes.add("standby")
+            for pool in (node.store.pool, standby.store.pool):
+                pool.free_bytes_max = _POOL_FREE_BYTES
+                watchers.append(asyncio.create_task(pool.watch(lambda _: None)))
+            yield node, await pair_up(node, standby)
+        finally:
+            await cancel_and_wait(*watchers)
+            await nodes.close()
+
+
 async def measure(arguments: argparse.Namespace, report: Report) -> None:
     for part in arguments.part or _PARTS:
-        with tempfile.TemporaryDirectory() as folder:
-            nodes, watchers = StepNodes(Path(folder)), list[asyncio.Task[None]]()
-            try:
-                node, standby = await nodes.add("node"), await nodes.add("standby")
-                for pool in (node.store.pool, standby.store.pool):
-                    pool.free_bytes_max = _POOL_FREE_BYTES
-                    watchers.append(asyncio.create_task(pool.watch(lambda _: None)))
-                await _PARTS[part](node, await pair_up(node, standby), arguments.rounds, report)
-            finally:
-                await cancel_and_wait(*watchers)
-                await nodes.close()
+        async with start_pair() as (node, data):
+            await _PARTS[part](node, data, arguments.rounds, report)
 
 
 def main() -> None:
