@@ -17,6 +17,7 @@ import asyncio
 import json
 import logging
 import queue
+import time
 from collections import deque
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
@@ -31,7 +32,9 @@ from swarm.gateways.dashboard.methods import METHODS, Call
 from swarm.gateways.dashboard.threads import iterate_in_thread
 from swarm.host.background import cancel_and_wait
 from swarm.model.calls.acting import Visitor
+from swarm.model.calls.rate_limit import TokenBucket
 from swarm.model.docker.json_values import ApiError, Json
+from swarm.model.limits import Rate
 
 log = logging.getLogger(__name__)
 
@@ -44,7 +47,8 @@ _INPUTS_MAX = 1_000
 _MALFORMED = (KeyError, TypeError, ValueError, OverflowError, RecursionError, ParseError)
 # A person's tabs share these limits. A tab keeps at most two calls open for long.
 SHARED_CALLS_MAX = 250
-_SHARED_STARTS_PER_S = 20
+# The burst lets a page make all its first calls at once.
+_SHARED_STARTS = Rate(per_s=20, burst=20)
 # A tab that sends nothing is closed this soon after its session has ended.
 _CONFIRM_S = 0.5
 
@@ -55,13 +59,15 @@ class CallLimit:
     def __init__(self) -> None:
         self._running = asyncio.Semaphore(SHARED_CALLS_MAX)
         self._starting = asyncio.Lock()
+        self._starts = TokenBucket(_SHARED_STARTS)
 
     @asynccontextmanager
     async def admit_call(self) -> AsyncGenerator[None]:
         """Wait until another call may start, and count it as running inside the block."""
         async with self._running:
             async with self._starting:
-                await asyncio.sleep(1 / _SHARED_STARTS_PER_S)
+                await asyncio.sleep(self._starts.wait_s(time.monotonic()))
+                self._starts.borrow(1)
             yield
 
 

@@ -6,7 +6,7 @@ in `annotations` are flattened into the enclosing object.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any, NamedTuple, TypeVar
@@ -43,18 +43,36 @@ class JsonField(NamedTuple):
     converter: _Converter
 
 
+class _Layout(NamedTuple):
+    """The JSON fields of a message type, arranged so that its unset ones cost nothing."""
+
+    has_annotations: bool
+    # These are in output order.
+    fields: Sequence[JsonField | schema.Constant]
+    # The others hold positions in `fields`.
+    position_by_descriptor: Mapping[FieldDescriptor, int]
+    # Each key is the first part of a path, in lower case.
+    positions_by_key: Mapping[str, Sequence[int]]
+    always_written: frozenset[int]
+    always_read: frozenset[int]
+
+
 def to_json(message: Any) -> Json:
     """Convert a protobuf message to Docker Engine API JSON."""
-    result = to_json(message.annotations) if hasattr(message, "annotations") else {}
-    present = {descriptor.name for descriptor, _ in message.ListFields()}
-    for field in _resolve_layout(message.DESCRIPTOR.name):
+    layout = _resolve_layout(message.DESCRIPTOR.name)
+    result = to_json(message.annotations) if layout.has_annotations else {}
+    find_position = layout.position_by_descriptor.get
+    present = {find_position(descriptor, -1): value for descriptor, value in message.ListFields()}
+    present.pop(-1, None)
+    for position in sorted(layout.always_written.union(present)):
+        field = layout.fields[position]
         if isinstance(field, schema.Constant):
             _set_nested(result, field.key, field.value)
-        elif (name := field.options.name) in present or field.always:
-            value = getattr(message, name)
-            if name not in present and field.descriptor.has_presence:
-                value = field.options.default or value
-            _set_nested(result, field.key, field.converter.encode(value))
+            continue
+        if (value := present.get(position)) is None:
+            value = getattr(message, field.options.name)
+            value = field.options.default or value if field.descriptor.has_presence else value
+        _set_nested(result, field.key, field.converter.encode(value))
     return result
 
 
@@ -66,26 +84,35 @@ def from_json(message_type: type[M], source: Json) -> M:
     for path in schema.UNSUPPORTED_KEYS.get(message_type, ()):
         parent, key = find_parent(source, path)
         values.reject_keys(parent, (key,))
+    layout = _resolve_layout(message_type.DESCRIPTOR.name)
     fields: dict[str, Any] = {}
-    if "annotations" in message_type.DESCRIPTOR.fields_by_name:
+    if layout.has_annotations:
         fields["annotations"] = from_json(api.Annotations, source)
-    for field in _resolve_layout(message_type.DESCRIPTOR.name):
+    sent = [layout.positions_by_key.get(key.lower(), ()) for key in source]
+    for position in sorted(layout.always_read.union(*sent)):
+        field = layout.fields[position]
         parent, key = find_parent(source, field.key)
         if isinstance(field, schema.Constant):
             if (text := values.get_text(parent, key)) not in ("", field.value):
                 raise ApiError(f"{key} {text} is not supported yet")
-            continue
-        is_required = field.always and field.descriptor.message_type is not None
-        if is_required or values.get_value(parent, key) is not None:
+        elif _is_required(field) or values.get_value(parent, key) is not None:
             fields[field.options.name] = field.converter.decode(parent, key)
-        elif field.options.default and not field.descriptor.has_presence:
+        elif _has_plain_default(field):
             fields[field.options.name] = field.options.default
     return message_type(**fields)
 
 
+def _is_required(field: JsonField) -> bool:
+    return field.always and field.descriptor.message_type is not None
+
+
+def _has_plain_default(field: JsonField) -> bool:
+    return bool(field.options.default) and not field.descriptor.has_presence
+
+
 def walk_fields(message_name: str) -> Iterator[JsonField]:
     """Yield the JSON fields of a message type and of all the types nested in it."""
-    for field in _resolve_layout(message_name):
+    for field in _resolve_layout(message_name).fields:
         if isinstance(field, JsonField):
             yield field
             nested = field.descriptor.message_type
@@ -99,24 +126,40 @@ def is_map(field: FieldDescriptor) -> bool:
 
 
 def _set_nested(target: Json, path: str, value: object) -> None:
-    *parents, key = path.split(".")
-    for parent in parents:
+    while "." in path:
+        parent, _, path = path.partition(".")
         target = target.setdefault(parent, {})
-    target[key] = value
+    target[path] = value
 
 
 def find_parent(source: Json, path: str) -> tuple[Json, str]:
     """Follow a dotted path, and return the innermost object and the last key."""
-    *parents, key = path.split(".")
-    for parent in parents:
+    while "." in path:
+        parent, _, path = path.partition(".")
         source = values.get_object(source, parent) or {}
-    return source, key
+    return source, path
 
 
 @cache
-def _resolve_layout(message_name: str) -> list[JsonField | schema.Constant]:
-    """Return the JSON fields of a protobuf message type, in output order."""
+def _resolve_layout(message_name: str) -> _Layout:
     message_type = getattr(api, message_name)
+    fields = _list_fields(message_type)
+    bound = {number: one for number, one in enumerate(fields) if isinstance(one, JsonField)}
+    positions_by_key: dict[str, list[int]] = {}
+    for number, field in enumerate(fields):
+        positions_by_key.setdefault(field.key.partition(".")[0].lower(), []).append(number)
+    return _Layout(
+        "annotations" in message_type.DESCRIPTOR.fields_by_name,
+        fields,
+        {field.descriptor: number for number, field in bound.items()},
+        positions_by_key,
+        frozenset(n for n in range(len(fields)) if n not in bound or bound[n].always),
+        frozenset(n for n, one in bound.items() if _is_required(one) or _has_plain_default(one)),
+    )
+
+
+def _list_fields(message_type: Any) -> list[JsonField | schema.Constant]:
+    """Return the JSON fields of a protobuf message type, in output order."""
     unlisted = {field.name: field for field in message_type.DESCRIPTOR.fields}
     layout: list[JsonField | schema.Constant] = []
     for entry in schema.LAYOUTS.get(message_type, ()):

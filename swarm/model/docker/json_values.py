@@ -9,11 +9,10 @@ from __future__ import annotations
 import base64
 import struct
 from collections.abc import Mapping
-from datetime import UTC, datetime
 from typing import Any, cast
 
 from swarm import api
-from swarm.model.time.durations import NS_PER_SECOND
+from swarm.model.time.times import fixed_nano
 
 Json = dict[str, Any]
 _BASE64_DIGITS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
@@ -29,10 +28,7 @@ class ForbiddenError(ApiError):
 
 def rfc3339_nano(unix_ns: int) -> str:
     """Format a time like Go's RFC3339Nano, in UTC and without trailing zeros."""
-    seconds, ns = divmod(unix_ns, NS_PER_SECOND)
-    text = datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S")
-    fraction = f".{ns:09d}".rstrip("0") if ns else ""
-    return f"{text}{fraction}Z"
+    return fixed_nano(unix_ns).removesuffix("Z").rstrip("0").removesuffix(".") + "Z"
 
 
 def without_empty(fields: Mapping[str, Any]) -> Json:
@@ -55,6 +51,8 @@ def meta_to_json(meta: api.Meta) -> Json:
 
 def float32(value: float) -> float | int:
     """Return the shortest number that rounds to the same 32-bit float, as Go prints it."""
+    if not value:
+        return 0
     for digits in range(1, 10):
         shorter = float(f"{value:.{digits}g}")
         if struct.pack("f", shorter) == struct.pack("f", value):
@@ -68,13 +66,16 @@ def to_base64(data: bytes) -> str:
 
 def match_key(source: Mapping[str, Any], key: str) -> str:
     """Find `key` in `source` case-insensitively, as Go does, and return the actual key."""
-    if key in source:
-        return key
-    return next((other for other in source if other.lower() == key.lower()), key)
+    if key not in source:
+        lower = key.lower()
+        for other in source:
+            if other.lower() == lower:
+                return other
+    return key
 
 
 def get_value(source: Mapping[str, Any], key: str) -> Any:
-    return source.get(match_key(source, key))
+    return source[key] if key in source else source.get(match_key(source, key))
 
 
 def _get_typed(source: Mapping[str, Any], key: str, expected: str, *types: type) -> Any:

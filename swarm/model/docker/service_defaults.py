@@ -34,12 +34,9 @@ def find_explicit_defaults(sent: Json, spec: api.ServiceSpec) -> list[str]:
 
     `sent` is the client's JSON, and `spec` is the result of parsing it.
     """
-    stored = to_json(with_defaults(spec))
-    return [
-        key
-        for key in (*_DEFAULTED_KEYS, _WINDOW)
-        if _value_at(sent, key) is not None and _is_default(stored, key)
-    ]
+    keys = [key for key in (*_DEFAULTED_KEYS, _WINDOW) if _value_at(sent, key) is not None]
+    stored = to_json(with_defaults(spec)) if keys else {}
+    return [key for key in keys if _is_default(stored, key)]
 
 
 def hide_defaults(shown: Json, spec: api.ServiceSpec) -> None:
@@ -56,15 +53,15 @@ def hide_defaults(shown: Json, spec: api.ServiceSpec) -> None:
 
 
 def _is_default(spec: Json, key: str) -> bool:
-    value, default = _value_at(spec, key), _value_at(_default_spec(), key)
+    value, default = _value_at(spec, key), _default_at(key)
     if value and key in ("UpdateConfig", "RollbackConfig"):
         value = {"Order": default["Order"]} | value  # A service with a domain may show no order.
     return value == default
 
 
 @cache
-def _default_spec() -> Json:
-    return to_json(with_defaults(api.ServiceSpec()))
+def _default_at(key: str) -> Any:
+    return _value_at(to_json(with_defaults(api.ServiceSpec())), key)
 
 
 def _value_at(source: Json, key: str) -> Any:

@@ -116,4 +116,4 @@ def format_local_time(unix_ns: int) -> str:
 def fixed_nano(unix_ns: int) -> str:
     """Format a timestamp with all nine fractional digits, so that columns line up."""
     seconds, ns = divmod(unix_ns, NS_PER_SECOND)
-    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{ns:09d}Z"
+    return f"{datetime.fromtimestamp(seconds, UTC).isoformat()[:-6]}.{ns:09d}Z"
