@@ -4247,22 +4247,28 @@ class WatchRequest(_message.Message):
     TABLES_FIELD_NUMBER: _builtins.int
     SERVICE_ID_FIELD_NUMBER: _builtins.int
     AFTER_STORE_VERSION_FIELD_NUMBER: _builtins.int
+    SERVICE_IDS_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     """If set, services, revisions and tasks are limited to this service."""
     after_store_version: _builtins.int
     """Resume after this store version. With 0, the stream starts with the current objects."""
     @_builtins.property
     def tables(self) -> _containers.RepeatedScalarFieldContainer[_store_pb2.Table.ValueType]: ...
+    @_builtins.property
+    def service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Like `service_id`, for several services."""
+
     def __init__(
         self,
         *,
         tables: _abc.Iterable[_store_pb2.Table.ValueType] | None = ...,
         service_id: _builtins.str = ...,
         after_store_version: _builtins.int = ...,
+        service_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_store_version", b"after_store_version", "service_id", b"service_id", "tables", b"tables"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_store_version", b"after_store_version", "service_id", b"service_id", "service_ids", b"service_ids", "tables", b"tables"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

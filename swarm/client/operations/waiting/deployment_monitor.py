@@ -94,6 +94,8 @@ class DeploymentMonitor:
         self.progress_by_name: dict[str, Convergence] = {}
         # Other services depend on the completion of these.
         self._awaited_names: set[str] = set()
+        # Each pair names a service, and a condition for which another one still waits.
+        self._unmet: set[tuple[str, api.DependencyCondition.ValueType]] = set()
         # These had an update during the wait.
         self._updated_names: set[str] = set()
         # The next service's trial ends this many seconds after the latest reading.
@@ -102,6 +104,11 @@ class DeploymentMonitor:
     def ingest_states(self, states: Sequence[ServiceState], now_ns: int) -> None:
         """Update `progress_by_name` from a new reading. `now_ns` is the client's Unix time."""
         self._state_by_name = {state.name: state for state in states}
+        self._unmet = {
+            (unmet.service_name, unmet.condition)
+            for state in states
+            for unmet in state.view.unmet_dependencies
+        }
         self.trial_left_s = math.inf
         self._awaited_names = awaited_to_complete(state.view.spec for state in states)
         self.progress_by_name = {state.name: self._judge(state, now_ns) for state in states}
@@ -237,11 +244,7 @@ class DeploymentMonitor:
         self, state: ServiceState, condition: api.DependencyCondition.ValueType
     ) -> bool:
         """Return True if another service waits until this one meets the condition."""
-        return any(
-            (unmet.service_name, unmet.condition) == (state.name, condition)
-            for other in self._state_by_name.values()
-            for unmet in other.view.unmet_dependencies
-        )
+        return (state.name, condition) in self._unmet
 
     def _is_starting(self, state: ServiceState) -> bool:
         progress = self.progress_by_name[state.name]

@@ -154,15 +154,17 @@ def watch_changes(client: Client, *service_ids: str) -> Generator[queue.Queue[No
     changes: queue.Queue[None] = queue.Queue()
     watcher = client.clone()
 
-    def watch(service_id: str) -> None:
+    def watch() -> None:
         tables = [api.TABLE_SERVICE, api.TABLE_TASK]
         # If the watch fails, the caller's polling still notices changes.
         with suppress(SwarmError, ValueError):
-            for _ in watcher.cluster.watch(api.WatchRequest(tables=tables, service_id=service_id)):
+            for _ in watcher.cluster.watch(
+                api.WatchRequest(tables=tables, service_ids=service_ids)
+            ):
                 changes.put(None)
 
-    for service_id in service_ids:
-        threading.Thread(target=watch, args=(service_id,), name="watch", daemon=True).start()
+    if service_ids:  # An empty filter would match all services.
+        threading.Thread(target=watch, name="watch", daemon=True).start()
     try:
         yield changes
     finally:

@@ -1,6 +1,6 @@
 """The control API method that streams the current objects and then every change to them."""
 
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Sequence
 
 from swarm import api
 from swarm.manager.api.calls.callers import CallContext
@@ -20,13 +20,14 @@ class WatchMethods(ControlRequests):
         self, request: api.WatchRequest, context: CallContext
     ) -> AsyncIterator[api.WatchResponse]:
         await self.read(context)
+        tables, service_ids = set(request.tables), _list_service_ids(request)
         with self.manager.watches.open() as watch:
             # Don't await between subscribing to changes and reading the store, or a change could be
             # sent twice.
             for page in self._initial_pages(request):
                 yield page
             while (changes := await watch.next()) is not None:
-                answer = _build_response(changes, request)
+                answer = _build_response(changes, tables, service_ids)
                 if answer.events:
                     yield answer
             raise Unavailable("The events came faster than they were read. Start again.")
@@ -37,7 +38,7 @@ class WatchMethods(ControlRequests):
         if request.after_store_version:
             missed = store.changes_since(request.after_store_version)
             if missed is not None:
-                answer = _build_response(missed, request)
+                answer = _build_response(missed, set(request.tables), _list_service_ids(request))
                 answer.store_version, answer.current = store.store_version, True
                 yield answer
                 return
@@ -54,12 +55,13 @@ def to_object(row: StoreObject) -> api.Object:
 
 def _current_rows(store: Store, request: api.WatchRequest) -> Iterable[StoreObject]:
     """Yield all stored objects of the requested types."""
-    tables, service_id = set(request.tables), request.service_id
+    tables, service_ids = set(request.tables), _list_service_ids(request)
     for kind in KINDS:
         if kind.table in tables and kind.table not in _SERVICE_TABLES:
             yield from store.rows(kind.row_type)
-    one = store.service(service_id) if service_id else None
-    services = ([one] if one else []) if service_id else list(store.services())
+    services = list(
+        filter(None, map(store.service, service_ids)) if service_ids else store.services()
+    )
     if api.TABLE_SERVICE in tables:
         yield from services
     if api.TABLE_SERVICE_REVISION in tables:
@@ -69,32 +71,36 @@ def _current_rows(store: Store, request: api.WatchRequest) -> Iterable[StoreObje
                 if row is not None:
                     yield row
     if api.TABLE_TASK in tables:
-        yield from store.tasks_of_service(service_id) if service_id else store.tasks()
+        for service_id in service_ids:
+            yield from store.tasks_of_service(service_id)
+        yield from () if service_ids else store.tasks()
 
 
-def _build_response(changes: Sequence[StoreChange], request: api.WatchRequest) -> api.WatchResponse:
+def _list_service_ids(request: api.WatchRequest) -> Collection[str]:
+    """Return the services that the watch is limited to, or none if it has no such limit."""
+    return dict.fromkeys(filter(None, (request.service_id, *request.service_ids)))
+
+
+def _build_response(
+    changes: Sequence[StoreChange], tables: Collection[int], service_ids: Collection[str]
+) -> api.WatchResponse:
     answer = api.WatchResponse()
-    tables = set(request.tables)
     for change in changes:
         item = change.new if change.new is not None else change.old
-        if (
-            item is None
-            or change.table not in tables
-            or not _matches_service(item, request.service_id)
-        ):
+        if item is None or change.table not in tables or not _matches_service(item, service_ids):
             continue
         answer.events.append(api.WatchEvent(object=to_object(item), deleted=change.new is None))
         answer.store_version = change.store_version
     return answer
 
 
-def _matches_service(item: StoreObject, service_id: str) -> bool:
-    if not service_id:
+def _matches_service(item: StoreObject, service_ids: Collection[str]) -> bool:
+    if not service_ids:
         return True
     match item:
         case api.Service():
-            return item.id == service_id
+            return item.id in service_ids
         case api.ServiceRevision() | api.Task():
-            return item.service_id == service_id
+            return item.service_id in service_ids
         case _:
             return True

@@ -186,8 +186,9 @@ class Draft(View):
         return _merge_rows(base, changed) if changed else base
 
     def find(self, row_type: type[Row], index: Index[Row], key: Hashable) -> Collection[Row]:
-        changed = self._indexed.get((row_type, index, key), {})
-        return _merge_rows(self._base.find(row_type, index, key), changed)
+        changed = self._indexed.get((row_type, index, key))
+        base = self._base.find(row_type, index, key)
+        return _merge_rows(base, changed) if changed else base
 
     def index_keys(self, row_type: type[Row], index: Index[Row]) -> Collection[Any]:
         return self._base.index_keys(row_type, index)

@@ -14,7 +14,9 @@ from swarm.manager.api.cluster.nodes import NodeMethods
 from swarm.manager.api.cluster.watch import WatchMethods
 from swarm.manager.api.services.services import ServiceMethods
 from swarm.manager.api.services.tasks import TaskMethods
+from swarm.manager.core.effects import Changed
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.store import StoreChange
 from swarm.manager.core.store.task_counts import TaskCount
 from swarm.manager.watches import Watches
 from tests.support.cores.small_cluster import SmallCluster
@@ -149,3 +151,29 @@ async def test_watch_builds_its_initial_list_page_by_page(
     manager.store.tasks = lambda: iter(())
     empty = methods.Watch(api.WatchRequest(tables=[api.TABLE_TASK]), cast("Any", None))
     assert (await anext(empty)).current
+
+
+async def test_one_watch_follows_several_services(monkeypatch: pytest.MonkeyPatch) -> None:
+    def write_service(name: str) -> list[api.Service | api.Task]:
+        return [api.Service(id=name, name=name), api.Task(id=f"{name}1", service_id=name)]
+
+    rows = {name: write_service(name) for name in "abc"}
+    store = SimpleNamespace(
+        store_version=1,
+        service=lambda key: rows.get(key, [None])[0],
+        tasks_of_service=lambda key: rows.get(key, [])[1:],
+    )
+    manager = SimpleNamespace(store=store, watches=Watches())
+    methods = WatchMethods(cast("Any", manager), cast("Any", None))
+    monkeypatch.setattr(methods, "read", no_read)
+    tables = [api.TABLE_SERVICE, api.TABLE_TASK]
+    request = api.WatchRequest(tables=tables, service_ids=["a", "c", "gone", "a"])
+
+    def list_ids(page: api.WatchResponse) -> list[str]:
+        return [one.object.service.id or one.object.task.id for one in page.events]
+
+    pages = methods.Watch(request, cast("Any", None))
+    assert list_ids(await anext(pages)) == ["a", "c", "a1", "c1"]
+    changes = [StoreChange(2, api.TABLE_TASK, None, task) for _, task in rows.values()]
+    manager.watches.publish(Changed(changes))
+    assert list_ids(await anext(pages)) == ["a1", "c1"]
