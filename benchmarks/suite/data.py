@@ -59,7 +59,11 @@ def _container_of(stack: str) -> str:
 
 def _write_project(comparison: Comparison) -> None:
     db = comparison.inputs.make_service(1, volumes=["data:/data"])
-    db["deploy"] = {"endpoint_mode": "dnsrr", "placement": {"constraints": ["node.hostname==n1"]}}
+    db["deploy"] = {
+        "endpoint_mode": "dnsrr",
+        "labels": {"swarm.snapshots": "true"},
+        "placement": {"constraints": ["node.hostname==n1"]},
+    }
     comparison.inputs.write_project("data.yaml", services={"db": db}, volumes={"data": {}})
 
 
