@@ -142,17 +142,5 @@ torture: venv  ## kill real managers, cut them off and fill their disks, as root
 	  $(if $(SEED),--seed $(SEED)) $(if $(FAULTS),--faults $(FAULTS)) $(if $(OUT),--out $(OUT))
 
 .PHONY: bench
-bench:  ## compare our speed with Docker Swarm, as root: ROUNDS=N [OUT=folder for JSON]
-	$(BIN)/python -m benchmarks.laptop $(if $(OUT),--json $(OUT)/laptop.json)
-	$(BIN)/python -m benchmarks.commands --swarm $(if $(OUT),--json $(OUT)/commands.json)
-	$(BIN)/python -m benchmarks.daily --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/daily.json)
-	$(BIN)/python -m benchmarks.replicas --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/replicas.json)
-	$(BIN)/python -m benchmarks.writes --swarm --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/writes.json)
-	$(BIN)/python -m benchmarks.failover --rounds $(or $(ROUNDS),3) --worker-rounds $(or $(ROUNDS),3) --swarm $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/failover.json)
-	$(BIN)/python -m benchmarks.failover --silent --rounds $(or $(ROUNDS),3) --worker-rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/silent.json)
-	$(BIN)/python -m benchmarks.sessions $(if $(OUT),--json $(OUT)/sessions.json)
-	$(BIN)/python -m benchmarks.standby --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/standby.json)
-	$(BIN)/python -m benchmarks.moves --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/moves.json)
-	$(BIN)/python -m benchmarks.way_back --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/way_back.json)
-	$(BIN)/python -m benchmarks.networks --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/networks.json)
-	$(BIN)/python -m benchmarks.entrance --rounds $(or $(ROUNDS),5) $(if $(OUT),--json $(OUT)/entrance.json)
+bench:  ## compare every feature's speed with Docker's, as root: [ARGS="--parts streams --seed 7"]
+	$(BIN)/python -m benchmarks.suite $(ARGS)

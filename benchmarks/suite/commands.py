@@ -5,7 +5,7 @@ Only one service has a task, so that no container starts or stops during a measu
 
 from __future__ import annotations
 
-from benchmarks.suite.comparison import API, DASHBOARD, SDK, Comparison
+from benchmarks.suite.comparison import API, DASHBOARD, SDK, Comparison, Work
 from benchmarks.suite.inputs import BASE
 from benchmarks.suite.systems import System
 
@@ -58,7 +58,7 @@ def _measure_single_objects(comparison: Comparison) -> None:
         comparison.time_command(command.removesuffix(" web"), f"$CLI {command}", expected)
     for what, (script, before) in _CHANGES.items():
         comparison.time_command(what, script, before=before)
-    works = {
+    works: dict[str, Work] = {
         SDK: lambda system: system.client.services.get("web").service.name,
         API: lambda system: system.api.call("GET", "/services/web")["Spec"]["Name"],
     }

@@ -7,7 +7,7 @@ from functools import partial
 from benchmarks.suite.comparison import API, SDK, Comparison
 from benchmarks.suite.inputs import BASE
 from benchmarks.suite.systems import System
-from swarm.sdk import find_container
+from swarm.sdk import api, find_container
 
 _CLEAR = "rm -rf copy; docker exec box rm -rf /tmp/input"
 
@@ -37,8 +37,9 @@ def _measure_file(comparison: Comparison, megabytes: int) -> None:
 
 
 def _read_with_sdk(size_bytes: int, system: System) -> bool:
-    task_id = find_container(system.client, "box").task.id
-    return sum(map(len, system.client.tasks.read_files(task_id, "/tmp/input")[1])) > size_bytes
+    view = find_container(system.client, "box").task or api.TaskView()
+    _, chunks = system.client.tasks.read_files(view.task.id, "/tmp/input")
+    return sum(map(len, chunks)) > size_bytes
 
 
 def _read_with_api(size_bytes: int, system: System) -> bool:

@@ -1,7 +1,7 @@
 """Keeps swarmctl's daily commands quick by checking what they import, which needs no clock.
 
 If a test fails, import the module inside the function that needs it. `python -X importtime -m
-swarm.cli ...` shows who imports it, and `python -m benchmarks.commands` what it costs.
+swarm.cli ...` shows who imports it, and `python -m benchmarks.suite` what it costs.
 """
 
 import subprocess

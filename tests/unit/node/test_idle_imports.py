@@ -1,7 +1,7 @@
 """Keeps an idle node small by checking what its processes import.
 
 If a test fails, import the module inside the function that needs it. `python -m
-benchmarks.replicas` shows the node's memory.
+benchmarks.suite` shows the node's memory.
 """
 
 import subprocess
