@@ -354,22 +354,22 @@ class Tasks(_Calls):
         return self._connection.follow(lambda s: s.control.Stats, request)
 
     def attach(self, inputs: Iterator[api.AttachInput]) -> Iterator[api.AttachOutput]:
-        return self._connection.exchange(lambda s: s.control.Attach, inputs)
+        from swarm.client import direct_streams
+
+        return direct_streams.attach(self._connection, inputs)
 
     def stat_path(self, place: FilePlace, path: str) -> api.PathStat:
         """Return the metadata of a path. Raise NotFoundError if it is missing."""
-        [only] = self._read_files(
-            api.ReadFilesRequest(**_to_fields(place), path=path, stat_only=True)
-        )
+        request = api.ReadFilesRequest(**_to_fields(place), path=path, stat_only=True)
+        [only] = self._connection.follow(lambda s: s.control.ReadFiles, request, resume=False)
         return only.stat
 
     def read_files(self, place: FilePlace, path: str) -> tuple[api.PathStat, Iterator[bytes]]:
         """Return the metadata of a path, and its content as tar chunks."""
-        pieces = self._read_files(api.ReadFilesRequest(**_to_fields(place), path=path))
-        return next(pieces).stat, (piece.data for piece in pieces)
+        from swarm.client import direct_streams
 
-    def _read_files(self, request: api.ReadFilesRequest) -> Iterator[api.ReadFilesResponse]:
-        return self._connection.follow(lambda s: s.control.ReadFiles, request, resume=False)
+        request = api.ReadFilesRequest(**_to_fields(place), path=path)
+        return direct_streams.read_files(self._connection, request)
 
     def write_files(
         self, place: FilePlace, folder: str, archive: Iterable[bytes], *, keep_owner: bool = True
@@ -378,9 +378,10 @@ class Tasks(_Calls):
 
         Without `keep_owner`, a volume's files keep their owners, and new ones get their folder's.
         """
+        from swarm.client import direct_streams
+
         first = api.WriteFilesRequest(**_to_fields(place), path=folder, keep_owner=keep_owner)
-        requests = chain([first], (api.WriteFilesRequest(data=data) for data in archive))
-        self._connection.call_once(lambda s: s.control.WriteFiles(requests), current=True)
+        direct_streams.write_files(self._connection, first, archive)
 
     def read_root(self, task_id: str, *, list_changes: bool = False) -> Iterator[bytes]:
         """Yield a tar archive of a task's files without its mounts.

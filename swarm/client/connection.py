@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from itertools import chain, islice
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 from urllib.parse import quote
 
@@ -236,6 +237,13 @@ class Connection:
             if _is_unreachable(error):
                 raise self._connection_error([self.endpoints[index]], error) from error
             raise from_rpc_error(error) from error
+
+    def find_own_socket(self) -> Path | None:
+        """Return the socket on which the calls have its owner's rights, or None if there is none."""
+        endpoint = self.endpoints[self._current]
+        if not endpoint.is_unix or self._acts_as is not None:
+            return None
+        return Path(endpoint.target.removeprefix("unix:"))
 
     def _find_manager(self) -> int:
         """Return the index of an endpoint that answers, for a call that can't be repeated."""

@@ -18,6 +18,7 @@ from swarm.client.archives import describe_tree, send_archive
 from swarm.client.client import Client, FilePlace
 from swarm.client.errors import NotFoundError, SwarmError
 from swarm.host.chunks import open_chunks
+from swarm.images.tar_streams import read_plain_tar
 from swarm.images.whole_tar import WholeFilesTar
 
 
@@ -94,7 +95,7 @@ def _unpack(
 ) -> None:
     """Unpack an archive that may be hostile. Without `found`, its first entry is the source."""
     try:
-        with WholeFilesTar.open(fileobj=open_chunks(chunks), mode="r|") as archive:
+        with read_plain_tar(WholeFilesTar, open_chunks(chunks)) as archive:
             found = found or _describe_first(archive)
             target_mode = Path(target).stat().st_mode if Path(target).exists() else None
             folder, name = _choose_place(source, found.mode, target, target_mode)

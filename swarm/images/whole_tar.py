@@ -10,8 +10,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, cast
 
 from swarm.host.whole_files import Jail, open_atomic
-
-_CHUNK_BYTES = 64 << 10
+from swarm.images.tar_streams import COPY_BYTES
 
 
 class WholeFilesTar(tarfile.TarFile):
@@ -46,7 +45,7 @@ class WholeFilesTar(tarfile.TarFile):
         for start, left in [(0, member.size)] if parts is None else parts:
             target.seek(start)
             while left > 0:
-                if not (data := source.read(min(left, _CHUNK_BYTES))):
+                if not (data := source.read(min(left, COPY_BYTES))):
                     raise tarfile.ReadError("unexpected end of data")
                 left -= target.write(data)
         target.truncate(member.size)

@@ -115,6 +115,7 @@ class AttachBroker:
         attach_id = secrets.token_hex(8)
         attachment = self._attachments[attach_id] = _Attachment(session, typed)
         request = api.AttachRequest(id=attach_id, task_id=start.reference, port=start.port)
+        request.stream_token = start.stream_token
         if start.HasField("exec"):
             request.exec.CopyFrom(start.exec)
         session.outgoing.put_nowait(api.ManagerMessage(attach=request))

@@ -54,6 +54,8 @@ class AgentLifecycle:
             "serves_metrics": bool(config.metrics_addr),
             "serves_registry": bool(config.registry_addr),
             "docker_sockets": {key: str(path) for key, path in config.docker_socket_paths.items()},
+            "socket": str(config.socket),
+            "socket_group": config.group,
             "listen_host": addresses.listen_host,
             "advertise_host": addresses.advertise_host,
             "own_host": addresses.own_host(),

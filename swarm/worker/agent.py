@@ -13,7 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from swarm import api
@@ -25,6 +25,7 @@ from swarm.worker.attach import attach, execute, forward_port
 from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
+from swarm.worker.direct_streams import DirectStreams
 from swarm.worker.docker_socket import TaskDockerSocket
 from swarm.worker.images.node import NodeImages
 from swarm.worker.logs.archive import LogArchive
@@ -104,6 +105,7 @@ class AgentDependencies:
     # Without this, the agent runs no task that has a volume in a generation.
     steps: Steps | None = None
     trust_managers: Callable[[frozenset[str]], None] = lambda _node_ids: None
+    direct_streams: DirectStreams = field(default_factory=DirectStreams)
 
 
 class Agent:
@@ -124,6 +126,7 @@ class Agent:
         self._docker_socket = dependencies.docker_socket
         self._steps = dependencies.steps
         self._trust_managers = dependencies.trust_managers
+        self._direct_streams = dependencies.direct_streams
         self._notify = report
         self._loop = asyncio.get_running_loop()
         self._disk = ThreadPoolExecutor(1, "agent-database")
@@ -485,8 +488,9 @@ class Agent:
             return bool(task and task.running)
 
         async with self._streams.open_side_channel(effect.session) as channel:
-            if channel is not None:
-                call = DispatcherStub(channel).Attach()
+            if channel is None:
+                return
+            with self._direct_streams.divert_call(DispatcherStub(channel).Attach(), request) as call:
                 if request.HasField("exec"):
                     await execute(self._runtime, request, call, error_text)
                 elif request.port:

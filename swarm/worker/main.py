@@ -35,6 +35,7 @@ from swarm.host.priority import keep_code_in_memory, prefer_this_process
 from swarm.host.signals import handle_signal
 from swarm.host.sockets.listener import allow_many_connections
 from swarm.images.layout import Layout
+from swarm.model.calls.direct_streams import stream_socket_of
 from swarm.model.calls.message_limits import clamp_message
 from swarm.model.docker.access import Access
 from swarm.model.limits import FROM_NODE
@@ -62,6 +63,7 @@ from swarm.worker.builds.node import NodeBuilder
 from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import TASK, AgentConfig, AgentCore
 from swarm.worker.database import Database, DatabaseError
+from swarm.worker.direct_streams import DirectStreams
 from swarm.worker.disk_space import DiskSpace
 from swarm.worker.docker_socket import TaskDockerSocket
 from swarm.worker.drivers.select import (
@@ -135,6 +137,9 @@ class Config:
     runtime: str = "auto"
     # Maps the name of each of the node's Docker sockets (see `Access`) to its path.
     docker_sockets: dict[str, str] = field(default_factory=dict[str, str])
+    # The path of swarmd's socket, and the group that may use it.
+    socket: str = ""
+    socket_group: str = ""
     cpus: float = 0.0
     memory_bytes: int = 0
     generic_resources: list[str] = field(default_factory=list[str])
@@ -340,8 +345,9 @@ class Process:
         steps = self._create_steps(runtime, inventory, images)
         rescan = partial(self._deliver_event, events.VolumesRemoved())
         guard = Guard(config.cluster_id, lambda: self._bundle)
+        direct_streams = DirectStreams(core.tasks)
         services: list[Service] = [
-            ContainerNode(runtime, images.store, inventory),
+            ContainerNode(runtime, images.store, inventory, direct_streams),
             DiskNode(disk),
             ImageNode(runtime, images, builder),
             ImagePeer(runtime, images.store, guard),
@@ -382,6 +388,7 @@ class Process:
             localhost_lock=config.localhost_lock,
             steps=steps,
             trust_managers=guard.trust_managers,
+            direct_streams=direct_streams,
         )
         agent = self._agent = Agent(core, dependencies, self._on_notice)
         description = self._describe_node()
@@ -407,6 +414,9 @@ class Process:
         store.start()
         steps.start()
         background.spawn(control.serve(state))
+        if config.socket:
+            path = stream_socket_of(Path(config.socket))
+            background.spawn(direct_streams.serve(path, config.socket_group))
         if config.serves_metrics:
             from swarm.worker.metrics import AgentMetrics
 

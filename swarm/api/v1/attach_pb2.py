@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19swarm/api/v1/attach.proto\x12\x0cswarm.api.v1\"-\n\x0cTerminalSize\x12\x0c\n\x04rows\x18\x01 \x01(\r\x12\x0f\n\x07\x63olumns\x18\x02 \x01(\r\"z\n\x0b\x45xecCommand\x12\x0f\n\x07\x63ommand\x18\x01 \x03(\t\x12\x0b\n\x03\x65nv\x18\x02 \x03(\t\x12\x0c\n\x04user\x18\x03 \x01(\t\x12\x13\n\x0bworking_dir\x18\x04 \x01(\t\x12\x0b\n\x03tty\x18\x05 \x01(\x08\x12\r\n\x05stdin\x18\x06 \x01(\x08\x12\x0e\n\x06\x64\x65tach\x18\x07 \x01(\x08\"e\n\x0b\x41ttachStart\x12\x11\n\treference\x18\x01 \x01(\t\x12)\n\x04\x65xec\x18\x02 \x01(\x0b\x32\x19.swarm.api.v1.ExecCommandH\x00\x12\x0e\n\x04port\x18\x03 \x01(\rH\x00\x42\x08\n\x06target\"\n\n\x08StdinEnd\"\x0b\n\tStdoutEnd\"\xab\x01\n\x0b\x41ttachInput\x12*\n\x05start\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.AttachStartH\x00\x12\x0f\n\x05stdin\x18\x02 \x01(\x0cH\x00\x12+\n\tstdin_end\x18\x03 \x01(\x0b\x32\x16.swarm.api.v1.StdinEndH\x00\x12*\n\x04size\x18\x04 \x01(\x0b\x32\x1a.swarm.api.v1.TerminalSizeH\x00\x42\x06\n\x04kind\"J\n\x08\x41ttached\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0b\n\x03tty\x18\x02 \x01(\x08\x12\r\n\x05stdin\x18\x03 \x01(\x08\x12\x11\n\tattach_id\x18\x04 \x01(\t\"C\n\nAttachExit\x12\x16\n\texit_code\x18\x01 \x01(\x05H\x00\x88\x01\x01\x12\x0f\n\x07message\x18\x02 \x01(\tB\x0c\n\n_exit_code\"\xbf\x01\n\x0c\x41ttachOutput\x12*\n\x08\x61ttached\x18\x01 \x01(\x0b\x32\x16.swarm.api.v1.AttachedH\x00\x12\x10\n\x06stdout\x18\x02 \x01(\x0cH\x00\x12\x10\n\x06stderr\x18\x03 \x01(\x0cH\x00\x12(\n\x04\x65xit\x18\x04 \x01(\x0b\x32\x18.swarm.api.v1.AttachExitH\x00\x12-\n\nstdout_end\x18\x05 \x01(\x0b\x32\x17.swarm.api.v1.StdoutEndH\x00\x42\x06\n\x04kind\"c\n\rAttachRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07task_id\x18\x02 \x01(\t\x12\'\n\x04\x65xec\x18\x03 \x01(\x0b\x32\x19.swarm.api.v1.ExecCommand\x12\x0c\n\x04port\x18\x04 \x01(\rb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19swarm/api/v1/attach.proto\x12\x0cswarm.api.v1\"-\n\x0cTerminalSize\x12\x0c\n\x04rows\x18\x01 \x01(\r\x12\x0f\n\x07\x63olumns\x18\x02 \x01(\r\"z\n\x0b\x45xecCommand\x12\x0f\n\x07\x63ommand\x18\x01 \x03(\t\x12\x0b\n\x03\x65nv\x18\x02 \x03(\t\x12\x0c\n\x04user\x18\x03 \x01(\t\x12\x13\n\x0bworking_dir\x18\x04 \x01(\t\x12\x0b\n\x03tty\x18\x05 \x01(\x08\x12\r\n\x05stdin\x18\x06 \x01(\x08\x12\x0e\n\x06\x64\x65tach\x18\x07 \x01(\x08\"{\n\x0b\x41ttachStart\x12\x11\n\treference\x18\x01 \x01(\t\x12)\n\x04\x65xec\x18\x02 \x01(\x0b\x32\x19.swarm.api.v1.ExecCommandH\x00\x12\x0e\n\x04port\x18\x03 \x01(\rH\x00\x12\x14\n\x0cstream_token\x18\x04 \x01(\x0c\x42\x08\n\x06target\"\n\n\x08StdinEnd\"\x0b\n\tStdoutEnd\"\xab\x01\n\x0b\x41ttachInput\x12*\n\x05start\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.AttachStartH\x00\x12\x0f\n\x05stdin\x18\x02 \x01(\x0cH\x00\x12+\n\tstdin_end\x18\x03 \x01(\x0b\x32\x16.swarm.api.v1.StdinEndH\x00\x12*\n\x04size\x18\x04 \x01(\x0b\x32\x1a.swarm.api.v1.TerminalSizeH\x00\x42\x06\n\x04kind\"]\n\x08\x41ttached\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0b\n\x03tty\x18\x02 \x01(\x08\x12\r\n\x05stdin\x18\x03 \x01(\x08\x12\x11\n\tattach_id\x18\x04 \x01(\t\x12\x11\n\tis_direct\x18\x05 \x01(\x08\"C\n\nAttachExit\x12\x16\n\texit_code\x18\x01 \x01(\x05H\x00\x88\x01\x01\x12\x0f\n\x07message\x18\x02 \x01(\tB\x0c\n\n_exit_code\"\xbf\x01\n\x0c\x41ttachOutput\x12*\n\x08\x61ttached\x18\x01 \x01(\x0b\x32\x16.swarm.api.v1.AttachedH\x00\x12\x10\n\x06stdout\x18\x02 \x01(\x0cH\x00\x12\x10\n\x06stderr\x18\x03 \x01(\x0cH\x00\x12(\n\x04\x65xit\x18\x04 \x01(\x0b\x32\x18.swarm.api.v1.AttachExitH\x00\x12-\n\nstdout_end\x18\x05 \x01(\x0b\x32\x17.swarm.api.v1.StdoutEndH\x00\x42\x06\n\x04kind\"y\n\rAttachRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07task_id\x18\x02 \x01(\t\x12\'\n\x04\x65xec\x18\x03 \x01(\x0b\x32\x19.swarm.api.v1.ExecCommand\x12\x0c\n\x04port\x18\x04 \x01(\r\x12\x14\n\x0cstream_token\x18\x05 \x01(\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,19 +36,19 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_EXECCOMMAND']._serialized_start=90
   _globals['_EXECCOMMAND']._serialized_end=212
   _globals['_ATTACHSTART']._serialized_start=214
-  _globals['_ATTACHSTART']._serialized_end=315
-  _globals['_STDINEND']._serialized_start=317
-  _globals['_STDINEND']._serialized_end=327
-  _globals['_STDOUTEND']._serialized_start=329
-  _globals['_STDOUTEND']._serialized_end=340
-  _globals['_ATTACHINPUT']._serialized_start=343
-  _globals['_ATTACHINPUT']._serialized_end=514
-  _globals['_ATTACHED']._serialized_start=516
-  _globals['_ATTACHED']._serialized_end=590
-  _globals['_ATTACHEXIT']._serialized_start=592
-  _globals['_ATTACHEXIT']._serialized_end=659
-  _globals['_ATTACHOUTPUT']._serialized_start=662
-  _globals['_ATTACHOUTPUT']._serialized_end=853
-  _globals['_ATTACHREQUEST']._serialized_start=855
-  _globals['_ATTACHREQUEST']._serialized_end=954
+  _globals['_ATTACHSTART']._serialized_end=337
+  _globals['_STDINEND']._serialized_start=339
+  _globals['_STDINEND']._serialized_end=349
+  _globals['_STDOUTEND']._serialized_start=351
+  _globals['_STDOUTEND']._serialized_end=362
+  _globals['_ATTACHINPUT']._serialized_start=365
+  _globals['_ATTACHINPUT']._serialized_end=536
+  _globals['_ATTACHED']._serialized_start=538
+  _globals['_ATTACHED']._serialized_end=631
+  _globals['_ATTACHEXIT']._serialized_start=633
+  _globals['_ATTACHEXIT']._serialized_end=700
+  _globals['_ATTACHOUTPUT']._serialized_start=703
+  _globals['_ATTACHOUTPUT']._serialized_end=894
+  _globals['_ATTACHREQUEST']._serialized_start=896
+  _globals['_ATTACHREQUEST']._serialized_end=1017
 # @@protoc_insertion_point(module_scope)

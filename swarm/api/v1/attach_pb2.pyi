@@ -99,9 +99,12 @@ class AttachStart(_message.Message):
     REFERENCE_FIELD_NUMBER: _builtins.int
     EXEC_FIELD_NUMBER: _builtins.int
     PORT_FIELD_NUMBER: _builtins.int
+    STREAM_TOKEN_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
     port: _builtins.int
     """A TCP port inside the task. Stdin and stdout carry the two directions of one connection."""
+    stream_token: _builtins.bytes
+    """Names a direct connection from the client to the task's agent. The SDK sets this by itself."""
     @_builtins.property
     def exec(self) -> Global___ExecCommand: ...
     def __init__(
@@ -110,10 +113,11 @@ class AttachStart(_message.Message):
         reference: _builtins.str = ...,
         exec: Global___ExecCommand | None = ...,
         port: _builtins.int = ...,
+        stream_token: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["exec", b"exec", "port", b"port", "target", b"target"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["exec", b"exec", "port", b"port", "reference", b"reference", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["exec", b"exec", "port", b"port", "reference", b"reference", "stream_token", b"stream_token", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_target: _TypeAlias = _typing.Literal["exec", "port"]  # noqa: Y015
     _WhichOneofArgType_target: _TypeAlias = _typing.Literal["target", b"target"]  # noqa: Y015
@@ -202,11 +206,14 @@ class Attached(_message.Message):
     TTY_FIELD_NUMBER: _builtins.int
     STDIN_FIELD_NUMBER: _builtins.int
     ATTACH_ID_FIELD_NUMBER: _builtins.int
+    IS_DIRECT_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     tty: _builtins.bool
     stdin: _builtins.bool
     attach_id: _builtins.str
     """The agent sets this to the id of the AttachRequest that it answers."""
+    is_direct: _builtins.bool
+    """All further frames except `exit` use the connection that has the `stream_token`."""
     def __init__(
         self,
         *,
@@ -214,10 +221,11 @@ class Attached(_message.Message):
         tty: _builtins.bool = ...,
         stdin: _builtins.bool = ...,
         attach_id: _builtins.str = ...,
+        is_direct: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attach_id", b"attach_id", "stdin", b"stdin", "task_id", b"task_id", "tty", b"tty"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attach_id", b"attach_id", "is_direct", b"is_direct", "stdin", b"stdin", "task_id", b"task_id", "tty", b"tty"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -301,9 +309,11 @@ class AttachRequest(_message.Message):
     TASK_ID_FIELD_NUMBER: _builtins.int
     EXEC_FIELD_NUMBER: _builtins.int
     PORT_FIELD_NUMBER: _builtins.int
+    STREAM_TOKEN_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     task_id: _builtins.str
     port: _builtins.int
+    stream_token: _builtins.bytes
     @_builtins.property
     def exec(self) -> Global___ExecCommand: ...
     def __init__(
@@ -313,10 +323,11 @@ class AttachRequest(_message.Message):
         task_id: _builtins.str = ...,
         exec: Global___ExecCommand | None = ...,
         port: _builtins.int = ...,
+        stream_token: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["exec", b"exec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["exec", b"exec", "id", b"id", "port", b"port", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["exec", b"exec", "id", b"id", "port", b"port", "stream_token", b"stream_token", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -27,7 +27,7 @@ from swarm.api.v1 import task_pb2 as swarm_dot_api_dot_v1_dot_task__pb2
 from swarm.api.v1 import volume_pb2 as swarm_dot_api_dot_v1_dot_volume__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1cswarm/api/v1/container.proto\x12\x0cswarm.api.v1\x1a\x18swarm/api/v1/image.proto\x1a\x17swarm/api/v1/task.proto\x1a\x19swarm/api/v1/volume.proto\"k\n\x15StartContainerRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x12\n\nservice_id\x18\x02 \x01(\t\x12*\n\x07restart\x18\x03 \x01(\x0b\x32\x19.swarm.api.v1.StopOptions\"1\n\x16StartContainerResponse\x12\x17\n\x0fservice_version\x18\x01 \x01(\x04\"b\n\x14StopContainerRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12*\n\x07options\x18\x03 \x01(\x0b\x32\x19.swarm.api.v1.StopOptions\"\x17\n\x15StopContainerResponse\"K\n\x14KillContainerRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0f\n\x07task_id\x18\x02 \x01(\t\x12\x0e\n\x06signal\x18\x03 \x01(\t\"\x17\n\x15KillContainerResponse\"g\n\x08PathStat\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0c\n\x04mode\x18\x03 \x01(\r\x12\x16\n\x0emodified_at_ns\x18\x04 \x01(\x03\x12\x13\n\x0blink_target\x18\x05 \x01(\t\"o\n\x10ReadFilesRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\x11\n\tstat_only\x18\x03 \x01(\x08\x12)\n\x06volume\x18\x04 \x01(\x0b\x32\x19.swarm.api.v1.VolumePlace\"G\n\x11ReadFilesResponse\x12$\n\x04stat\x18\x01 \x01(\x0b\x32\x16.swarm.api.v1.PathStat\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\"\x7f\n\x11WriteFilesRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\x12)\n\x06volume\x18\x04 \x01(\x0b\x32\x19.swarm.api.v1.VolumePlace\x12\x12\n\nkeep_owner\x18\x05 \x01(\x08\"\x14\n\x12WriteFilesResponse\"8\n\x0fReadRootRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x14\n\x0clist_changes\x18\x02 \x01(\x08\" \n\x10ReadRootResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"\x8f\x01\n\x16\x43ommitContainerRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x15\n\rsettings_json\x18\x03 \x01(\t\x12\x0f\n\x07\x63hanges\x18\x04 \x03(\t\x12\x0e\n\x06\x61uthor\x18\x05 \x01(\t\x12\x0f\n\x07\x63omment\x18\x06 \x01(\t\x12\r\n\x05pause\x18\x07 \x01(\x08\"=\n\x17\x43ommitContainerResponse\x12\"\n\x05image\x18\x01 \x01(\x0b\x32\x13.swarm.api.v1.Image\"8\n\x14ListProcessesRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0f\n\x07ps_args\x18\x02 \x01(\t\"\x1b\n\nProcessRow\x12\r\n\x05\x63\x65lls\x18\x01 \x03(\t\"O\n\x15ListProcessesResponse\x12\x0e\n\x06titles\x18\x01 \x03(\t\x12&\n\x04rows\x18\x02 \x03(\x0b\x32\x18.swarm.api.v1.ProcessRow2\x93\x04\n\rContainerNode\x12N\n\tReadFiles\x12\x1e.swarm.api.v1.ReadFilesRequest\x1a\x1f.swarm.api.v1.ReadFilesResponse0\x01\x12Q\n\nWriteFiles\x12\x1f.swarm.api.v1.WriteFilesRequest\x1a .swarm.api.v1.WriteFilesResponse(\x01\x12K\n\x08ReadRoot\x12\x1d.swarm.api.v1.ReadRootRequest\x1a\x1e.swarm.api.v1.ReadRootResponse0\x01\x12^\n\x0f\x43ommitContainer\x12$.swarm.api.v1.CommitContainerRequest\x1a%.swarm.api.v1.CommitContainerResponse\x12X\n\rListProcesses\x12\".swarm.api.v1.ListProcessesRequest\x1a#.swarm.api.v1.ListProcessesResponse\x12X\n\rKillContainer\x12\".swarm.api.v1.KillContainerRequest\x1a#.swarm.api.v1.KillContainerResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1cswarm/api/v1/container.proto\x12\x0cswarm.api.v1\x1a\x18swarm/api/v1/image.proto\x1a\x17swarm/api/v1/task.proto\x1a\x19swarm/api/v1/volume.proto\"k\n\x15StartContainerRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x12\n\nservice_id\x18\x02 \x01(\t\x12*\n\x07restart\x18\x03 \x01(\x0b\x32\x19.swarm.api.v1.StopOptions\"1\n\x16StartContainerResponse\x12\x17\n\x0fservice_version\x18\x01 \x01(\x04\"b\n\x14StopContainerRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12*\n\x07options\x18\x03 \x01(\x0b\x32\x19.swarm.api.v1.StopOptions\"\x17\n\x15StopContainerResponse\"K\n\x14KillContainerRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0f\n\x07task_id\x18\x02 \x01(\t\x12\x0e\n\x06signal\x18\x03 \x01(\t\"\x17\n\x15KillContainerResponse\"g\n\x08PathStat\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0c\n\x04mode\x18\x03 \x01(\r\x12\x16\n\x0emodified_at_ns\x18\x04 \x01(\x03\x12\x13\n\x0blink_target\x18\x05 \x01(\t\"\x85\x01\n\x10ReadFilesRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\x11\n\tstat_only\x18\x03 \x01(\x08\x12)\n\x06volume\x18\x04 \x01(\x0b\x32\x19.swarm.api.v1.VolumePlace\x12\x14\n\x0cstream_token\x18\x05 \x01(\x0c\"Z\n\x11ReadFilesResponse\x12$\n\x04stat\x18\x01 \x01(\x0b\x32\x16.swarm.api.v1.PathStat\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x11\n\tis_direct\x18\x03 \x01(\x08\"\x95\x01\n\x11WriteFilesRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\x12)\n\x06volume\x18\x04 \x01(\x0b\x32\x19.swarm.api.v1.VolumePlace\x12\x12\n\nkeep_owner\x18\x05 \x01(\x08\x12\x14\n\x0cstream_token\x18\x06 \x01(\x0c\"\x14\n\x12WriteFilesResponse\"8\n\x0fReadRootRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x14\n\x0clist_changes\x18\x02 \x01(\x08\" \n\x10ReadRootResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"\x8f\x01\n\x16\x43ommitContainerRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x15\n\rsettings_json\x18\x03 \x01(\t\x12\x0f\n\x07\x63hanges\x18\x04 \x03(\t\x12\x0e\n\x06\x61uthor\x18\x05 \x01(\t\x12\x0f\n\x07\x63omment\x18\x06 \x01(\t\x12\r\n\x05pause\x18\x07 \x01(\x08\"=\n\x17\x43ommitContainerResponse\x12\"\n\x05image\x18\x01 \x01(\x0b\x32\x13.swarm.api.v1.Image\"8\n\x14ListProcessesRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0f\n\x07ps_args\x18\x02 \x01(\t\"\x1b\n\nProcessRow\x12\r\n\x05\x63\x65lls\x18\x01 \x03(\t\"O\n\x15ListProcessesResponse\x12\x0e\n\x06titles\x18\x01 \x03(\t\x12&\n\x04rows\x18\x02 \x03(\x0b\x32\x18.swarm.api.v1.ProcessRow2\x93\x04\n\rContainerNode\x12N\n\tReadFiles\x12\x1e.swarm.api.v1.ReadFilesRequest\x1a\x1f.swarm.api.v1.ReadFilesResponse0\x01\x12Q\n\nWriteFiles\x12\x1f.swarm.api.v1.WriteFilesRequest\x1a .swarm.api.v1.WriteFilesResponse(\x01\x12K\n\x08ReadRoot\x12\x1d.swarm.api.v1.ReadRootRequest\x1a\x1e.swarm.api.v1.ReadRootResponse0\x01\x12^\n\x0f\x43ommitContainer\x12$.swarm.api.v1.CommitContainerRequest\x1a%.swarm.api.v1.CommitContainerResponse\x12X\n\rListProcesses\x12\".swarm.api.v1.ListProcessesRequest\x1a#.swarm.api.v1.ListProcessesResponse\x12X\n\rKillContainer\x12\".swarm.api.v1.KillContainerRequest\x1a#.swarm.api.v1.KillContainerResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -48,28 +48,28 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_KILLCONTAINERRESPONSE']._serialized_end=509
   _globals['_PATHSTAT']._serialized_start=511
   _globals['_PATHSTAT']._serialized_end=614
-  _globals['_READFILESREQUEST']._serialized_start=616
-  _globals['_READFILESREQUEST']._serialized_end=727
-  _globals['_READFILESRESPONSE']._serialized_start=729
-  _globals['_READFILESRESPONSE']._serialized_end=800
-  _globals['_WRITEFILESREQUEST']._serialized_start=802
-  _globals['_WRITEFILESREQUEST']._serialized_end=929
-  _globals['_WRITEFILESRESPONSE']._serialized_start=931
-  _globals['_WRITEFILESRESPONSE']._serialized_end=951
-  _globals['_READROOTREQUEST']._serialized_start=953
-  _globals['_READROOTREQUEST']._serialized_end=1009
-  _globals['_READROOTRESPONSE']._serialized_start=1011
-  _globals['_READROOTRESPONSE']._serialized_end=1043
-  _globals['_COMMITCONTAINERREQUEST']._serialized_start=1046
-  _globals['_COMMITCONTAINERREQUEST']._serialized_end=1189
-  _globals['_COMMITCONTAINERRESPONSE']._serialized_start=1191
-  _globals['_COMMITCONTAINERRESPONSE']._serialized_end=1252
-  _globals['_LISTPROCESSESREQUEST']._serialized_start=1254
-  _globals['_LISTPROCESSESREQUEST']._serialized_end=1310
-  _globals['_PROCESSROW']._serialized_start=1312
-  _globals['_PROCESSROW']._serialized_end=1339
-  _globals['_LISTPROCESSESRESPONSE']._serialized_start=1341
-  _globals['_LISTPROCESSESRESPONSE']._serialized_end=1420
-  _globals['_CONTAINERNODE']._serialized_start=1423
-  _globals['_CONTAINERNODE']._serialized_end=1954
+  _globals['_READFILESREQUEST']._serialized_start=617
+  _globals['_READFILESREQUEST']._serialized_end=750
+  _globals['_READFILESRESPONSE']._serialized_start=752
+  _globals['_READFILESRESPONSE']._serialized_end=842
+  _globals['_WRITEFILESREQUEST']._serialized_start=845
+  _globals['_WRITEFILESREQUEST']._serialized_end=994
+  _globals['_WRITEFILESRESPONSE']._serialized_start=996
+  _globals['_WRITEFILESRESPONSE']._serialized_end=1016
+  _globals['_READROOTREQUEST']._serialized_start=1018
+  _globals['_READROOTREQUEST']._serialized_end=1074
+  _globals['_READROOTRESPONSE']._serialized_start=1076
+  _globals['_READROOTRESPONSE']._serialized_end=1108
+  _globals['_COMMITCONTAINERREQUEST']._serialized_start=1111
+  _globals['_COMMITCONTAINERREQUEST']._serialized_end=1254
+  _globals['_COMMITCONTAINERRESPONSE']._serialized_start=1256
+  _globals['_COMMITCONTAINERRESPONSE']._serialized_end=1317
+  _globals['_LISTPROCESSESREQUEST']._serialized_start=1319
+  _globals['_LISTPROCESSESREQUEST']._serialized_end=1375
+  _globals['_PROCESSROW']._serialized_start=1377
+  _globals['_PROCESSROW']._serialized_end=1404
+  _globals['_LISTPROCESSESRESPONSE']._serialized_start=1406
+  _globals['_LISTPROCESSESRESPONSE']._serialized_end=1485
+  _globals['_CONTAINERNODE']._serialized_start=1488
+  _globals['_CONTAINERNODE']._serialized_end=2019
 # @@protoc_insertion_point(module_scope)

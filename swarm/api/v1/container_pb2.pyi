@@ -199,11 +199,14 @@ class ReadFilesRequest(_message.Message):
     PATH_FIELD_NUMBER: _builtins.int
     STAT_ONLY_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
+    STREAM_TOKEN_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     path: _builtins.str
     """A relative path starts at the container's root."""
     stat_only: _builtins.bool
     """Describe the path, but send no archive."""
+    stream_token: _builtins.bytes
+    """See AttachStart.stream_token."""
     @_builtins.property
     def volume(self) -> _volume_pb2.VolumePlace:
         """Read a volume instead of a task. A client may leave out its node, or give a node's name."""
@@ -215,10 +218,11 @@ class ReadFilesRequest(_message.Message):
         path: _builtins.str = ...,
         stat_only: _builtins.bool = ...,
         volume: _volume_pb2.VolumePlace | None = ...,
+        stream_token: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["path", b"path", "stat_only", b"stat_only", "task_id", b"task_id", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["path", b"path", "stat_only", b"stat_only", "stream_token", b"stream_token", "task_id", b"task_id", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -232,7 +236,10 @@ class ReadFilesResponse(_message.Message):
 
     STAT_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
+    IS_DIRECT_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
+    is_direct: _builtins.bool
+    """The archive follows on the connection that has the `stream_token`."""
     @_builtins.property
     def stat(self) -> Global___PathStat: ...
     def __init__(
@@ -240,10 +247,11 @@ class ReadFilesResponse(_message.Message):
         *,
         stat: Global___PathStat | None = ...,
         data: _builtins.bytes = ...,
+        is_direct: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["stat", b"stat"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "stat", b"stat"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "is_direct", b"is_direct", "stat", b"stat"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -260,11 +268,14 @@ class WriteFilesRequest(_message.Message):
     DATA_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
     KEEP_OWNER_FIELD_NUMBER: _builtins.int
+    STREAM_TOKEN_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     path: _builtins.str
     data: _builtins.bytes
     keep_owner: _builtins.bool
     """Give a volume's files the archive's owners and modes. A task's files always get them."""
+    stream_token: _builtins.bytes
+    """If set, the archive arrives on that connection. See AttachStart.stream_token."""
     @_builtins.property
     def volume(self) -> _volume_pb2.VolumePlace:
         """See ReadFilesRequest.volume."""
@@ -277,10 +288,11 @@ class WriteFilesRequest(_message.Message):
         data: _builtins.bytes = ...,
         volume: _volume_pb2.VolumePlace | None = ...,
         keep_owner: _builtins.bool = ...,
+        stream_token: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "keep_owner", b"keep_owner", "path", b"path", "task_id", b"task_id", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "keep_owner", b"keep_owner", "path", b"path", "stream_token", b"stream_token", "task_id", b"task_id", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

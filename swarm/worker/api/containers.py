@@ -9,9 +9,10 @@ from swarm.api.v1.container_pb2_grpc import (
     add_ContainerNodeServicer_to_server,
 )
 from swarm.worker.api.guard import Context
+from swarm.worker.direct_streams import DirectStream, DirectStreams
 from swarm.worker.images.commit import commit_container
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.driver import Contents, Runtime
+from swarm.worker.runtime.driver import Contents, Runtime, RuntimeFailed
 from swarm.worker.volumes.contents import open_volume
 from swarm.worker.volumes.inventory import Inventory
 
@@ -19,32 +20,45 @@ from swarm.worker.volumes.inventory import Inventory
 class ContainerNode(ContainerNodeServicer):
     add_to_server = add_ContainerNodeServicer_to_server
 
-    def __init__(self, runtime: Runtime, store: ImageStore, inventory: Inventory) -> None:
+    def __init__(
+        self, runtime: Runtime, store: ImageStore, inventory: Inventory, streams: DirectStreams
+    ) -> None:
         self._runtime = runtime
         self._store = store
         self._inventory = inventory
+        self._streams = streams
 
     async def ReadFiles(  # type: ignore[override]
         self, request: api.ReadFilesRequest, context: Context
     ) -> AsyncIterator[api.ReadFilesResponse]:
-        contents = await self._open(request)
-        reading = contents.read_files(request.path, stat_only=request.stat_only)
-        async with aclosing(reading):
-            async for piece in reading:
-                yield piece
+        with self._streams.claim_stream(request.task_id, request.stream_token) as stream:
+            contents = await self._open(request)
+            reading = contents.read_files(request.path, stat_only=request.stat_only)
+            async with aclosing(reading):
+                async for piece in reading:
+                    if piece.HasField("stat") or stream is None:
+                        piece.is_direct = stream is not None
+                        yield piece
+                    else:
+                        await stream.write(piece.data)
 
     async def WriteFiles(  # type: ignore[override]
         self, request_iterator: AsyncIterator[api.WriteFilesRequest], context: Context
     ) -> api.WriteFilesResponse:
         first = await anext(request_iterator, api.WriteFilesRequest())
 
-        async def archive() -> AsyncIterator[bytes]:
+        async def archive(stream: DirectStream | None) -> AsyncIterator[bytes]:
             yield first.data
+            while stream is not None and (data := await stream.read()):
+                yield data
             async for request in request_iterator:
                 yield request.data
 
-        contents = await self._open(first, keep_owner=first.keep_owner)
-        await contents.write_files(first.path, archive())
+        with self._streams.claim_stream(first.task_id, first.stream_token) as stream:
+            if first.stream_token and stream is None:
+                raise RuntimeFailed("The connection for the files was lost. Copy them again.")
+            contents = await self._open(first, keep_owner=first.keep_owner)
+            await contents.write_files(first.path, archive(stream))
         return api.WriteFilesResponse()
 
     async def _open(

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
-from asyncio.subprocess import PIPE, Process
+import os
+from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Mapping
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 from swarm import api
+from swarm.host.byte_stream import ByteStream, open_pipe
 from swarm.host.programs import kill_on_exit
 from swarm.host.uninterrupted import uninterrupted
 from swarm.model.limits import PROCESS_LIST_BYTES_MAX
@@ -37,24 +39,26 @@ class LocalContents:
     async def read_files(
         self, path: str, *, stat_only: bool
     ) -> AsyncGenerator[api.ReadFilesResponse]:
-        async with self._run_copier("stat" if stat_only else "read", path) as process:
-            assert process.stdout is not None
-            if line := await process.stdout.readline():
+        async with self._run_copier("stat" if stat_only else "read", path) as (_, pipe):
+            line = data = b""
+            while not line.endswith(b"\n") and (data := await pipe.read()):
+                head, newline, data = data.partition(b"\n")
+                line += head + newline
+            if line:
                 yield api.ReadFilesResponse(stat=api.PathStat(**json.loads(line)))
-            async for data in read_full_chunks(process.stdout.readexactly):
+            while data := data or await pipe.read_full():
                 yield api.ReadFilesResponse(data=data)
+                data = b""
 
     async def write_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
-        async with self._run_copier("write", path) as process:
-            assert process.stdin is not None
+        async with self._run_copier("write", path) as (process, pipe):
             # If the copier exits early, `_run_copier` reports the error from its exit code.
             try:
                 with suppress(ConnectionError):
                     async for data in archive:
-                        process.stdin.write(data)
-                        await process.stdin.drain()
+                        await pipe.write(data)
             finally:
-                process.stdin.close()
+                pipe.close()
                 # A killed copier could leave a part of a mounted file, or a temporary one.
                 with suppress(TimeoutError):
                     await uninterrupted(asyncio.wait_for(process.wait(), _LAST_FILE_S))
@@ -72,21 +76,31 @@ class LocalContents:
     async def _read_root(self, action: str) -> AsyncGenerator[bytes]:
         if not self.file_system:
             raise RuntimeRefused("This task is a plain process, so it has no files of its own.")
-        async with self._run_copier(action, "/") as process:
-            assert process.stdout is not None
-            async for data in read_full_chunks(process.stdout.readexactly):
+        async with self._run_copier(action, "/") as (_, pipe):
+            while data := await pipe.read_full():
                 yield data
 
     @asynccontextmanager
-    async def _run_copier(self, action: str, path: str) -> AsyncGenerator[Process]:
+    async def _run_copier(
+        self, action: str, path: str
+    ) -> AsyncGenerator[tuple[Process, ByteStream]]:
+        """Yield the copier, and the pipe to its stdin or from its stdout."""
         if "\0" in path:
             raise RuntimeRefused("a path can't contain a null byte")
-        process = await asyncio.create_subprocess_exec(
-            *copier_command(self.file_system, action, path), stdin=PIPE, stdout=PIPE, stderr=PIPE
-        )
-        async with kill_on_exit(process):
-            yield process
-            _, error = await process.communicate()
+        reading, writing = open_pipe()
+        ours, theirs = (writing, reading) if action == "write" else (reading, writing)
+        stdin, stdout = (theirs, DEVNULL) if action == "write" else (DEVNULL, theirs)
+        command = copier_command(self.file_system, action, path)
+        with closing(ByteStream(ours)) as pipe:
+            try:
+                process = await asyncio.create_subprocess_exec(
+                    *command, stdin=stdin, stdout=stdout, stderr=PIPE
+                )
+            finally:
+                os.close(theirs)
+            async with kill_on_exit(process):
+                yield process, pipe
+                _, error = await process.communicate()
         if process.returncode == jail.EXIT_NOT_FOUND:
             raise PathNotFound(path, "volume" if "volume" in self.file_system else "container")
         if process.returncode:

@@ -36,6 +36,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple, cast
 
 from swarm.host.whole_files import Jail
+from swarm.images.tar_streams import write_tar
 from swarm.worker.drivers.monitored import unpacking
 from swarm.worker.runtime import jail
 
@@ -215,7 +216,7 @@ def _pack(path: str, top_name: str, *, stat_only: bool) -> None:
     }
     sys.stdout.buffer.write(json.dumps(described).encode() + b"\n")
     if not stat_only:
-        with tarfile.open(fileobj=sys.stdout.buffer, mode="w|", **unpacking.BUFFERS) as archive:
+        with write_tar(sys.stdout.buffer) as archive:
             archive.add(path, name)
 
 
@@ -295,7 +296,7 @@ def _has_changed(old: _ImageFile | None, new: os.stat_result, *, has_mount_point
 
 
 def _pack_changes(changes: Iterable[tuple[str, int]]) -> None:
-    with tarfile.open(fileobj=sys.stdout.buffer, mode="w|", **unpacking.BUFFERS) as archive:
+    with write_tar(sys.stdout.buffer) as archive:
         for path, kind in changes:
             if kind == _DELETED:
                 folder, _, name = path.rpartition("/")

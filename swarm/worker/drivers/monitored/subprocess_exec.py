@@ -14,24 +14,25 @@ import sys
 import termios
 import threading
 import time
-from asyncio.subprocess import DEVNULL, PIPE, Process
+from asyncio.subprocess import DEVNULL, Process
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from tty import setraw
 from typing import Literal
 
 from swarm.host.background import cancel_and_wait
+from swarm.host.byte_stream import ByteStream, open_pipe
 from swarm.worker.runtime.driver import ExecProcess, LogLine, RuntimeFailed
 from swarm.worker.runtime.processes import process_tree
 
-READ_BYTES = 64 * 1024
 CHECK_OUTPUT_BYTES_MAX = 64 * 1024
 # Stop waiting for output this long after a command exits, because background processes may keep its
 # pipes open.
 _LATE_OUTPUT_TIMEOUT_S = 1.0
 _KILL_WAIT_S = 5.0
-_POLL_S = 0.01
+
+_StreamName = Literal["stdout", "stderr"]
 
 TAKE_TERMINAL = """
 import fcntl, json, os, signal, sys, termios, warnings  # warnings: execvp imports it
@@ -53,9 +54,19 @@ except OSError as error:
 class SubprocessExec:
     """An `ExecProcess` backed by a child process with pipes or a pseudo-terminal."""
 
-    def __init__(self, process: Process, terminal: int | None, *, reaper: bool = False) -> None:
+    def __init__(
+        self,
+        process: Process,
+        stdin: ByteStream | None,
+        outputs: Mapping[_StreamName, ByteStream],
+        *,
+        tty: bool,
+        reaper: bool,
+    ) -> None:
         self._process = process
-        self._terminal = terminal
+        self._stdin = stdin
+        self._outputs = outputs
+        self._terminal = stdin if tty else None
         self._reaper = reaper
 
     @classmethod
@@ -78,66 +89,64 @@ class SubprocessExec:
         relay for another terminal. `user` is the (uid, gid, groups) to run as. `reaper` means that
         `argv` is a wrapper that waits for the real command and must not be killed before it.
         """
-        terminal, theirs = pty.openpty() if tty else (None, None)
-        if terminal is not None:
-            _set_winsize(terminal, *size)
-        if theirs is not None and not control:
-            setraw(theirs)
-        if control and theirs is not None:
+        if tty and control:
             # Use a wrapper script, because preexec_fn is unsafe in a process with threads.
             wrapper = (sys.executable, "-I", "-S", "-c", TAKE_TERMINAL)
             argv = (*wrapper, json.dumps(user), *argv)
             # Switch user only after the wrapper script has started, because the new user may not be
             # allowed to run our Python interpreter.
             user = None
-        stdin = PIPE if open_stdin else DEVNULL
         uid, gid, groups = user or (None, None, None)
-        try:
-            process = await asyncio.create_subprocess_exec(
-                *argv,
-                stdin=stdin if theirs is None else theirs,
-                stdout=PIPE if theirs is None else theirs,
-                stderr=PIPE if theirs is None else theirs,
-                env=env,
-                cwd=cwd,
-                start_new_session=True,
-                user=uid,
-                group=gid,
-                extra_groups=groups,
-            )
-        except OSError as error:
-            if terminal is not None:
-                os.close(terminal)
-            raise RuntimeFailed(f'cannot run "{argv[0]}": {error.strerror}') from None
-        finally:
-            if theirs is not None:
-                os.close(theirs)
-        if terminal is not None:
-            os.set_blocking(terminal, False)
-        return cls(process, terminal, reaper=reaper)
+        with ExitStack() as on_error, ExitStack() as afterwards:
+
+            def keep(ours: int, theirs: int) -> tuple[ByteStream, int]:
+                afterwards.callback(os.close, theirs)
+                return on_error.enter_context(closing(ByteStream(ours))), theirs
+
+            try:
+                if tty:
+                    stdin = stdout = stderr = keep(*pty.openpty())
+                    _set_winsize(stdin[0].fileno(), *size)
+                    if not control:
+                        setraw(stdin[1])
+                else:
+                    stdin = keep(*open_pipe()[::-1]) if open_stdin else (None, DEVNULL)
+                    stdout, stderr = keep(*open_pipe()), keep(*os.pipe())
+                process = await asyncio.create_subprocess_exec(
+                    *argv,
+                    stdin=stdin[1],
+                    stdout=stdout[1],
+                    stderr=stderr[1],
+                    env=env,
+                    cwd=cwd,
+                    start_new_session=True,
+                    user=uid,
+                    group=gid,
+                    extra_groups=groups,
+                )
+            except OSError as error:
+                raise RuntimeFailed(f'cannot run "{argv[0]}": {error.strerror}') from None
+            on_error.pop_all()
+        outputs: dict[_StreamName, ByteStream] = {"stdout": stdout[0]}
+        if not tty:
+            outputs["stderr"] = stderr[0]
+        return cls(process, stdin[0], outputs, tty=tty, reaper=reaper)
 
     @property
     def has_ended(self) -> bool:
         return self._process.returncode is not None
 
     async def output(self) -> AsyncIterator[LogLine]:
-        if self._terminal is not None:
-            async for data in self._read_terminal(self._terminal):
-                yield LogLine("stdout", time.time_ns(), data)
-            return
-        queue: asyncio.Queue[LogLine | None] = asyncio.Queue(16)
-        pumps = [
-            asyncio.create_task(self._pump_stream(self._process.stdout, "stdout", queue)),
-            asyncio.create_task(self._pump_stream(self._process.stderr, "stderr", queue)),
-        ]
+        queue: asyncio.Queue[LogLine | None] = asyncio.Queue(1)
+        pumps = [asyncio.create_task(_pump_stream(*one, queue)) for one in self._outputs.items()]
         try:
             open_streams = len(pumps)
             while open_streams:
                 try:
-                    async with asyncio.timeout(_LATE_OUTPUT_TIMEOUT_S):
+                    async with asyncio.timeout(None if self._terminal else _LATE_OUTPUT_TIMEOUT_S):
                         line = await queue.get()
                 except TimeoutError:
-                    if self._process.returncode is not None:
+                    if self.has_ended:
                         return
                     continue
                 if line is None:
@@ -147,81 +156,48 @@ class SubprocessExec:
         finally:
             await cancel_and_wait(*pumps)
 
-    async def _pump_stream(
-        self,
-        stream: asyncio.StreamReader | None,
-        name: Literal["stdout", "stderr"],
-        queue: asyncio.Queue[LogLine | None],
-    ) -> None:
-        assert stream is not None
-        while data := await stream.read(READ_BYTES):
-            await queue.put(LogLine(name, time.time_ns(), data))
-        await queue.put(None)
-
-    async def _read_terminal(self, terminal: int) -> AsyncIterator[bytes]:
-        loop = asyncio.get_running_loop()
-        readable = asyncio.Event()
-        loop.add_reader(terminal, readable.set)
-        try:
-            while True:
-                await readable.wait()
-                readable.clear()
-                try:
-                    data = os.read(terminal, READ_BYTES)
-                except BlockingIOError:
-                    continue
-                except OSError:  # EIO means that the command has closed its terminal.
-                    return
-                if not data:
-                    return
-                yield data
-        finally:
-            # After `close`, the file descriptor may already have been reused.
-            if self._terminal is not None:
-                loop.remove_reader(terminal)
-
     async def write(self, data: bytes) -> None:
-        if self._terminal is not None:
+        if self._stdin is not None:
             with suppress(OSError):
-                # Poll instead of using a thread, which could outlive a cancellation and write to a
-                # reused file descriptor.
-                while True:
-                    data = data[_try_write(self._terminal, data) :]
-                    if not data:
-                        return
-                    await asyncio.sleep(_POLL_S)
-            return
-        if self._process.stdin is not None:
-            with suppress(ConnectionError):
-                self._process.stdin.write(data)
-                await self._process.stdin.drain()
+                await self._stdin.write(data)
 
     async def close_stdin(self) -> None:
         if self._terminal is not None:
             await self.write(b"\x04")
-        elif self._process.stdin is not None:
-            self._process.stdin.close()
+        elif self._stdin is not None:
+            self._stdin.close()
 
     async def resize(self, rows: int, columns: int) -> None:
-        if self._terminal is not None:
-            _set_winsize(self._terminal, rows, columns)
+        if self._terminal is not None and self._terminal.fileno() >= 0:
+            _set_winsize(self._terminal.fileno(), rows, columns)
             # Signalling fails if the command has exited or has switched users with sudo.
             with suppress(ProcessLookupError, PermissionError):
                 os.killpg(self._process.pid, signal.SIGWINCH)
 
     async def wait(self) -> int:
-        code = await _wait_exit(self._process)
+        code = await self._process.wait()
         return code if code >= 0 else 128 - code
 
     async def close(self) -> None:
         if self._terminal is not None:
-            asyncio.get_running_loop().remove_reader(self._terminal)
             # Closing the terminal sends SIGHUP, which reaches even other users' processes.
-            os.close(self._terminal)
-            self._terminal = None
-        if self._process.returncode is None:
-            await kill_process_tree(self._process, but=self._process.pid if self._reaper else 0)
-        _close_pipes(self._process)
+            self._terminal.close()
+        try:
+            # The pipes stay open until then, or the command would take a part of its input for all.
+            if not self.has_ended:
+                await _kill_tree(self._process, but=self._process.pid if self._reaper else 0)
+        finally:
+            for stream in filter(None, (self._stdin, *self._outputs.values())):
+                stream.close()
+
+
+async def _pump_stream(
+    name: _StreamName, stream: ByteStream, queue: asyncio.Queue[LogLine | None]
+) -> None:
+    with suppress(OSError):  # EIO means that the command has closed its terminal.
+        while data := await stream.read():
+            await queue.put(LogLine(name, time.time_ns(), data))
+    await queue.put(None)
 
 
 def start_detached(
@@ -251,7 +227,7 @@ def start_detached(
     threading.Thread(target=process.wait, name="reaper", daemon=True).start()
 
 
-async def kill_process_tree(process: Process, but: int = 0) -> None:
+async def _kill_tree(process: Process, but: int) -> None:
     """Kill a process and all its descendants, including those in other sessions.
 
     The process with the PID `but` is left to exit by itself.
@@ -262,26 +238,7 @@ async def kill_process_tree(process: Process, but: int = 0) -> None:
                 os.kill(found.pid, signal.SIGKILL)
     with suppress(TimeoutError):  # Some processes can't be killed, so don't wait forever.
         async with asyncio.timeout(_KILL_WAIT_S):
-            await _wait_exit(process)
-    _close_pipes(process)
-
-
-def _close_pipes(process: Process) -> None:
-    """Close the process's pipes, even if a surviving child still holds the other ends."""
-    if process.stdin is not None and process.stdin.transport.get_write_buffer_size():
-        process.stdin.transport.abort()
-    process._transport.close()  # pyright: ignore  # noqa: SLF001 - no other way
-
-
-async def _wait_exit(process: Process) -> int:
-    """Poll until the process exits, and return its exit code.
-
-    asyncio's `wait` also waits for the pipes to close, which background processes can prevent.
-    """
-    while True:
-        if process.returncode is not None:
-            return process.returncode
-        await asyncio.sleep(_POLL_S)
+            await process.wait()
 
 
 async def run_check(process: ExecProcess) -> tuple[int, bytes]:
@@ -289,8 +246,7 @@ async def run_check(process: ExecProcess) -> tuple[int, bytes]:
     output = bytearray()
     try:
         async for line in process.output():
-            if len(output) < CHECK_OUTPUT_BYTES_MAX:
-                output += line.data
+            output += line.data[: CHECK_OUTPUT_BYTES_MAX - len(output)]
         return await process.wait(), bytes(output)
     finally:
         await process.close()
@@ -299,11 +255,3 @@ async def run_check(process: ExecProcess) -> tuple[int, bytes]:
 def _set_winsize(terminal: int, rows: int, columns: int) -> None:
     size = struct.pack("4H", rows & 0xFFFF, columns & 0xFFFF, 0, 0)
     fcntl.ioctl(terminal, termios.TIOCSWINSZ, size)
-
-
-def _try_write(descriptor: int, data: bytes) -> int:
-    """Write without blocking, and return the number of bytes written."""
-    try:
-        return os.write(descriptor, data)
-    except BlockingIOError:
-        return 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import stat
 import sys
@@ -14,10 +15,11 @@ from typing import Any
 
 from swarm.host.whole_files import Jail
 from swarm.images.bounded_tar import BoundedTarFile
+from swarm.images.tar_streams import read_tar
 from swarm.images.whole_tar import WholeFilesTar
 
-# A pipe holds this much. tarfile's smaller buffers would wake up the agent more often.
-BUFFERS: dict[str, Any] = {"bufsize": 64 << 10, "copybufsize": 64 << 10}
+# One system call reads many small files. Larger reads bypass the buffer.
+_BUFFER_BYTES = 64 << 10
 
 
 class _Archive(BoundedTarFile, WholeFilesTar):
@@ -34,7 +36,8 @@ def unpack(job: Mapping[str, Any], jail: Jail | None) -> None:
         return any(name == path.name or "{{" in name for name in mounted_names)
 
     os.chdir(job["path"])
-    with _Archive.open(fileobj=sys.stdin.buffer, mode="r|*", errorlevel=1, **BUFFERS) as archive:
+    source = io.BufferedReader(io.FileIO(sys.stdin.fileno(), closefd=False), _BUFFER_BYTES)
+    with read_tar(_Archive, source) as archive:
         archive.jail, archive.is_mounted = jail, is_mounted
         archive.keeps_attributes = bool(job.get("volume"))
         archive.extraction_filter = lambda member, _: member  # The chroot confines all paths.

@@ -22,7 +22,7 @@ from swarm.worker.drivers.oci.container import user_config
 from swarm.worker.runtime.driver import ExecOptions, RuntimeFailed, merge_env
 from swarm.worker.runtime.rootfs import read_inside
 
-START_POLL_S = 0.01
+START_POLL_S = 0.003
 
 # A foreground `runc exec` doesn't exit while background processes hold the command's pipes open. So
 # runc is run with --detach, and this script waits for the command instead.

@@ -31,6 +31,7 @@ from swarm.worker.api.server import AgentServer
 from swarm.worker.api.usage import TaskNode, UsageNode
 from swarm.worker.api.volumes import VolumeNode
 from swarm.worker.builds.node import NodeBuilder
+from swarm.worker.direct_streams import DirectStreams
 from swarm.worker.images.fetcher import TICKET
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.driver import RuntimeFailed
@@ -89,7 +90,7 @@ class Node:
         self.server = AgentServer(
             self.guard,
             lambda: own,
-            ContainerNode(runtime, images.store, broken),
+            ContainerNode(runtime, images.store, broken, DirectStreams()),
             DiskNode(broken),
             ImageNode(runtime, images, NodeBuilder(runtime, images)),
             ImagePeer(runtime, images.store, self.guard),

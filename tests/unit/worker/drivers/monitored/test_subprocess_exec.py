@@ -23,6 +23,12 @@ async def started(*argv: str, tty: bool = False, control: bool = True) -> Subpro
     )
 
 
+def find_terminal(process: SubprocessExec) -> int:
+    terminal = process._terminal  # pyright: ignore[reportPrivateUsage]
+    assert terminal is not None
+    return terminal.fileno()
+
+
 async def test_relayed_terminal_is_raw_from_the_start() -> None:
     """Runc switches to raw mode too late, which would double line endings and echo the input."""
     process = await started("echo", "a", tty=True, control=False)
@@ -33,7 +39,7 @@ async def test_relayed_terminal_is_raw_from_the_start() -> None:
 async def test_input_is_not_written_to_reused_descriptor() -> None:
     """A closed terminal's descriptor may be reused for another file, such as the database."""
     process = await started("sleep", "600", tty=True)
-    terminal = process._terminal  # pyright: ignore[reportPrivateUsage]
+    terminal = find_terminal(process)
     typing = asyncio.create_task(process.write(b"typed\n" * 100_000))
     await asyncio.sleep(0.2)  # Give the write time to fill the terminal's buffer.
     assert not typing.done()
@@ -43,7 +49,6 @@ async def test_input_is_not_written_to_reused_descriptor() -> None:
     reading, writing = os.pipe()
     os.set_blocking(reading, False)
     moved = os.dup(reading)
-    assert terminal is not None
     os.dup2(writing, terminal)
     try:
         await asyncio.sleep(0.05)
@@ -57,8 +62,7 @@ async def test_input_is_not_written_to_reused_descriptor() -> None:
 async def test_closed_reader_does_not_unregister_reused_fd() -> None:
     """A reader that stops after `close` must not unregister a reused file descriptor."""
     process = await started("yes", tty=True)
-    terminal = process._terminal  # pyright: ignore[reportPrivateUsage]
-    assert terminal is not None
+    terminal = find_terminal(process)
     output = cast("AsyncGenerator[LogLine]", process.output())
     await anext(output)
     await process.close()

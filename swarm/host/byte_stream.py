@@ -1,0 +1,86 @@
+"""Reads and writes a pipe, a terminal or a socket on the event loop, without a buffer.
+
+asyncio's streams copy each byte twice more, which takes longer than the system calls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+# Linux lets every user enlarge a pipe to this size.
+CHUNK_BYTES = 1 << 20
+
+
+class ByteStream:
+    """Owns a file descriptor. One reader and one writer may use it at the same time."""
+
+    def __init__(self, descriptor: int) -> None:
+        os.set_blocking(descriptor, False)
+        self._descriptor = descriptor
+        self._loop = asyncio.get_running_loop()
+        self._waiters: set[asyncio.Event] = set()
+
+    def fileno(self) -> int:
+        """Return the descriptor, or -1 if it is closed."""
+        return self._descriptor
+
+    async def read(self, size: int = CHUNK_BYTES) -> bytes:
+        """Return up to `size` bytes, or none if the stream has ended or is closed."""
+        await asyncio.sleep(0)  # A fast writer must not keep the event loop to itself.
+        while self._descriptor >= 0:
+            try:
+                return os.read(self._descriptor, size)
+            except BlockingIOError:
+                await self._wait(self._loop.add_reader, self._loop.remove_reader)
+        return b""
+
+    async def read_full(self, size: int = CHUNK_BYTES) -> bytes:
+        """Return `size` bytes, or fewer if the stream ends."""
+        parts: list[bytes] = []
+        while size and (data := await self.read(size)):
+            parts.append(data)
+            size -= len(data)
+        return b"".join(parts)
+
+    async def write(self, data: bytes) -> None:
+        """Write all of the data. Raise OSError if the reader has left or the stream is closed."""
+        rest = memoryview(data)
+        while rest:
+            try:
+                rest = rest[os.write(self._descriptor, rest) :]
+            except BlockingIOError:
+                await self._wait(self._loop.add_writer, self._loop.remove_writer)
+
+    def close(self) -> None:
+        """Close the descriptor, and wake its reader and its writer."""
+        descriptor, self._descriptor = self._descriptor, -1
+        if descriptor >= 0:
+            self._loop.remove_reader(descriptor)
+            self._loop.remove_writer(descriptor)
+            os.close(descriptor)
+        for waiter in self._waiters:
+            waiter.set()
+
+    async def _wait(self, watch: Callable[..., Any], unwatch: Callable[[int], Any]) -> None:
+        ready = asyncio.Event()
+        watch(self._descriptor, ready.set)
+        self._waiters.add(ready)
+        try:
+            await ready.wait()
+        finally:
+            self._waiters.remove(ready)
+            if self._descriptor >= 0:  # After `close`, another file may have the number.
+                unwatch(self._descriptor)
+
+
+def open_pipe() -> tuple[int, int]:
+    """Return the reading and the writing end of a pipe that holds a whole chunk, if possible."""
+    reading, writing = os.pipe()
+    with suppress(OSError):  # The kernel limits the total size of an ordinary user's pipes.
+        fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, CHUNK_BYTES)
+    return reading, writing
