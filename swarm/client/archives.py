@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import tarfile
 from collections.abc import Iterable, Iterator
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 from swarm.client.client import Client, FilePlace
 
@@ -20,7 +20,7 @@ def walk_tree(top: Path) -> Iterator[Path]:
     pending = [top]
     while pending:
         yield (path := pending.pop())
-        if not path.is_symlink() and path.is_dir():
+        if path.is_dir() and not path.is_symlink():
             pending += path.iterdir()
 
 
@@ -29,7 +29,9 @@ def describe_tree(top: Path, name: str) -> Iterator[tuple[tarfile.TarInfo, Path]
     # Nothing is written to this archive. It builds the headers, and recognizes hard links.
     with tarfile.open(fileobj=io.BytesIO(), mode="w") as describer:
         for path in walk_tree(top):
-            if member := describer.gettarinfo(path, str(name / path.relative_to(top))):
+            # `relative_to` would take as long as the rest of a small file's copy.
+            inside = PurePosixPath(name, *path.parts[len(top.parts) :])
+            if member := describer.gettarinfo(path, str(inside)):
                 yield member, path
 
 

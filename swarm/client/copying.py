@@ -152,23 +152,29 @@ def _relocate(
 ) -> tarfile.TarInfo:
     """Rewrite an archive entry's path to be under `top`. Raise SwarmError if it would escape."""
 
-    def place(name: str) -> Path:
-        relative = posixpath.relpath(f"/{name.lstrip('/')}", f"/{top_name}")
-        # Reject any path that passes through a symlink, even one that points inside `top`. A later
-        # archive entry could redirect that symlink.
-        folders = (top / parent for parent in Path(relative).parents)
-        if relative.split("/")[0] == ".." or any(folder.is_symlink() for folder in folders):
+    prefix = posixpath.normpath(f"/{top_name.lstrip('/')}").rstrip("/") + "/"
+
+    # This runs for each file, and pathlib would take longer than the system calls.
+    def place(name: str) -> str:
+        whole = posixpath.normpath(f"/{name.lstrip('/')}").rstrip("/") + "/"
+        path, is_inside = str(top), whole.startswith(prefix)
+        for part in whole.removeprefix(prefix).split("/")[:-1]:
+            # Reject any path that passes through a symlink, even one that points inside `top`. A
+            # later archive entry could redirect that symlink.
+            is_inside = is_inside and not os.path.islink(path)
+            path += f"/{part}"
+        if not is_inside:
             raise SwarmError(f"The archive has the file {name}, which is outside of {top}.")
-        return top / relative
+        return path
 
     path = place(member.name)
     if member.isdev() and not member.isfifo():
         member.type = tarfile.REGTYPE  # A container must not create devices on this machine.
     if member.islnk():
-        member.linkname = str(place(member.linkname))
-    if path.is_symlink() or (path.is_file() and not member.isreg()):
-        path.unlink()
-    member.name = str(path).lstrip("/")
+        member.linkname = place(member.linkname)
+    if os.path.islink(path) or (not member.isreg() and os.path.isfile(path)):
+        os.unlink(path)
+    member.name = path.lstrip("/")
     if not keep_owner:
         member.uid, member.gid = os.geteuid(), os.getegid()
         member.mode &= ~(stat.S_ISUID | stat.S_ISGID)
@@ -182,11 +188,11 @@ def _make_links(members: Iterator[tarfile.TarInfo]) -> Iterator[tarfile.TarInfo]
     link refers to instead, which can make it follow a symlink.
     """
     for member in members:
-        path = Path("/", member.name)
+        path = f"/{member.name}"
         if member.islnk():
             os.link(member.linkname, path, follow_symlinks=False)
         elif member.issym():
-            path.symlink_to(member.linkname)
+            os.symlink(member.linkname, path)
             if os.geteuid() == 0:
                 os.lchown(path, member.uid, member.gid)
         else:

@@ -80,9 +80,14 @@ def _open_existing(path: Path) -> int:
 
 def _rename(file: BinaryIO, temporary: Path, path: Path, jail: Jail | None) -> bool:
     """Give the file its name. Return False if `path` is a mount point."""
+    is_unnamed = not os.fstat(file.fileno()).st_nlink
+    if is_unnamed:
+        with suppress(FileExistsError):
+            _link(file.fileno(), path, jail)
+            return True
     if os.path.lexists(path):
         os.fsync(file.fileno())  # Otherwise a power cut could lose both versions.
-    if not os.fstat(file.fileno()).st_nlink:
+    if is_unnamed:
         _link(file.fileno(), temporary, jail)
     try:
         temporary.replace(path)

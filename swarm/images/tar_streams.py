@@ -17,9 +17,13 @@ _MAGIC, _MAGIC_OFFSET = b"ustar", 257
 _Archive = TypeVar("_Archive", bound=tarfile.TarFile)
 
 
+def is_plain_tar(beginning: bytes) -> bool:
+    return beginning.startswith(_MAGIC, _MAGIC_OFFSET)
+
+
 def read_tar(kind: type[_Archive], source: io.BufferedReader) -> _Archive:
     """Open an archive, which may be compressed, to read its members in order."""
-    if source.peek(tarfile.BLOCKSIZE).startswith(_MAGIC, _MAGIC_OFFSET):
+    if is_plain_tar(source.peek(tarfile.BLOCKSIZE)):
         return read_plain_tar(kind, source)
     return kind.open(fileobj=source, mode="r|*", bufsize=64 << 10)
 

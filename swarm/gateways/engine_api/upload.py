@@ -37,13 +37,20 @@ class _Upload(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any) -> int:
-        reading = asyncio.run_coroutine_threadsafe(self._body.read(len(buffer)), self._loop)
+        reading = asyncio.run_coroutine_threadsafe(self._fill(memoryview(buffer)), self._loop)
         try:
-            data = reading.result()
+            size = reading.result()
         except (OSError, HttpProcessingError, RequestPayloadError) as error:
             raise ApiError("The upload ended before it was complete.") from error
-        self._bytes_read += len(data)
+        self._bytes_read += size
         if self._bytes_read > self._bytes_max:
             raise ApiError(f"The upload is larger than the limit of {self._bytes_max} bytes.")
-        buffer[: len(data)] = data
-        return len(data)
+        return size
+
+    async def _fill(self, buffer: memoryview) -> int:
+        # Waking the thread is slow. If it reads more than `_BUFFER_BYTES`, it needs all of them.
+        size, size_min = 0, len(buffer) if len(buffer) > _BUFFER_BYTES else 1
+        while size < size_min and (data := await self._body.read(len(buffer) - size)):
+            buffer[size : size + len(data)] = data
+            size += len(data)
+        return size

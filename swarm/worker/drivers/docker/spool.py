@@ -5,7 +5,6 @@ Docker deletes a file when it reads the file's header, so it must never get a pa
 
 from __future__ import annotations
 
-import asyncio
 import tarfile
 import tempfile
 from collections.abc import AsyncIterator
@@ -15,6 +14,7 @@ from typing import IO
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.bounded_tar import BoundedTarFile
 from swarm.images.room import NoRoom, check_room
+from swarm.images.tar_streams import is_plain_tar
 from swarm.model.calls.rejections import ErrorKind
 from swarm.worker.runtime.driver import RuntimeRefused
 
@@ -31,8 +31,7 @@ async def fill_spool(spool: IO[bytes], folder: Path, archive: AsyncIterator[byte
     """Store an archive. Raise RuntimeRefused if it is cut off, or if its files wouldn't fit."""
     try:
         async for data in archive:
-            await asyncio.to_thread(check_room, folder, spool.tell() + 2 * len(data), "the copy")
-            await finish_in_thread(spool.write, data)
+            await finish_in_thread(_append_chunk, spool, folder, data)
         await finish_in_thread(_check_complete, spool)
     except NoRoom as error:
         raise RuntimeRefused(error.strerror or "", kind=ErrorKind.DISK_FULL) from None
@@ -40,9 +39,17 @@ async def fill_spool(spool: IO[bytes], folder: Path, archive: AsyncIterator[byte
         raise RuntimeRefused(f"cannot copy the files: {error}") from None
 
 
+def _append_chunk(spool: IO[bytes], folder: Path, data: bytes) -> None:
+    check_room(folder, spool.tell() + 2 * len(data), "the copy")
+    spool.write(data)
+
+
 def _check_complete(spool: IO[bytes]) -> None:
     spool.seek(0)
-    with BoundedTarFile.open(fileobj=spool, mode="r|*") as archive:
+    # With this mode, tarfile skips the files' contents, and reads only their last bytes.
+    mode = "r:" if is_plain_tar(spool.read(tarfile.BLOCKSIZE)) else "r|*"
+    spool.seek(0)
+    with BoundedTarFile.open(fileobj=spool, mode=mode) as archive:
         archive.getmembers()
 
 

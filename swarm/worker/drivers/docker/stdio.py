@@ -30,13 +30,10 @@ class _Connection:
         self._stream = stream
 
     async def output(self) -> AsyncIterator[LogLine]:
-        while True:
-            async with engine_errors("read the output"):
-                message = await self._stream.read_out()
-            if message is None:
-                return
-            stream = "stderr" if message.stream == STDERR else "stdout"
-            yield LogLine(stream, time.time_ns(), message.data)
+        async with engine_errors("read the output"):
+            while (message := await self._stream.read_out()) is not None:
+                stream = "stderr" if message.stream == STDERR else "stdout"
+                yield LogLine(stream, time.time_ns(), message.data)
 
     async def write(self, data: bytes) -> None:
         async with engine_errors("write to stdin"):

@@ -40,15 +40,16 @@ class LocalContents:
         self, path: str, *, stat_only: bool
     ) -> AsyncGenerator[api.ReadFilesResponse]:
         async with self._run_copier("stat" if stat_only else "read", path) as (_, pipe):
-            line = data = b""
-            while not line.endswith(b"\n") and (data := await pipe.read()):
-                head, newline, data = data.partition(b"\n")
-                line += head + newline
+            head = b""
+            while b"\n" not in head and (data := await pipe.read()):
+                head += data
+            line, _, rest = head.partition(b"\n")
             if line:
                 yield api.ReadFilesResponse(stat=api.PathStat(**json.loads(line)))
-            while data := data or await pipe.read_full():
+            if rest:
+                yield api.ReadFilesResponse(data=rest)
+            while data := await pipe.read_full():
                 yield api.ReadFilesResponse(data=data)
-                data = b""
 
     async def write_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
         async with self._run_copier("write", path) as (process, pipe):

@@ -55,6 +55,8 @@ def _make_way(member: tarfile.TarInfo) -> tarfile.TarInfo:
 
     Raise ValueError if the entry would replace a directory with a file.
     """
+    if not os.path.lexists(member.name):
+        return member
     path = Path(member.name)
     if path.is_dir() and not path.is_symlink() and not member.isdir():
         raise ValueError(f'cannot overwrite directory "{member.name}" with a file')
