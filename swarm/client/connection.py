@@ -239,7 +239,7 @@ class Connection:
             raise from_rpc_error(error) from error
 
     def find_own_socket(self) -> Path | None:
-        """Return the socket on which the calls have its owner's rights, or None if there is none."""
+        """Return swarmd's unix socket, or None if the calls are remote or act as a visitor."""
         endpoint = self.endpoints[self._current]
         if not endpoint.is_unix or self._acts_as is not None:
             return None
@@ -308,7 +308,8 @@ class Connection:
             if not rounds.should_retry():
                 raise self._final_error(rounds, deadline_s, changes) from rounds.failure
             self._next_endpoint()
-            rounds.pause_after_round()
+            if not self._closed:  # The thread that has closed the client may wait for this one.
+                rounds.pause_after_round()
 
     def _final_error(self, rounds: _Attempts, deadline_s: float, changes: bool) -> SwarmError:
         if rounds.failure is None:

@@ -21,6 +21,7 @@ from swarm.cli.cluster.context import save_context
 from swarm.cli.main import main
 from swarm.cli.service.logs import LogWriter
 from swarm.client import Client, SwarmError
+from swarm.client.channel import CallError, Channel
 from swarm.client.contexts import Context
 from swarm.client.endpoints import (
     default_endpoint,
@@ -351,6 +352,22 @@ def virtual_pauses(monkeypatch) -> None:
     clock = SimpleNamespace(monotonic=lambda: sum(pauses_s), sleep=pauses_s.append)
     monkeypatch.setattr("swarm.client.connection.time", clock)
     monkeypatch.setattr("swarm.client.connection._ROUND_PAUSE_S", 10.0)
+
+
+def test_call_of_a_closed_client_fails_without_a_pause(start, monkeypatch) -> None:
+    pauses_s: list[float] = []
+    clock = SimpleNamespace(monotonic=lambda: 0.0, sleep=pauses_s.append)
+    monkeypatch.setattr("swarm.client.connection.time", clock)
+    with client_of(start().host) as client:
+
+        def close_during_call(*_: object, **__: object) -> None:
+            client.close()
+            raise CallError(grpc.StatusCode.CANCELLED, "Channel closed!")
+
+        monkeypatch.setattr(Channel, "call", close_during_call)
+        with pytest.raises(SwarmError, match="was closed"):
+            list_services(client)
+    assert not pauses_s
 
 
 @pytest.mark.usefixtures("virtual_pauses")
