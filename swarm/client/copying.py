@@ -151,7 +151,6 @@ def _relocate(
     member: tarfile.TarInfo, top_name: str, top: Path, *, keep_owner: bool
 ) -> tarfile.TarInfo:
     """Rewrite an archive entry's path to be under `top`. Raise SwarmError if it would escape."""
-
     prefix = posixpath.normpath(f"/{top_name.lstrip('/')}").rstrip("/") + "/"
 
     # This runs for each file, and pathlib would take longer than the system calls.
@@ -161,7 +160,7 @@ def _relocate(
         for part in whole.removeprefix(prefix).split("/")[:-1]:
             # Reject any path that passes through a symlink, even one that points inside `top`. A
             # later archive entry could redirect that symlink.
-            is_inside = is_inside and not os.path.islink(path)
+            is_inside = is_inside and not os.path.islink(path)  # noqa: PTH114
             path += f"/{part}"
         if not is_inside:
             raise SwarmError(f"The archive has the file {name}, which is outside of {top}.")
@@ -172,8 +171,8 @@ def _relocate(
         member.type = tarfile.REGTYPE  # A container must not create devices on this machine.
     if member.islnk():
         member.linkname = place(member.linkname)
-    if os.path.islink(path) or (not member.isreg() and os.path.isfile(path)):
-        os.unlink(path)
+    if (old := Path(path)).is_symlink() or (not member.isreg() and old.is_file()):
+        old.unlink()
     member.name = path.lstrip("/")
     if not keep_owner:
         member.uid, member.gid = os.geteuid(), os.getegid()
@@ -192,7 +191,7 @@ def _make_links(members: Iterator[tarfile.TarInfo]) -> Iterator[tarfile.TarInfo]
         if member.islnk():
             os.link(member.linkname, path, follow_symlinks=False)
         elif member.issym():
-            os.symlink(member.linkname, path)
+            Path(path).symlink_to(member.linkname)
             if os.geteuid() == 0:
                 os.lchown(path, member.uid, member.gid)
         else:

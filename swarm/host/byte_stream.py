@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import os
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import Any
 
@@ -36,7 +36,7 @@ class ByteStream:
             try:
                 return os.read(self._descriptor, size)
             except BlockingIOError:
-                await self._wait(self._loop.add_reader, self._loop.remove_reader)
+                await self._wait_readable()
         return b""
 
     async def read_full(self, size: int = CHUNK_BYTES) -> bytes:
@@ -47,6 +47,31 @@ class ByteStream:
             size -= len(data)
         return b"".join(parts)
 
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        return self
+
+    async def __anext__(self) -> bytes:
+        if data := await self.read():
+            return data
+        raise StopAsyncIteration
+
+    async def write_from(self, source: AsyncIterator[bytes]) -> None:
+        """Write all chunks of the source. Raise OSError as `write` does.
+
+        If the source is a ByteStream, the kernel moves the bytes. One of the two must be a pipe.
+        """
+        if not isinstance(source, ByteStream):
+            async for data in source:
+                await self.write(data)
+            return
+        while True:
+            await source._wait_readable()  # noqa: SLF001 - same class
+            try:
+                if not os.splice(source.fileno(), self._descriptor, CHUNK_BYTES):
+                    return
+            except BlockingIOError:
+                await self._wait_writable()
+
     async def write(self, data: bytes) -> None:
         """Write all of the data. Raise OSError if the reader has left or the stream is closed."""
         rest = memoryview(data)
@@ -54,7 +79,7 @@ class ByteStream:
             try:
                 rest = rest[os.write(self._descriptor, rest) :]
             except BlockingIOError:
-                await self._wait(self._loop.add_writer, self._loop.remove_writer)
+                await self._wait_writable()
 
     def close(self) -> None:
         """Close the descriptor, and wake its reader and its writer."""
@@ -66,7 +91,15 @@ class ByteStream:
         for waiter in self._waiters:
             waiter.set()
 
+    async def _wait_readable(self) -> None:
+        await self._wait(self._loop.add_reader, self._loop.remove_reader)
+
+    async def _wait_writable(self) -> None:
+        await self._wait(self._loop.add_writer, self._loop.remove_writer)
+
     async def _wait(self, watch: Callable[..., Any], unwatch: Callable[[int], Any]) -> None:
+        if self._descriptor < 0:
+            return
         ready = asyncio.Event()
         watch(self._descriptor, ready.set)
         self._waiters.add(ready)

@@ -490,7 +490,9 @@ class Agent:
         async with self._streams.open_side_channel(effect.session) as channel:
             if channel is None:
                 return
-            with self._direct_streams.divert_call(DispatcherStub(channel).Attach(), request) as call:
+            with self._direct_streams.divert_call(
+                DispatcherStub(channel).Attach(), request
+            ) as call:
                 if request.HasField("exec"):
                     await execute(self._runtime, request, call, error_text)
                 elif request.port:

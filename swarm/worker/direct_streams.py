@@ -86,7 +86,7 @@ class DirectStreams:
             with closing(Listener(listening, accept)):
                 await asyncio.Future()
         finally:
-            path.unlink(missing_ok=True)
+            path.unlink(missing_ok=True)  # noqa: ASYNC240 - it is in /run
             await offering.cancel()
 
     async def _offer_stream(self, sock: socket.socket) -> None:

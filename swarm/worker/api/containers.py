@@ -9,7 +9,7 @@ from swarm.api.v1.container_pb2_grpc import (
     add_ContainerNodeServicer_to_server,
 )
 from swarm.worker.api.guard import Context
-from swarm.worker.direct_streams import DirectStream, DirectStreams
+from swarm.worker.direct_streams import DirectStreams
 from swarm.worker.images.commit import commit_container
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.driver import Contents, Runtime, RuntimeFailed
@@ -47,10 +47,8 @@ class ContainerNode(ContainerNodeServicer):
     ) -> api.WriteFilesResponse:
         first = await anext(request_iterator, api.WriteFilesRequest())
 
-        async def archive(stream: DirectStream | None) -> AsyncIterator[bytes]:
+        async def archive() -> AsyncIterator[bytes]:
             yield first.data
-            while stream is not None and (data := await stream.read()):
-                yield data
             async for request in request_iterator:
                 yield request.data
 
@@ -58,7 +56,7 @@ class ContainerNode(ContainerNodeServicer):
             if first.stream_token and stream is None:
                 raise RuntimeFailed("The connection for the files was lost. Copy them again.")
             contents = await self._open(first, keep_owner=first.keep_owner)
-            await contents.write_files(first.path, archive(stream))
+            await contents.write_files(first.path, stream or archive())
         return api.WriteFilesResponse()
 
     async def _open(

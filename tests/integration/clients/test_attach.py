@@ -6,7 +6,12 @@ import os
 import signal
 import subprocess
 import sys
+import threading
+from collections.abc import Iterator
+from itertools import takewhile
 
+from swarm import api
+from swarm.client import Client
 from tests.support.loopback.cluster import Cluster, Clusters
 from tests.support.loopback.terminal import Terminal
 from tests.support.waiting import WAIT_S, until
@@ -65,6 +70,31 @@ def the_end_of_a_pipe_is_the_end_of_stdin(cluster: Cluster, host: str) -> None:
     )  # fmt: skip
     assert (done.returncode, done.stdout, done.stderr) == (3, b"hi\n", b"end\n")
     assert cluster.do("ps", "-aq") == ""
+
+
+def test_data_is_direct_only_on_the_socket_of_the_tasks_node(clusters: Clusters) -> None:
+    cluster = clusters.up(2, 0)
+    cluster.do("run", "-d", "--name", "box", "any", "sleep", "600")
+    (row,) = cluster.rows("ps")
+    command = api.ExecCommand(command=["head", "-c", "3000000", "/dev/zero"])
+    is_over = threading.Event()
+
+    def inputs(task_id: str) -> Iterator[api.AttachInput]:
+        yield api.AttachInput(start=api.AttachStart(reference=task_id, exec=command))
+        yield api.AttachInput(size=api.TerminalSize())
+        is_over.wait()
+
+    try:
+        for number, host in enumerate(cluster.hosts(), 1):
+            with Client.from_env({}, hosts=[host]) as client:
+                service_id = client.services.get("box").service.id
+                (view,) = client.tasks.list(service_ids=[service_id])
+                outputs = client.tasks.attach(inputs(view.task.id))
+                assert next(outputs).attached.is_direct is (row["Node"] == f"manager-{number}")
+                data = takewhile(lambda output: not output.HasField("exit"), outputs)
+                assert sum(len(output.stdout) for output in data) == 3_000_000
+    finally:
+        is_over.set()
 
 
 def test_signals_reach_containers(cluster: Cluster) -> None:

@@ -28,6 +28,6 @@ async def test_close_wakes_a_waiting_reader() -> None:
 
 async def test_close_fails_a_waiting_writer() -> None:
     reader, writer = map(ByteStream, open_pipe())
+    asyncio.get_running_loop().call_later(0.01, writer.close)
     with closing(reader), pytest.raises(OSError, match="Bad file descriptor"):
-        asyncio.get_running_loop().call_later(0.01, writer.close)
         await writer.write(bytes(2 * CHUNK_BYTES))

@@ -35,8 +35,9 @@ def test_members_can_be_skipped_or_read(encode) -> None:
 def test_earlier_member_is_out_of_reach() -> None:
     with open_archive(pack(first=b"1", second=b"2")) as archive:
         file = archive.extractfile(archive.getmembers()[0])
+        assert file is not None
         with pytest.raises(tarfile.StreamError):
-            assert file and file.read()
+            file.read()
 
 
 def test_archive_that_ends_in_a_skipped_member_is_an_error() -> None:

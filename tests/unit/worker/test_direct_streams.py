@@ -73,7 +73,9 @@ class Node(ControlServicer):
     async def WriteFiles(self, request_iterator: Any, context: Any) -> Any:  # type: ignore[override]
         if self.refuses:
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, "not for you")
-        return await self._files.WriteFiles((self._count(r) async for r in request_iterator), context)
+        return await self._files.WriteFiles(
+            (self._count(r) async for r in request_iterator), context
+        )
 
     async def Attach(self, request_iterator: Any, context: Any) -> None:  # type: ignore[override]
         start = (await context.read()).start

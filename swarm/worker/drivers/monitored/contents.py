@@ -56,8 +56,7 @@ class LocalContents:
             # If the copier exits early, `_run_copier` reports the error from its exit code.
             try:
                 with suppress(ConnectionError):
-                    async for data in archive:
-                        await pipe.write(data)
+                    await pipe.write_from(archive)
             finally:
                 pipe.close()
                 # A killed copier could leave a part of a mounted file, or a temporary one.
