@@ -14,7 +14,6 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from itertools import chain, islice
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 from urllib.parse import quote
 
@@ -238,12 +237,12 @@ class Connection:
                 raise self._connection_error([self.endpoints[index]], error) from error
             raise from_rpc_error(error) from error
 
-    def find_own_socket(self) -> Path | None:
+    def find_own_socket(self) -> str | None:
         """Return swarmd's unix socket, or None if the calls are remote or act as a visitor."""
         endpoint = self.endpoints[self._current]
         if not endpoint.is_unix or self._acts_as is not None:
             return None
-        return Path(endpoint.target.removeprefix("unix:"))
+        return endpoint.target.removeprefix("unix:")
 
     def _find_manager(self) -> int:
         """Return the index of an endpoint that answers, for a call that can't be repeated."""

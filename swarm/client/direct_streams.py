@@ -158,7 +158,7 @@ def _open_stream(connection: Connection, task_id: str) -> Generator[_Stream | No
         token = b""
         with suppress(OSError):
             sock.settimeout(_TOKEN_TIMEOUT_S)
-            sock.connect(str(stream_socket_of(swarmd_socket)))
+            sock.connect(stream_socket_of(swarmd_socket))
             stack.callback(sock.shutdown, socket.SHUT_RDWR)  # This wakes a thread that sends.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
             sock.sendall(b"".join(_to_frame(task_id.encode())), socket.MSG_NOSIGNAL)

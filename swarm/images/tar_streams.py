@@ -21,7 +21,7 @@ def is_plain_tar(beginning: bytes) -> bool:
     return beginning.startswith(_MAGIC, _MAGIC_OFFSET)
 
 
-def read_tar(kind: type[_Archive], source: io.BufferedReader) -> _Archive:
+def read_tar(kind: type[_Archive], source: io.BufferedReader[Any]) -> _Archive:
     """Open an archive, which may be compressed, to read its members in order."""
     if is_plain_tar(source.peek(tarfile.BLOCKSIZE)):
         return read_plain_tar(kind, source)

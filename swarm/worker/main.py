@@ -415,7 +415,7 @@ class Process:
         steps.start()
         background.spawn(control.serve(state))
         if config.socket:
-            path = stream_socket_of(Path(config.socket))
+            path = Path(stream_socket_of(config.socket))
             background.spawn(direct_streams.serve(path, config.socket_group))
         if config.serves_metrics:
             from swarm.worker.metrics import AgentMetrics

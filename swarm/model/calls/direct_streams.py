@@ -9,7 +9,6 @@ agent moves that call's data over the connection. An archive is sent as it is, a
 from __future__ import annotations
 
 import struct
-from pathlib import Path
 
 TOKEN_BYTES = 16
 # A frame starts with the length of its content.
@@ -18,6 +17,6 @@ FRAME_HEADER = struct.Struct(">I")
 SEND_BUFFER_BYTES = 1 << 20
 
 
-def stream_socket_of(swarmd_socket: Path) -> Path:
+def stream_socket_of(swarmd_socket: str) -> str:
     """Return the path of the agent's socket. For example, DIR/swarmd.sock gives DIR/swarmd.data."""
-    return swarmd_socket.with_name(f"{swarmd_socket.name.removesuffix('.sock')}.data")
+    return f"{swarmd_socket.removesuffix('.sock')}.data"

@@ -54,6 +54,7 @@ class Node(ControlServicer):
 
     def __init__(self, folder: Path) -> None:
         self.socket = folder / "swarmd.sock"
+        self.data_socket = Path(stream_socket_of(str(self.socket)))
         self.client = Client.from_env({}, hosts=[f"unix://{self.socket}"])
         self.streams, self.runtime = DirectStreams({"here", "other"}), Runtime()
         unused: Any = None
@@ -99,7 +100,7 @@ class Node(ControlServicer):
     def greet(self, task_id: str) -> tuple[socket.socket, bytes]:
         sock = socket.socket(socket.AF_UNIX)
         sock.settimeout(WAIT_S)
-        sock.connect(str(stream_socket_of(self.socket)))
+        sock.connect(str(self.data_socket))
         sock.sendall(FRAME_HEADER.pack(len(task_id)) + task_id.encode())
         return sock, sock.recv(TOKEN_BYTES)
 
@@ -110,14 +111,14 @@ async def node() -> AsyncIterator[Node]:
         made, server = Node(Path(folder)), grpc.aio.server()  # type: ignore[abstract]
         add_ControlServicer_to_server(made, server)
         server.add_insecure_port(f"unix:{made.socket}")
-        serving = asyncio.create_task(made.streams.serve(stream_socket_of(made.socket)))
+        serving = asyncio.create_task(made.streams.serve(made.data_socket))
         await server.start()
         await asyncio.sleep(0)
         yield made
         made.client.close()
         await server.stop(None)
         await cancel_and_wait(serving)
-        assert not stream_socket_of(made.socket).exists()
+        assert not made.data_socket.exists()
 
 
 def run_command(client: Client, task_id: str, script: str, stdin: bytes = b"") -> list[Any]:
