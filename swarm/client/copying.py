@@ -18,6 +18,7 @@ from swarm.client.archives import describe_tree, send_archive
 from swarm.client.client import Client, FilePlace
 from swarm.client.errors import NotFoundError, SwarmError
 from swarm.host.chunks import open_chunks
+from swarm.images.tar_streams import read_plain_tar
 from swarm.images.whole_tar import WholeFilesTar
 
 
@@ -94,7 +95,7 @@ def _unpack(
 ) -> None:
     """Unpack an archive that may be hostile. Without `found`, its first entry is the source."""
     try:
-        with WholeFilesTar.open(fileobj=open_chunks(chunks), mode="r|") as archive:
+        with read_plain_tar(WholeFilesTar, open_chunks(chunks)) as archive:
             found = found or _describe_first(archive)
             target_mode = Path(target).stat().st_mode if Path(target).exists() else None
             folder, name = _choose_place(source, found.mode, target, target_mode)
@@ -150,24 +151,29 @@ def _relocate(
     member: tarfile.TarInfo, top_name: str, top: Path, *, keep_owner: bool
 ) -> tarfile.TarInfo:
     """Rewrite an archive entry's path to be under `top`. Raise SwarmError if it would escape."""
+    prefix = posixpath.normpath(f"/{top_name.lstrip('/')}").rstrip("/") + "/"
 
-    def place(name: str) -> Path:
-        relative = posixpath.relpath(f"/{name.lstrip('/')}", f"/{top_name}")
-        # Reject any path that passes through a symlink, even one that points inside `top`. A later
-        # archive entry could redirect that symlink.
-        folders = (top / parent for parent in Path(relative).parents)
-        if relative.split("/")[0] == ".." or any(folder.is_symlink() for folder in folders):
+    # This runs for each file, and pathlib would take longer than the system calls.
+    def place(name: str) -> str:
+        whole = posixpath.normpath(f"/{name.lstrip('/')}").rstrip("/") + "/"
+        path, is_inside = str(top), whole.startswith(prefix)
+        for part in whole.removeprefix(prefix).split("/")[:-1]:
+            # Reject any path that passes through a symlink, even one that points inside `top`. A
+            # later archive entry could redirect that symlink.
+            is_inside = is_inside and not os.path.islink(path)  # noqa: PTH114
+            path += f"/{part}"
+        if not is_inside:
             raise SwarmError(f"The archive has the file {name}, which is outside of {top}.")
-        return top / relative
+        return path
 
     path = place(member.name)
     if member.isdev() and not member.isfifo():
         member.type = tarfile.REGTYPE  # A container must not create devices on this machine.
     if member.islnk():
-        member.linkname = str(place(member.linkname))
-    if path.is_symlink() or (path.is_file() and not member.isreg()):
-        path.unlink()
-    member.name = str(path).lstrip("/")
+        member.linkname = place(member.linkname)
+    if (old := Path(path)).is_symlink() or (not member.isreg() and old.is_file()):
+        old.unlink()
+    member.name = path.lstrip("/")
     if not keep_owner:
         member.uid, member.gid = os.geteuid(), os.getegid()
         member.mode &= ~(stat.S_ISUID | stat.S_ISGID)
@@ -181,11 +187,11 @@ def _make_links(members: Iterator[tarfile.TarInfo]) -> Iterator[tarfile.TarInfo]
     link refers to instead, which can make it follow a symlink.
     """
     for member in members:
-        path = Path("/", member.name)
+        path = f"/{member.name}"
         if member.islnk():
             os.link(member.linkname, path, follow_symlinks=False)
         elif member.issym():
-            path.symlink_to(member.linkname)
+            Path(path).symlink_to(member.linkname)
             if os.geteuid() == 0:
                 os.lchown(path, member.uid, member.gid)
         else:
