@@ -11,6 +11,8 @@ import os
 import sys
 from collections.abc import Sequence
 
+from swarm.cli.framework.lazy_imports import enable_lazy_imports
+
 # gRPC reads these settings when it is imported.
 # Hide its log lines about failed handshakes.
 os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
@@ -29,6 +31,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if sys.platform == "win32":
         sys.exit("On Windows, install and run swarmctl in WSL, which `wsl --install` sets up.")
     gc.set_threshold(_ALLOCATIONS_PER_COLLECTION)
+    enable_lazy_imports()
     try:
         from swarm.cli.main import main as swarmctl
 

@@ -12,6 +12,11 @@ SLOW_MODULES = {
     "aiodocker", "aiohttp", "cryptography", "email", "fractions", "hashlib",
     "importlib.metadata", "jsonschema_rs", "rich", "tarfile", "tempfile", "yaml",
 }  # fmt: skip
+# `service ls` doesn't use these, although its files import them. Python 3.15 can leave them out.
+UNUSED_MODULES = {
+    "_colorize", "difflib", "google.protobuf.text_format", "grpc.aio._call",
+    "swarm.model.gotemplate", "swarm.model.services.settings", "swarm.model.volumes",
+}  # fmt: skip
 PROGRAM = """
 import sys
 before = set(sys.modules)
@@ -21,8 +26,8 @@ for command in sys.argv[1:]:
     print("imported by", command, ":", *set(sys.modules) - before, file=sys.stderr)
 """
 DAILY_COMMANDS = (
-    "service create --name web --replicas 2 -p 80:80 -e A=b nginx",
     "service ls",
+    "service create --name web --replicas 2 -p 80:80 -e A=b nginx",
     "service ps web",
     "service inspect web",
     "service inspect --format {{.ID}} web",
@@ -47,9 +52,11 @@ def run_python(program: str, *words: str) -> str:
     return done.stderr
 
 
-def test_daily_commands_import_no_slow_module(manager) -> None:
+def test_daily_commands_import_no_slow_or_unused_module(manager) -> None:
     lines = run_python(PROGRAM, *DAILY_COMMANDS).splitlines()
     reports = [line.split(" : ") for line in lines if line.startswith("imported by")]
     assert len(reports) == len(DAILY_COMMANDS)
     for command, modules in reports:
         assert not SLOW_MODULES.intersection(modules.split()), command
+    if sys.version_info >= (3, 15):
+        assert not UNUSED_MODULES.intersection(reports[0][1].split())
