@@ -6,7 +6,6 @@ import re
 
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.tree import Mapping, Node, Scalar
-from swarm.model.docker import enum_names
 from swarm.model.docker.mounts import PROPAGATIONS
 from swarm.model.limits import PORT_MAX
 from swarm.model.networks.ports import format_port_range
@@ -25,7 +24,7 @@ def port_mapping(written: str, place: Place) -> Mapping:
     """
     ports, _, protocol = written.partition("/")
     protocol = protocol.lower() or "tcp"
-    if protocol not in enum_names.PROTOCOL.all:
+    if protocol not in ("tcp", "udp", "sctp"):
         raise ComposeError(place, f"port {written}: the protocol must be tcp, udp or sctp")
     address, _, target_text = ports.rpartition(":")
     host_ip, _, published_text = address.rpartition(":")
