@@ -30,7 +30,8 @@ from tests.support.linux.disks import mount_image
 from tests.support.needs import OCI, POOL, TRANSFERS, needs
 from tests.support.volumes.nodes import StepNode, StepNodes, mount_volume, send
 from tests.support.volumes.odd_files import describe_tree, odd_files
-from tests.support.volumes.pools import POOL_FREE_BYTES, open_pooled_store
+from tests.support.volumes.pools import POOL_FREE_BYTES, create_default_pool, open_pooled_store
+from tests.support.volumes.standbys import find_copy, pair_up, send_copy
 from tests.support.waiting import until
 
 pytestmark = needs(*OCI, *TRANSFERS, *POOL)
@@ -124,6 +125,49 @@ async def test_next_agent_deletes_leftover_subvolumes(node: StepNode):
     assert count_subvolumes(store) == 0
 
 
+async def test_next_agent_replaces_slow_pool_only_if_empty(
+    nodes: StepNodes, monkeypatch: pytest.MonkeyPatch
+):
+    async def is_slow_after_restart() -> bool:
+        pool = Pool(node.store.root, POOL_FREE_BYTES)
+        assert await pool.check() == ""
+        return pool.file.is_slower_than_new
+
+    node = await nodes.add("node")
+    create_default_pool(node.store)
+    await node.use_pool()
+    (node.store.pool.root / "note").unlink()
+    file = node.create_volume("data", "text") / "file"
+    assert await is_slow_after_restart()
+    assert file.read_text() == "text"
+
+    await node.store.pool.make_copies_folder("d")
+    await node.store.remove("g1")
+    assert await is_slow_after_restart()
+
+    await node.store.pool.delete_subvolume(node.store.pool.copies_of("d"))
+    with monkeypatch.context() as patch:
+        patch.setattr("swarm.images.room.room_bytes", lambda _: 0)
+        assert await is_slow_after_restart()
+    assert not await is_slow_after_restart()
+    await node.store.put_in_pool("g2")
+
+
+async def test_too_large_attribute_fails_copy_and_keeps_the_last(nodes: StepNodes):
+    node, standby = await nodes.add("node"), await nodes.add("standby")
+    create_default_pool(node.store)
+    (file := await pair_up(node, standby) / "file").touch()
+    os.setxattr(file, "user.a", bytes(3900))
+    assert await send_copy(node) == ""
+    for value in (bytes(4000), b"secret" * 700, b"secret\n" * 600) * 2:
+        os.setxattr(file, "user.a", value)
+        error = await send_copy(node)
+        assert "data/_data/file user.a). Remove the attribute" in error
+        assert "secret" not in error
+    assert not standby.copies["d"].lacks_room
+    assert len(os.getxattr(find_copy(standby) / "file", "user.a")) == 3900
+
+
 async def test_generation_waits_for_its_missing_pool(nodes: StepNodes):
     node = await nodes.add("node")
     node.dataset.generation.is_in_pool = True
@@ -166,6 +210,13 @@ async def test_pool_that_is_still_held_gets_no_second_device(tmp_path: Path):
             await store.pool.open()
             listed = run("losetup", "-nO", "AUTOCLEAR", "-j", store.pool.file.path)
             assert listed.split() == ["1"]
+
+
+async def test_new_pool_merges_writes_and_can_repair_metadata(tmp_path: Path):
+    async with open_pooled_store(tmp_path) as store:
+        device = run("findmnt", "-no", "SOURCE", store.pool.root).strip()
+        assert run("lsblk", "-no", "SCHED", device).strip() == "mq-deadline"
+        assert "Metadata, DUP" in run("btrfs", "filesystem", "df", store.pool.root)
 
 
 async def test_read_only_pool_is_reported(tmp_path: Path):

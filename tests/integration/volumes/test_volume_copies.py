@@ -16,6 +16,7 @@ from swarm.worker.volumes.pool import btrfs
 from tests.support.needs import OCI, POOL, TRANSFERS, needs
 from tests.support.volumes.nodes import StepNodes
 from tests.support.volumes.odd_files import describe_tree, odd_files
+from tests.support.volumes.pools import create_default_pool
 from tests.support.volumes.standbys import (
     find_copy,
     label_of,
@@ -41,6 +42,7 @@ def is_incremental(copy: Path) -> bool:
 
 async def test_standby_takes_over_and_sends_changes_back(nodes: StepNodes):
     old, new = await nodes.add("old"), await nodes.add("new")
+    create_default_pool(old.store)
     data = await pair_up(old, new)
     with odd_files(data) as change:
         assert await send_copy(old) == ""
@@ -50,6 +52,7 @@ async def test_standby_takes_over_and_sends_changes_back(nodes: StepNodes):
     assert await old.run(copy={"label": label_of(old), "to": new.address, "is_last": True}) == ""
     assert is_incremental(find_copy(new))
     assert len(list_snapshots(old)) == 1
+    assert [one.store.pool.file.is_slower_than_new for one in (old, new)] == [True, False]
     copy = new.copies["d"]
     assert (copy.label, copy.volumes) == (label_of(old), ["data"])
     assert before_ns < copy.taken_at_ns < time.time_ns()

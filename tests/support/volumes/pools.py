@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import mmap
+import subprocess
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -29,6 +30,17 @@ async def open_pooled_store(folder: Path, node_id: str = "node") -> AsyncGenerat
         await cancel_and_wait(watching)
         await store.close()
         delete_pool(store)
+
+
+def create_default_pool(store: Store) -> None:
+    """Give a store the pool of release 0.5, which has the tree blocks that mkfs chooses."""
+    store.root.mkdir(parents=True, exist_ok=True)
+    (path := store.pool.file.path).touch()
+    subprocess.run(["fallocate", "--length=256M", path], check=True)
+    subprocess.run(["mkfs.btrfs", "--quiet", "--nodiscard", path], check=True)
+    store.pool.file.mount()
+    # An empty pool would be replaced.
+    (store.pool.root / "note").touch()
 
 
 def damage_block(image: Path, text: bytes) -> None:

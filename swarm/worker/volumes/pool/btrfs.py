@@ -191,6 +191,11 @@ def read_size(mount_point: Path) -> int:
     return _read_device(mount_point)[1]
 
 
+def read_tree_block_bytes(mount_point: Path) -> int:
+    """Return the file system's `nodesize`, which only mkfs can choose."""
+    return struct.unpack_from("32xI", _call(mount_point, _FS_INFO, b""))[0]
+
+
 def _read_device(mount_point: Path) -> tuple[int, int]:
     return struct.unpack_from("24xQQ", _call(mount_point, _DEV_INFO, struct.pack("Q", 1)))
 

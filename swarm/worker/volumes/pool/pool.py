@@ -61,6 +61,7 @@ _IMAGE_S = 120.0  # An image is unpacked soon after it has arrived.
 # Until then, a shrink finds no free space or fails.
 _GIVE_WAY_TRIES = 4
 _ROOM_BYTES_MIN = 2 * SIZE_BYTES_MIN  # A new pool takes at most half of the room.
+_FOLDERS = ("live", "copies", "tmp")
 _ALL_USERS = ["0", "0", "4294967295"]
 
 
@@ -128,12 +129,15 @@ class Pool:
             if not self.file.path.exists():
                 self._create()
             self.file.mount()
+        if file_system_type(self.root.resolve()) != "btrfs":
+            raise StepFailed(f"Another file system is mounted at {self.root}.")
+        # Once the pool has been opened, a caller may be about to put data into it.
+        if not self._prepared.is_set() and self._is_worth_replacing():
+            self._replace()
         # The pool may have stayed mounted during an upgrade of swarm.
         if self.avoids_checksums and not self._is_read_only():
             self.file.switch_off_checksums()
-        if file_system_type(self.root.resolve()) != "btrfs":
-            raise StepFailed(f"Another file system is mounted at {self.root}.")
-        for name in ("live", "copies", "tmp"):
+        for name in _FOLDERS:
             make_folder(self.root / name)
         if not self.exists:
             write_durably(self._record, b"")
@@ -141,6 +145,22 @@ class Pool:
             for leftover in (self.root / "tmp").iterdir():
                 with suppress(OSError):  # The pool may be read-only.
                     btrfs.delete_subvolume(leftover)
+
+    def _is_worth_replacing(self) -> bool:
+        """Return True if the pool has no data, and a new one would be faster."""
+        if not (self.file.is_in_use and self.file.is_slower_than_new):
+            return False
+        kept = (one for one in self.root.iterdir() if one.name != "tmp")
+        return all(one.name in _FOLDERS and not any(one.iterdir()) for one in kept)
+
+    def _replace(self) -> None:
+        self.file.release()
+        try:
+            self.file.create()
+            log.info("The btrfs pool was empty, and has been replaced with a faster one.")
+        except (StepFailed, OSError, NoSpaceError) as error:
+            log.warning("The empty btrfs pool can't be replaced: %s", describe_failure(error))
+        self.file.mount()
 
     def _create(self) -> None:
         if self.exists:

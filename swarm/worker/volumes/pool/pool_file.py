@@ -6,6 +6,7 @@ All methods block, and raise StepFailed or the errors of the disk.
 from __future__ import annotations
 
 import errno
+import mmap
 import os
 import shutil
 import stat
@@ -29,6 +30,9 @@ SIZE_BYTES_MIN = 256 << 20  # btrfs can't be resized to less.
 FULL_BYTES = 64 << 20
 _ALLOCATION_BYTES = 16 << 20  # This is less than a disk's reserve.
 _SECTOR_BYTES = 4096  # btrfs ignores a smaller growth.
+# Each fsync writes several blocks of btrfs's trees, so they get the smallest size. With larger
+# pages, mkfs chooses the size, because older kernels need blocks that fill a page.
+_TREE_BLOCK_BYTES = 4096 if mmap.PAGESIZE == 4096 else None
 # Discarding would make the file sparse. With flushoncommit, a snapshot has every earlier write.
 _MOUNT_OPTIONS = "noatime,nodiscard,flushoncommit"
 # A snapshot waits for the unsynced writes of the whole pool, and commits wait for the snapshot.
@@ -51,8 +55,13 @@ class PoolFile:
         """True if the file is mounted. An admin's own mount has no file, and keeps its size."""
         return self.is_mounted and self.path.exists()
 
+    @property
+    def is_slower_than_new(self) -> bool:
+        """True if the mounted file has larger tree blocks than `create` would give it."""
+        return _TREE_BLOCK_BYTES not in (None, btrfs.read_tree_block_bytes(self.mount_point))
+
     def create(self) -> None:
-        """Create the file with an empty file system. It gets its name only when it is complete."""
+        """Create the file with an empty file system. It replaces an old one only when complete."""
         (new := self.path.with_suffix(".new")).unlink(missing_ok=True)
         if (free_bytes := room.room_bytes(new.parent)) < SIZE_BYTES_MIN:
             raise StepFailed(f"The node's disk has room for only {human_size(free_bytes)}.")
@@ -62,7 +71,8 @@ class PoolFile:
             with suppress(StepFailed):
                 run_in_step("chattr", "+C", new)
             _allocate(new, SIZE_BYTES_MIN)
-            run_in_step("mkfs.btrfs", "--quiet", "--nodiscard", new)
+            options = [f"--nodesize={_TREE_BLOCK_BYTES}"] if _TREE_BLOCK_BYTES else []
+            run_in_step("mkfs.btrfs", "--quiet", "--nodiscard", "--metadata=dup", *options, new)
             _allocate(new, SIZE_BYTES_MIN)
             new.rename(self.path)
         finally:
@@ -83,6 +93,9 @@ class PoolFile:
         finally:
             # The kernel frees a device that is in use when its last mount ends.
             run_in_step("losetup", "--detach", device)
+        # btrfs writes its two copies of tree blocks in turns. Only a scheduler merges such writes.
+        with suppress(OSError):  # The kernel may lack it.
+            Path("/sys/block", Path(device).name, "queue/scheduler").write_text("mq-deadline")
         for link in Path("/sys/fs/btrfs").glob(f"*/devices/{Path(device).name}"):
             with suppress(OSError):  # Linux has these files since 6.2.
                 (link.parents[1] / "bdi/max_bytes").write_text(str(_DIRTY_BYTES_MAX))

@@ -23,7 +23,7 @@ from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.pool import btrfs
 from swarm.worker.volumes.pool.checksums import has_checksummed_files
 from swarm.worker.volumes.pool.pool_file import room_bytes
-from swarm.worker.volumes.sandbox import DiskFull, Sandbox, disk_full
+from swarm.worker.volumes.sandbox import DiskFull, Sandbox, disk_full, printable
 from swarm.worker.volumes.standby.copies import RECEIVE_FAILURES_MAX, SNAPSHOTS, CopyStore
 from swarm.worker.volumes.store import list_volumes
 
@@ -37,6 +37,7 @@ _ROOM_BYTES_MIN = 4 << 20
 # met the blocks of a deleted snapshot.
 _FULL_COPIES_MAX = 2
 _OVERHEAD = 1.1  # A copy needs more room than its files, because it also has metadata.
+_ATTRIBUTE_ERROR = b"ERROR: lsetxattr "
 _INCOMPLETE = "The copy's stream is incomplete or out of order."
 
 
@@ -195,7 +196,9 @@ class CopyReceiver:
             admin_ioctls=btrfs.RECEIVE_IOCTLS,
         )
         command = ["btrfs", "-q", "receive", "-e", "-m", SNAPSHOTS, SNAPSHOTS]
-        exit_code, errors = await sandbox.run(command, stdin=read_chunks())
+        exit_code, errors = await sandbox.run(
+            command, stdin=read_chunks(), on_error=_reject_large_attribute
+        )
         if exit_code and says_disk_is_full(errors[-1]):
             raise disk_full(folder)
         if exit_code:
@@ -214,6 +217,23 @@ class CopyReceiver:
         if (room := await asyncio.to_thread(_measure_room, folder)) < _ROOM_BYTES_MIN:
             raise disk_full(folder)
         return min(room // _ROOM_PARTS, _UNSYNCED_BYTES_MAX)
+
+
+def _reject_large_attribute(line: bytes) -> None:
+    """Raise StepFailed if `btrfs receive` says that an extended attribute doesn't fit.
+
+    The kernel reports that as a full disk, for which the standby could give up its last copy.
+    """
+    if not line.startswith(_ATTRIBUTE_ERROR):
+        return
+    # The line has the attribute's value. If that has several lines, the reason comes later.
+    _, has_reason, reason = line.rpartition(b" failed: ")
+    if not has_reason or says_disk_is_full(printable(reason)):
+        name = printable(line.removeprefix(_ATTRIBUTE_ERROR).partition(b"=")[0])
+        raise StepFailed(
+            f"Its pool can't store an extended attribute ({name}). "
+            "Remove the attribute if it has more than 3,900 bytes."
+        )
 
 
 def _describe_kept(header: api.CopyHeader, dataset_id: str, volumes: list[str]) -> api.VolumeBackup:
