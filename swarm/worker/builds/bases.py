@@ -15,6 +15,7 @@ from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import Descriptor, ImageDamaged, StoredImage
 from swarm.images.platforms import automatic_arguments
 from swarm.model.images.reference import InvalidReference, is_demo, parse
+from swarm.worker.builds.stand_ins import StandIns
 from swarm.worker.drivers.docker.images import LOCAL_DOMAIN, DockerImages
 from swarm.worker.images.archive import load_uncompressed
 from swarm.worker.images.fetcher import ImageFetcher
@@ -30,6 +31,7 @@ class Bases:
     """The bases of the build with these `settings`. `show` sends text to the user."""
 
     engine: DockerImages
+    stand_ins: StandIns
     store: ImageStore
     fetcher: ImageFetcher
     insecure: InsecureRegistries
@@ -61,7 +63,7 @@ class Bases:
             await self.fetcher.ensure_image(digest)
             descriptor, layout = self.store.get_descriptor(digest), self.store.layout
             image = await asyncio.to_thread(layout.read_image, descriptor, wanted.split("/")[1])
-            return await self._copy_image(name, image, wanted)
+            return await self._share_image(name, image, wanted)
         if is_demo(name):
             return await self._copy_demo(name, wanted)
         if self.engine.sandbox_network and can_pull():
@@ -112,19 +114,30 @@ class Bases:
                 image = await layout.run_locked(load)
             except ImageDamaged as error:
                 raise RuntimeRefused(f"Image {name} can't be used: {error}.") from None
+            _check_platform(name, image, wanted)
             return await self._copy_image(name, image, wanted)
 
+    async def _share_image(self, name: str, image: StoredImage, wanted: str) -> str:
+        """Lend an image of the cluster to the engine if that is possible, and else copy it."""
+        _check_platform(name, image, wanted)
+        has_copy = await self.engine.has(_local_tag(image.config_digest, wanted))
+        tag = "" if has_copy else await self.stand_ins.lend_image(image)
+        return tag or await self._copy_image(name, image, wanted)
+
     async def _copy_image(self, name: str, image: StoredImage, wanted: str) -> str:
-        if image.platform.split("/")[:2] != wanted.split("/")[:2]:
-            raise RuntimeRefused(
-                f"Image {name} is for {image.platform}, but the build needs {wanted}. "
-                f"Use another image, or write `FROM --platform={image.platform} {name}`."
-            )
         tag = _local_tag(image.config_digest, wanted)
         if not await self.engine.has(tag):
             await self.show(f"Unpacking {parse(name).familiar_name}\n")
             await self.engine.copy_in(self.store, image, tag)
         return tag
+
+
+def _check_platform(name: str, image: StoredImage, wanted: str) -> None:
+    if image.platform.split("/")[:2] != wanted.split("/")[:2]:
+        raise RuntimeRefused(
+            f"Image {name} is for {image.platform}, but the build needs {wanted}. "
+            f"Use another image, or write `FROM --platform={image.platform} {name}`."
+        )
 
 
 def _local_tag(image: str, wanted: str) -> str:

@@ -160,7 +160,8 @@ class Build:
             text = await asyncio.to_thread(rename_bases, adapted.text, tags)
             async with self._run_dockerfile(text, settings, self._folders) as tag:
                 await self._show("Storing the new layers\n")
-                return await self._engine.copy_out(self._store, tag, list(settings.names))
+                restore = self._bases.stand_ins.restore_layers
+                return await self._engine.copy_out(self._store, tag, list(settings.names), restore)
 
     @asynccontextmanager
     async def _pack_folder(self, use: BaseUse, heredocs: Mapping[str, str]) -> AsyncGenerator[str]:

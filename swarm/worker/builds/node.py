@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from typing import TYPE_CHECKING, cast
 
 from swarm import api
@@ -20,6 +20,7 @@ from swarm.worker.runtime.driver import Runtime, RuntimeFailed
 
 # Most nodes never build, so they don't import Docker's client and an HTTP server.
 if TYPE_CHECKING:
+    from swarm.worker.builds.layer_mounts import LayerMounts
     from swarm.worker.builds.private_engine import PrivateEngine
     from swarm.worker.drivers.docker.images import DockerImages
 
@@ -56,13 +57,17 @@ class NodeBuilder:
         """
         from swarm.worker.builds.bases import Bases
         from swarm.worker.builds.build import Build
+        from swarm.worker.builds.stand_ins import StandIns
 
         async with self._starting:
             self._builds += 1
         try:
-            async with await self._choose_engine(settings, show) as engine:
-                bases = Bases(engine, self._store, self._fetcher, self._insecure, settings, show)
-                return await Build(engine, self._store, bases, settings, folders, show).run()
+            async with AsyncExitStack() as stack:
+                chosen, store = await self._choose_engine(settings, show), self._store
+                engine, mounts = await stack.enter_async_context(chosen)
+                stand_ins = StandIns(engine, mounts, store, self._runtime.images, stack)
+                bases = Bases(engine, stand_ins, store, self._fetcher, self._insecure, settings, show)
+                return await Build(engine, store, bases, settings, folders, show).run()
         finally:
             self._builds -= 1
 
@@ -99,7 +104,7 @@ class NodeBuilder:
 
     async def _choose_engine(
         self, settings: api.BuildSettings, show: Callable[[str], Awaitable[None]]
-    ) -> AbstractAsyncContextManager[DockerImages]:
+    ) -> AbstractAsyncContextManager[tuple[DockerImages, LayerMounts | None]]:
         """Choose an engine. A confined user's builds share theirs with no other builds."""
         from swarm.worker.builds.private_engine import PrivateEngine
 
@@ -107,7 +112,7 @@ class NodeBuilder:
             raise RuntimeFailed(needs_containers_message("build images"))
         shared = cast("DockerImages | None", image_engine(self._runtime))
         if shared and not settings.confined_user_id and await shared.is_local_docker():
-            return nullcontext(shared)
+            return nullcontext((shared, None))
         program = self._runtime.oci_program
         if os.geteuid() != 0:
             raise RuntimeFailed(

@@ -27,6 +27,7 @@ from swarm.host.uninterrupted import finish_in_thread, uninterrupted
 from swarm.images.layout import replace_file
 from swarm.images.room import DISK_FULL_HINT, NoRoom, is_disk_full
 from swarm.model.images.reference import is_loopback
+from swarm.worker.builds.layer_mounts import LayerMounts
 from swarm.worker.builds.sandbox import Sandbox, open_sandbox
 from swarm.worker.drivers.docker.client import EngineClient
 from swarm.worker.drivers.docker.images import DockerImages
@@ -69,6 +70,7 @@ dockerd --config-file /run/daemon.json
 class _Running:
     sandbox: Sandbox
     network: Namespace
+    mounts: LayerMounts
     images: DockerImages
     # Identifies the installed dockerd.
     version: str
@@ -97,8 +99,8 @@ class PrivateEngine:
     @asynccontextmanager
     async def use(
         self, settings: api.BuildSettings, show: Callable[[str], Awaitable[None]]
-    ) -> AsyncGenerator[DockerImages]:
-        """Yield the engine for a build, and add the node's proxies to its `settings`.
+    ) -> AsyncGenerator[tuple[DockerImages, LayerMounts]]:
+        """Yield the engine and its mounts for a build, and add the node's proxies to its `settings`.
 
         Raise RuntimeFailed if the engine doesn't start, and NoRoom if the build fills the disk.
         """
@@ -112,7 +114,7 @@ class PrivateEngine:
             running = await self._ensure_running()
             await finish_in_thread(running.sandbox.write_step_template)
             async with self._watch_disk():
-                yield running.images
+                yield running.images, running.mounts
         finally:
             self._builds -= 1
             if not self._builds:
@@ -154,14 +156,16 @@ class PrivateEngine:
             docker = EngineClient(f"unix://{path}")
             stack.push_async_callback(docker.close)
             try:
-                network = stack.enter_context(closing(_open_network_of(path)))
+                namespaces = _find_namespaces_of(path)
+                network = stack.enter_context(closing(Namespace(namespaces / "net")))
+                mounts = stack.enter_context(closing(LayerMounts(namespaces / "mnt")))
                 images = DockerImages(docker, sandbox.place / "records", network)
                 await images.read_api_version()
             except (OSError, RuntimeFailed):
                 self._stamp.unlink()  # The next start gets an empty cache, in case this is damaged.
                 reason = await sandbox.read_last_line()
                 raise RuntimeFailed(f"This node's builder doesn't start: {reason}") from None
-            return _Running(sandbox, network, images, version, stack.pop_all())
+            return _Running(sandbox, network, mounts, images, version, stack.pop_all())
 
     def _claim_cache(self, version: str) -> None:
         """Empty the cache if another dockerd wrote it, or if a power cut may have damaged it."""
@@ -216,12 +220,12 @@ def _identify_dockerd() -> str:
     return f"{status.st_size}-{status.st_mtime_ns}"
 
 
-def _open_network_of(server: Path) -> Namespace:
-    """Return the network namespace of the process that listens on a unix socket."""
+def _find_namespaces_of(server: Path) -> Path:
+    """Return the folder with the namespaces of the process that listens on a unix socket."""
     with socket.socket(socket.AF_UNIX) as client:
         client.connect(str(server))
         pid = client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)
-    return Namespace(Path(f"/proc/{pid}/ns/net"))
+    return Path(f"/proc/{pid}/ns")
 
 
 def _engine_env() -> dict[str, str]:

@@ -158,15 +158,19 @@ def write_manifest(layout: Layout, config: BinaryIO, layers: list[Descriptor]) -
 
 def write_pushed(layout: Layout, manifest: dict[str, Any]) -> Descriptor:
     """Store a manifest for the blobs that Docker has pushed. Docker's own calls each layer gzip."""
-    config = manifest["config"]["digest"]
-    diff_ids: list[str] = layout.read_json(config)["rootfs"]["diff_ids"] or []
+    layout.read_json(manifest["config"]["digest"])  # This limits the configuration's size.
+    config = layout.blob_path(manifest["config"]["digest"]).read_bytes()
+    return write_image(layout, config, [layer["digest"] for layer in manifest["layers"] or ()])
+
+
+def write_image(layout: Layout, config: bytes, blobs: Sequence[str]) -> Descriptor:
+    """Store an image whose layers are these stored blobs, and return its manifest's descriptor."""
     layers: list[Descriptor] = []
-    for layer, diff_id in zip(manifest["layers"] or (), diff_ids, strict=True):
-        digest, path = layer["digest"], layout.blob_path(layer["digest"])
+    for digest, diff_id in zip(blobs, read_diff_ids(config), strict=True):
+        path = layout.blob_path(digest)
         kind = LAYER_TYPE + ("" if digest == diff_id else "+gzip" if _is_gzip(path) else "+zstd")
         layers.append({"mediaType": kind, "digest": digest, "size": path.stat().st_size})
-    with layout.blob_path(config).open("rb") as file:
-        return write_manifest(layout, file, layers)
+    return write_manifest(layout, io.BytesIO(config), layers)
 
 
 def read_diff_ids(config: bytes) -> list[str]:

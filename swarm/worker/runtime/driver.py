@@ -21,7 +21,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from enum import Enum
@@ -524,6 +524,13 @@ class Images(Protocol):
 
     async def unpack(self, reference: str) -> None:
         """Do the slow part of preparing a task with this image ahead of time."""
+
+    def lend_layers(self, image: StoredImage) -> AbstractAsyncContextManager[Sequence[Path]]:  # noqa: ARG002
+        """Keep the image's unpacked layers during a block, which gets their folders, lowest first.
+
+        It gets none if the driver has no such folders.
+        """
+        return nullcontext(())
 
     async def hold_layers(self, image: StoredImage) -> bool:  # noqa: ARG002
         """Return True once the driver has the image's layers, and can return them."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
-from collections.abc import AsyncGenerator, AsyncIterator, Collection, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, cast
@@ -15,7 +15,7 @@ from aiodocker import DockerError
 
 from swarm import api
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
-from swarm.images.layout import COPY_BYTES, Layout, StoredImage
+from swarm.images.layout import COPY_BYTES, Descriptor, Layout, StoredImage
 from swarm.worker.drivers.docker import errors
 from swarm.worker.drivers.docker.added_images import AddedImages
 from swarm.worker.drivers.docker.client import EngineClient, parse_version
@@ -24,6 +24,7 @@ from swarm.worker.drivers.docker.podman import is_podman, ping_engine
 from swarm.worker.drivers.docker.space import BuildCache, image_parts, read_usage
 from swarm.worker.images.archive import (
     Loaded,
+    load_archive,
     load_uncompressed,
     read_chunks,
     save_archives,
@@ -219,8 +220,21 @@ class DockerImages(ImageEngine):
         others = set(image.diff_ids).difference(diff_ids)
         await layout.run_locked(lambda: load_uncompressed(layout, scratch / "image.tar", others))
 
-    async def copy_out(self, store: ImageStore, tag: str, names: Sequence[str]) -> api.Image:
-        """Add an image to the store. Docker pushes the missing layers, or else saves them all."""
+    async def copy_out(
+        self,
+        store: ImageStore,
+        tag: str,
+        names: Sequence[str],
+        rewrite: Callable[[Descriptor], Descriptor],
+    ) -> api.Image:
+        """Add an image to the store. Docker pushes the missing layers, or else saves them all.
+
+        `rewrite` gets the copy in a thread, and returns the image that the store keeps.
+        """
+
+        async def add(write: Callable[[], Descriptor]) -> api.Image:
+            return (await store.add_images(lambda: [Loaded(rewrite(write()), [])], names))[0]
+
         async with open_registry(store, self.sandbox_network) as registry:
             version, login = secrets.token_hex(8), registry.login.to_json()
             try:
@@ -235,13 +249,20 @@ class DockerImages(ImageEngine):
             if registry.disk_error:
                 raise registry.disk_error
             if manifest := registry.pushed:
-                (image,) = await store.add_images(
-                    lambda: [Loaded(write_pushed(store.layout, manifest), [])], names
-                )
-                return image
+                return await add(lambda: write_pushed(store.layout, manifest))
         async with store.scratch_dir() as folder:
             await self.save(tag, folder / "image.tar")
-            return (await store.load(folder / "image.tar", names))[0]
+            return await add(lambda: load_archive(store.layout, folder / "image.tar")[0].descriptor)
+
+    async def list_layer_folders(self, reference: str) -> list[str]:
+        """Return the folders of an image's layers, lowest first, or none without overlay2."""
+        async with errors.engine_errors(f'inspect image "{reference}"'):
+            image = await self.docker.images.inspect(reference)
+        driver: dict[str, Any] = image.get("GraphDriver") or {}
+        if driver.get("Name") != "overlay2":
+            return []
+        lower: list[str] = driver["Data"].get("LowerDir", "").split(":")
+        return [*filter(None, reversed(lower)), driver["Data"]["UpperDir"]]
 
     async def add_tag(self, reference: str, name: str) -> None:
         repository, _, tag = name.rpartition(":")

@@ -7,7 +7,8 @@ import contextlib
 import os
 import time
 from asyncio.subprocess import PIPE
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections import Counter
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
 from pathlib import Path
 from typing import BinaryIO
 
@@ -55,6 +56,8 @@ class OciImages:
         # Holds the outline of each layer whose blob may be gone (see outline.py).
         self._outlines = directory / "outlines"
         self._unpacking: dict[str, asyncio.Lock] = {}
+        # Counts the builds that use each layer.
+        self._loans = Counter[str]()
 
     async def has(self, reference: str) -> bool:
         return await asyncio.to_thread(self._layout.find_image, reference) is not None
@@ -80,7 +83,7 @@ class OciImages:
 
     def _remove_layers(self) -> int:
         freed = 0
-        needed = self._layers_in_use()
+        needed = self._layers_in_use() | set(self._loans)
         for descriptor in self._layout.read_index():
             with contextlib.suppress(ImageDamaged):
                 needed |= {
@@ -143,6 +146,17 @@ class OciImages:
                     await self._unpack_layer(blob, diff_id, path)
             paths.append(path)
         return paths
+
+    @contextlib.asynccontextmanager
+    async def lend_layers(self, image: StoredImage) -> AsyncGenerator[Sequence[Path]]:
+        names = Counter(map(layer_name, image.diff_ids))
+        self._loans += names
+        try:
+            # A cleanup that has started earlier doesn't know of this loan.
+            await self._layout.run_locked(lambda: None)
+            yield await self.unpack_layers(image)
+        finally:
+            self._loans -= names
 
     async def hold_layers(self, image: StoredImage) -> bool:
         await self.unpack_layers(image)

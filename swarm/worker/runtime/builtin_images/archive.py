@@ -42,12 +42,20 @@ def write_archive(
         },
         sort_keys=True,
     ).encode()
-    name = f"{hashlib.sha256(content).hexdigest()}.json"
-    manifest = [{"Config": name, "RepoTags": [reference], "Layers": [f"{layer_digest}/layer.tar"]}]
+    write_layers(archive, reference, [layer], content)
+
+
+def write_layers(archive: Path, reference: str, layers: Sequence[bytes], config: bytes) -> None:
+    """Write an archive that contains one image with these uncompressed layers."""
+    name = f"{hashlib.sha256(config).hexdigest()}.json"
+    folders = [hashlib.sha256(layer).hexdigest() for layer in layers]
+    paths = [f"{folder}/layer.tar" for folder in folders]
+    manifest = [{"Config": name, "RepoTags": [reference], "Layers": paths}]
     with tarfile.open(archive, "w") as tar:
-        add_entry(tar, Entry(name, content, mode=0o644))
-        add_entry(tar, Entry(layer_digest, mode=0o755))
-        add_entry(tar, Entry(f"{layer_digest}/layer.tar", layer, mode=0o644))
+        add_entry(tar, Entry(name, config, mode=0o644))
+        for folder, layer in dict(zip(folders, layers, strict=True)).items():
+            add_entry(tar, Entry(folder, mode=0o755))
+            add_entry(tar, Entry(f"{folder}/layer.tar", layer, mode=0o644))
         add_entry(tar, Entry("manifest.json", json.dumps(manifest).encode(), mode=0o644))
 
 
