@@ -17,7 +17,7 @@ class LayerMounts:
 
     def __init__(self, namespace: Path) -> None:
         self._namespace = os.open(namespace, os.O_RDONLY)
-        # The node may delete a layer and unpack it again. A mount keeps the old inode's number taken.
+        # A layer that the node has unpacked again has a new inode, as our mount holds the old.
         self._inode_by_target: dict[str, int] = {}
         self._mounting = asyncio.Lock()
 

@@ -66,7 +66,9 @@ class NodeBuilder:
                 chosen, store = await self._choose_engine(settings, show), self._store
                 engine, mounts = await stack.enter_async_context(chosen)
                 stand_ins = StandIns(engine, mounts, store, self._runtime.images, stack)
-                bases = Bases(engine, stand_ins, store, self._fetcher, self._insecure, settings, show)
+                bases = Bases(
+                    engine, stand_ins, store, self._fetcher, self._insecure, settings, show
+                )
                 return await Build(engine, store, bases, settings, folders, show).run()
         finally:
             self._builds -= 1

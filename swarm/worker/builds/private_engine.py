@@ -100,7 +100,7 @@ class PrivateEngine:
     async def use(
         self, settings: api.BuildSettings, show: Callable[[str], Awaitable[None]]
     ) -> AsyncGenerator[tuple[DockerImages, LayerMounts]]:
-        """Yield the engine and its mounts for a build, and add the node's proxies to its `settings`.
+        """Yield the engine and its mounts, and add the node's proxies to the build's `settings`.
 
         Raise RuntimeFailed if the engine doesn't start, and NoRoom if the build fills the disk.
         """

@@ -20,7 +20,7 @@ from swarm.worker.builds.layer_mounts import LayerMounts
 from swarm.worker.drivers.docker.images import LOCAL_DOMAIN, DockerImages
 from swarm.worker.images.archive import write_image
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.builtin_images.archive import write_layers
+from swarm.worker.runtime.builtin_images.archive import write_images
 from swarm.worker.runtime.driver import Images
 
 log = logging.getLogger(__name__)
@@ -62,9 +62,10 @@ class StandIns:
         shown = [folder not in folders[at + 1 :] for at, folder in enumerate(folders)]
         layers = list(zip(image.layers, image.diff_ids, strict=True))
         # Text after an archive's end changes only its digest, which keys BuildKit's cache.
-        archives = [_EMPTY_TAR + json.dumps(one).encode() for one in zip(layers, shown, strict=True)]
-        diff_ids = [f"sha256:{hashlib.sha256(archive).hexdigest()}" for archive in archives]
-        tag = await self._load_stand_in(_with_diff_ids(image.config, diff_ids), archives)
+        archives = [
+            _EMPTY_TAR + json.dumps(one).encode() for one in zip(layers, shown, strict=True)
+        ]
+        tag = await self._load_stand_in(image, archives)
         targets = await self._engine.list_layer_folders(tag)
         if len(targets) != len(folders):
             return ""
@@ -75,14 +76,20 @@ class StandIns:
         except OSError as error:
             log.warning("The builder gets a copy of its base, because a mount failed: %s", error)
             return ""
-        self._layer_by_stand_in.update(zip(diff_ids, layers, strict=True))
+        self._layer_by_stand_in.update(zip(map(_digest_of, archives), layers, strict=True))
         return tag
 
-    async def _load_stand_in(self, config: bytes, layers: Sequence[bytes]) -> str:
+    async def _load_stand_in(self, image: StoredImage, archives: Sequence[bytes]) -> str:
+        """Give the engine the image with these layers in place of its own, and return its tag."""
+        diff_ids = list(map(_digest_of, archives))
+        config = _with_diff_ids(image.config, diff_ids)
         tag = f"{LOCAL_DOMAIN}/stand-in:{hashlib.sha256(config).hexdigest()[:32]}"
         if not await self._engine.has(tag):
+            # Docker mounts a layer writable unless it has a child, and that would fail for ours.
+            child = _with_diff_ids(image.config, [*diff_ids, _digest_of(_EMPTY_TAR)])
+            configs, layers = {f"{tag}-child": child, tag: config}, [*archives, _EMPTY_TAR]
             async with self._store.scratch_dir() as folder:
-                await finish_in_thread(write_layers, folder / "base.tar", tag, layers, config)
+                await finish_in_thread(write_images, folder / "base.tar", configs, layers)
                 await self._engine.load(folder / "base.tar")
         return tag
 
@@ -95,6 +102,10 @@ class StandIns:
         layers = [self._layer_by_stand_in.get(diff_id, (blob, diff_id)) for blob, diff_id in pairs]
         config = _with_diff_ids(image.config, [diff_id for _, diff_id in layers])
         return write_image(self._store.layout, config, [blob for blob, _ in layers])
+
+
+def _digest_of(layer: bytes) -> str:
+    return f"sha256:{hashlib.sha256(layer).hexdigest()}"
 
 
 def _with_diff_ids(config: dict[str, Any], diff_ids: Sequence[str]) -> bytes:

@@ -29,6 +29,7 @@ class Builder:
         context.mkdir(exist_ok=True)
         self.images, self.store, self.context = images, images.store, context
         self.node_builder = builder
+        self.runtime = images._runtime
         self.folder_by_name = {"": Folder(context)}
         self.id_by_base: dict[str, str] = {}
         self.output = ""

@@ -7,7 +7,7 @@ import io
 import json
 import platform
 import tarfile
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -42,18 +42,23 @@ def write_archive(
         },
         sort_keys=True,
     ).encode()
-    write_layers(archive, reference, [layer], content)
+    write_images(archive, {reference: content}, [layer])
 
 
-def write_layers(archive: Path, reference: str, layers: Sequence[bytes], config: bytes) -> None:
-    """Write an archive that contains one image with these uncompressed layers."""
-    name = f"{hashlib.sha256(config).hexdigest()}.json"
-    folders = [hashlib.sha256(layer).hexdigest() for layer in layers]
-    paths = [f"{folder}/layer.tar" for folder in folders]
-    manifest = [{"Config": name, "RepoTags": [reference], "Layers": paths}]
+def write_images(
+    archive: Path, config_by_reference: Mapping[str, bytes], layers: Iterable[bytes]
+) -> None:
+    """Write an archive of images whose configurations name these uncompressed layers."""
+    manifest: list[dict[str, Any]] = []
     with tarfile.open(archive, "w") as tar:
-        add_entry(tar, Entry(name, config, mode=0o644))
-        for folder, layer in dict(zip(folders, layers, strict=True)).items():
+        for reference, config in config_by_reference.items():
+            name = f"{hashlib.sha256(config).hexdigest()}.json"
+            diff_ids: list[str] = json.loads(config)["rootfs"]["diff_ids"]
+            paths = [f"{diff_id.partition(':')[2]}/layer.tar" for diff_id in diff_ids]
+            manifest.append({"Config": name, "RepoTags": [reference], "Layers": paths})
+            add_entry(tar, Entry(name, config, mode=0o644))
+        for layer in dict.fromkeys(layers):
+            folder = hashlib.sha256(layer).hexdigest()
             add_entry(tar, Entry(folder, mode=0o755))
             add_entry(tar, Entry(f"{folder}/layer.tar", layer, mode=0o644))
         add_entry(tar, Entry("manifest.json", json.dumps(manifest).encode(), mode=0o644))
