@@ -77,6 +77,7 @@ class Layout:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+        self.scratch = directory / "incoming"
         self._blobs = directory / "blobs" / "sha256"
         # This lock keeps garbage collection from deleting blobs not yet listed in `index.json`.
         self._changing = asyncio.Lock()
@@ -115,6 +116,11 @@ class Layout:
     def partial_path(self, digest: str) -> Path:
         """Return the path at which a blob is stored while it is being downloaded."""
         return self.directory / "partial" / self.blob_path(digest).name
+
+    def make_scratch(self) -> tempfile.TemporaryDirectory[str]:
+        """Create a temporary folder on the layout's file system."""
+        self.scratch.mkdir(parents=True, exist_ok=True)
+        return tempfile.TemporaryDirectory(dir=self.scratch, ignore_cleanup_errors=True)
 
     def partial_bytes(self, digest: str) -> int:
         """Return the disk space that a partly downloaded blob uses."""
@@ -158,12 +164,17 @@ class Layout:
         partial = partial or self.partial_path(digest)
         with partial.open("rb") as file:
             found = f"sha256:{hashlib.file_digest(file, 'sha256').hexdigest()}"
-            if found != digest:
-                partial.unlink()
-                raise ImageDamaged(f"blob {digest} is damaged (its digest is {found})")
+        if found != digest:
+            partial.unlink()
+            raise ImageDamaged(f"blob {digest} is damaged (its digest is {found})")
+        self.adopt_hashed(digest, partial)
+
+    def adopt_hashed(self, digest: str, path: Path) -> None:
+        """Sync a file whose digest the caller has computed, and move it into the blob store."""
+        with path.open("rb") as file:
             os.fsync(file.fileno())
         self._blobs.mkdir(parents=True, exist_ok=True)
-        partial.rename(self.blob_path(digest))
+        path.rename(self.blob_path(digest))
 
     def write_blob(self, source: BinaryIO, expected: str = "") -> tuple[str, int]:
         """Store a blob, and return its digest and size.

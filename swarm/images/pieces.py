@@ -11,13 +11,37 @@ from swarm.model.limits import PIECE_BYTES
 DIGEST_BYTES = 32
 
 
+class PieceHasher:
+    """Computes the digests of a blob's pieces from parts of any size."""
+
+    def __init__(self) -> None:
+        self._digests: list[bytes] = []
+        self._hash = hashlib.sha256()
+        self._hashed_bytes = 0
+
+    def update(self, data: bytes | memoryview) -> None:
+        rest = memoryview(data)
+        while rest:
+            if self._hashed_bytes == PIECE_BYTES:
+                self._digests.append(self._hash.digest())
+                self._hash, self._hashed_bytes = hashlib.sha256(), 0
+            part = rest[: PIECE_BYTES - self._hashed_bytes]
+            self._hash.update(part)
+            self._hashed_bytes += len(part)
+            rest = rest[len(part) :]
+
+    def finish(self) -> bytes:
+        """Return the concatenated SHA-256 digests. An empty blob has one piece."""
+        return b"".join([*self._digests, self._hash.digest()])
+
+
 def piece_list(blob: Path) -> bytes:
     """Return the concatenated SHA-256 digests of a blob's pieces."""
-    digests: list[bytes] = []
+    pieces = PieceHasher()
     with blob.open("rb") as file:
         while data := file.read(PIECE_BYTES):
-            digests.append(hashlib.sha256(data).digest())
-    return b"".join(digests) or hashlib.sha256(b"").digest()
+            pieces.update(data)
+    return pieces.finish()
 
 
 def list_digest(pieces: bytes) -> str:

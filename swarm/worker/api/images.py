@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from typing import Any
 
 from swarm import api
@@ -13,7 +13,6 @@ from swarm.model.images.reference import is_demo, parse, short_name
 from swarm.worker.api.guard import Context
 from swarm.worker.builds.folders import ask_client, unpack_context
 from swarm.worker.builds.node import NodeBuilder
-from swarm.worker.images.archive import read_chunks
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.push import push
 from swarm.worker.images.registry import pull
@@ -36,15 +35,11 @@ class ImageNode(image_pb2_grpc.ImageNodeServicer):
     async def Load(
         self, request_iterator: AsyncIterator[api.LoadImageRequest], context: Context
     ) -> api.LoadImageResponse:
-        async with self._store.scratch_dir() as folder:
-            archive = folder / "archive.tar"
-            first = await anext(aiter(request_iterator), api.LoadImageRequest())
-            portions = prepend(first.data, (request.data async for request in request_iterator))
-            async with _discard_on_error(context, request_iterator):
-                await self._store.spool_upload(
-                    portions, archive, first.size_bytes, "the image archive"
-                )
-            return api.LoadImageResponse(images=await self._store.load(archive))
+        first = await anext(aiter(request_iterator), api.LoadImageRequest())
+        portions = prepend(first.data, (request.data async for request in request_iterator))
+        async with _discard_on_error(context, request_iterator):
+            images = await self._store.load_upload(portions, first.size_bytes)
+        return api.LoadImageResponse(images=images)
 
     async def Save(
         self, request: api.SaveImageRequest, context: Context
@@ -57,10 +52,8 @@ class ImageNode(image_pb2_grpc.ImageNodeServicer):
                 await self._fetcher.ensure_image(digest)
             names = images.setdefault(digest, [])
             names += [name] if name else []
-        async with self._store.scratch_dir() as folder:
-            archive = folder / "archive.tar"
-            await self._store.save(list(images.items()), archive)
-            async for data in read_chunks(archive):
+        async with aclosing(self._store.export(list(images.items()))) as chunks:
+            async for data in chunks:
                 yield api.SaveImageResponse(data=data)
 
     async def Pull(

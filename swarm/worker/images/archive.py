@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import gzip
 import io
 import json
 import tarfile
 import tempfile
-from collections.abc import AsyncIterator, Callable, Collection, Generator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Generator, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any, BinaryIO, cast
 
-from swarm.images.bounded_tar import BoundedTarFile
 from swarm.images.compression import DAMAGED_STREAM, GZIP_MAGIC, LayerReader, open_decompressed
 from swarm.images.layout import (
     COPY_BYTES,
@@ -36,7 +34,7 @@ from swarm.model.images.manifests import (
     blob_name,
 )
 from swarm.model.limits import IMAGE_CONFIG_BYTES_MAX, IMAGE_LAYERS_MAX, IMAGES_PER_ARCHIVE_MAX
-from swarm.worker.runtime.builtin_images.archive import Entry, add_entry
+from swarm.worker.images.staging import ImageTarFile, StagedArchive
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,33 +55,53 @@ def load_archive(
 
     Raise ImageDamaged for an invalid archive, or OSError for a disk error.
     """
-    with _open_archive(archive) as source:
+    with layout.make_scratch() as folder, archive.open("rb") as file:
+        staged = stage_archive(iter(lambda: file.read(COPY_BYTES), b""), Path(folder))
+        return load_staged(layout, staged, images_max)
+
+
+def stage_archive(
+    chunks: Iterator[bytes], folder: Path, free_up_to: Callable[[int], None] = lambda _: None
+) -> StagedArchive:
+    """Do the slow half of `load_archive`, which doesn't need the layout's lock."""
+    with _report_damage():
+        return StagedArchive(chunks, folder, free_up_to)
+
+
+def load_staged(
+    layout: Layout, source: StagedArchive, images_max: int = IMAGES_PER_ARCHIVE_MAX
+) -> list[Loaded]:
+    """Move the blobs of a staged archive into the layout, and return its images."""
+    with _report_damage():
         # Newer `docker save` archives contain both Docker and OCI manifests. Prefer OCI, which
         # preserves the registry's digests.
-        if "index.json" in source.names and "oci-layout" in source.names:
+        if "index.json" in source and "oci-layout" in source:
             return _load_oci(layout, source, images_max)
-        if "manifest.json" in source.names:
+        if "manifest.json" in source:
             return _load_docker(layout, source, images_max)
     raise ImageDamaged("it is neither a `docker save` archive nor an OCI archive")
 
 
 @contextmanager
-def _open_archive(archive: Path) -> Generator[_Archive]:
-    """Yield an archive's files. Raise ImageDamaged if the block finds it invalid."""
+def _report_damage() -> Generator[None]:
+    """Raise ImageDamaged if the block finds an archive invalid."""
     try:
-        with (
-            archive.open("rb") as file,
-            _ImageTarFile.open(fileobj=open_decompressed(file), mode="r:") as tar,
-        ):
-            yield _Archive(tar, _list_members(tar, archive.parent))
+        yield
     except tarfile.ReadError:
         raise ImageDamaged("it is not a tar archive, or it is incomplete") from None
     except (tarfile.TarError, *DAMAGED_STREAM, *MALFORMED) as error:
         raise ImageDamaged(f"it is damaged ({type(error).__name__}: {error})") from None
 
 
-class _ImageTarFile(BoundedTarFile):
-    headers_bytes_left = 64 << 20  # The agent remembers all members. This is room for 100,000.
+@contextmanager
+def _open_archive(archive: Path) -> Generator[_Archive]:
+    """Yield an archive's files without copying them. Raise ImageDamaged if it is invalid."""
+    with (
+        _report_damage(),
+        archive.open("rb") as file,
+        ImageTarFile.open(fileobj=open_decompressed(file), mode="r:") as tar,
+    ):
+        yield _Archive(tar, _list_members(tar, archive.parent))
 
 
 def _list_members(tar: tarfile.TarFile, folder: Path) -> dict[str, tarfile.TarInfo]:
@@ -102,7 +120,6 @@ class _Archive:
     def __init__(self, tar: tarfile.TarFile, names: dict[str, tarfile.TarInfo]) -> None:
         self._tar = tar
         self.names = names
-        self.copied_manifests: set[str] = set()
 
     def open(self, name: str) -> BinaryIO:
         if name not in self.names:
@@ -112,26 +129,28 @@ class _Archive:
             raise ImageDamaged(f"{name} is not a file")
         return cast("BinaryIO", content)
 
-    def read_json(self, name: str) -> Any:
-        return json.loads(self.open(name).read(IMAGE_CONFIG_BYTES_MAX))
-
     def read_only_image(self) -> tuple[bytes, list[str]]:
         """Return the configuration of a `docker save` archive's image, and its layers' names."""
-        (image,) = self.read_json("manifest.json")
+        (image,) = _read_json(self, "manifest.json")
         return self.open(image["Config"]).read(IMAGE_CONFIG_BYTES_MAX), image["Layers"] or []
 
 
-def _load_docker(layout: Layout, source: _Archive, images_max: int) -> list[Loaded]:
+def _read_json(source: _Archive | StagedArchive, name: str) -> Any:
+    with source.open(name) as file:
+        return json.loads(file.read(IMAGE_CONFIG_BYTES_MAX))
+
+
+def _load_docker(layout: Layout, source: StagedArchive, images_max: int) -> list[Loaded]:
     loaded: list[Loaded] = []
 
-    @functools.cache
-    def copy_layer(name: str) -> Descriptor:
-        digest, size = layout.write_blob(source.open(name))
+    def store_layer(name: str) -> Descriptor:
+        digest, size = source.store_blob(layout, name)
         return {"mediaType": LAYER_TYPE, "digest": digest, "size": size}
 
-    for image in _limit_images(source.read_json("manifest.json"), images_max):
-        layers = list(map(copy_layer, image["Layers"] or ()))
-        descriptor = write_manifest(layout, source.open(image["Config"]), layers)
+    for image in _limit_images(_read_json(source, "manifest.json"), images_max):
+        layers = list(map(store_layer, image["Layers"] or ()))
+        with source.open(image["Config"]) as config:
+            descriptor = write_manifest(layout, config, layers)
         layout.read_image(descriptor)
         loaded.append(Loaded(descriptor, _short_names(image.get("RepoTags") or [])))
     return loaded
@@ -234,10 +253,11 @@ def _decompress_layer(file: BinaryIO, diff_id: str) -> Generator[BinaryIO]:
         raise ImageDamaged(f"layer {diff_id} can't be decompressed ({error})") from None
 
 
-def _load_oci(layout: Layout, source: _Archive, images_max: int) -> list[Loaded]:
+def _load_oci(layout: Layout, source: StagedArchive, images_max: int) -> list[Loaded]:
     loaded: list[Loaded] = []
-    for descriptor in _limit_images(source.read_json("index.json")["manifests"], images_max):
-        _copy_manifest(layout, source, descriptor, needed=True)
+    stored: set[str] = set()
+    for descriptor in _limit_images(_read_json(source, "index.json")["manifests"], images_max):
+        _store_manifest(layout, source, descriptor, stored)
         layout.read_image(descriptor)
         annotations: dict[str, str] = descriptor.get("annotations") or {}
         name = annotations.get(CONTAINERD_NAME) or annotations.get(NAME, "")
@@ -247,26 +267,24 @@ def _load_oci(layout: Layout, source: _Archive, images_max: int) -> list[Loaded]
     return loaded
 
 
-def _copy_manifest(layout: Layout, source: _Archive, descriptor: Descriptor, needed: bool) -> None:
-    """Copy a manifest or index and all the blobs that it references.
-
-    An index may list platforms that the archive doesn't contain.
-    """
-    path = blob_name(descriptor["digest"])
-    layout.blob_path(descriptor["digest"])
+def _store_manifest(
+    layout: Layout, source: StagedArchive, descriptor: Descriptor, stored: set[str]
+) -> None:
+    """Store a manifest or index and all the blobs that it references, and add it to `stored`."""
+    digest = descriptor["digest"]
+    layout.blob_path(digest)
     # Nested indexes that list a manifest many times would otherwise take exponential time.
-    if path in source.copied_manifests or (not needed and path not in source.names):
+    if digest in stored:
         return
-    source.copied_manifests.add(path)
-    layout.write_blob(source.open(path), descriptor["digest"])
-    inner = layout.read_children(descriptor["digest"])
-    if descriptor.get("mediaType") in INDEX_TYPES:
-        for manifest in inner:
-            _copy_manifest(layout, source, manifest, needed=False)
-        return
-    for blob in inner:
-        if not layout.has_blob(blob["digest"]):
-            layout.write_blob(source.open(blob_name(blob["digest"])), blob["digest"])
+    stored.add(digest)
+    source.store_blob(layout, blob_name(digest), digest)
+    for inner in layout.read_children(digest):
+        is_present, name = layout.has_blob(inner["digest"]), blob_name(inner["digest"])
+        if descriptor.get("mediaType") not in INDEX_TYPES:
+            if not is_present:
+                source.store_blob(layout, name, inner["digest"])
+        elif name in source:  # An index may list platforms that the archive doesn't contain.
+            _store_manifest(layout, source, inner, stored)
 
 
 def _short_names(names: list[str]) -> list[str]:
@@ -286,10 +304,21 @@ def name_loaded(layout: Layout, loaded: list[Loaded]) -> list[str]:
 def save_archives(
     layout: Layout, images: Sequence[tuple[Descriptor, list[str]]], archive: Path
 ) -> None:
-    """Write images to an archive that is valid in both the OCI and `docker save` formats.
+    """Write the archive of `export_images` to a file. Raise OSError if that fails."""
+    blobs = layout.reachable_blobs([descriptor for descriptor, _ in images])
+    needed = sum(layout.blob_path(digest).stat().st_size for digest in blobs)
+    check_room(archive.parent, needed, "the image archive")
+    with archive.open("wb") as file:
+        file.writelines(export_images(layout, images))
+
+
+def export_images(
+    layout: Layout, images: Sequence[tuple[Descriptor, list[str]]]
+) -> Generator[bytes]:
+    """Yield the chunks of an archive that is valid in both the OCI and `docker save` formats.
 
     Docker before version 23 can't read zstd, so the `docker save` format gets uncompressed copies
-    of such layers. Raise OSError if the archive can't be written.
+    of such layers. Raise ImageDamaged or OSError if a blob can't be read.
     """
     entries: list[Descriptor] = []
     docker: list[dict[str, Any]] = []
@@ -316,33 +345,40 @@ def save_archives(
             }
         )
     index = {"schemaVersion": 2, "manifests": entries}
-    blobs = {digest: layout.blob_path(digest) for digest in sorted(layout.reachable_blobs(entries))}
-    needed = sum(path.stat().st_size for path in blobs.values())
-    check_room(archive.parent, needed, "the image archive")
-    with tarfile.open(archive, "w") as tar:
-        add_entry(tar, Entry("oci-layout", b'{"imageLayoutVersion": "1.0.0"}', mode=0o644))
-        add_entry(tar, Entry("index.json", json.dumps(index).encode(), mode=0o644))
-        add_entry(tar, Entry("manifest.json", json.dumps(docker).encode(), mode=0o644))
-        for digest, path in blobs.items():
-            with path.open("rb") as file:
-                _add_file(tar, blob_name(digest), file)
-        for diff_id in sorted(blob_by_diff_id.keys() - blobs.keys()):
-            with (
-                layout.blob_path(blob_by_diff_id[diff_id]).open("rb") as compressed,
-                _decompress_layer(compressed, diff_id) as layer,
-                tempfile.TemporaryFile(dir=archive.parent) as file,
-            ):
-                while data := layer.read(COPY_BYTES):
-                    check_more(archive.parent, file.tell() + len(data), "the image archive")
-                    file.write(data)
-                _add_file(tar, blob_name(diff_id), file)
+    blobs = layout.reachable_blobs(entries)
+    with layout.protect_blobs(blobs):
+        yield from _export_file("oci-layout", io.BytesIO(b'{"imageLayoutVersion": "1.0.0"}'))
+        yield from _export_file("index.json", io.BytesIO(json.dumps(index).encode()))
+        yield from _export_file("manifest.json", io.BytesIO(json.dumps(docker).encode()))
+        for digest in sorted(blobs):
+            with layout.blob_path(digest).open("rb") as file:
+                yield from _export_file(blob_name(digest), file)
+        for diff_id in sorted(blob_by_diff_id.keys() - blobs):
+            yield from _export_uncompressed(layout, blob_by_diff_id[diff_id], diff_id)
+    yield bytes(2 * tarfile.BLOCKSIZE)
 
 
-def _add_file(tar: tarfile.TarFile, name: str, file: IO[bytes]) -> None:
+def _export_uncompressed(layout: Layout, blob: str, diff_id: str) -> Iterator[bytes]:
+    # The size comes first in the archive, and only decompressing the layer shows it.
+    with (
+        layout.blob_path(blob).open("rb") as compressed,
+        _decompress_layer(compressed, diff_id) as layer,
+        tempfile.TemporaryFile(dir=layout.directory) as file,
+    ):
+        while data := layer.read(COPY_BYTES):
+            check_more(layout.directory, file.tell() + len(data), "the image archive")
+            file.write(data)
+        yield from _export_file(blob_name(diff_id), file)
+
+
+def _export_file(name: str, file: IO[bytes]) -> Iterator[bytes]:
     info = tarfile.TarInfo(name)
     info.size = file.seek(0, io.SEEK_END)
     file.seek(0)
-    tar.addfile(info, file)
+    yield info.tobuf()
+    yield from iter(lambda: file.read(COPY_BYTES), b"")
+    if padding := bytes(-info.size % tarfile.BLOCKSIZE):
+        yield padding
 
 
 def _is_gzip(path: Path) -> bool:

@@ -14,13 +14,15 @@ from collections.abc import (
     Awaitable,
     Callable,
     Collection,
+    Generator,
     Iterable,
     Sequence,
 )
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from pathlib import Path
 
 from swarm import api
+from swarm.host.consumer_thread import consume_in_thread
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.description import describe_image
@@ -40,7 +42,14 @@ from swarm.images.room import check_more, check_room, room_bytes
 from swarm.model.images.reference import parse
 from swarm.model.limits import REPORTED_IMAGES_MAX
 from swarm.worker.images import file_trees
-from swarm.worker.images.archive import Loaded, load_archive, save_archives
+from swarm.worker.images.archive import (
+    Loaded,
+    export_images,
+    load_archive,
+    load_staged,
+    save_archives,
+    stage_archive,
+)
 from swarm.worker.images.layer_sources import prune_sources
 from swarm.worker.runtime.driver import Images, LocalImage, RuntimeFailed, RuntimeRefused
 
@@ -82,9 +91,7 @@ class ImageStore:
         It is deleted in a thread, because removing a build context of 100,000 files would block the
         agent's heartbeats.
         """
-        incoming = self.layout.directory / "incoming"
-        incoming.mkdir(parents=True, exist_ok=True)
-        folder = tempfile.TemporaryDirectory(dir=incoming, ignore_cleanup_errors=True)
+        folder = self.layout.make_scratch()
         try:
             yield Path(folder.name)
         finally:
@@ -100,7 +107,7 @@ class ImageStore:
 
     def clear_scratch(self) -> None:
         """Delete temporary files left by a crashed agent, but keep resumable downloads."""
-        remove_tree(self.layout.directory / "incoming")
+        remove_tree(self.layout.scratch)
 
     async def make_room(self, needed_bytes: int, what: str) -> None:
         """Remove old images until `needed_bytes` fit on the disk, or raise NoRoom."""
@@ -152,16 +159,30 @@ class ImageStore:
         """
         return await self.add_images(lambda: load_archive(self.layout, archive), names)
 
+    async def load_upload(self, portions: AsyncIterator[bytes], size_bytes: int) -> list[api.Image]:
+        """Import an archive while it arrives, as `load` does.
+
+        `size_bytes` is its total size, or 0 if unknown. Old images make room for it.
+        """
+        loop = asyncio.get_running_loop()
+
+        def free_up_to(needed_bytes: int) -> None:
+            asyncio.run_coroutine_threadsafe(self._free_up_to(needed_bytes), loop).result()
+
+        await self.make_room(size_bytes, "the image archive")
+        async with self.scratch_dir() as folder:
+            with _explain_load_errors():
+                staged = await consume_in_thread(
+                    lambda chunks: stage_archive(chunks, folder, free_up_to), portions
+                )
+            return await self.add_images(lambda: load_staged(self.layout, staged))
+
     async def add_images(
         self, write: Callable[[], list[Loaded]], names: Sequence[str] | None = None
     ) -> list[api.Image]:
         """Call `write` in a thread to put images into the layout, and keep them as `load` does."""
-        try:
+        with _explain_load_errors():
             images = await self.layout.run_locked(lambda: self._add_images(write, names))
-        except ImageDamaged as error:
-            raise RuntimeRefused(f"cannot load the image: {error}") from None
-        except OSError as error:
-            raise RuntimeFailed(f"cannot load the image: {error.strerror}") from None
         self.changed()
         return images
 
@@ -287,15 +308,24 @@ class ImageStore:
 
     async def save(self, images: Sequence[tuple[str, list[str]]], archive: Path) -> None:
         """Export images, given as (digest, names) pairs, to an archive."""
-        try:
-            # A cluster's backup can have thousands of images, so the index is read only once.
-            known = {one["digest"]: one for one in self.layout.read_index()}
-            found = [(known.get(key) or self.get_descriptor(key), names) for key, names in images]
-            await asyncio.to_thread(save_archives, self.layout, found, archive)
-        except ImageDamaged as error:
-            raise RuntimeFailed(f"cannot save the image: {error}") from None
-        except OSError as error:
-            raise RuntimeFailed(f"cannot save the image: {error.strerror}") from None
+        with _explain_save_errors():
+            await asyncio.to_thread(save_archives, self.layout, self._find_all(images), archive)
+
+    async def export(self, images: Sequence[tuple[str, list[str]]]) -> AsyncGenerator[bytes]:
+        """Yield the chunks of the archive that `save` writes, straight from the blobs."""
+        with (
+            _explain_save_errors(),
+            closing(export_images(self.layout, self._find_all(images))) as chunks,
+        ):
+            while data := await finish_in_thread(next, chunks, b""):
+                yield data
+
+    def _find_all(
+        self, images: Sequence[tuple[str, list[str]]]
+    ) -> list[tuple[Descriptor, list[str]]]:
+        # A cluster's backup can have thousands of images, so the index is read only once.
+        known = {one["digest"]: one for one in self.layout.read_index()}
+        return [(known.get(key) or self.get_descriptor(key), names) for key, names in images]
 
     def get_descriptor(self, digest: str) -> Descriptor:
         """Return an image's descriptor, or raise ImageDamaged if it isn't on this node."""
@@ -395,6 +425,26 @@ class ImageStore:
         async with self.news:
             self.notifications += 1
             self.news.notify_all()
+
+
+@contextmanager
+def _explain_load_errors() -> Generator[None]:
+    try:
+        yield
+    except ImageDamaged as error:
+        raise RuntimeRefused(f"cannot load the image: {error}") from None
+    except OSError as error:
+        raise RuntimeFailed(f"cannot load the image: {error.strerror or error}") from None
+
+
+@contextmanager
+def _explain_save_errors() -> Generator[None]:
+    try:
+        yield
+    except ImageDamaged as error:
+        raise RuntimeFailed(f"cannot save the image: {error}") from None
+    except OSError as error:
+        raise RuntimeFailed(f"cannot save the image: {error.strerror}") from None
 
 
 def _remove_scratch(folder: tempfile.TemporaryDirectory[str]) -> None:

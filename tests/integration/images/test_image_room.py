@@ -30,6 +30,7 @@ from swarm.security.tls import node_channel
 from swarm.worker.api.guard import Guard
 from swarm.worker.api.images import ImageNode
 from swarm.worker.api.server import AgentServer
+from swarm.worker.images.archive import read_chunks
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.store import ImageStore
@@ -123,7 +124,7 @@ async def test_an_upload_of_unknown_size_leaves_room_and_no_file(store: ImageSto
 async def test_save_is_rejected_if_archive_would_fill_the_disk(
     store: ImageStore, tmp_path: Path
 ) -> None:
-    """Archives are written by `image save`, and to load an image into Docker."""
+    """Archives are written for a peer, and to load an image into Docker."""
     write_archive(tmp_path / "big.tar", "big:1", [Entry("big", os.urandom(20 * MIB))], {})
     (image,) = await store.load(tmp_path / "big.tar")
     async with store.scratch_dir() as folder:
@@ -145,6 +146,9 @@ async def test_oversized_upload_is_rejected_midway(store: ImageStore) -> None:
 
     async def requests() -> AsyncIterator[api.LoadImageRequest]:
         nonlocal sent
+        header = tarfile.TarInfo("layer.tar")
+        header.size = 300 * MIB
+        yield api.LoadImageRequest(data=header.tobuf())
         async for data in portions(300):
             sent += 1
             yield api.LoadImageRequest(data=data)
@@ -162,6 +166,25 @@ async def test_oversized_upload_is_rejected_midway(store: ImageStore) -> None:
     assert "no room for the image archive" in (refused.value.details() or "")
     assert sent < 200
     assert files(store.layout.directory) == []
+
+
+async def test_upload_needs_room_for_one_copy_and_frees_it(
+    store: ImageStore, tmp_path: Path
+) -> None:
+    write_archive(tmp_path / "a.tar", "big:1", [Entry("big", os.urandom(30 * MIB))], {})
+    old = store.layout.directory / "old"
+    old.parent.mkdir(parents=True)
+    old.write_bytes(bytes(20 * MIB))
+
+    async def remove_old() -> bool:
+        old.unlink()
+        return True
+
+    store.free_space = remove_old
+    (image,) = await store.load_upload(read_chunks(tmp_path / "a.tar"), 0)
+    assert store.pinned_digests() == [image.id]
+    # The disk has no room for an archive now.
+    assert sum([len(data) async for data in store.export([(image.id, [])])]) > 30 * MIB
 
 
 async def test_archive_that_expands_past_the_disk_leaves_nothing(

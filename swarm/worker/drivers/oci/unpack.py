@@ -17,10 +17,11 @@ import shutil
 import stat
 import sys
 import tarfile
-from typing import BinaryIO, cast
+from collections.abc import Iterable
+from typing import BinaryIO
 
-from swarm.images.bounded_tar import BoundedTarFile
 from swarm.images.compression import LayerReader
+from swarm.images.tar_stream import TarStream
 from swarm.model.limits import reserved_inodes
 from swarm.worker.runtime import jail
 
@@ -39,16 +40,16 @@ class _Unpacker:
     def __init__(self, reserve_bytes: int) -> None:
         self._reserve_bytes = reserve_bytes
         self._mtime_by_directory: dict[str, int] = {}
+        self._last_parent = "/"
         self.opaque_names = bytearray()
 
     def unpack(self, source: BinaryIO, diff_id: str) -> str:
         """Return the digest of the layer's uncompressed contents."""
         hashed = LayerReader(source, diff_id)
-        with BoundedTarFile.open(fileobj=cast("BinaryIO", hashed), mode="r|") as tar:
-            while (member := tar.next()) is not None:
-                self._check_room(member.size)
-                self._extract_member(tar, member)
-                tar.members.clear()  # pyright: ignore - tarfile would remember every member
+        stream = TarStream(hashed.read)
+        for member in stream:
+            self._check_room(member.size)
+            self._extract_member(stream, member)
         while hashed.read(COPY_BYTES):
             pass  # The digest also covers the padding after the end of the archive.
         for path, mtime in self._mtime_by_directory.items():
@@ -63,13 +64,15 @@ class _Unpacker:
         if free_bytes < bytes_ + self._reserve_bytes or lacks_inodes:
             raise OSError(errno.ENOSPC, "this node's disk is full")
 
-    def _extract_member(self, tar: tarfile.TarFile, member: tarfile.TarInfo) -> None:
+    def _extract_member(self, stream: TarStream, member: tarfile.TarInfo) -> None:
         path = _absolute_path(member.name)
         parent, name = posixpath.split(path)
         if not name:
             _set_metadata(path, member)
             return
-        os.makedirs(parent, 0o755, exist_ok=True)  # noqa: PTH103
+        if parent != self._last_parent:
+            os.makedirs(parent, 0o755, exist_ok=True)  # noqa: PTH103
+            self._last_parent = parent
         if name == OPAQUE:
             self.opaque_names += b"\0" + os.fsencode(parent)
             if len(self.opaque_names) > _OPAQUE_NAMES_BYTES_MAX:
@@ -78,22 +81,40 @@ class _Unpacker:
             hidden = posixpath.join(parent, name.removeprefix(WHITEOUT))
             _clear_path(hidden, keep_directory=False)
             os.mknod(hidden, stat.S_IFCHR, os.makedev(0, 0))
+        elif member.isreg():
+            self._write_file(stream.read_content(member), path, member)
         else:
             _clear_path(path, keep_directory=member.isdir())
-            if member.isreg():
-                self._write_file(cast("BinaryIO", tar.extractfile(member)), path)
-            else:
-                _create_entry(member, path)
+            _create_entry(member, path)
             if not member.islnk():
                 _set_metadata(path, member)
             if member.isdir():
                 self._mtime_by_directory[path] = int(member.mtime)
 
-    def _write_file(self, content: BinaryIO, path: str) -> None:
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
-        with os.fdopen(os.open(path, flags, 0o600), "wb") as file:
-            while file.write(content.read(COPY_BYTES)) == COPY_BYTES:
-                self._check_room(0)  # Other layers are unpacked at the same time.
+    def _write_file(
+        self, parts: Iterable[bytes | memoryview], path: str, member: tarfile.TarInfo
+    ) -> None:
+        descriptor = _create_file(path)
+        try:
+            for number, data in enumerate(parts):
+                if number:
+                    self._check_room(0)  # Other layers are unpacked at the same time.
+                rest = memoryview(data)
+                while rest:
+                    rest = rest[os.write(descriptor, rest) :]
+            _set_metadata(descriptor, member)
+        finally:
+            os.close(descriptor)
+
+
+def _create_file(path: str) -> int:
+    """Create an empty file in place of anything that has this path, and return its descriptor."""
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
+    try:
+        return os.open(path, flags, 0o600)
+    except FileExistsError:
+        _clear_path(path, keep_directory=False)
+        return os.open(path, flags, 0o600)
 
 
 def _absolute_path(name: str) -> str:
@@ -128,13 +149,14 @@ def _create_entry(member: tarfile.TarInfo, path: str) -> None:
         raise ValueError(f"{member.name} has an unknown file type")
 
 
-def _set_metadata(path: str, member: tarfile.TarInfo) -> None:
-    """Set a file's owner, mode, extended attributes and modification time.
+def _set_metadata(path: str | int, member: tarfile.TarInfo) -> None:
+    """Set the owner, mode, extended attributes and modification time of a path or a descriptor.
 
     The mode is set after the owner, because chown clears the setuid bit.
     """
-    os.chown(path, member.uid, member.gid, follow_symlinks=False)
+    os.chown(path, member.uid, member.gid, follow_symlinks=isinstance(path, int))
     if member.issym():
+        os.utime(path, (member.mtime, member.mtime), follow_symlinks=False)
         return
     os.chmod(path, member.mode & 0o7777)  # noqa: PTH101
     for key, value in member.pax_headers.items():

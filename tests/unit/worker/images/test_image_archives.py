@@ -10,16 +10,24 @@ import json
 import os
 import tarfile
 import threading
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from swarm.host.background import cancel_and_wait, prepend
 from swarm.images.layout import ImageDamaged, Layout
 from swarm.model.images.manifests import INDEX_TYPES
-from swarm.model.limits import REPORTED_IMAGES_MAX
+from swarm.model.limits import PIECE_BYTES, REPORTED_IMAGES_MAX
 from swarm.worker.api.image_peers import piece_to_send
-from swarm.worker.images.archive import load_archive, load_uncompressed, name_loaded, save_archives
+from swarm.worker.images.archive import (
+    load_archive,
+    load_uncompressed,
+    name_loaded,
+    read_chunks,
+    save_archives,
+)
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.archive import Entry, add_entry, write_archive
 from swarm.worker.runtime.driver import RuntimeRefused
@@ -257,6 +265,84 @@ async def test_malformed_archive_is_refused_and_cleaned_up(what: str, tmp_path: 
         await ImageStore(layout).load(path)
     assert layout.read_index() == []
     assert [p for p in (tmp_path / "layout").rglob("*") if p.is_file()] == []
+
+
+async def split(content: bytes, size: int) -> AsyncIterator[bytes]:
+    for start in range(0, len(content), size):
+        yield content[start : start + size]
+
+
+@pytest.mark.parametrize(("compress", "size"), [(bytes, 700_001), (gzip.compress, 1)])
+async def test_upload_is_stored_like_a_file(compress: Any, size: int, tmp_path: Path) -> None:
+    entries = [Entry("big", bytes(range(251)) * 9000)]
+    write_archive(path := tmp_path / "a.tar", "web:1", entries, {})
+    store = ImageStore(Layout(tmp_path / "uploaded"))
+    (image,) = await store.load_upload(split(compress(path.read_bytes()), size), 0)
+    assert [image] == await ImageStore(Layout(tmp_path / "loaded")).load(path)
+    for blob in image.blobs:
+        content = store.layout.blob_path(blob.digest).read_bytes()
+        assert blob.digest == f"sha256:{hashlib.sha256(content).hexdigest()}"
+        pieces = [hashlib.sha256(piece).digest() async for piece in split(content, PIECE_BYTES)]
+        assert store.layout.piece_list(blob.digest) == b"".join(pieces)
+    assert not any(store.layout.scratch.iterdir())
+
+
+async def test_blobs_are_synced_before_the_index_names_them(
+    archive: Path, layout: Layout, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    synced: list[int] = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_ino))
+    (image,) = await ImageStore(layout).load_upload(read_chunks(archive), 0)
+    paths = [layout.blob_path(blob.digest) for blob in image.blobs]
+    before = synced[: synced.index((layout.directory / "index.json").stat().st_ino)]
+    assert {path.stat().st_ino for path in (*paths, paths[0].parent)} <= set(before)
+
+
+async def test_interrupted_upload_leaves_nothing(archive: Path, layout: Layout) -> None:
+    store, start, is_sent = ImageStore(layout), archive.read_bytes()[:5000], asyncio.Event()
+    with pytest.raises(RuntimeRefused, match="incomplete"):
+        await store.load_upload(split(start, 1000), 0)
+
+    async def stall() -> AsyncIterator[bytes]:
+        yield start
+        is_sent.set()
+        await asyncio.Future()
+
+    loading = asyncio.create_task(store.load_upload(stall(), 0))
+    await is_sent.wait()
+    # Other work on the store doesn't wait for the sender.
+    await store.prune()
+    await cancel_and_wait(loading)
+    assert [path for path in layout.directory.rglob("*") if path.is_file()] == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "target"), [(tarfile.SYMTYPE, "../a/l"), (tarfile.LNKTYPE, "a/l")]
+)
+def test_repeated_layer_may_be_a_link(
+    kind: bytes, target: str, layout: Layout, tmp_path: Path
+) -> None:
+    digest = f"sha256:{hashlib.sha256(bytes(1024)).hexdigest()}"
+    files = _docker({"rootfs": {"diff_ids": [digest] * 2}}, Layers=["a/l", "b/l"])
+    with tarfile.open(tmp_path / "a.tar", "w") as tar:
+        for name, content in {**files, "./a/l": bytes(1024)}.items():
+            add_entry(tar, Entry(name, content))
+        link = tarfile.TarInfo("b/l")
+        link.type, link.linkname = kind, target
+        tar.addfile(link)
+    (loaded,) = load_archive(layout, tmp_path / "a.tar")
+    assert layout.read_image(loaded.descriptor).layers == (digest, digest)
+
+
+async def test_export_survives_the_removal_of_its_image(archive: Path, layout: Layout) -> None:
+    store = ImageStore(layout)
+    (image,) = await store.load(archive)
+    chunks = store.export([(image.id, ["web:1"])])
+    first = await anext(chunks)
+    await store.remove_local(await store.list_images())
+    other = ImageStore(Layout(archive.with_name("other")))
+    assert await other.load_upload(prepend(first, chunks), 0) == [image]
+    assert await store.prune()
 
 
 async def test_a_link_to_itself_in_an_archive_is_refused(tmp_path: Path) -> None:
