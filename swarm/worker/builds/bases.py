@@ -1,4 +1,4 @@
-"""Brings the base images of a build into its engine, once for each image."""
+"""Gives an engine the base images of a build. It borrows each one, or gets one copy."""
 
 from __future__ import annotations
 

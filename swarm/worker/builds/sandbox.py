@@ -1,7 +1,8 @@
 """Runs the builder in a container of its own, and each RUN step in another one.
 
 The builder is root, and a Dockerfile chooses the paths and URLs that it opens. In its sandbox it
-sees only the machine's programs and certificates, and its own storage. See docs/design/images.md.
+sees only the machine's programs and certificates, its own storage, and the layers of its bases. See
+docs/design/images.md.
 """
 
 from __future__ import annotations

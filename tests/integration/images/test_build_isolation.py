@@ -251,6 +251,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 async def test_step_that_fills_the_disk_is_stopped(small_disk: Path):
     fill = "for n in $(seq 100); do head -c 1000000 /dev/zero >/c/$n; done; sleep 600"
     async with open_builder(small_disk) as node:
+        await node.runtime.images.unpack(f"base@{node.id_by_base['base:1']}")
         used_before = shutil.disk_usage(small_disk).used
         with pytest.raises(room.NoRoom, match="no room for the build"):
             await node.run_steps(f"RUN --mount=type=cache,target=/c {fill}")

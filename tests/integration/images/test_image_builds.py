@@ -103,8 +103,14 @@ async def test_second_build_moves_only_what_has_changed(
 ) -> None:
     # A registry of another test could take the usual port between the two builds.
     monkeypatch.setattr(loopback_registry, "_PORTS", [62_000 + os.getpid() % 3_000])
-    for method in ("save", "load"):
-        monkeypatch.setattr(DockerImages, method, AsyncMock(side_effect=AssertionError))
+    load = DockerImages.load
+
+    async def load_stand_ins(engine: DockerImages, archive: Path) -> list[str]:
+        assert (await asyncio.to_thread(archive.stat)).st_size < 50_000
+        return await load(engine, archive)
+
+    monkeypatch.setattr(DockerImages, "load", load_stand_ins)
+    monkeypatch.setattr(DockerImages, "save", AsyncMock(side_effect=AssertionError))
     dockerfile, lock = INSTALLING.format(cache=secrets.token_hex(8)), builder.context / "lock"
     (builder.context / "large").write_bytes(os.urandom(3 << 20))
     lock.write_text("1.0")

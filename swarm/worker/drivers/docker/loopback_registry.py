@@ -16,7 +16,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppres
 from pathlib import Path
 from typing import Any
 
-from aiohttp import web
+from aiohttp import StreamReader, web
 
 from swarm.host.sockets.http_server import serve_http, trust_client
 from swarm.host.uninterrupted import finish_in_thread
@@ -118,7 +118,7 @@ class LoopbackRegistry:
     async def _append(self, request: web.Request) -> web.Response:
         upload = self._uploads / request.match_info.get("id", secrets.token_hex(16))
         with upload.open("ab") as file:
-            async for data in request.content.iter_chunked(COPY_BYTES):
+            while data := await _read_full(request.content):
                 check_more(self._uploads, len(data), "the image")
                 await asyncio.to_thread(file.write, data)
             received = f"0-{max(0, file.tell() - 1)}"
@@ -155,6 +155,14 @@ async def open_registry(
             registry = LoopbackRegistry(store, port, uploads, stack, offered)
             async with serve_http(registry.app, listening, HTTP_FROM_STRANGERS):
                 yield registry
+
+
+async def _read_full(body: StreamReader) -> bytes:
+    """Return the next MiB, or the rest. Docker sends 32 KiB at a time, too little for a thread."""
+    try:
+        return await body.readexactly(COPY_BYTES)
+    except asyncio.IncompleteReadError as end:
+        return end.partial
 
 
 def _listen() -> socket.socket:
