@@ -508,13 +508,15 @@ class Images(_Calls):
         return answer.images
 
     def save(self, references: Iterable[str]) -> Iterator[api.SaveImageResponse]:
+        from swarm.client import direct_streams
+
         request = api.SaveImageRequest(references=references)
-        return self._connection.follow(lambda s: s.control.SaveImage, request, resume=False)
+        return direct_streams.save_images(self._connection, request)
 
     def load(self, chunks: Iterator[api.LoadImageRequest]) -> api.LoadImageResponse:
-        return self._connection.call_once(
-            lambda s: s.control.LoadImage(chunks, _LOAD_TIMEOUT_S), current=True
-        )
+        from swarm.client import direct_streams
+
+        return direct_streams.load_images(self._connection, chunks, _LOAD_TIMEOUT_S)
 
     def build(self, chunks: Iterator[api.BuildImageRequest]) -> Iterator[api.ImageProgress]:
         return self._connection.exchange(lambda s: s.control.BuildImage, chunks)

@@ -13,9 +13,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from itertools import chain
 
 from swarm import api
-from swarm.client.connection import Connection
+from swarm.client.connection import Connection, Stubs
 from swarm.model.calls.direct_streams import (
     FRAME_HEADER,
+    IMAGE_STORE,
     SEND_BUFFER_BYTES,
     TOKEN_BYTES,
     stream_socket_of,
@@ -108,6 +109,41 @@ def write_files(
                 stream.send_all(archive)
 
         connection.call_once(lambda s: s.control.WriteFiles(send_requests()), current=True)
+
+
+def load_images(
+    connection: Connection, requests: Iterator[api.LoadImageRequest], timeout_s: float
+) -> api.LoadImageResponse:
+    """Make the call `LoadImage`."""
+    first = copy_with(next(requests, api.LoadImageRequest()))
+
+    def send_requests(stream: _Stream | None) -> Iterator[api.LoadImageRequest]:
+        first.stream_token = stream.token if stream else b""
+        yield first
+        if stream is None:
+            yield from requests
+        else:
+            stream.send_all(request.data for request in requests)
+
+    def call(stubs: Stubs) -> api.LoadImageResponse:
+        # Only now is the manager chosen, whose own agent stores the images.
+        with _open_stream(connection, IMAGE_STORE) as stream:
+            return stubs.control.LoadImage(send_requests(stream), timeout_s)
+
+    return connection.call_once(call, current=True)
+
+
+def save_images(
+    connection: Connection, request: api.SaveImageRequest
+) -> Iterator[api.SaveImageResponse]:
+    """Make the call `SaveImage`, and yield the parts of its archive."""
+    with _open_stream(connection, IMAGE_STORE) as stream:
+        request.stream_token = stream.token if stream else b""
+        for answer in connection.follow(lambda s: s.control.SaveImage, request, resume=False):
+            if stream and answer.is_direct:
+                yield from (api.SaveImageResponse(data=data) for data in stream.read_chunks())
+            else:
+                yield answer
 
 
 class _Stream:

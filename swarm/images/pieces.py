@@ -19,7 +19,7 @@ class PieceHasher:
         self._hash = hashlib.sha256()
         self._hashed_bytes = 0
 
-    def update(self, data: bytes | memoryview) -> None:
+    def update(self, data: bytes) -> None:
         rest = memoryview(data)
         while rest:
             if self._hashed_bytes == PIECE_BYTES:

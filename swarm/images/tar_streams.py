@@ -52,6 +52,9 @@ class _ForwardFile:
         self._file.write(data)
         self._position += len(data)
 
+    def seekable(self) -> bool:
+        return True
+
     def seek(self, position: int) -> None:
         if position < self._position:
             raise tarfile.StreamError("seeking backwards is not allowed")

@@ -22,7 +22,12 @@ from swarm.host.background import Background
 from swarm.host.byte_stream import ByteStream
 from swarm.host.sockets.listener import Listener
 from swarm.host.sockets.unix_path import check_path, listen_at
-from swarm.model.calls.direct_streams import FRAME_HEADER, SEND_BUFFER_BYTES, TOKEN_BYTES
+from swarm.model.calls.direct_streams import (
+    FRAME_HEADER,
+    IMAGE_STORE,
+    SEND_BUFFER_BYTES,
+    TOKEN_BYTES,
+)
 from swarm.model.limits import REQUEST_BYTES_MAX
 from swarm.worker.attach import Call
 
@@ -95,7 +100,8 @@ class DirectStreams:
             with suppress(OSError):  # This includes the timeout.
                 async with asyncio.timeout(_CLAIM_TIMEOUT_S):
                     named = await stream.read_frame(_TASK_ID_BYTES_MAX) or b""
-                    if (task_id := named.decode(errors="replace")) in self._task_ids:
+                    task_id = named.decode(errors="replace")
+                    if task_id == IMAGE_STORE or task_id in self._task_ids:
                         key = task_id, os.urandom(TOKEN_BYTES)
                         self._offers[key] = stream, claimed
                         await stream.write(key[1])

@@ -349,7 +349,7 @@ class Process:
         services: list[Service] = [
             ContainerNode(runtime, images.store, inventory, direct_streams),
             DiskNode(disk),
-            ImageNode(runtime, images, builder),
+            ImageNode(runtime, images, builder, direct_streams),
             ImagePeer(runtime, images.store, guard),
             LogNode(logs),
             SiteNode(),

@@ -12,6 +12,8 @@ import struct
 from pathlib import Path
 
 TOKEN_BYTES = 16
+# A client sends this instead of a task's id, to load or save images. No task has this id.
+IMAGE_STORE = "/images"
 # A frame starts with the length of its content.
 FRAME_HEADER = struct.Struct(">I")
 # A writer can get this far ahead of its reader, so the two rarely have to wake each other.

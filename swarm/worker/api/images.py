@@ -1,18 +1,19 @@
 """The gRPC service through which this node's manager loads, builds, pulls and pushes images."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from typing import Any
 
 from swarm import api
 from swarm.api.v1 import image_pb2_grpc
-from swarm.host.background import prepend
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
+from swarm.model.calls.direct_streams import IMAGE_STORE
 from swarm.model.images.reference import is_demo, parse, short_name
 from swarm.worker.api.guard import Context
 from swarm.worker.builds.folders import ask_client, unpack_context
 from swarm.worker.builds.node import NodeBuilder
+from swarm.worker.direct_streams import DirectStream, DirectStreams
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.push import push
 from swarm.worker.images.registry import pull
@@ -24,7 +25,10 @@ from swarm.worker.runtime.driver import Runtime, RuntimeFailed, RuntimeRefused
 class ImageNode(image_pb2_grpc.ImageNodeServicer):
     add_to_server = image_pb2_grpc.add_ImageNodeServicer_to_server
 
-    def __init__(self, runtime: Runtime, images: NodeImages, builder: NodeBuilder) -> None:
+    def __init__(
+        self, runtime: Runtime, images: NodeImages, builder: NodeBuilder, streams: DirectStreams
+    ) -> None:
+        self._streams = streams
         self._runtime = runtime
         self._store = images.store
         self._fetcher = images.fetcher
@@ -36,25 +40,46 @@ class ImageNode(image_pb2_grpc.ImageNodeServicer):
         self, request_iterator: AsyncIterator[api.LoadImageRequest], context: Context
     ) -> api.LoadImageResponse:
         first = await anext(aiter(request_iterator), api.LoadImageRequest())
-        portions = prepend(first.data, (request.data async for request in request_iterator))
+
+        async def read_portions(stream: DirectStream | None) -> AsyncIterator[bytes]:
+            yield first.data
+            while stream is not None and (data := await stream.read()):
+                yield data
+            async for request in request_iterator:
+                yield request.data
+
         async with _discard_on_error(context, request_iterator):
-            images = await self._store.load_upload(portions, first.size_bytes)
+            with self._streams.claim_stream(IMAGE_STORE, first.stream_token) as stream:
+                if first.stream_token and stream is None:
+                    raise RuntimeFailed("The connection for the image was lost. Load it again.")
+                images = await self._store.load_upload(read_portions(stream), first.size_bytes)
         return api.LoadImageResponse(images=images)
 
     async def Save(
         self, request: api.SaveImageRequest, context: Context
     ) -> AsyncIterator[api.SaveImageResponse]:
+        with self._streams.claim_stream(IMAGE_STORE, request.stream_token) as stream:
+            images = await self._fetch_named(request.references)
+            if stream is not None:
+                yield api.SaveImageResponse(is_direct=True)
+            async with aclosing(self._store.export(images)) as chunks:
+                async for data in chunks:
+                    if stream is None:
+                        yield api.SaveImageResponse(data=data)
+                    else:
+                        await stream.write(data)
+
+    async def _fetch_named(self, references: Iterable[str]) -> list[tuple[str, list[str]]]:
+        """Get the images of NAME=DIGEST pairs, and return each digest with its names."""
         images: dict[str, list[str]] = {}
         held = set(self._store.pinned_digests())
-        for reference in request.references:
+        for reference in references:
             name, _, digest = reference.rpartition("=")
             if digest not in held:
                 await self._fetcher.ensure_image(digest)
             names = images.setdefault(digest, [])
             names += [name] if name else []
-        async with aclosing(self._store.export(list(images.items()))) as chunks:
-            async for data in chunks:
-                yield api.SaveImageResponse(data=data)
+        return list(images.items())
 
     async def Pull(
         self, request: api.PullImageRequest, context: Context

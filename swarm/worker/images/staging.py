@@ -18,7 +18,8 @@ from swarm.images.compression import open_decompressed
 from swarm.images.layout import ImageDamaged, Layout
 from swarm.images.pieces import PieceHasher
 from swarm.images.room import DISK_FULL_HINT, NoRoom, check_more, is_disk_full, room_bytes
-from swarm.images.tar_stream import TarStream
+from swarm.images.tar_members import read_content, read_members
+from swarm.images.tar_streams import read_plain_tar
 from swarm.model.limits import IMAGE_BYTES_MAX
 
 _WHAT = "the image archive"
@@ -51,8 +52,8 @@ class StagedArchive:
         # Maps a member's name to its file, or to the name that it links to.
         self._members: dict[str, _File | str | None] = {}
         source = open_chunks(chain([_read_head(chunks)], chunks))
-        stream = TarStream(open_decompressed(cast("BinaryIO", source)).read, ImageTarFile)
-        for number, member in enumerate(stream):
+        tar = read_plain_tar(ImageTarFile, open_decompressed(cast("BinaryIO", source)))
+        for number, member in enumerate(read_members(tar)):
             name = posixpath.normpath(member.name)
             if member.issym() or member.islnk():
                 start = posixpath.dirname(name) if member.issym() else ""
@@ -61,7 +62,7 @@ class StagedArchive:
                 if member.size > room_bytes(folder):
                     free_up_to(member.size)
                 _check_room(folder, member.size)
-                self._members[name] = _write_file(stream.read_content(member), folder / str(number))
+                self._members[name] = _write_file(read_content(tar, member), folder / str(number))
             else:
                 self._members[name] = None
         _discard_padding(chunks)
@@ -113,7 +114,7 @@ def _check_room(folder: Path, size_bytes: int) -> None:
         raise NoRoom(f"This node's disk has no room for {_WHAT}. {DISK_FULL_HINT}")
 
 
-def _write_file(parts: Iterable[bytes | memoryview], path: Path) -> _File:
+def _write_file(parts: Iterable[bytes], path: Path) -> _File:
     digest, pieces = hashlib.sha256(), PieceHasher()
     size = flushed = 0
     with path.open("xb") as file:

@@ -30,6 +30,7 @@ from swarm.security.tls import node_channel
 from swarm.worker.api.guard import Guard
 from swarm.worker.api.images import ImageNode
 from swarm.worker.api.server import AgentServer
+from swarm.worker.direct_streams import DirectStreams
 from swarm.worker.images.archive import read_chunks
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.node import NodeImages
@@ -141,7 +142,9 @@ async def test_oversized_upload_is_rejected_midway(store: ImageStore) -> None:
     node_id, bundle = a_node_bundle(create_root("cluster", now=datetime.now(UTC)), Role.MANAGER)
     images = NodeImages(store.layout, node_id, FakeRuntime(), lambda: bundle, lambda: None)
     guard = Guard("cluster", lambda: bundle)
-    server = AgentServer(guard, lambda: bundle, ImageNode(FakeRuntime(), images, Mock()))
+    server = AgentServer(
+        guard, lambda: bundle, ImageNode(FakeRuntime(), images, Mock(), DirectStreams())
+    )
     sent = 0
 
     async def requests() -> AsyncIterator[api.LoadImageRequest]:

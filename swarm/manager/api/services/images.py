@@ -166,7 +166,8 @@ class ImageMethods(ControlRequests):
             for image in (images.resolve(self.store, text),)
         ]
         async with self.image_nodes.local_agent() as node:
-            async for piece in node.Save(api.SaveImageRequest(references=found)):
+            wanted = api.SaveImageRequest(references=found, stream_token=request.stream_token)
+            async for piece in node.Save(wanted):
                 yield piece
 
     async def PullImage(

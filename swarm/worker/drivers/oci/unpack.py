@@ -20,8 +20,11 @@ import tarfile
 from collections.abc import Iterable
 from typing import BinaryIO
 
+from swarm.host.chunks import open_chunks
+from swarm.images.bounded_tar import BoundedTarFile
 from swarm.images.compression import LayerReader
-from swarm.images.tar_stream import TarStream
+from swarm.images.tar_members import read_content, read_members
+from swarm.images.tar_streams import read_plain_tar
 from swarm.model.limits import reserved_inodes
 from swarm.worker.runtime import jail
 
@@ -46,10 +49,11 @@ class _Unpacker:
     def unpack(self, source: BinaryIO, diff_id: str) -> str:
         """Return the digest of the layer's uncompressed contents."""
         hashed = LayerReader(source, diff_id)
-        stream = TarStream(hashed.read)
-        for member in stream:
+        chunks = iter(lambda: hashed.read(COPY_BYTES), b"")
+        tar = read_plain_tar(BoundedTarFile, open_chunks(chunks))
+        for member in read_members(tar):
             self._check_room(member.size)
-            self._extract_member(stream, member)
+            self._extract_member(tar, member)
         while hashed.read(COPY_BYTES):
             pass  # The digest also covers the padding after the end of the archive.
         for path, mtime in self._mtime_by_directory.items():
@@ -64,7 +68,7 @@ class _Unpacker:
         if free_bytes < bytes_ + self._reserve_bytes or lacks_inodes:
             raise OSError(errno.ENOSPC, "this node's disk is full")
 
-    def _extract_member(self, stream: TarStream, member: tarfile.TarInfo) -> None:
+    def _extract_member(self, tar: tarfile.TarFile, member: tarfile.TarInfo) -> None:
         path = _absolute_path(member.name)
         parent, name = posixpath.split(path)
         if not name:
@@ -82,7 +86,7 @@ class _Unpacker:
             _clear_path(hidden, keep_directory=False)
             os.mknod(hidden, stat.S_IFCHR, os.makedev(0, 0))
         elif member.isreg():
-            self._write_file(stream.read_content(member), path, member)
+            self._write_file(read_content(tar, member), path, member)
         else:
             _clear_path(path, keep_directory=member.isdir())
             _create_entry(member, path)
@@ -91,9 +95,7 @@ class _Unpacker:
             if member.isdir():
                 self._mtime_by_directory[path] = int(member.mtime)
 
-    def _write_file(
-        self, parts: Iterable[bytes | memoryview], path: str, member: tarfile.TarInfo
-    ) -> None:
+    def _write_file(self, parts: Iterable[bytes], path: str, member: tarfile.TarInfo) -> None:
         descriptor = _create_file(path)
         try:
             for number, data in enumerate(parts):

@@ -92,7 +92,7 @@ class Node:
             lambda: own,
             ContainerNode(runtime, images.store, broken, DirectStreams()),
             DiskNode(broken),
-            ImageNode(runtime, images, NodeBuilder(runtime, images)),
+            ImageNode(runtime, images, NodeBuilder(runtime, images), DirectStreams()),
             ImagePeer(runtime, images.store, self.guard),
             NetworkNode(broken),
             TaskNode(runtime),

@@ -299,7 +299,8 @@ async def test_blobs_are_synced_before_the_index_names_them(
 
 
 async def test_interrupted_upload_leaves_nothing(archive: Path, layout: Layout) -> None:
-    store, start, is_sent = ImageStore(layout), archive.read_bytes()[:5000], asyncio.Event()
+    store, is_sent = ImageStore(layout), asyncio.Event()
+    start = (await asyncio.to_thread(archive.read_bytes))[:5000]
     with pytest.raises(RuntimeRefused, match="incomplete"):
         await store.load_upload(split(start, 1000), 0)
 
