@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequ
 from pathlib import Path
 from typing import BinaryIO
 
+from swarm.host.background import cancel_and_wait
 from swarm.host.disk import fsync_folder
 from swarm.host.programs import kill_on_exit
 from swarm.host.trees import remove_tree, tree_bytes
@@ -31,6 +32,8 @@ TEMP_SUFFIX = ".new"
 SYNC_AFTER_S = 600.0
 # Layer names are short, because mount(2) needs all layer paths to fit into one memory page.
 LAYER_NAME_CHARACTERS = 20
+# Each layer has its own folder, and unpacking it keeps one core busy.
+_PARALLEL_LAYERS_MAX = min(4, os.cpu_count() or 1)
 
 
 def layer_name(diff_id: str) -> str:
@@ -137,15 +140,22 @@ class OciImages:
 
         Raise RuntimeRefused if a layer is damaged.
         """
-        paths: list[Path] = []
-        for blob, diff_id in zip(image.layers, image.diff_ids, strict=True):
+        limit = asyncio.Semaphore(_PARALLEL_LAYERS_MAX)
+
+        async def ensure_layer(blob: str, diff_id: str) -> Path:
             path = self.layer_path(layer_name(diff_id))
             # An image can claim a digest that starts like another image's, and so share its folder.
-            async with self._unpacking.setdefault(path.name, asyncio.Lock()):
+            async with limit, self._unpacking.setdefault(path.name, asyncio.Lock()):
                 if not await asyncio.to_thread(self._is_intact, path):
                     await self._unpack_layer(blob, diff_id, path)
-            paths.append(path)
-        return paths
+            return path
+
+        layers = zip(image.layers, image.diff_ids, strict=True)
+        tasks = [asyncio.create_task(ensure_layer(*layer)) for layer in layers]
+        try:
+            return [await task for task in tasks]
+        finally:
+            await cancel_and_wait(*tasks)
 
     @contextlib.asynccontextmanager
     async def lend_layers(self, image: StoredImage) -> AsyncGenerator[Sequence[Path]]:
@@ -242,7 +252,7 @@ class OciImages:
 
     async def _unpack_layer(self, blob: str, diff_id: str, path: Path) -> None:
         fresh = path.with_name(f"{path.name}{TEMP_SUFFIX}")
-        await asyncio.to_thread(remove_tree, fresh)
+        await finish_in_thread(remove_tree, fresh)
         fresh.mkdir(parents=True, mode=0o755)
         (self._outlines / path.name).unlink(missing_ok=True)
         try:
@@ -251,8 +261,12 @@ class OciImages:
             found = await unpack_layer(self._layout.blob_path(blob), fresh, diff_id)
             if found != diff_id:
                 raise RuntimeRefused(f"its digest is {found}")
+        except asyncio.CancelledError:
+            # Another layer may have found the disk full.
+            await finish_in_thread(remove_tree, fresh)
+            raise
         except (RuntimeRefused, RuntimeFailed) as error:
-            await asyncio.to_thread(remove_tree, fresh)
+            await finish_in_thread(remove_tree, fresh)
             why = f"cannot unpack image layer {diff_id}: {error}"
             if isinstance(error, RuntimeFailed):
                 raise RuntimeFailed(why) from None

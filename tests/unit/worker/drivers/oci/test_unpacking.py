@@ -80,6 +80,27 @@ async def test_layers_with_one_folder_are_not_unpacked_together(
     assert len(folders) == 1
 
 
+async def test_layers_are_unpacked_together_and_fail_together(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    layout = Layout(tmp_path / "images")
+    layers = tuple(layout.write_blob(io.BytesIO(name))[0] for name in (b"lower", b"upper"))
+    both_run = asyncio.Barrier(2)
+
+    async def unpack_layer(_: Path, _folder: Path, diff_id: str) -> str:
+        await both_run.wait()
+        if diff_id == layers[0]:
+            raise RuntimeFailed("the disk is full")
+        return await asyncio.Future()
+
+    monkeypatch.setattr(driver, "unpack_layer", unpack_layer)
+    monkeypatch.setattr(driver, "_PARALLEL_LAYERS_MAX", 2)
+    image = StoredImage("", "", {"rootfs": {"diff_ids": list(layers)}}, layers)
+    with pytest.raises(RuntimeFailed, match="the disk is full"):
+        await OciImages(tmp_path, set, layout).unpack_layers(image)
+    assert not list((tmp_path / "layers").iterdir())
+
+
 async def test_layer_half_unpacked_at_power_loss_is_redone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
