@@ -164,15 +164,14 @@ class Layout:
         partial = partial or self.partial_path(digest)
         with partial.open("rb") as file:
             found = f"sha256:{hashlib.file_digest(file, 'sha256').hexdigest()}"
-        if found != digest:
-            partial.unlink()
-            raise ImageDamaged(f"blob {digest} is damaged (its digest is {found})")
-        self.adopt_hashed(digest, partial)
-
-    def adopt_hashed(self, digest: str, path: Path) -> None:
-        """Sync a file whose digest the caller has computed, and move it into the blob store."""
-        with path.open("rb") as file:
+            if found != digest:
+                partial.unlink()
+                raise ImageDamaged(f"blob {digest} is damaged (its digest is {found})")
             os.fsync(file.fileno())
+        self.adopt_synced(digest, partial)
+
+    def adopt_synced(self, digest: str, path: Path) -> None:
+        """Move a file that the caller has hashed and synced into the blob store."""
         self._blobs.mkdir(parents=True, exist_ok=True)
         path.rename(self.blob_path(digest))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import hashlib
 import os
 import posixpath
@@ -25,6 +26,8 @@ from swarm.model.limits import IMAGE_BYTES_MAX
 _WHAT = "the image archive"
 _LINKS_MAX = 40  # The kernel follows as many.
 _WRITEBACK_BYTES = 8 << 20  # The last fsync waits for about this much.
+_SYNC_FILE_RANGE_WRITE = 2
+_libc = ctypes.CDLL(None)
 
 
 class ImageTarFile(BoundedTarFile):
@@ -37,6 +40,8 @@ class _File:
     digest: str
     size: int
     pieces: bytes
+    # Small files are synced only if they turn out to be blobs.
+    is_synced: bool
 
 
 class StagedArchive:
@@ -82,7 +87,8 @@ class StagedArchive:
         if expected and file.digest != expected:
             raise ImageDamaged(f"blob {expected} is damaged (its digest is {file.digest})")
         if file.path != layout.blob_path(file.digest):
-            layout.adopt_hashed(file.digest, file.path)
+            adopt = layout.adopt_synced if file.is_synced else layout.adopt_partial
+            adopt(file.digest, file.path)
             layout.write_piece_list(file.digest, file.pieces)
             file.path = layout.blob_path(file.digest)
         return file.digest, file.size
@@ -125,10 +131,18 @@ def _write_file(parts: Iterable[bytes], path: Path) -> _File:
             pieces.update(data)
             size += file.write(data)
             if size - flushed >= _WRITEBACK_BYTES:
-                # Linux starts to write dirty pages for this advice, and keeps them in its cache.
-                os.posix_fadvise(file.fileno(), flushed, size - flushed, os.POSIX_FADV_DONTNEED)
+                _start_writeback(file.fileno(), flushed, size - flushed)
                 flushed = size
-    return _File(path, f"sha256:{digest.hexdigest()}", size, pieces.finish())
+        if flushed:
+            file.flush()
+            os.fsync(file.fileno())
+    return _File(path, f"sha256:{digest.hexdigest()}", size, pieces.finish(), flushed > 0)
+
+
+def _start_writeback(descriptor: int, start: int, size_bytes: int) -> None:
+    """Let the disk work while the rest arrives. The later fsync reports any error."""
+    place = map(ctypes.c_int64, (start, size_bytes))
+    _libc.sync_file_range(descriptor, *place, _SYNC_FILE_RANGE_WRITE)
 
 
 def _discard_padding(chunks: Iterable[bytes]) -> None:

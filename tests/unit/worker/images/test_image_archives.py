@@ -287,9 +287,11 @@ async def test_upload_is_stored_like_a_file(compress: Any, size: int, tmp_path: 
     assert not any(store.layout.scratch.iterdir())
 
 
+@pytest.mark.parametrize("size", [1, 9 << 20])
 async def test_blobs_are_synced_before_the_index_names_them(
-    archive: Path, layout: Layout, monkeypatch: pytest.MonkeyPatch
+    size: int, tmp_path: Path, layout: Layout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    write_archive(archive := tmp_path / "a.tar", "web:1", [Entry("file", bytes(size))], {})
     synced: list[int] = []
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_ino))
     (image,) = await ImageStore(layout).load_upload(read_chunks(archive), 0)
