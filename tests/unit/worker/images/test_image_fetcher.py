@@ -322,9 +322,9 @@ async def test_fetch_succeeds_after_last_moment_cancel(
             done.wait(WAIT_S)
             adopt(layout, digest)
 
-    monkeypatch.setattr(Layout, "adopt_partial", adopt_slowly)
     try:
         image = await peers.load(tmp_path, "one", own=random.randbytes(3 << 20))
+        monkeypatch.setattr(Layout, "adopt_partial", adopt_slowly)
         largest = max(peers.images[image].blobs, key=lambda blob: blob.size_bytes).digest
         given_up = asyncio.create_task(peers.fetcher.ensure_image(image))
         assert await asyncio.to_thread(reached.wait, WAIT_S)
