@@ -14,7 +14,6 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from itertools import chain, islice
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 from urllib.parse import quote
 
@@ -238,12 +237,12 @@ class Connection:
                 raise self._connection_error([self.endpoints[index]], error) from error
             raise from_rpc_error(error) from error
 
-    def find_own_socket(self) -> Path | None:
-        """Return the socket on which the calls have its owner's rights, or None if there is none."""
+    def find_own_socket(self) -> str | None:
+        """Return swarmd's unix socket, or None if the calls are remote or act as a visitor."""
         endpoint = self.endpoints[self._current]
         if not endpoint.is_unix or self._acts_as is not None:
             return None
-        return Path(endpoint.target.removeprefix("unix:"))
+        return endpoint.target.removeprefix("unix:")
 
     def _find_manager(self) -> int:
         """Return the index of an endpoint that answers, for a call that can't be repeated."""
@@ -308,7 +307,8 @@ class Connection:
             if not rounds.should_retry():
                 raise self._final_error(rounds, deadline_s, changes) from rounds.failure
             self._next_endpoint()
-            rounds.pause_after_round()
+            if not self._closed:  # The thread that has closed the client may wait for this one.
+                rounds.pause_after_round()
 
     def _final_error(self, rounds: _Attempts, deadline_s: float, changes: bool) -> SwarmError:
         if rounds.failure is None:
