@@ -1,4 +1,4 @@
-"""The agent's socket for the data of `cp` and `exec`, for clients on the same machine.
+"""The agent's socket for the data of `cp`, `exec` and images, for clients on the same machine.
 
 A connection grants nothing. It stays unread until a call that a manager has authorized names its
 token, and ends with that call. `swarm.model.calls.direct_streams` describes the protocol.
