@@ -64,7 +64,7 @@ async def open_node(*, is_direct: bool) -> AsyncGenerator[Node]:
         node, server = Node(Path(folder)), grpc.aio.server()  # type: ignore[abstract]
         add_ControlServicer_to_server(node, server)
         server.add_insecure_port(f"unix:{node.socket}")
-        path = stream_socket_of(node.socket)
+        path = Path(stream_socket_of(str(node.socket)))
         serving = asyncio.create_task(node.streams.serve(path)) if is_direct else None
         await server.start()
         await asyncio.sleep(0)
