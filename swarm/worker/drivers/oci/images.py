@@ -7,10 +7,12 @@ import contextlib
 import os
 import time
 from asyncio.subprocess import PIPE
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections import Counter
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
 from pathlib import Path
 from typing import BinaryIO
 
+from swarm.host.background import cancel_and_wait
 from swarm.host.disk import fsync_folder
 from swarm.host.programs import kill_on_exit
 from swarm.host.trees import remove_tree, tree_bytes
@@ -30,6 +32,8 @@ TEMP_SUFFIX = ".new"
 SYNC_AFTER_S = 600.0
 # Layer names are short, because mount(2) needs all layer paths to fit into one memory page.
 LAYER_NAME_CHARACTERS = 20
+# Each layer has its own folder, and unpacking it keeps one core busy.
+_PARALLEL_LAYERS_MAX = min(4, os.cpu_count() or 1)
 
 
 def layer_name(diff_id: str) -> str:
@@ -55,6 +59,8 @@ class OciImages:
         # Holds the outline of each layer whose blob may be gone (see outline.py).
         self._outlines = directory / "outlines"
         self._unpacking: dict[str, asyncio.Lock] = {}
+        # Counts the builds that use each layer.
+        self._loans = Counter[str]()
 
     async def has(self, reference: str) -> bool:
         return await asyncio.to_thread(self._layout.find_image, reference) is not None
@@ -80,7 +86,7 @@ class OciImages:
 
     def _remove_layers(self) -> int:
         freed = 0
-        needed = self._layers_in_use()
+        needed = self._layers_in_use() | set(self._loans)
         for descriptor in self._layout.read_index():
             with contextlib.suppress(ImageDamaged):
                 needed |= {
@@ -134,15 +140,33 @@ class OciImages:
 
         Raise RuntimeRefused if a layer is damaged.
         """
-        paths: list[Path] = []
-        for blob, diff_id in zip(image.layers, image.diff_ids, strict=True):
+        limit = asyncio.Semaphore(_PARALLEL_LAYERS_MAX)
+
+        async def ensure_layer(blob: str, diff_id: str) -> Path:
             path = self.layer_path(layer_name(diff_id))
             # An image can claim a digest that starts like another image's, and so share its folder.
-            async with self._unpacking.setdefault(path.name, asyncio.Lock()):
+            async with limit, self._unpacking.setdefault(path.name, asyncio.Lock()):
                 if not await asyncio.to_thread(self._is_intact, path):
                     await self._unpack_layer(blob, diff_id, path)
-            paths.append(path)
-        return paths
+            return path
+
+        layers = zip(image.layers, image.diff_ids, strict=True)
+        tasks = [asyncio.create_task(ensure_layer(*layer)) for layer in layers]
+        try:
+            return [await task for task in tasks]
+        finally:
+            await cancel_and_wait(*tasks)
+
+    @contextlib.asynccontextmanager
+    async def lend_layers(self, image: StoredImage) -> AsyncGenerator[Sequence[Path]]:
+        names = Counter(map(layer_name, image.diff_ids))
+        self._loans += names
+        try:
+            # A cleanup that has started earlier doesn't know of this loan.
+            await self._layout.run_locked(lambda: None)
+            yield await self.unpack_layers(image)
+        finally:
+            self._loans -= names
 
     async def hold_layers(self, image: StoredImage) -> bool:
         await self.unpack_layers(image)
@@ -228,7 +252,7 @@ class OciImages:
 
     async def _unpack_layer(self, blob: str, diff_id: str, path: Path) -> None:
         fresh = path.with_name(f"{path.name}{TEMP_SUFFIX}")
-        await asyncio.to_thread(remove_tree, fresh)
+        await finish_in_thread(remove_tree, fresh)
         fresh.mkdir(parents=True, mode=0o755)
         (self._outlines / path.name).unlink(missing_ok=True)
         try:
@@ -237,8 +261,12 @@ class OciImages:
             found = await unpack_layer(self._layout.blob_path(blob), fresh, diff_id)
             if found != diff_id:
                 raise RuntimeRefused(f"its digest is {found}")
+        except asyncio.CancelledError:
+            # Another layer may have found the disk full.
+            await finish_in_thread(remove_tree, fresh)
+            raise
         except (RuntimeRefused, RuntimeFailed) as error:
-            await asyncio.to_thread(remove_tree, fresh)
+            await finish_in_thread(remove_tree, fresh)
             why = f"cannot unpack image layer {diff_id}: {error}"
             if isinstance(error, RuntimeFailed):
                 raise RuntimeFailed(why) from None

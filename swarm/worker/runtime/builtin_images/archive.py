@@ -7,7 +7,7 @@ import io
 import json
 import platform
 import tarfile
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -42,12 +42,25 @@ def write_archive(
         },
         sort_keys=True,
     ).encode()
-    name = f"{hashlib.sha256(content).hexdigest()}.json"
-    manifest = [{"Config": name, "RepoTags": [reference], "Layers": [f"{layer_digest}/layer.tar"]}]
+    write_images(archive, {reference: content}, [layer])
+
+
+def write_images(
+    archive: Path, config_by_reference: Mapping[str, bytes], layers: Iterable[bytes]
+) -> None:
+    """Write an archive of images whose configurations name these uncompressed layers."""
+    manifest: list[dict[str, Any]] = []
     with tarfile.open(archive, "w") as tar:
-        add_entry(tar, Entry(name, content, mode=0o644))
-        add_entry(tar, Entry(layer_digest, mode=0o755))
-        add_entry(tar, Entry(f"{layer_digest}/layer.tar", layer, mode=0o644))
+        for reference, config in config_by_reference.items():
+            name = f"{hashlib.sha256(config).hexdigest()}.json"
+            diff_ids: list[str] = json.loads(config)["rootfs"]["diff_ids"]
+            paths = [f"{diff_id.partition(':')[2]}/layer.tar" for diff_id in diff_ids]
+            manifest.append({"Config": name, "RepoTags": [reference], "Layers": paths})
+            add_entry(tar, Entry(name, config, mode=0o644))
+        for layer in dict.fromkeys(layers):
+            folder = hashlib.sha256(layer).hexdigest()
+            add_entry(tar, Entry(folder, mode=0o755))
+            add_entry(tar, Entry(f"{folder}/layer.tar", layer, mode=0o644))
         add_entry(tar, Entry("manifest.json", json.dumps(manifest).encode(), mode=0o644))
 
 
