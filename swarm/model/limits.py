@@ -129,7 +129,7 @@ STORE_BYTES_MAX = 1 << 30
 # A large cluster may store this much for each node instead. That is 30 tasks with a full history.
 STORE_BYTES_PER_NODE_MAX = 512 << 10
 ROW_OVERHEAD_BYTES = 2 << 10
-# We have benchmarked 300,000 (docs/about/large-clusters.md). A cluster of that size can still add services.
+# We have benchmarked 300,000 (docs/about/large-clusters.md). Such a cluster can still add services.
 TASKS_MAX = 350_000
 # The number of tasks per node is capped, because the leader checks all of a node's tasks whenever
 # that node changes.
