@@ -8,6 +8,8 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import os
+import sys
+import termios
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import Any
@@ -28,6 +30,13 @@ class ByteStream:
     def fileno(self) -> int:
         """Return the descriptor, or -1 if it is closed."""
         return self._descriptor
+
+    def count_unread(self) -> int:
+        """Return how many bytes the kernel holds for the reader."""
+        if self._descriptor < 0:
+            return 0
+        answer = fcntl.ioctl(self._descriptor, termios.FIONREAD, bytes(4))
+        return int.from_bytes(answer, sys.byteorder)
 
     async def read(self, size: int = CHUNK_BYTES) -> bytes:
         """Return up to `size` bytes, or none if the stream has ended or is closed."""

@@ -146,7 +146,9 @@ class SubprocessExec:
                     async with asyncio.timeout(None if self._terminal else _LATE_OUTPUT_TIMEOUT_S):
                         line = await queue.get()
                 except TimeoutError:
-                    if self.has_ended:
+                    # After a stall of the event loop, the timeout can overtake the last output.
+                    is_unread = any(one.count_unread() for one in self._outputs.values())
+                    if self.has_ended and queue.empty() and not is_unread:
                         return
                     continue
                 if line is None:

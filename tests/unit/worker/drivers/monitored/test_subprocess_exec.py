@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import time
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +13,7 @@ from typing import cast
 
 import pytest
 
+from swarm.worker.drivers.monitored import subprocess_exec
 from swarm.worker.drivers.monitored.subprocess_exec import SubprocessExec
 from swarm.worker.runtime.driver import LogLine
 from tests.support.waiting import WAIT_S
@@ -123,3 +125,12 @@ async def test_exit_does_not_wait_for_a_child_that_holds_stdin(tmp_path: Path) -
         await process.close()
     with suppress(ProcessLookupError):
         os.kill(int((tmp_path / "pid").read_text()), signal.SIGKILL)
+
+
+async def test_last_output_survives_a_stalled_agent(monkeypatch) -> None:
+    """The output, the command's exit and the timeout for late output all arrive at once."""
+    monkeypatch.setattr(subprocess_exec, "_LATE_OUTPUT_TIMEOUT_S", 0.1)
+    process = await started("sh", "-c", "sleep 0.05; echo last")
+    asyncio.get_running_loop().call_later(0.01, time.sleep, 0.4)
+    assert [line.data async for line in process.output()] == [b"last\n"]
+    await process.close()
