@@ -18,6 +18,8 @@ class BoundedTarFile(tarfile.TarFile):
     """
 
     headers_bytes_left = TAR_HEADERS_BYTES_MAX
+    # tarfile takes a damaged header for the archive's end.
+    refuses_damaged_header = False
 
     def next(self) -> tarfile.TarInfo | None:
         file: Any = self.fileobj
@@ -32,7 +34,13 @@ class BoundedTarFile(tarfile.TarFile):
             raise tarfile.TarError("the archive has too many files or headers")
         if member is not None and member.size < 0:
             raise tarfile.TarError("a file in the archive has a negative size")
+        if member is None and self.refuses_damaged_header and any(headers.last_read):
+            raise tarfile.ReadError("the archive is cut off or damaged")
         return member
+
+
+class StrictTarFile(BoundedTarFile):
+    refuses_damaged_header = True
 
 
 class _HeaderReader:
@@ -40,9 +48,11 @@ class _HeaderReader:
         self._file = file
         self.seek, self.tell = file.seek, file.tell
         self.read_bytes = 0
+        self.last_read = b""
 
     def read(self, size: int) -> bytes:
         self.read_bytes += size
         if size < 0 or self.read_bytes > TAR_HEADER_BYTES_MAX:
             raise tarfile.TarError(f"a header in it says that it has {self.read_bytes} bytes")
-        return self._file.read(size)
+        self.last_read = self._file.read(size)
+        return self.last_read

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import IO
 
 from swarm.host.uninterrupted import finish_in_thread
-from swarm.images.bounded_tar import BoundedTarFile
+from swarm.images.bounded_tar import StrictTarFile
 from swarm.images.room import NoRoom, check_room
 from swarm.images.tar_streams import is_plain_tar
 from swarm.model.calls.rejections import ErrorKind
@@ -49,7 +49,7 @@ def _check_complete(spool: IO[bytes]) -> None:
     # With this mode, tarfile skips the files' contents, and reads only their last bytes.
     mode = "r:" if is_plain_tar(spool.read(tarfile.BLOCKSIZE)) else "r|*"
     spool.seek(0)
-    with BoundedTarFile.open(fileobj=spool, mode=mode) as archive:
+    with StrictTarFile.open(fileobj=spool, mode=mode) as archive:
         archive.getmembers()
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.host.whole_files import Jail
-from swarm.images.bounded_tar import BoundedTarFile
+from swarm.images.bounded_tar import StrictTarFile
 from swarm.images.tar_streams import read_tar
 from swarm.images.whole_tar import WholeFilesTar
 
@@ -22,7 +22,7 @@ from swarm.images.whole_tar import WholeFilesTar
 _BUFFER_BYTES = 64 << 10
 
 
-class _Archive(BoundedTarFile, WholeFilesTar):
+class _Archive(StrictTarFile, WholeFilesTar):
     pass
 
 

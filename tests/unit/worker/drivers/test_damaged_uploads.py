@@ -1,0 +1,42 @@
+"""An archive that a runtime can't unpack fails, and costs no existing file."""
+
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from swarm.worker.drivers.docker.spool import fill_spool, open_spool
+from swarm.worker.drivers.monitored.contents import LocalContents
+from swarm.worker.runtime.driver import RuntimeRefused
+from tests.support.agent.uploads import pack_file, send
+
+FIRST = pack_file("file", b"new")[: 2 * tarfile.BLOCKSIZE]
+END = bytes(2 * tarfile.BLOCKSIZE)
+
+
+def pack_header(name: str, kind: bytes, link: str = "") -> bytes:
+    member = tarfile.TarInfo(name)
+    member.type, member.linkname = kind, link
+    return member.tobuf(tarfile.GNU_FORMAT)
+
+
+async def unpack(folder: Path, archive: bytes) -> None:
+    contents = LocalContents(list_pids=None)  # type: ignore[arg-type]
+    await contents.write_files(str(folder), send(archive))
+
+
+async def spool(folder: Path, archive: bytes) -> None:
+    with open_spool(folder) as file:
+        await fill_spool(file, folder, send(archive))
+
+
+@pytest.mark.parametrize("upload", [unpack, spool])
+@pytest.mark.parametrize("rest", [FIRST[:200], b"x" * tarfile.BLOCKSIZE + END], ids=["cut", "bad"])
+async def test_damaged_header_is_not_the_end(tmp_path, upload, rest) -> None:
+    with pytest.raises(RuntimeRefused, match="cut off or damaged"):
+        await upload(tmp_path, FIRST + rest)
+
+
+@pytest.mark.parametrize("upload", [unpack, spool])
+async def test_end_mark_is_optional_as_in_docker(tmp_path, upload) -> None:
+    await upload(tmp_path, FIRST)
