@@ -5,6 +5,7 @@ Docker deletes a file when it reads the file's header, so it must never get a pa
 
 from __future__ import annotations
 
+import posixpath
 import tarfile
 import tempfile
 from collections.abc import AsyncIterator
@@ -50,7 +51,21 @@ def _check_complete(spool: IO[bytes]) -> None:
     mode = "r:" if is_plain_tar(spool.read(tarfile.BLOCKSIZE)) else "r|*"
     spool.seek(0)
     with StrictTarFile.open(fileobj=spool, mode=mode) as archive:
-        archive.getmembers()
+        for member in archive:
+            _check_member(member)
+
+
+def _check_member(member: tarfile.TarInfo) -> None:
+    """Refuse an entry at which Docker would fail after it has deleted the old file."""
+    if member.type == tarfile.GNUTYPE_SPARSE:
+        raise tarfile.TarError(
+            f'Docker can\'t unpack the sparse file "{member.name}". Run tar with --format=pax.'
+        )
+    if member.islnk() and posixpath.normpath(member.name) == posixpath.normpath(member.linkname):
+        raise tarfile.TarError(
+            f'Docker can\'t unpack an archive that has "{member.name}" twice. Give tar each file '
+            "only once."
+        )
 
 
 async def read_spool(spool: IO[bytes]) -> AsyncIterator[bytes]:

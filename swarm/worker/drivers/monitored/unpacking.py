@@ -41,13 +41,28 @@ def unpack(job: Mapping[str, Any], jail: Jail | None) -> None:
         archive.jail, archive.is_mounted = jail, is_mounted
         archive.keeps_attributes = bool(job.get("volume"))
         archive.extraction_filter = lambda member, _: member  # The chroot confines all paths.
-        members = map(prepare, map(_normalize_name, archive))
+        members = map(prepare, filter(_needs_unpacking, map(_normalize_name, archive)))
         archive.extractall(members=members, numeric_owner=True)  # noqa: S202
 
 
 def _normalize_name(member: tarfile.TarInfo) -> tarfile.TarInfo:
     member.name = os.path.normpath(f"/{member.name}").lstrip("/") or "."
     return member
+
+
+def _needs_unpacking(member: tarfile.TarInfo) -> bool:
+    """Return False for a hard link that exists. Raise ValueError if its file is missing.
+
+    In both cases, making way for the link would lose a file. tar stores a file that it meets twice
+    as a link to itself.
+    """
+    if not member.islnk():
+        return True
+    if not os.path.lexists(member.linkname):
+        raise ValueError(f'cannot link "{member.name}" to the missing file "{member.linkname}"')
+    with suppress(OSError):
+        return not os.path.samestat(os.lstat(member.name), os.lstat(member.linkname))
+    return True
 
 
 def _make_way(member: tarfile.TarInfo) -> tarfile.TarInfo:

@@ -40,3 +40,21 @@ async def test_damaged_header_is_not_the_end(tmp_path, upload, rest) -> None:
 @pytest.mark.parametrize("upload", [unpack, spool])
 async def test_end_mark_is_optional_as_in_docker(tmp_path, upload) -> None:
     await upload(tmp_path, FIRST)
+
+
+async def test_file_that_tar_has_met_twice_is_kept(tmp_path) -> None:
+    await unpack(tmp_path, FIRST + pack_header("./file", tarfile.LNKTYPE, "file") + END)
+    assert (tmp_path / "file").read_text() == "new"
+
+
+async def test_link_to_a_missing_file_keeps_the_old_one(tmp_path) -> None:
+    (tmp_path / "file").write_text("old")
+    with pytest.raises(RuntimeRefused, match="missing file"):
+        await unpack(tmp_path, pack_header("file", tarfile.LNKTYPE, "gone") + END)
+    assert (tmp_path / "file").read_text() == "old"
+
+
+@pytest.mark.parametrize("kind", [tarfile.LNKTYPE, tarfile.GNUTYPE_SPARSE])
+async def test_docker_gets_no_entry_that_it_would_only_delete(tmp_path, kind) -> None:
+    with pytest.raises(RuntimeRefused, match="Docker can't unpack"):
+        await spool(tmp_path, FIRST + pack_header("./file", kind, "file") + END)
