@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
 from functools import partial
 
 import click
@@ -19,8 +20,11 @@ from swarm.client.client import FilePlace
 from swarm.client.copying import copy_in, copy_out
 from swarm.client.operations.container_lookup import find_container
 from swarm.host.regular_file import open_stdin
+from swarm.images.tar_streams import is_plain_tar
 
 _CHUNK_BYTES = 1 << 20
+# A tar archive ends with two empty blocks.
+_END_MARK = bytes(1024)
 
 copy_flags = option_group(
     docker_bool_option("--archive", "-a", help="Archive mode (copy all uid/gid information)"),
@@ -85,11 +89,33 @@ def copy_files(
     if not is_upload and target == "-":
         sys.stdout.buffer.writelines(client.tasks.read_files(place, source)[1])
     elif is_upload and source == "-":
-        chunks = iter(partial(open_stdin().read, _CHUNK_BYTES), b"")
-        client.tasks.write_files(place, target, chunks, keep_owner=archive)
+        _upload_stdin(client, place, target, keep_owner=archive)
     else:
         copy = copy_in if is_upload else copy_out
         copy(client, place, source, target, follow_link=follow_link, keep_owner=archive)
+
+
+def _upload_stdin(client: Client, place: FilePlace, folder: str, *, keep_owner: bool) -> None:
+    """Send the archive on stdin. Raise CliError if it stops between two files.
+
+    Nodes accept such an archive, because Docker does and its clients may rely on that.
+    """
+    is_cut_off = False
+
+    def read_chunks() -> Iterator[bytes]:
+        nonlocal is_cut_off
+        head = tail = b""
+        for data in iter(partial(open_stdin().read, _CHUNK_BYTES), b""):
+            head, tail = head or data, tail[-len(_END_MARK) :] + data[-len(_END_MARK) :]
+            yield data
+        is_cut_off = is_plain_tar(head) and not tail.endswith(_END_MARK)
+
+    client.tasks.write_files(place, folder, read_chunks(), keep_owner=keep_owner)
+    if is_cut_off:
+        raise CliError(
+            "The archive on stdin is cut off, so only its first files were copied. Check the "
+            "command that writes it, and copy again."
+        )
 
 
 def split_container_path(text: str) -> tuple[str, str]:
