@@ -36,6 +36,12 @@ class _Connection:
                 yield LogLine(stream, time.time_ns(), message.data)
 
     async def write(self, data: bytes) -> None:
+        transport = self._write_transport()
+        if transport is None or transport.is_closing():
+            return  # The command has ended.
+        # Docker reads no more after its last output. aiohttp would report the end of that output
+        # only after it has sent all input.
+        transport.get_protocol().eof_received = transport.abort  # type: ignore[attr-defined]
         async with engine_errors("write to stdin"):
             await self._stream.write_in(data)
 
