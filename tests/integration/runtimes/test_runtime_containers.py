@@ -771,19 +771,20 @@ async def test_unreachable_registry_is_not_a_missing_image(runtime: Runtime, nod
 
 
 async def test_health(runtime: Runtime):
-    check = api.HealthCheck(test=("CMD-SHELL", "test -e /healthy"), interval_ns=10**8, retries=1)
+    # Docker checks even if nobody watches. So the first check waits until STARTING has been seen.
+    script = "until test -e /starting; do sleep 0.05; done; test -e /unhealthy"
+    check = api.HealthCheck(test=("CMD-SHELL", script), interval_ns=10**8, retries=1)
     await runtime.prepare(sh("t1", "sleep 600", health_check=check))
     await runtime.start("t1")
     seen: list[HealthStatus] = []
     async for health in runtime.health("t1"):
         seen.append(health.status)
-        if health.status is HealthStatus.UNHEALTHY:
-            process = await runtime.exec("t1", ExecOptions(("touch", "/healthy")))
-            assert [line async for line in process.output()] == []
-            assert await process.wait() == 0
-            await process.close()
-        elif health.status is HealthStatus.HEALTHY:
+        if health.status is HealthStatus.HEALTHY:
             break
+        process = await runtime.exec("t1", ExecOptions(("touch", f"/{health.status.value}")))
+        assert [line async for line in process.output()] == []
+        assert await process.wait() == 0
+        await process.close()
     assert seen == [HealthStatus.STARTING, HealthStatus.UNHEALTHY, HealthStatus.HEALTHY]
     await runtime.prepare(sh("t2", "sleep 600"))
     await runtime.start("t2")
