@@ -770,6 +770,18 @@ async def test_unreachable_registry_is_not_a_missing_image(runtime: Runtime, nod
         await runtime.prepare(make_run("t1", "t1", "127.0.0.1:9/nothing:1"))
 
 
+async def test_exec_passes_dockers_detach_keys_on(runtime: Runtime):
+    await runtime.prepare(sh("t1", "sleep 600"))
+    await runtime.start("t1")
+    options = ExecOptions(("sh", "-c", "read line; exit 5"), tty=True, open_stdin=True)
+    process = await runtime.exec("t1", options)
+    await process.write(b"\x10\x11\n")
+    async for _ in process.output():
+        pass
+    assert await process.wait() == 5
+    await process.close()
+
+
 async def test_health(runtime: Runtime):
     # Docker checks even if nobody watches. So the first check waits until STARTING has been seen.
     script = "until test -e /starting; do sleep 0.05; done; test -e /unhealthy"

@@ -51,7 +51,7 @@ from swarm.worker.drivers.docker.logs import EngineLog
 from swarm.worker.drivers.docker.networks import DockerNetworks
 from swarm.worker.drivers.docker.read_only import list_read_only_submounts
 from swarm.worker.drivers.docker.space import measure_files
-from swarm.worker.drivers.docker.stdio import DockerAttachment, DockerExec
+from swarm.worker.drivers.docker.stdio import NO_DETACH_KEYS, DockerAttachment, DockerExec
 from swarm.worker.drivers.docker.subpaths import Subpaths
 from swarm.worker.drivers.docker.volume_helper import VolumeHelper
 from swarm.worker.drivers.docker.volumes import DockerVolumes
@@ -707,6 +707,7 @@ class DockerRuntime(driver.Runtime):
             user=options.user,
             environment=list(options.env),
             workdir=options.working_dir or None,
+            detach_keys=NO_DETACH_KEYS,
         )
 
     async def contents(self, task_id: str) -> driver.Contents:

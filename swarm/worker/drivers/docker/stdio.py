@@ -20,7 +20,7 @@ _FLUSH_TIMEOUT_S = 1.0
 _EXIT_POLL_S = 0.1
 _NOT_STARTED = 126  # A shell has this exit code if it can't run a command.
 # swarmctl handles detach keys itself, so give Docker a key sequence that nobody will type.
-_NO_DETACH_KEYS = "ctrl-^,ctrl-_,ctrl-],ctrl-^,ctrl-_,ctrl-]"
+NO_DETACH_KEYS = "ctrl-^,ctrl-_,ctrl-],ctrl-^,ctrl-_,ctrl-]"
 
 
 class _Connection:
@@ -102,9 +102,7 @@ class DockerAttachment(_Connection):
     @classmethod
     async def open(cls, container: DockerContainer, config: dict[str, Any]) -> DockerAttachment:
         tty, stdin = bool(config.get("Tty")), bool(config.get("OpenStdin"))
-        stream = container.attach(
-            stdin=stdin, stdout=True, stderr=True, detach_keys=_NO_DETACH_KEYS
-        )
+        stream = container.attach(stdin=stdin, stdout=True, stderr=True, detach_keys=NO_DETACH_KEYS)
         async with engine_errors("attach to the container"):
             await stream.__aenter__()
         return cls(container, stream, tty=tty, stdin=stdin)
