@@ -5,6 +5,7 @@ Docker deletes a file when it reads the file's header, so it must never get a pa
 
 from __future__ import annotations
 
+import posixpath
 import tarfile
 import tempfile
 from collections.abc import AsyncIterator
@@ -12,7 +13,7 @@ from pathlib import Path
 from typing import IO
 
 from swarm.host.uninterrupted import finish_in_thread
-from swarm.images.bounded_tar import BoundedTarFile
+from swarm.images.bounded_tar import StrictTarFile
 from swarm.images.room import NoRoom, check_room
 from swarm.images.tar_streams import is_plain_tar
 from swarm.model.calls.rejections import ErrorKind
@@ -49,8 +50,22 @@ def _check_complete(spool: IO[bytes]) -> None:
     # With this mode, tarfile skips the files' contents, and reads only their last bytes.
     mode = "r:" if is_plain_tar(spool.read(tarfile.BLOCKSIZE)) else "r|*"
     spool.seek(0)
-    with BoundedTarFile.open(fileobj=spool, mode=mode) as archive:
-        archive.getmembers()
+    with StrictTarFile.open(fileobj=spool, mode=mode) as archive:
+        for member in archive:
+            _check_member(member)
+
+
+def _check_member(member: tarfile.TarInfo) -> None:
+    """Refuse an entry at which Docker would fail after it has deleted the old file."""
+    if member.type == tarfile.GNUTYPE_SPARSE:
+        raise tarfile.TarError(
+            f'Docker can\'t unpack the sparse file "{member.name}". Run tar with --format=pax.'
+        )
+    if member.islnk() and posixpath.normpath(member.name) == posixpath.normpath(member.linkname):
+        raise tarfile.TarError(
+            f'Docker can\'t unpack an archive that has "{member.name}" twice. Give tar each file '
+            "only once."
+        )
 
 
 async def read_spool(spool: IO[bytes]) -> AsyncIterator[bytes]:

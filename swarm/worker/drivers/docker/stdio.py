@@ -20,7 +20,7 @@ _FLUSH_TIMEOUT_S = 1.0
 _EXIT_POLL_S = 0.1
 _NOT_STARTED = 126  # A shell has this exit code if it can't run a command.
 # swarmctl handles detach keys itself, so give Docker a key sequence that nobody will type.
-_NO_DETACH_KEYS = "ctrl-^,ctrl-_,ctrl-],ctrl-^,ctrl-_,ctrl-]"
+NO_DETACH_KEYS = "ctrl-^,ctrl-_,ctrl-],ctrl-^,ctrl-_,ctrl-]"
 
 
 class _Connection:
@@ -36,6 +36,12 @@ class _Connection:
                 yield LogLine(stream, time.time_ns(), message.data)
 
     async def write(self, data: bytes) -> None:
+        transport = self._write_transport()
+        if transport is None or transport.is_closing():
+            return  # The command has ended.
+        # Docker reads no more after its last output. aiohttp would report the end of that output
+        # only after it has sent all input.
+        transport.get_protocol().eof_received = transport.abort  # type: ignore[attr-defined]
         async with engine_errors("write to stdin"):
             await self._stream.write_in(data)
 
@@ -96,9 +102,7 @@ class DockerAttachment(_Connection):
     @classmethod
     async def open(cls, container: DockerContainer, config: dict[str, Any]) -> DockerAttachment:
         tty, stdin = bool(config.get("Tty")), bool(config.get("OpenStdin"))
-        stream = container.attach(
-            stdin=stdin, stdout=True, stderr=True, detach_keys=_NO_DETACH_KEYS
-        )
+        stream = container.attach(stdin=stdin, stdout=True, stderr=True, detach_keys=NO_DETACH_KEYS)
         async with engine_errors("attach to the container"):
             await stream.__aenter__()
         return cls(container, stream, tty=tty, stdin=stdin)
