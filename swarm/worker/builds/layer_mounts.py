@@ -26,6 +26,9 @@ class LayerMounts:
         async with self._mounting:
             inodes = {target: layer.stat().st_ino for target, layer in layer_by_target.items()}
             if new := dict(inodes.items() - self._inode_by_target.items()):
+                # The helper may fail after it has ended an old mount, which frees that inode.
+                for target in new:
+                    self._inode_by_target.pop(target, None)
                 await self._run_helper({target: layer_by_target[target] for target in new})
                 self._inode_by_target |= new
 

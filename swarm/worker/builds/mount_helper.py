@@ -17,6 +17,7 @@ _AT_FDCWD, _AT_EMPTY_PATH = -100, 0x1000
 _OPEN_TREE_CLONE = 1
 _MOVE_MOUNT_F_EMPTY_PATH = 4
 _CLONE_NEWNS = 0x20000
+_MNT_DETACH = 2
 _MOUNT_ATTR_RDONLY, _MS_PRIVATE = 1, 1 << 18
 # A private mount doesn't pass the sandbox's later mounts on to the machine.
 _ATTRIBUTES = struct.pack("4Q", _MOUNT_ATTR_RDONLY, 0, _MS_PRIVATE, 0)
@@ -47,4 +48,6 @@ def main() -> None:
     # The sandbox has chosen the targets, so they are resolved only inside it.
     _check(_libc.setns(int(namespace), _CLONE_NEWNS))
     for tree, target in zip(trees, map(os.fsencode, paths[1::2]), strict=True):
+        # The target may show a layer that was deleted since, and nothing can be mounted on that.
+        _libc.umount2(target, _MNT_DETACH)
         _call_kernel(_MOVE_MOUNT, tree, b"", _AT_FDCWD, target, _MOVE_MOUNT_F_EMPTY_PATH)

@@ -144,6 +144,8 @@ async def test_base_returns_after_a_restart_or_a_cleanup(node: Builder, tmp_path
     await add_base(node, "again:1", layer)
     await node.build("FROM again:1\nRUN cat /word; : cleaned")
     assert "found" in node.output.splitlines()
+    assert "Unpacking" not in node.output
+    assert (await node.build("FROM again:1\nRUN cat /word")).id == first.id
 
 
 async def test_base_that_is_removed_during_the_build_stays(
