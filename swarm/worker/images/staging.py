@@ -62,7 +62,10 @@ class StagedArchive:
             name = posixpath.normpath(member.name)
             if member.issym() or member.islnk():
                 start = posixpath.dirname(name) if member.issym() else ""
-                self._members[name] = posixpath.normpath(posixpath.join(start, member.linkname))
+                target = posixpath.normpath(posixpath.join(start, member.linkname))
+                # GNU tar stores a file that is listed twice as a hard link to itself.
+                if not (member.islnk() and target == name):
+                    self._members[name] = target
             elif member.isreg() or member.type not in tarfile.SUPPORTED_TYPES:
                 if member.size > room_bytes(folder):
                     free_up_to(member.size)

@@ -337,6 +337,16 @@ def test_repeated_layer_may_be_a_link(
     assert layout.read_image(loaded.descriptor).layers == (digest, digest)
 
 
+def test_file_may_be_listed_twice(archive: Path, layout: Layout) -> None:
+    """`find . | tar -c -T -` writes such archives."""
+    with tarfile.open(archive, "a") as tar:
+        for name in [member.name for member in tar.getmembers() if member.isreg()]:
+            link = tarfile.TarInfo(name)
+            link.type, link.linkname = tarfile.LNKTYPE, name
+            tar.addfile(link)
+    assert load(layout, archive) == ["web:1"]
+
+
 async def test_export_survives_the_removal_of_its_image(archive: Path, layout: Layout) -> None:
     store = ImageStore(layout)
     (image,) = await store.load(archive)
