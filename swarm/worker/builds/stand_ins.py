@@ -21,7 +21,7 @@ from swarm.worker.drivers.docker.images import LOCAL_DOMAIN, DockerImages
 from swarm.worker.images.archive import write_image
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.archive import write_images
-from swarm.worker.runtime.driver import Images
+from swarm.worker.runtime.driver import Images, RuntimeRefused
 
 log = logging.getLogger(__name__)
 
@@ -50,10 +50,16 @@ class StandIns:
     async def lend_image(self, image: StoredImage) -> str:
         """Return the engine's tag for an image of the store, or "" if the engine needs a copy.
 
-        Raise RuntimeRefused if a layer is damaged, or RuntimeFailed if the disk is full.
+        Raise RuntimeFailed if the disk is full.
         """
-        if self._mounts is None:
+        try:
+            return await self._mount_image(image, self._mounts) if self._mounts else ""
+        except RuntimeRefused as error:
+            # Docker unpacks some odd layers that we refuse. A child may also exceed its depth.
+            log.warning("The builder gets a copy of its base, which can't be lent: %s", error)
             return ""
+
+    async def _mount_image(self, image: StoredImage, mounts: LayerMounts) -> str:
         self._loans.enter_context(self._store.layout.protect_blobs(image.layers))
         folders = await self._loans.enter_async_context(self._lender.lend_layers(image))
         if not folders:
@@ -70,7 +76,7 @@ class StandIns:
         if len(targets) != len(folders):
             return ""
         try:
-            await self._mounts.mount_layers(
+            await mounts.mount_layers(
                 {targets[at]: folder for at, folder in enumerate(folders) if shown[at]}
             )
         except OSError as error:

@@ -177,3 +177,9 @@ async def test_engine_gets_a_copy_if_it_cannot_borrow(
     # The copy keys the cache, so it stays in use.
     monkeypatch.undo()
     assert "ran" not in await node.run_steps("RUN echo ran")
+
+
+async def test_engine_gets_a_copy_of_a_layer_that_only_it_can_unpack(node: Builder) -> None:
+    await add_base(node, "unpadded:1", make_layer(Entry("word", b"found")).rstrip(b"\0"))
+    image = await node.build("FROM scratch\nCOPY --from=unpadded:1 /word /")
+    assert node.read_files(image)["word"][2] == b"found"
