@@ -151,9 +151,23 @@ def _load_docker(layout: Layout, source: StagedArchive, images_max: int) -> list
         layers = list(map(store_layer, image["Layers"] or ()))
         with source.open(image["Config"]) as config:
             descriptor = write_manifest(layout, config, layers)
-        layout.read_image(descriptor)
+        stored = layout.read_image(descriptor)
+        for blob, diff_id in set(zip(stored.layers, stored.diff_ids, strict=True)):
+            if blob != diff_id:
+                _check_plain_layer(layout.blob_path(blob), diff_id)
         loaded.append(Loaded(descriptor, _short_names(image.get("RepoTags") or [])))
     return loaded
+
+
+def _check_plain_layer(path: Path, diff_id: str) -> None:
+    """Raise ImageDamaged if a layer has another digest. Only unpacking checks a compressed one."""
+    with path.open("rb") as file:
+        if open_decompressed(file) is file:
+            layer = LayerReader(file, diff_id)
+            while layer.read(COPY_BYTES):
+                pass
+            if layer.digest != diff_id:
+                raise ImageDamaged(f"layer {diff_id} is damaged (its digest is {layer.digest})")
 
 
 def _limit_images(images: list[Any], images_max: int) -> list[Any]:

@@ -337,6 +337,13 @@ def test_repeated_layer_may_be_a_link(
     assert layout.read_image(loaded.descriptor).layers == (digest, digest)
 
 
+async def test_damaged_layer_of_a_docker_archive_is_refused(archive: Path, layout: Layout) -> None:
+    archive = rewritten(archive, lambda _, data: data.replace(b"content", b"kontent"))
+    with pytest.raises(RuntimeRefused, match=r"layer sha256:\w+ is damaged"):
+        await ImageStore(layout).load(archive)
+    assert not [path for path in layout.directory.rglob("*") if path.is_file()]
+
+
 def test_file_may_be_listed_twice(archive: Path, layout: Layout) -> None:
     """`find . | tar -c -T -` writes such archives."""
     with tarfile.open(archive, "a") as tar:
