@@ -341,8 +341,7 @@ def export_images(
         image = layout.read_image(descriptor)
         plain = {key: value for key, value in descriptor.items() if key != "annotations"}
         entries += [
-            {**plain, "annotations": {NAME: name, CONTAINERD_NAME: name}} if name else plain
-            for name in names or [""]
+            {**plain, "annotations": _annotate(name)} if name else plain for name in names or [""]
         ]
         manifest = layout.read_json(image.digest)
         layers: list[str] = []
@@ -370,6 +369,11 @@ def export_images(
         for diff_id in sorted(blob_by_diff_id.keys() - blobs):
             yield from _export_uncompressed(layout, blob_by_diff_id[diff_id], diff_id)
     yield bytes(2 * tarfile.BLOCKSIZE)
+
+
+def _annotate(name: str) -> dict[str, str]:
+    # containerd stores the name as it is, but Docker looks only for its long form there.
+    return {NAME: name, CONTAINERD_NAME: str(references.parse(name))}
 
 
 def _export_uncompressed(layout: Layout, blob: str, diff_id: str) -> Iterator[bytes]:

@@ -123,6 +123,16 @@ def test_a_saved_archive_keeps_the_digest_and_is_both_kinds(
     assert load(third, only_docker) == ["web:1"]
 
 
+def test_a_saved_archive_has_the_full_name_for_containerd(archive: Path, layout: Layout) -> None:
+    (loaded,) = load_archive(layout, archive)
+    save_archives(layout, [(loaded.descriptor, ["web:1"])], archive)
+    with tarfile.open(archive) as tar:
+        index = tar.extractfile("index.json")
+        assert index is not None
+        (entry,) = json.load(index)["manifests"]
+    assert entry["annotations"]["io.containerd.image.name"] == "docker.io/library/web:1"
+
+
 def test_a_name_moves_to_the_newer_image(archive: Path, layout: Layout, tmp_path: Path):
     load(layout, archive)
     write_archive(tmp_path / "b.tar", "web:1", [Entry("other")], {})
