@@ -151,9 +151,23 @@ def _load_docker(layout: Layout, source: StagedArchive, images_max: int) -> list
         layers = list(map(store_layer, image["Layers"] or ()))
         with source.open(image["Config"]) as config:
             descriptor = write_manifest(layout, config, layers)
-        layout.read_image(descriptor)
+        stored = layout.read_image(descriptor)
+        for blob, diff_id in set(zip(stored.layers, stored.diff_ids, strict=True)):
+            if blob != diff_id:
+                _check_plain_layer(layout.blob_path(blob), diff_id)
         loaded.append(Loaded(descriptor, _short_names(image.get("RepoTags") or [])))
     return loaded
+
+
+def _check_plain_layer(path: Path, diff_id: str) -> None:
+    """Raise ImageDamaged if a layer has another digest. Only unpacking checks a compressed one."""
+    with path.open("rb") as file:
+        if open_decompressed(file) is file:
+            layer = LayerReader(file, diff_id)
+            while layer.read(COPY_BYTES):
+                pass
+            if layer.digest != diff_id:
+                raise ImageDamaged(f"layer {diff_id} is damaged (its digest is {layer.digest})")
 
 
 def _limit_images(images: list[Any], images_max: int) -> list[Any]:
@@ -327,8 +341,7 @@ def export_images(
         image = layout.read_image(descriptor)
         plain = {key: value for key, value in descriptor.items() if key != "annotations"}
         entries += [
-            {**plain, "annotations": {NAME: name, CONTAINERD_NAME: name}} if name else plain
-            for name in names or [""]
+            {**plain, "annotations": _annotate(name)} if name else plain for name in names or [""]
         ]
         manifest = layout.read_json(image.digest)
         layers: list[str] = []
@@ -356,6 +369,11 @@ def export_images(
         for diff_id in sorted(blob_by_diff_id.keys() - blobs):
             yield from _export_uncompressed(layout, blob_by_diff_id[diff_id], diff_id)
     yield bytes(2 * tarfile.BLOCKSIZE)
+
+
+def _annotate(name: str) -> dict[str, str]:
+    # containerd stores the name as it is, but Docker looks only for its long form there.
+    return {NAME: name, CONTAINERD_NAME: str(references.parse(name))}
 
 
 def _export_uncompressed(layout: Layout, blob: str, diff_id: str) -> Iterator[bytes]:

@@ -144,6 +144,8 @@ async def test_base_returns_after_a_restart_or_a_cleanup(node: Builder, tmp_path
     await add_base(node, "again:1", layer)
     await node.build("FROM again:1\nRUN cat /word; : cleaned")
     assert "found" in node.output.splitlines()
+    assert "Unpacking" not in node.output
+    assert (await node.build("FROM again:1\nRUN cat /word")).id == first.id
 
 
 async def test_base_that_is_removed_during_the_build_stays(
@@ -175,3 +177,9 @@ async def test_engine_gets_a_copy_if_it_cannot_borrow(
     # The copy keys the cache, so it stays in use.
     monkeypatch.undo()
     assert "ran" not in await node.run_steps("RUN echo ran")
+
+
+async def test_engine_gets_a_copy_of_a_layer_that_only_it_can_unpack(node: Builder) -> None:
+    await add_base(node, "unpadded:1", make_layer(Entry("word", b"found")).rstrip(b"\0"))
+    image = await node.build("FROM scratch\nCOPY --from=unpadded:1 /word /")
+    assert node.read_files(image)["word"][2] == b"found"

@@ -123,6 +123,16 @@ def test_a_saved_archive_keeps_the_digest_and_is_both_kinds(
     assert load(third, only_docker) == ["web:1"]
 
 
+def test_a_saved_archive_has_the_full_name_for_containerd(archive: Path, layout: Layout) -> None:
+    (loaded,) = load_archive(layout, archive)
+    save_archives(layout, [(loaded.descriptor, ["web:1"])], archive)
+    with tarfile.open(archive) as tar:
+        index = tar.extractfile("index.json")
+        assert index is not None
+        (entry,) = json.load(index)["manifests"]
+    assert entry["annotations"]["io.containerd.image.name"] == "docker.io/library/web:1"
+
+
 def test_a_name_moves_to_the_newer_image(archive: Path, layout: Layout, tmp_path: Path):
     load(layout, archive)
     write_archive(tmp_path / "b.tar", "web:1", [Entry("other")], {})
@@ -335,6 +345,23 @@ def test_repeated_layer_may_be_a_link(
         tar.addfile(link)
     (loaded,) = load_archive(layout, tmp_path / "a.tar")
     assert layout.read_image(loaded.descriptor).layers == (digest, digest)
+
+
+async def test_damaged_layer_of_a_docker_archive_is_refused(archive: Path, layout: Layout) -> None:
+    archive = rewritten(archive, lambda _, data: data.replace(b"content", b"kontent"))
+    with pytest.raises(RuntimeRefused, match=r"layer sha256:\w+ is damaged"):
+        await ImageStore(layout).load(archive)
+    assert not [path for path in layout.directory.rglob("*") if path.is_file()]
+
+
+def test_file_may_be_listed_twice(archive: Path, layout: Layout) -> None:
+    """`find . | tar -c -T -` writes such archives."""
+    with tarfile.open(archive, "a") as tar:
+        for name in [member.name for member in tar.getmembers() if member.isreg()]:
+            link = tarfile.TarInfo(name)
+            link.type, link.linkname = tarfile.LNKTYPE, name
+            tar.addfile(link)
+    assert load(layout, archive) == ["web:1"]
 
 
 async def test_export_survives_the_removal_of_its_image(archive: Path, layout: Layout) -> None:
