@@ -20,7 +20,6 @@ _LISTS = {
 _OTHER_READS = {
     "service ps web": "Running",
     "service inspect web": BASE,
-    "ps": "NAMES",
     "node ls": "Leader",
     "image ls": "base",
     "network ls": "shop_default",

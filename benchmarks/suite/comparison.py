@@ -108,7 +108,12 @@ class Comparison:
                 raise RuntimeError(f"{interface} {system.name}: {what} returned {result!r}")
 
         def connect(interface: str, system: System) -> None:
-            getattr(system, {SDK: "client", API: "api", DASHBOARD: "tab"}[interface])
+            if interface == DASHBOARD:
+                system.tab.reload()
+            elif interface == SDK:
+                system.client.daemon.info()
+            else:
+                system.api.call("GET", "/version")
             before(system)
 
         turns = {

@@ -17,8 +17,17 @@ from tests.support.dashboard.server import Dashboard, run_dashboard
 
 
 class Tab:
-    def __init__(self, runner: asyncio.Runner, socket: aiohttp.ClientWebSocketResponse) -> None:
-        self._run, self._socket, self._ids = runner.run, socket, itertools.count()
+    def __init__(self, runner: asyncio.Runner, http: aiohttp.ClientSession, url: str) -> None:
+        self._run, self._http, self._url, self._ids = runner.run, http, url, itertools.count()
+        self._socket = self._run(self._connect())
+
+    def reload(self) -> None:
+        """Connect again. Nothing answers the server's pings between calls, so it hangs up."""
+        old, self._socket = self._socket, self._run(self._connect())
+        self._run(old.close())
+
+    async def _connect(self) -> aiohttp.ClientWebSocketResponse:
+        return await self._http.ws_connect(self._url, max_msg_size=0)
 
     def call(self, method: str, **request: object) -> Iterator[Any]:
         """Yield a call's results. The call is cancelled if they aren't read to the end."""
@@ -42,13 +51,12 @@ class Tab:
         return reply
 
 
-async def _log_in(
-    dashboard: Dashboard,
-) -> tuple[aiohttp.ClientSession, aiohttp.ClientWebSocketResponse]:
+async def _log_in(dashboard: Dashboard) -> tuple[aiohttp.ClientSession, str]:
+    """Return the session, and the address of its WebSocket."""
     http = aiohttp.ClientSession(cookie_jar=aiohttp.CookieJar(unsafe=True))
     async with http.get(dashboard.link) as page:
         (key,) = re.findall(r"#key=([\w-]+)", await page.text())
-    return http, await http.ws_connect(f"{dashboard.url}/socket?key={key}", max_msg_size=0)
+    return http, f"{dashboard.url}/socket?key={key}"
 
 
 @contextmanager
@@ -56,8 +64,8 @@ def open_tab(socket: Path) -> Generator[Tab]:
     """Run `swarmctl ui` for the manager with this socket, and log in."""
     environment = os.environ | {"SWARM_HOST": f"unix://{socket}"}
     with run_dashboard(environment) as dashboard, asyncio.Runner() as runner:
-        http, tab_socket = runner.run(_log_in(dashboard))
+        http, url = runner.run(_log_in(dashboard))
         try:
-            yield Tab(runner, tab_socket)
+            yield Tab(runner, http, url)
         finally:
             runner.run(http.close())

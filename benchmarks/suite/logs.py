@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from functools import partial
 
 from benchmarks.suite.comparison import API, DASHBOARD, SDK, Comparison
@@ -12,20 +13,25 @@ from swarm.sdk import follow_logs, log_options
 
 _LOGS = "$CLI service logs --raw printer"
 _LINE = "192.0.2.7 - - [08/Jan/2027:10:15:32 +0000] GET /cart?{} HTTP/1.1 200 512"
-_TAIL = 100
+_TAIL, _MANY_LINES = 100, 200_000
 
 
 def measure(comparison: Comparison) -> None:
     comparison.load_base()
-    for lines in (2_000, 200_000):
+    for lines in (2_000, _MANY_LINES):
         size, needle = f"{lines} lines", comparison.inputs.make_word()
         line = _LINE.format(comparison.inputs.make_word())
         turns = {
             name: partial(_print_log, system, f'yes "{line}" | head -n {lines}; echo {needle}')
             for name, system, _ in comparison.list_ways([SWARMCTL], DOCKER)
         }
-        comparison.for_size(100).take_turns(f"printing {size}", "s", turns)
-        reads = comparison.for_size(lines // 2000)
+        reads = comparison
+        if lines == _MANY_LINES:
+            reads = replace(comparison, rounds=1)
+            reads.take_turns(f"printing {size}", "s", turns)
+        else:  # A container's clock is too coarse for so few.
+            for print_log in turns.values():
+                print_log()
         reads.time_command(f"service logs of {size}", f"{_LOGS} | wc -l", lines + 2)
         reads.time_systems(f"search in {size}", partial(_search_log, needle))
         comparison.time_command(f"--tail of {size}", f"{_LOGS} --tail {_TAIL} | wc -l", _TAIL)

@@ -15,6 +15,7 @@ _CLEAR = "rm -rf copy; docker exec box rm -rf /tmp/input"
 def measure(comparison: Comparison) -> None:
     comparison.load_base()
     comparison.run_everywhere(f"$CLI run -d --name box {BASE} sleep 9999")
+    comparison.time_command("ps", "$CLI ps", "box")
     comparison.time_command("exec", "$CLI exec box seq 3", 3)
     for megabytes in (10, 1000):
         _measure_file(comparison.for_size(megabytes), megabytes)
