@@ -23,7 +23,8 @@ _RESTORE = f"{_STOP}; {_TAR.format('${STACK}', _UNPACK)}; {_START}"
 _SCRIPTS = {
     "release": (f"{_DEPLOY} $STACK", f"{_DEPLOY} $STACK"),
     "rollback with data": ("$CLI stack rollback --with-data --force $STACK", _RESTORE),
-    "backup": ("$CLI backup create $STACK", _PACK),
+    "first backup": ("$CLI backup create $STACK", _PACK),
+    "later backup": ("$CLI backup create $STACK", _PACK),
     "restore": ("$CLI backup restore --force $STACK", _RESTORE),
     "preview": (
         f"{_DEPLOY} --data-from $STACK pr$STACK",
