@@ -116,6 +116,7 @@ async def test_hung_check_is_killed_with_its_children(tmp_path: Path):
         ("sh", "-c", script), env=os.environ, cwd="/", tty=False, open_stdin=False
     )
     checking = asyncio.create_task(run_check(process))
+    await asyncio.sleep(0)  # A task that is cancelled before its first step runs no `finally`.
     pid = int(await asyncio.to_thread(fifo.read_text))
     began = ProcessId(pid, start_time(pid))
     checking.cancel()
