@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, BinaryIO, cast
 
 from swarm.client import Client
+from swarm.gateways.engine_api.shown_services import ShownServices
 from swarm.model.docker.json_values import ApiError, Json
 
 # The ERROR stream reports a server-side failure. Clients stop reading when they receive it.
@@ -35,6 +36,7 @@ class Request:
     headers: Mapping[str, str]
     body: Json
     upload: BinaryIO = field(default_factory=io.BytesIO)
+    shown_services: ShownServices = field(default_factory=ShownServices)
 
     def get_all(self, name: str) -> list[str]:
         """Return every value of a query parameter that may be repeated."""

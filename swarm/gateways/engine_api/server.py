@@ -36,6 +36,7 @@ from swarm.gateways.engine_api import (
 from swarm.gateways.engine_api.errors import describe_error
 from swarm.gateways.engine_api.limited import limit_routes
 from swarm.gateways.engine_api.protocol import Hijack, Request, Response, Route, Stream
+from swarm.gateways.engine_api.shown_services import ShownServices
 from swarm.gateways.engine_api.upload import open_upload
 from swarm.host.sockets.http_server import trust_client
 from swarm.model.docker.access import Access
@@ -80,6 +81,7 @@ class Server:
         threads = THREADS if access is Access.FULL else _LIMITED_THREADS
         self._threads = ThreadPoolExecutor(threads, thread_name_prefix="engine-api")
         self._followers = ThreadPoolExecutor(FOLLOWERS, thread_name_prefix="engine-api-follower")
+        self._shown_services = ShownServices()
         self.app = web.Application(client_max_size=_BODY_BYTES_MAX)
         if access is Access.FULL:
             self.app.middlewares.append(_trust_everybody)
@@ -116,6 +118,7 @@ class Server:
                     request.headers,
                     body,
                     open_upload(request.content, route.upload_bytes_max),
+                    self._shown_services,
                 )
                 answer = await _in_thread(self._threads, route.handler, parsed)
                 if isinstance(answer, Stream):

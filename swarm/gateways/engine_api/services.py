@@ -42,6 +42,8 @@ def _inspect_service(request: Request) -> Json:
 
 
 def _service_for_clients(request: Request, view: api.ServiceView) -> Json:
+    if not request.client.short_specs:  # Only the limited sockets use them, and can't update.
+        request.shown_services.record_service(view)
     shown = service_to_json(view, with_status=request.get_bool("status"))
     if not request.get_bool("insertDefaults"):
         hide_defaults(shown["Spec"], view.spec)
@@ -63,13 +65,14 @@ def _create_service(request: Request) -> Response:
 
 
 def _update_service(request: Request) -> Json:
-    current = request.client.services.get(request.path["id"])
+    key, version = request.path["id"], request.get_int("version")
+    current = request.shown_services.find_service(key, version) or request.client.services.get(key)
     rollback = request.query.get("rollback", "")
     if rollback not in ("", "none", "previous"):
         raise ApiError(f"unrecognized rollback option {rollback}")
     message = api.UpdateServiceRequest(
         service_id=current.service.id,
-        version=request.get_int("version"),
+        version=version,
         registry_auth=request.headers.get(LOGIN_HEADER, ""),
     )
     if rollback == "previous":
