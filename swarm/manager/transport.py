@@ -33,6 +33,8 @@ _STATUS_TIMEOUT_S = 1.0
 # An append message without entries only updates the commit index and isn't urgent. It is delayed
 # this long so that it can be batched with other messages.
 _COMMIT_DELAY_S = 0.005
+# The answer to such a message repeats the previous one. It waits for the next heartbeat's answer.
+_REPEAT_DELAY_S = 0.1
 
 # These gRPC headers carry the caller's Raft id and cluster incarnation (which changes when the
 # cluster is recreated). The receiver uses them to reject former members.
@@ -61,6 +63,7 @@ class Outbox:
     size_bytes: int = 0
     filled: asyncio.Event = field(default_factory=asyncio.Event)
     due: asyncio.TimerHandle | None = None
+    last_acknowledgement: api.Message | None = None
 
     def put(self, message: api.Message) -> bool:
         """Queue a message, or return False if the outbox is already full.
@@ -72,11 +75,18 @@ class Outbox:
             return False
         self.messages.append(message)
         self.size_bytes += message.ByteSize()
-        if message.type != api.MSG_APP or message.entries:
+        if not (delay_s := self._choose_delay_s(message)):
             self.filled.set()
         elif self.due is None:
-            self.due = asyncio.get_running_loop().call_later(_COMMIT_DELAY_S, self._wake_sender)
+            self.due = asyncio.get_running_loop().call_later(delay_s, self._wake_sender)
         return True
+
+    def _choose_delay_s(self, message: api.Message) -> float:
+        """Return how long a message may wait for others, because each batch wakes the peer."""
+        if message.type == api.MSG_APP_RESP and not message.reject:
+            previous, self.last_acknowledgement = self.last_acknowledgement, message
+            return _REPEAT_DELAY_S if message == previous else 0
+        return _COMMIT_DELAY_S if message.type == api.MSG_APP and not message.entries else 0
 
     def _wake_sender(self) -> None:
         self.due = None
@@ -104,6 +114,7 @@ class Outbox:
     def clear(self) -> None:
         self.messages.clear()
         self.size_bytes = 0
+        self.last_acknowledgement = None
         self.filled.clear()
 
 

@@ -164,3 +164,23 @@ async def test_message_larger_than_the_outbox_goes_out() -> None:
     assert not outbox.put(api.Message(entries=[api.Entry(index=2)])), "too much waits"
     assert len((await outbox.next_batch()).messages) == 1
     assert outbox.put(api.Message(entries=[api.Entry(index=2)]))
+
+
+async def test_only_a_repeated_acknowledgement_waits() -> None:
+    """A follower answers each new commit index, which tells the leader nothing new."""
+    outbox = Outbox()
+
+    async def is_sent_now(**fields: Any) -> bool:
+        outbox.put(api.Message(type=api.MSG_APP_RESP, **fields))
+        is_urgent = outbox.filled.is_set()
+        assert len((await outbox.next_batch()).messages) == 1
+        return is_urgent
+
+    assert await is_sent_now(term=1, index=5)
+    assert not await is_sent_now(term=1, index=5)
+    assert await is_sent_now(term=1, index=6)
+    assert await is_sent_now(term=2, index=6)
+    assert await is_sent_now(term=2, index=6, reject=True)
+    assert await is_sent_now(term=2, index=6, reject=True)
+    outbox.clear()  # The first one may have been lost with its connection.
+    assert await is_sent_now(term=2, index=6)
