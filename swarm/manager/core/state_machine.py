@@ -113,14 +113,7 @@ class ManagerCore:
 
     def reachable_members(self) -> frozenset[int] | None:
         """Return the Raft ids of recently active members, or None if this isn't the leader."""
-        if not self.leading:
-            return None
-        progress = self.consensus.node.status().progress
-        return frozenset(
-            raft_id
-            for raft_id, peer in progress.items()
-            if raft_id == self.raft_id or peer.recent_active
-        )
+        return frozenset(self.consensus.node.list_active()) if self.leading else None
 
     def reserved_resources(self, node_id: str) -> api.Resources | None:
         """Return what the node's tasks have reserved, or None if this manager doesn't know."""

@@ -18,6 +18,7 @@ SYSCTLS = Path("/proc/sys/net")
 _CLONE_NEWNET = 0x40000000
 _MS_BIND = 0x1000
 _MS_SHARED = 0x100000
+_SYSCTL_BYTES_MAX = 32  # The settings that we read are single numbers.
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -117,7 +118,9 @@ def remove_namespace(name: str) -> None:
 
 def _read_sysctl(name: str) -> int | None:
     try:
-        return int((SYSCTLS / name).read_bytes())
+        # An idle node reads many settings every second, and pathlib would double the cost.
+        with open(f"{SYSCTLS}/{name}", "rb", buffering=0) as file:  # noqa: PTH123
+            return int(file.read(_SYSCTL_BYTES_MAX))
     except FileNotFoundError:
         return None
 

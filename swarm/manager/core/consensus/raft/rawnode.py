@@ -193,6 +193,11 @@ class RawNode:
         finish_restore(raft)
         raft.uncommitted_size = max(0, raft.uncommitted_size - settled)
 
+    def list_active(self) -> list[int]:
+        """Return this node, and the followers that a leader has heard from since its last check."""
+        progress = self.raft.tracker.progress
+        return [node for node, one in progress.items() if node == self.raft.id or one.recent_active]
+
     def status(self) -> Status:
         """Return the node's state, its configuration and its followers' progress."""
         raft = self.raft
