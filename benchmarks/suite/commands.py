@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from benchmarks.suite.comparison import API, DASHBOARD, SDK, Comparison, Work
 from benchmarks.suite.inputs import BASE
-from benchmarks.suite.systems import System
+from benchmarks.suite.systems import DOCKER, SWARMCTL, System
 
-_DEPLOY = "$CLI stack deploy --detach --resolve-image never -c shop.yaml shop"
+_DEPLOY = "$CLI stack deploy --detach --resolve-image never -c shop.yaml"
+# The two programs make different specs of one file, so each deploys a stack of its own.
+_DEPLOY_OWN = f'{_DEPLOY} "$(basename $CLI)"'
 # Each command must print the word after it.
 _LISTS = {
     "service ls": "web",
@@ -46,7 +48,7 @@ def measure(comparison: Comparison) -> None:
     for count in (5, 100):
         services = {f"s{number}": inputs.make_service(0) for number in range(count)}
         inputs.write_project("shop.yaml", services=services)
-        comparison.run_everywhere(_DEPLOY)
+        comparison.run_everywhere(f"{_DEPLOY} shop")
         if count == 5:
             _measure_single_objects(comparison)
         _measure_stack(comparison, count)
@@ -70,7 +72,12 @@ def _measure_stack(comparison: Comparison, count: int) -> None:
         comparison.time_command(f"{what}, {count} services", f"$CLI {command}", expected)
     works = {SDK: _list_with_sdk, API: _list_with_api, DASHBOARD: _list_with_dashboard}
     comparison.time_calls(f"listing {count} services", works, count + 1)
-    comparison.time_command(f"unchanged stack deploy, {count} services", _DEPLOY)
+    stacks = [(system, one) for _, system, one in comparison.list_ways([SWARMCTL, DOCKER], DOCKER)]
+    for system, program in stacks:
+        system.run(_DEPLOY_OWN, program)
+    comparison.time_command(f"unchanged stack deploy, {count} services", _DEPLOY_OWN)
+    for system, program in stacks:
+        system.run('$CLI stack rm "$(basename $CLI)"', program)
 
 
 def _list_with_sdk(system: System) -> int:

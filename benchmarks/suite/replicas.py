@@ -15,7 +15,9 @@ from swarm.sdk import api
 from tests.support.waiting import until
 
 _NAME = "replicas"
-_POLL_S, _REST_S, _TIMEOUT_S = 0.02, 0.3, 180.0
+_REST_S, _TIMEOUT_S = 0.3, 180.0
+# Listing many tasks too often would take the CPU from their start.
+_POLL_S_PER_TASK = 0.004
 
 
 def measure(comparison: Comparison) -> None:
@@ -34,7 +36,7 @@ def _start_with_sdk(count: int, system: System) -> int:
     deadline = time.monotonic() + _TIMEOUT_S
     running = 0
     while running < count and time.monotonic() < deadline:
-        time.sleep(_POLL_S)
+        time.sleep(count * _POLL_S_PER_TASK)
         states = [view.task.status.state for view in system.client.tasks.list()]
         running = states.count(api.TASK_STATE_RUNNING)
     return running
@@ -45,7 +47,7 @@ def _start_with_api(count: int, system: System) -> int:
     deadline = time.monotonic() + _TIMEOUT_S
     running = 0
     while running < count and time.monotonic() < deadline:
-        time.sleep(_POLL_S)
+        time.sleep(count * _POLL_S_PER_TASK)
         running = system.api.running_tasks(_NAME)
     return running
 
