@@ -503,3 +503,14 @@ class TestBugsInTheManager:
         monkeypatch.undo()
         managers.run(0.7)
         assert managers[1].is_up("w")
+
+
+def test_only_the_leader_knows_which_members_answer(managers: Managers) -> None:
+    managers.cut_off.add(3)
+    seen: set[frozenset[int] | None] = set()
+    managers.run(2)
+    for _ in range(10):
+        managers.run(0.1)
+        seen.add(managers[1].reachable_members())
+    assert seen - {frozenset({1})} == {frozenset({1, 2})}
+    assert managers[2].reachable_members() is None
