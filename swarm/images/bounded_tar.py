@@ -20,6 +20,8 @@ class BoundedTarFile(tarfile.TarFile):
     headers_bytes_left = TAR_HEADERS_BYTES_MAX
     # tarfile takes a damaged header for the archive's end.
     refuses_damaged_header = False
+    # If True, the data may end before any header. The reader must then check each content's length.
+    may_end_early = False
 
     def next(self) -> tarfile.TarInfo | None:
         file: Any = self.fileobj
@@ -27,6 +29,10 @@ class BoundedTarFile(tarfile.TarFile):
         self.fileobj: Any = headers
         try:
             member = super().next()
+        except tarfile.ReadError:
+            if headers.has_data or not self.may_end_early:
+                raise
+            member = None
         finally:
             self.fileobj = file
         self.headers_bytes_left -= headers.read_bytes
@@ -43,16 +49,24 @@ class StrictTarFile(BoundedTarFile):
     refuses_damaged_header = True
 
 
+class LayerTarFile(BoundedTarFile):
+    """Accepts a layer without any bytes, or without padding after its last file, as Docker does."""
+
+    may_end_early = True
+
+
 class _HeaderReader:
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
         self.seek, self.tell = file.seek, file.tell
         self.read_bytes = 0
         self.last_read = b""
+        self.has_data = False
 
     def read(self, size: int) -> bytes:
         self.read_bytes += size
         if size < 0 or self.read_bytes > TAR_HEADER_BYTES_MAX:
             raise tarfile.TarError(f"a header in it says that it has {self.read_bytes} bytes")
         self.last_read = self._file.read(size)
+        self.has_data |= bool(self.last_read)
         return self.last_read

@@ -180,6 +180,17 @@ async def test_engine_gets_a_copy_if_it_cannot_borrow(
 
 
 async def test_engine_gets_a_copy_of_a_layer_that_only_it_can_unpack(node: Builder) -> None:
-    await add_base(node, "unpadded:1", make_layer(Entry("word", b"found")).rstrip(b"\0"))
+    # The kernel refuses this attribute for a FIFO, and Docker ignores that.
+    fifo = tarfile.TarInfo("fifo")
+    fifo.type, fifo.pax_headers = tarfile.FIFOTYPE, {"SCHILY.xattr.user.note": "1"}
+    await add_base(node, "odd:1", fifo.tobuf() + make_layer(Entry("word", b"found")))
+    image = await node.build("FROM scratch\nCOPY --from=odd:1 /word /")
+    assert "Unpacking odd" in node.output
+    assert node.read_files(image)["word"][2] == b"found"
+
+
+async def test_empty_and_unpadded_layers_are_lent(node: Builder) -> None:
+    await add_base(node, "unpadded:1", b"", make_layer(Entry("word", b"found")).rstrip(b"\0"))
     image = await node.build("FROM scratch\nCOPY --from=unpadded:1 /word /")
+    assert "Unpacking" not in node.output
     assert node.read_files(image)["word"][2] == b"found"

@@ -245,6 +245,23 @@ def test_incomplete_layer_is_refused(tmp_path: Path, data: bytes):
         unpacked(data, tmp_path / "in")
 
 
+@pytest.mark.parametrize("size", [0, 512 + 5, 512 + 100, 1024])
+@pytest.mark.parametrize("encode", [bytes, gzip.compress])
+async def test_layer_needs_no_padding_as_in_docker(tmp_path: Path, size: int, encode):
+    data, layout = layer(("file", b"whole"))[:size], Layout(tmp_path / "images")
+    blob, _ = layout.write_blob(io.BytesIO(encode(data)))
+    diff_id, _ = layout.write_blob(io.BytesIO(data))
+    image = StoredImage("", "", {"rootfs": {"diff_ids": [diff_id]}}, (blob,))
+    images = OciImages(tmp_path, set, layout)
+    [folder] = await images.unpack_layers(image)
+    assert [path.read_bytes() for path in folder.iterdir()] == ([b"whole"] if size else [])
+
+    await images.hold_layers(image)
+    layout.remove_blobs([diff_id])
+    await images.return_layers(image, [diff_id], layout, tmp_path)
+    assert layout.blob_path(diff_id).read_bytes() == data
+
+
 @st.composite
 def damaged_layers(draw: st.DrawFn) -> bytes:
     """Change some bytes of a layer's headers, but keep their checksums right."""

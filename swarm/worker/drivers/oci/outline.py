@@ -18,7 +18,7 @@ import sys
 from collections.abc import Iterator
 from typing import BinaryIO, cast
 
-from swarm.images.bounded_tar import BoundedTarFile
+from swarm.images.bounded_tar import LayerTarFile
 from swarm.worker.runtime import jail
 
 _RECORD = struct.Struct(">QI")
@@ -33,7 +33,7 @@ def split_archive(archive: BinaryIO, outline: BinaryIO) -> None:
         outline.write(_RECORD.pack(end - done, 0))
         outline.writelines(_read_range(archive, done, end - done))
 
-    with BoundedTarFile.open(fileobj=archive, mode="r:") as tar:
+    with LayerTarFile.open(fileobj=archive, mode="r:") as tar:
         while (member := tar.next()) is not None:
             tar.members.clear()  # pyright: ignore - tarfile would remember every member
             path, start, size = os.fsencode(member.name), member.offset_data, member.size

@@ -21,7 +21,7 @@ from collections.abc import Iterable
 from typing import BinaryIO
 
 from swarm.host.chunks import open_chunks
-from swarm.images.bounded_tar import BoundedTarFile
+from swarm.images.bounded_tar import LayerTarFile
 from swarm.images.compression import LayerReader
 from swarm.images.tar_members import read_content, read_members
 from swarm.images.tar_streams import read_plain_tar
@@ -50,7 +50,7 @@ class _Unpacker:
         """Return the digest of the layer's uncompressed contents."""
         hashed = LayerReader(source, diff_id)
         chunks = iter(lambda: hashed.read(COPY_BYTES), b"")
-        tar = read_plain_tar(BoundedTarFile, open_chunks(chunks))
+        tar = read_plain_tar(LayerTarFile, open_chunks(chunks))
         for member in read_members(tar):
             self._check_room(member.size)
             self._extract_member(tar, member)
