@@ -18,6 +18,7 @@ from swarm.client.archives import describe_tree, send_archive
 from swarm.client.client import Client, FilePlace
 from swarm.client.errors import NotFoundError, SwarmError
 from swarm.host.chunks import open_chunks
+from swarm.host.whole_files import link_atomic
 from swarm.images.tar_streams import read_plain_tar
 from swarm.images.whole_tar import WholeFilesTar
 
@@ -171,7 +172,7 @@ def _relocate(
         member.type = tarfile.REGTYPE  # A container must not create devices on this machine.
     if member.islnk():
         member.linkname = place(member.linkname)
-    if (old := Path(path)).is_symlink() or (not member.isreg() and old.is_file()):
+    elif (old := Path(path)).is_symlink() or (not member.isreg() and old.is_file()):
         old.unlink()
     member.name = path.lstrip("/")
     if not keep_owner:
@@ -189,7 +190,7 @@ def _make_links(members: Iterator[tarfile.TarInfo]) -> Iterator[tarfile.TarInfo]
     for member in members:
         path = f"/{member.name}"
         if member.islnk():
-            os.link(member.linkname, path, follow_symlinks=False)
+            link_atomic(member.linkname, path)
         elif member.issym():
             Path(path).symlink_to(member.linkname)
             if os.geteuid() == 0:

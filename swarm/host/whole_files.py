@@ -37,7 +37,7 @@ def open_atomic(
     A mount point can't be replaced, so it gets a copy of the complete content. `in_place` does
     that for a file that is mounted somewhere else.
     """
-    temporary = path.with_name(f".swarm-{os.urandom(8).hex()}.tmp")
+    temporary = Path(_name_temporary(str(path)))
     try:
         try:
             file = _create_file(temporary, mode, jail)
@@ -55,6 +55,22 @@ def open_atomic(
     finally:
         with suppress(OSError):
             temporary.unlink()
+
+
+def link_atomic(source: str, path: str) -> None:
+    """Make `path` a hard link to `source`. If that raises OSError, any old file is still there."""
+    temporary = _name_temporary(path)
+    os.link(source, temporary, follow_symlinks=False)
+    try:
+        os.replace(temporary, path)
+    finally:
+        # The name also stays if both were already the same file.
+        with suppress(FileNotFoundError):
+            os.unlink(temporary)
+
+
+def _name_temporary(path: str) -> str:
+    return os.path.join(os.path.dirname(path), f".swarm-{os.urandom(8).hex()}.tmp")
 
 
 def _create_file(temporary: Path, mode: int, jail: Jail | None) -> BinaryIO:

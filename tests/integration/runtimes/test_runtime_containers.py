@@ -53,7 +53,13 @@ from swarm.worker.runtime.mounts import is_on_local_disk
 from swarm.worker.task_connection import check_ports
 from tests.support.agent.logs import ArchiveSite
 from tests.support.agent.runtimes import fetch, first_line, make_run
-from tests.support.agent.uploads import INTERRUPTIONS, interrupt_upload, pack_file, send
+from tests.support.agent.uploads import (
+    INTERRUPTIONS,
+    interrupt_upload,
+    pack_file,
+    pack_header,
+    send,
+)
 from tests.support.images.database import DATABASE, write_database_image
 from tests.support.needs import OCI, require
 from tests.support.waiting import until
@@ -1181,6 +1187,31 @@ async def test_interrupted_copy_keeps_the_old_file(runtime: Runtime, tmp_path: P
     if folder == "/" or isinstance(runtime, OciRuntime):  # Docker can't write a mounted file.
         await contents.write_files(folder, send(pack_file("file", b"a new one")))
         assert await show() == b"a new one"
+
+
+async def test_impossible_link_keeps_the_old_file(runtime: Runtime, tmp_path: Path):
+    (tmp_path / "mounted").mkdir()
+    (tmp_path / "mounted/file").touch()
+    bind = api.Mount(type=api.MOUNT_TYPE_BIND, source=f"{tmp_path}/mounted", target="/tmp/mounted")
+    await runtime.prepare(sh("t1", "true", mounts=(bind,)))
+    contents = await runtime.contents("t1")
+    await contents.write_files("/tmp", send(pack_file("file", b"old")))
+    await contents.write_files("/tmp", send(pack_file("folder/other", b"another")))
+
+    async def read_size() -> int:
+        [only] = [piece async for piece in contents.read_files("/tmp/file", stat_only=True)]
+        return only.stat.size_bytes
+
+    for target in ("missing", "folder", "mounted/file"):
+        with pytest.raises(RuntimeRefused, match="link"):
+            await contents.write_files("/tmp", send(pack_header("file", tarfile.LNKTYPE, target)))
+        assert await read_size() == len("old")
+    if isinstance(runtime, DockerRuntime):
+        with pytest.raises(RuntimeRefused, match="link"):
+            await contents.write_files("/tmp", send(pack_header("file", tarfile.SYMTYPE, "../bin")))
+        assert await read_size() == len("old")
+    await contents.write_files("/tmp", send(pack_header("file", tarfile.LNKTYPE, "folder/other")))
+    assert await read_size() == len("another")
 
 
 @pytest.mark.parametrize("node", ["oci"], indirect=True)

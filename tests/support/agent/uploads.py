@@ -20,6 +20,12 @@ def pack_file(name: str, content: bytes) -> bytes:
     return packed.getvalue()
 
 
+def pack_header(name: str, kind: bytes, link: str = "") -> bytes:
+    member = tarfile.TarInfo(name)
+    member.type, member.linkname = kind, link
+    return member.tobuf(tarfile.GNU_FORMAT)
+
+
 async def send(data: bytes) -> AsyncIterator[bytes]:
     yield data
 

@@ -15,7 +15,9 @@ from aiodocker import Docker, DockerError
 from swarm import api
 from swarm.host.uninterrupted import uninterrupted
 from swarm.model.docker.path_stat import PATH_STAT_HEADER, path_stat_from_header
+from swarm.model.volumes import clean_path
 from swarm.worker.drivers.docker.errors import engine_errors, raise_for_status
+from swarm.worker.drivers.docker.links import Links
 from swarm.worker.drivers.docker.spool import fill_spool, open_spool, read_spool
 from swarm.worker.drivers.monitored.contents import read_full_chunks, read_process_list
 from swarm.worker.runtime.account_files import ACCOUNT_FILES, check_account_file
@@ -74,10 +76,21 @@ class DockerContents:
         if self.scratch is None:
             await self._put_archive(path, archive)
             return
-        await self.stat_path(path)
+        links = Links((await self.stat_path(clean_path(path))).link_target or path)
         with open_spool(self.scratch) as spool:
-            await fill_spool(spool, self.scratch, archive)
+            await fill_spool(spool, self.scratch, archive, links)
+            await links.check_container(self._find_mode, self._list_mounts)
             await uninterrupted(self._put_archive(path, read_spool(spool)))
+
+    async def _find_mode(self, path: str) -> int | None:
+        with suppress(PathNotFound):
+            return (await self.stat_path(path)).mode
+        return None
+
+    async def _list_mounts(self) -> list[str]:
+        async with engine_errors("inspect the container"):
+            shown = await self.docker.containers.container(self.container_id).show()
+        return [clean_path(mount["Destination"]) for mount in shown["Mounts"] or ()]
 
     async def _put_archive(self, path: str, archive: AsyncIterator[bytes]) -> None:
         async with self._request_archive("PUT", path, archive):

@@ -7,13 +7,13 @@ import os
 import stat
 import sys
 import tarfile
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from swarm.host.whole_files import Jail
+from swarm.host.whole_files import Jail, link_atomic
 from swarm.images.bounded_tar import StrictTarFile
 from swarm.images.tar_streams import read_tar
 from swarm.images.whole_tar import WholeFilesTar
@@ -41,32 +41,39 @@ def unpack(job: Mapping[str, Any], jail: Jail | None) -> None:
         archive.jail, archive.is_mounted = jail, is_mounted
         archive.keeps_attributes = bool(job.get("volume"))
         archive.extraction_filter = lambda member, _: member  # The chroot confines all paths.
-        members = map(prepare, filter(_needs_unpacking, map(_normalize_name, archive)))
+        members = _make_hard_links(map(prepare, map(_normalize_names, archive)))
         archive.extractall(members=members, numeric_owner=True)  # noqa: S202
 
 
-def _normalize_name(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    member.name = os.path.normpath(f"/{member.name}").lstrip("/") or "."
+def _normalize_names(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    member.name = _normalize_path(member.name)
+    if member.islnk():
+        member.linkname = _normalize_path(member.linkname)
     return member
 
 
-def _needs_unpacking(member: tarfile.TarInfo) -> bool:
-    """Return False for a hard link that exists. Raise ValueError if its file is missing.
+def _normalize_path(name: str) -> str:
+    return os.path.normpath(f"/{name}").lstrip("/") or "."
 
-    In both cases, making way for the link would lose a file. tar stores a file that it meets twice
-    as a link to itself.
-    """
-    if not member.islnk():
-        return True
-    if not os.path.lexists(member.linkname):
-        raise ValueError(f'cannot link "{member.name}" to the missing file "{member.linkname}"')
-    with suppress(OSError):
-        return not os.path.samestat(os.lstat(member.name), os.lstat(member.linkname))
-    return True
+
+def _make_hard_links(members: Iterable[tarfile.TarInfo]) -> Iterator[tarfile.TarInfo]:
+    """Create the hard links, and yield all other entries. tarfile would lose an old file."""
+    for member in members:
+        if not member.islnk():
+            yield member
+            continue
+        if not os.path.lexists(member.linkname):
+            raise ValueError(f'cannot link "{member.name}" to the missing file "{member.linkname}"')
+        try:
+            Path(member.name).parent.mkdir(parents=True, exist_ok=True)
+            link_atomic(member.linkname, member.name)
+        except OSError as error:
+            why = f'cannot link "{member.name}" to "{member.linkname}": {error.strerror}'
+            raise OSError(error.errno, why) from None
 
 
 def _make_way(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    """Unlink any existing file at a tar entry's path, unless the entry has content to wait for.
+    """Unlink any existing file at a tar entry's path, unless the entry replaces it in one step.
 
     Raise ValueError if the entry would replace a directory with a file.
     """
@@ -75,7 +82,10 @@ def _make_way(member: tarfile.TarInfo) -> tarfile.TarInfo:
     path = Path(member.name)
     if path.is_dir() and not path.is_symlink() and not member.isdir():
         raise ValueError(f'cannot overwrite directory "{member.name}" with a file')
-    if not ((member.isreg() and path.is_file()) or (member.isdir() and path.is_dir())):
+    if member.issym() and not member.linkname:
+        raise ValueError(f'the link "{member.name}" has no target')
+    is_replaced = member.islnk() or (member.isreg() and path.is_file())
+    if not (is_replaced or (member.isdir() and path.is_dir())):
         with suppress(OSError):
             path.unlink()
     return member

@@ -5,19 +5,14 @@ from pathlib import Path
 
 import pytest
 
+from swarm.worker.drivers.docker.links import Links
 from swarm.worker.drivers.docker.spool import fill_spool, open_spool
 from swarm.worker.drivers.monitored.contents import LocalContents
 from swarm.worker.runtime.driver import RuntimeRefused
-from tests.support.agent.uploads import pack_file, send
+from tests.support.agent.uploads import pack_file, pack_header, send
 
 FIRST = pack_file("file", b"new")[: 2 * tarfile.BLOCKSIZE]
 END = bytes(2 * tarfile.BLOCKSIZE)
-
-
-def pack_header(name: str, kind: bytes, link: str = "") -> bytes:
-    member = tarfile.TarInfo(name)
-    member.type, member.linkname = kind, link
-    return member.tobuf(tarfile.GNU_FORMAT)
 
 
 async def unpack(folder: Path, archive: bytes) -> None:
@@ -27,7 +22,7 @@ async def unpack(folder: Path, archive: bytes) -> None:
 
 async def spool(folder: Path, archive: bytes) -> None:
     with open_spool(folder) as file:
-        await fill_spool(file, folder, send(archive))
+        await fill_spool(file, folder, send(archive), Links("/app"))
 
 
 @pytest.mark.parametrize("upload", [unpack, spool])
@@ -54,7 +49,17 @@ async def test_link_to_a_missing_file_keeps_the_old_one(tmp_path) -> None:
     assert (tmp_path / "file").read_text() == "old"
 
 
-@pytest.mark.parametrize("kind", [tarfile.LNKTYPE, tarfile.GNUTYPE_SPARSE])
-async def test_docker_gets_no_entry_that_it_would_only_delete(tmp_path, kind) -> None:
-    with pytest.raises(RuntimeRefused, match="Docker can't unpack"):
-        await spool(tmp_path, FIRST + pack_header("./file", kind, "file") + END)
+@pytest.mark.parametrize(
+    ("kind", "link"),
+    [
+        (tarfile.LNKTYPE, "file"),
+        (tarfile.LNKTYPE, "/file"),
+        (tarfile.LNKTYPE, "../outside"),
+        (tarfile.SYMTYPE, ""),
+        (tarfile.GNUTYPE_SPARSE, ""),
+        (tarfile.CONTTYPE, ""),
+    ],
+)
+async def test_docker_gets_no_entry_that_it_would_only_delete(tmp_path, kind, link) -> None:
+    with pytest.raises(RuntimeRefused, match="Docker can't"):
+        await spool(tmp_path, FIRST + pack_header("./file", kind, link) + END)
