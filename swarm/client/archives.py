@@ -2,37 +2,72 @@
 
 from __future__ import annotations
 
-import io
+import os
+import posixpath
+import stat
 import tarfile
 from collections.abc import Iterable, Iterator
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 
 from swarm.client.client import Client, FilePlace
 
 _CHUNK_BYTES = 1 << 20
 
 # Each pair is a file's header in the archive, and its local path.
-Members = Iterable[tuple[tarfile.TarInfo, Path]]
+Members = Iterable[tuple[tarfile.TarInfo, str | Path]]
+
+_TYPE_BY_FORMAT = {
+    stat.S_IFREG: tarfile.REGTYPE,
+    stat.S_IFDIR: tarfile.DIRTYPE,
+    stat.S_IFLNK: tarfile.SYMTYPE,
+    stat.S_IFIFO: tarfile.FIFOTYPE,
+    stat.S_IFCHR: tarfile.CHRTYPE,
+    stat.S_IFBLK: tarfile.BLKTYPE,
+}
 
 
-def walk_tree(top: Path) -> Iterator[Path]:
-    """Yield each folder before its content. Links aren't followed."""
-    pending = [top]
+def walk_tree(top: Path, name: str = "") -> Iterator[tuple[str, str, os.stat_result]]:
+    """Yield each file's path, its path if `top` were `name`, and its status.
+
+    A folder comes before its content. Links aren't followed.
+    """
+    pending = [(str(top), name)]
     while pending:
-        yield (path := pending.pop())
-        if path.is_dir() and not path.is_symlink():
-            pending += path.iterdir()
+        path, name = pending.pop()
+        yield path, name, (status := os.lstat(path))
+        if stat.S_ISDIR(status.st_mode):
+            pending += ((entry.path, f"{name}/{entry.name}") for entry in os.scandir(path))
 
 
-def describe_tree(top: Path, name: str) -> Iterator[tuple[tarfile.TarInfo, Path]]:
-    """Yield the members of an archive that has `top` under this name. Sockets are left out."""
-    # Nothing is written to this archive. It builds the headers, and recognizes hard links.
-    with tarfile.open(fileobj=io.BytesIO(), mode="w") as describer:
-        for path in walk_tree(top):
-            # `relative_to` would take as long as the rest of a small file's copy.
-            inside = PurePosixPath(name, *path.parts[len(top.parts) :])
-            if member := describer.gettarinfo(path, str(inside)):
-                yield member, path
+def describe_tree(
+    top: Path, name: str, *, whole_seconds: bool = False
+) -> Iterator[tuple[tarfile.TarInfo, str]]:
+    """Yield the members of an archive that has `top` under this name. Sockets are left out.
+
+    Without `whole_seconds`, each file needs a second header for the rest of its time.
+    """
+    # tarfile's `gettarinfo` would look up the names of each file's user and group.
+    name_by_inode: dict[tuple[int, int], str] = {}
+    for path, inside, status in walk_tree(top, name or "."):
+        if (kind := _TYPE_BY_FORMAT.get(stat.S_IFMT(status.st_mode))) is None:
+            continue
+        member = tarfile.TarInfo(posixpath.normpath(inside).lstrip("/"))
+        member.type, member.mode = kind, status.st_mode
+        member.uid, member.gid = status.st_uid, status.st_gid
+        member.mtime = status[stat.ST_MTIME] if whole_seconds else status.st_mtime
+        if member.issym():
+            member.linkname = os.readlink(path)
+        elif member.isdev():
+            member.devmajor, member.devminor = os.major(status.st_rdev), os.minor(status.st_rdev)
+        elif member.isreg():
+            first = member.name
+            if status.st_nlink > 1:
+                first = name_by_inode.setdefault((status.st_dev, status.st_ino), first)
+            if first == member.name:
+                member.size = status.st_size
+            else:
+                member.type, member.linkname = tarfile.LNKTYPE, first
+        yield member, path
 
 
 def send_archive(
@@ -74,13 +109,13 @@ def _pack(members: Members, *, keep_owner: bool) -> Iterator[bytes]:
     yield b"".join([*parts, bytes(2 * tarfile.BLOCKSIZE)])
 
 
-def _pack_member(member: tarfile.TarInfo, path: Path) -> Iterator[bytes]:
+def _pack_member(member: tarfile.TarInfo, path: str | Path) -> Iterator[bytes]:
     member.uname = member.gname = ""  # Only the numbers mean the same on the node.
     if not (left := member.size):
         yield member.tobuf()
         return
     # The file is opened first, so that an error leaves the archive whole up to here.
-    with path.open("rb") as file:
+    with open(path, "rb", buffering=0) as file:
         yield member.tobuf()
         while left:
             if not (data := file.read(min(left, _CHUNK_BYTES))):

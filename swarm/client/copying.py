@@ -38,20 +38,36 @@ def copy_in(
     belong to root in a container. In a volume, they get the owners that it already has.
     """
     local = os.path.realpath(source) if follow_link else source
-    existing = find_path(client, place, target)
-    if existing is not None and existing.link_target:
-        target = existing.link_target
-        existing = find_path(client, place, target)
     try:
-        target_mode = existing.mode if existing is not None else None
-        folder, name = _choose_place(source, os.lstat(local).st_mode, target, target_mode)
+        mode = os.lstat(local).st_mode
+        # Only a folder can take this copy, so a question about the target would be a wasted call.
+        needs_folder = target.endswith("/") and not stat.S_ISDIR(mode)
+        target, target_mode = (
+            (target, stat.S_IFDIR) if needs_folder else _find_target(client, place, target)
+        )
+        folder, name = _choose_place(source, mode, target, target_mode)
         # "link/" and "link/." name the linked folder, but Path drops these endings.
         top = Path(local).resolve() if local.endswith(("/", "/.")) else Path(local)
-        send_archive(client, place, folder, describe_tree(top, name), keep_owner=keep_owner)
+        members = describe_tree(top, name, whole_seconds=True)  # `docker cp` does the same.
+        try:
+            send_archive(client, place, folder, members, keep_owner=keep_owner)
+        except SwarmError:
+            if needs_folder and find_path(client, place, target) is None:
+                raise SwarmError(f"no such directory: {target}") from None
+            raise
     except EOFError:
         raise SwarmError(f"cannot copy {source}: a file has shrunk during the copy") from None
     except OSError as error:
         raise SwarmError(f"cannot copy {error.filename or source}: {error.strerror}") from None
+
+
+def _find_target(client: Client, place: FilePlace, target: str) -> tuple[str, int | None]:
+    """Return the path to which `target` leads, and its `st_mode` if it exists."""
+    existing = find_path(client, place, target)
+    if existing is not None and existing.link_target:
+        target = existing.link_target
+        existing = find_path(client, place, target)
+    return target, existing.mode if existing is not None else None
 
 
 def copy_out(

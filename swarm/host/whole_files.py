@@ -11,15 +11,12 @@ import os
 import shutil
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
-from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, NamedTuple
 
 _OWN_DESCRIPTORS = "/proc/self/fd"
 
 
-@dataclass(frozen=True)
-class Jail:
+class Jail(NamedTuple):
     """The files that a process has opened before its chroot."""
 
     # A descriptor of /proc/self/fd.
@@ -30,17 +27,22 @@ class Jail:
 
 @contextmanager
 def open_atomic(
-    path: Path, mode: int = 0o666, *, in_place: bool = False, jail: Jail | None = None
+    path: str | os.PathLike[str],
+    mode: int = 0o666,
+    *,
+    in_place: bool = False,
+    jail: Jail | None = None,
 ) -> Generator[BinaryIO]:
     """Yield a new file that replaces `path` if the block succeeds. Errors are OSError.
 
     A mount point can't be replaced, so it gets a copy of the complete content. `in_place` does
     that for a file that is mounted somewhere else.
     """
-    temporary = Path(_name_temporary(str(path)))
+    path = os.fspath(path)
+    temporary = None
     try:
         try:
-            file = _create_file(temporary, mode, jail)
+            file, temporary = _create_file(path, mode, jail)
         except OSError:
             if jail is None or jail.spare is None or not _is_writable(path):
                 raise
@@ -50,11 +52,23 @@ def open_atomic(
         with file:
             yield file
             file.flush()
-            if (in_place and _is_writable(path)) or not _rename(file, temporary, path, jail):
+            if in_place and _is_writable(path):
+                _overwrite(path, file)
+                return
+            if temporary is None:
+                with suppress(FileExistsError):
+                    _link(file.fileno(), path, jail)
+                    return
+            if os.path.lexists(path):
+                os.fsync(file.fileno())  # Otherwise a power cut could lose both versions.
+            if temporary is None:
+                _link(file.fileno(), temporary := _name_temporary(path), jail)
+            if not _rename(temporary, path):
                 _overwrite(path, file)
     finally:
-        with suppress(OSError):
-            temporary.unlink()
+        if temporary is not None:
+            with suppress(OSError):
+                os.unlink(temporary)
 
 
 def link_atomic(source: str, path: str) -> None:
@@ -73,40 +87,34 @@ def _name_temporary(path: str) -> str:
     return os.path.join(os.path.dirname(path), f".swarm-{os.urandom(8).hex()}.tmp")
 
 
-def _create_file(temporary: Path, mode: int, jail: Jail | None) -> BinaryIO:
-    can_link = Path(_OWN_DESCRIPTORS).is_dir() if jail is None else jail.descriptors is not None
+def _create_file(path: str, mode: int, jail: Jail | None) -> tuple[BinaryIO, str | None]:
+    """Return a new file beside `path`, and its own path if it needs one."""
+    can_link = os.path.isdir(_OWN_DESCRIPTORS) if jail is None else jail.descriptors is not None
     with suppress(OSError, AttributeError):
         if can_link:
-            return os.fdopen(os.open(temporary.parent, os.O_TMPFILE | os.O_RDWR, mode), "w+b")
-    return os.fdopen(os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL, mode), "w+b")
+            folder = os.path.dirname(path) or "."
+            return os.fdopen(os.open(folder, os.O_TMPFILE | os.O_RDWR, mode), "w+b"), None
+    temporary = _name_temporary(path)
+    return os.fdopen(os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL, mode), "w+b"), temporary
 
 
-def _is_writable(path: Path) -> bool:
+def _is_writable(path: str) -> bool:
     """Return True for a regular file that can be opened for writing. A running program can't."""
     with suppress(OSError):
-        if path.is_file():
+        if os.path.isfile(path):
             os.close(_open_existing(path))
             return True
     return False
 
 
-def _open_existing(path: Path) -> int:
+def _open_existing(path: str) -> int:
     return os.open(path, os.O_WRONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
 
 
-def _rename(file: BinaryIO, temporary: Path, path: Path, jail: Jail | None) -> bool:
-    """Give the file its name. Return False if `path` is a mount point."""
-    is_unnamed = not os.fstat(file.fileno()).st_nlink
-    if is_unnamed:
-        with suppress(FileExistsError):
-            _link(file.fileno(), path, jail)
-            return True
-    if os.path.lexists(path):
-        os.fsync(file.fileno())  # Otherwise a power cut could lose both versions.
-    if is_unnamed:
-        _link(file.fileno(), temporary, jail)
+def _rename(temporary: str, path: str) -> bool:
+    """Give a file its name. Return False if `path` is a mount point."""
     try:
-        temporary.replace(path)
+        os.replace(temporary, path)
     except OSError as error:
         if error.errno != errno.EBUSY:
             raise
@@ -114,7 +122,7 @@ def _rename(file: BinaryIO, temporary: Path, path: Path, jail: Jail | None) -> b
     return True
 
 
-def _link(descriptor: int, path: Path, jail: Jail | None) -> None:
+def _link(descriptor: int, path: str, jail: Jail | None) -> None:
     # Only a folder's descriptor makes Python follow the link in /proc.
     shared = jail.descriptors if jail is not None else None
     folder = os.open(_OWN_DESCRIPTORS, os.O_PATH) if shared is None else os.dup(shared)
@@ -124,7 +132,7 @@ def _link(descriptor: int, path: Path, jail: Jail | None) -> None:
         os.close(folder)
 
 
-def _overwrite(path: Path, source: BinaryIO) -> None:
+def _overwrite(path: str, source: BinaryIO) -> None:
     with os.fdopen(_open_existing(path), "wb") as target:
         old_bytes, new_bytes = (os.fstat(one.fileno()).st_size for one in (target, source))
         try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import tarfile
 from typing import IO, Any
 
-from swarm.model.limits import TAR_HEADER_BYTES_MAX, TAR_HEADERS_BYTES_MAX
+from swarm.model.images.tar_limits import TAR_HEADER_BYTES_MAX, TAR_HEADERS_BYTES_MAX
 
 # tarfile copies the global PAX records into every later member. `git archive` writes one record.
 _GLOBAL_RECORDS_MAX = 16

@@ -316,10 +316,6 @@ DNS_PARSED_ANSWER_BYTES_MAX = 4096
 OPEN_DNS_QUERIES_PER_TASK_MAX = 256
 OPEN_DNS_QUERIES_MAX = 4096
 DNS_CONNECTION_S_MAX = 10.0
-# The tar headers of one file, with its name and extended attributes. Go has the same limit.
-TAR_HEADER_BYTES_MAX = 1 << 20
-# The limit on all headers of a layer or build context leaves room for two million files.
-TAR_HEADERS_BYTES_MAX = 1 << 30
 # An image's configuration is parsed in the agent. skopeo has the same limit.
 IMAGE_CONFIG_BYTES_MAX = 4 << 20
 # The kernel's overlay file system stacks at most this many layers.

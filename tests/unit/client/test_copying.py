@@ -44,7 +44,10 @@ class Tasks:
             for chunk in archive:
                 yield chunk
 
-        asyncio.run(self.contents.write_files(folder, chunks()))
+        try:
+            asyncio.run(self.contents.write_files(folder, chunks()))
+        except PathNotFound as error:
+            raise NotFoundError(str(error)) from None
 
 
 CLIENT: Any = SimpleNamespace(tasks=Tasks())
@@ -92,6 +95,20 @@ def test_link_is_followed_only_on_request(copy, top, follow) -> None:
 def test_impossible_copy_is_refused(copy, top, source, target, said) -> None:
     with pytest.raises(SwarmError, match=said):
         copy(CLIENT, "task", f"{top}/{source}", f"{top}/{target}")
+
+
+def test_file_for_a_folder_takes_one_call(top, monkeypatch) -> None:
+    monkeypatch.delattr(Tasks, "stat_path")
+    copy_in(CLIENT, "task", f"{top}/from/file", f"{top}/to/", keep_owner=True)
+    assert (top / "to/file").read_text() == "content"
+
+
+@both_ways
+def test_large_file_replaces_an_old_one(copy, top) -> None:
+    (top / "from/file").write_bytes(content := bytes(range(251)) * 80_000)
+    (top / "to/file").write_text("old")
+    copy(CLIENT, "task", f"{top}/from/file", f"{top}/to", keep_owner=True)
+    assert [path.read_bytes() == content for path in (top / "to").iterdir()] == [True]
 
 
 def test_link_with_a_dot_stands_for_the_folders_content(top) -> None:

@@ -49,6 +49,6 @@ def send_tree(
 def stamp_tree(source: str) -> str:
     """Return a short text that changes with any file at or below a path. Raise OSError."""
     top = Path(source).resolve()
-    paths = walk_tree(top) if top.exists() else ()
+    files = walk_tree(top) if top.exists() else ()
     # A new, renamed or deleted file changes its folder's time too.
-    return f"{sum(path.lstat().st_ctime_ns for path in paths) % 2**64:x}"
+    return f"{sum(status.st_ctime_ns for _, _, status in files) % 2**64:x}"

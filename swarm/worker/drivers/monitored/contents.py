@@ -22,13 +22,19 @@ from swarm.worker.runtime.driver import PathNotFound, RuntimeFailed, RuntimeRefu
 _CHUNK_BYTES = 1 << 20
 # The copier gets this long to finish a file before a cancelled call may kill it.
 _LAST_FILE_S = 300.0
+_MODULE_BY_ACTION = {
+    "stat": "describing",
+    "read": "packing",
+    "write": "unpacking",
+    **dict.fromkeys(("export", "diff", "layer"), "changes"),
+}
 
 
 @dataclass(frozen=True)
 class LocalContents:
-    """Implements `Contents` by running copier.py and ps(1) on this machine.
+    """Implements `Contents` by running the copier and ps(1) on this machine.
 
-    `file_system` describes the container's root and bind mounts, with the keys that copier.py
+    `file_system` describes the container's root and bind mounts, with the keys that the copier
     documents. If it is empty, paths refer to the host's files. `image_digest` is empty if unknown.
     """
 
@@ -149,9 +155,9 @@ async def read_process_list(read: Callable[[int], Awaitable[bytes]]) -> bytes:
 
 
 def copier_command(file_system: Mapping[str, Any], action: str, path: str) -> list[str]:
-    """Return the command line of copier.py, which documents the parameters."""
+    """Return the command line of the copier, whose package documents the parameters."""
     job = json.dumps({**file_system, "action": action, "path": path or "/"})
-    return jail.command_for("swarm.worker.drivers.monitored.copier", job)
+    return jail.command_for(f"{__package__}.copier.{_MODULE_BY_ACTION[action]}", job)
 
 
 def select_processes(table: str, pids: Collection[int]) -> api.ListProcessesResponse:

@@ -205,7 +205,7 @@ def _list_thermal_counters() -> list[str]:
 
 
 def read_file_system(directory: Path) -> dict[str, Any]:
-    """Return a bundle's rootfs and bind mounts, in the format that monitored/copier.py expects."""
+    """Return a bundle's rootfs and bind mounts, in the format that the copier expects."""
     config = json.loads((directory / "config.json").read_text())
     real_paths: dict[str, str] = json.loads((directory / _REAL_PATHS_FILE).read_text())
     binds = [

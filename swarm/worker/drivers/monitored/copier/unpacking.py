@@ -1,9 +1,12 @@
-"""The copier's action "write". This code runs in the copier's jail."""
+"""The copier's action "write"."""
 
 from __future__ import annotations
 
+import importlib
 import io
+import json
 import os
+import signal
 import stat
 import sys
 import tarfile
@@ -17,28 +20,53 @@ from swarm.host.whole_files import Jail, link_atomic
 from swarm.images.bounded_tar import StrictTarFile
 from swarm.images.tar_streams import read_tar
 from swarm.images.whole_tar import WholeFilesTar
+from swarm.worker.drivers.monitored.copier.file_system import enter_files, open_own_descriptors
+from swarm.worker.runtime import jail
 
 # One system call reads many small files. Larger reads bypass the buffer.
 _BUFFER_BYTES = 64 << 10
+
+
+# tarfile imports these when it meets a compressed archive, which is too late.
+for _decompressor in ("zlib", "bz2", "lzma"):
+    with suppress(ImportError):
+        importlib.import_module(_decompressor)
 
 
 class _Archive(StrictTarFile, WholeFilesTar):
     pass
 
 
-def unpack(job: Mapping[str, Any], jail: Jail | None) -> None:
-    """Unpack the archive on stdin. copier.py describes `job`."""
+def main() -> None:
+    job: dict[str, Any] = json.loads(sys.argv[1])
+    # Only the end of stdin stops the copier, so that it leaves no part of a file.
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.SIG_IGN)
+    opened = _prepare_jail() if job.get("root") or job.get("volume") else None
+    enter_files(job, jail.WRITE_FILES)
+    _unpack(job, opened)
+
+
+def _prepare_jail() -> Jail:
+    """Open what `open_atomic` needs in the chroot."""
+    spare = None
+    with suppress(OSError):
+        spare = os.fdopen(os.open("/var/tmp", os.O_TMPFILE | os.O_RDWR, 0o600), "w+b")  # noqa: S108
+    return Jail(open_own_descriptors(), spare)
+
+
+def _unpack(job: Mapping[str, Any], opened: Jail | None) -> None:
     keep_owner, mounted_names = job.get("keep_owner", False), job.get("mounted_names", ())
     prepare = partial(_fit_into_volume, keep_owner=keep_owner) if job.get("volume") else _make_way
 
-    def is_mounted(path: Path) -> bool:
+    def is_mounted(path: str) -> bool:
         # A name with a placeholder may stand for any file.
-        return any(name == path.name or "{{" in name for name in mounted_names)
+        return any(name == os.path.basename(path) or "{{" in name for name in mounted_names)
 
     os.chdir(job["path"])
     source = io.BufferedReader(io.FileIO(sys.stdin.fileno(), closefd=False), _BUFFER_BYTES)
     with read_tar(_Archive, source) as archive:
-        archive.jail, archive.is_mounted = jail, is_mounted
+        archive.jail, archive.is_mounted = opened, is_mounted
         archive.keeps_attributes = bool(job.get("volume"))
         archive.extraction_filter = lambda member, _: member  # The chroot confines all paths.
         members = _make_hard_links(map(prepare, map(_normalize_names, archive)))
