@@ -7,8 +7,9 @@ import hashlib
 import platform
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 
 from swarm import api
 from swarm.images.insecure import InsecureRegistries
@@ -37,6 +38,12 @@ class Bases:
     insecure: InsecureRegistries
     settings: api.BuildSettings
     show: Callable[[str], Awaitable[None]]
+    _shared: list[StoredImage] = field(default_factory=list[StoredImage], init=False)
+
+    def map_blobs(self) -> dict[str, str]:
+        """Map the engine's `diff_id` for each layer of the cluster's bases to its blob."""
+        layers = (zip(image.diff_ids, image.layers, strict=True) for image in self._shared)
+        return dict(chain.from_iterable(layers)) | self.stand_ins.map_blobs()
 
     async def provide(self, name: str, wanted_platform: str, *, is_parser: bool = False) -> str:
         """Return the name under which BuildKit finds an image for a platform, or for this node.
@@ -120,6 +127,7 @@ class Bases:
     async def _share_image(self, name: str, image: StoredImage, wanted: str) -> str:
         """Lend an image of the cluster to the engine if that is possible, and else copy it."""
         _check_platform(name, image, wanted)
+        self._shared.append(image)
         has_copy = await self.engine.has(_local_tag(image.config_digest, wanted))
         tag = "" if has_copy else await self.stand_ins.lend_image(image)
         return tag or await self._copy_image(name, image, wanted)

@@ -161,7 +161,8 @@ class Build:
             async with self._run_dockerfile(text, settings, self._folders) as tag:
                 await self._show("Storing the new layers\n")
                 restore = self._bases.stand_ins.restore_layers
-                return await self._engine.copy_out(self._store, tag, list(settings.names), restore)
+                names, blobs = list(settings.names), self._bases.map_blobs()
+                return await self._engine.copy_out(self._store, tag, names, blobs, restore)
 
     @asynccontextmanager
     async def _pack_folder(self, use: BaseUse, heredocs: Mapping[str, str]) -> AsyncGenerator[str]:

@@ -159,7 +159,7 @@ class PrivateEngine:
                 namespaces = _find_namespaces_of(path)
                 network = stack.enter_context(closing(Namespace(namespaces / "net")))
                 mounts = stack.enter_context(closing(LayerMounts(namespaces / "mnt")))
-                images = DockerImages(docker, sandbox.place / "records", network)
+                images = DockerImages(docker, sandbox.place / "records", network, sandbox.storage)
                 await images.read_api_version()
             except (OSError, RuntimeFailed):
                 self._stamp.unlink()  # The next start gets an empty cache, in case this is damaged.

@@ -82,6 +82,7 @@ class Sandbox:
     def __init__(self, place: Path, program: str, process: Process) -> None:
         self.place = place
         self.sockets = place / "socket"
+        self.storage = _storage_of(place)
         self._program = program
         self._process = process
         self._log = asyncio.create_task(self._read_log())
@@ -178,9 +179,13 @@ async def remove_sandbox(place: Path, running: Sandbox | None = None) -> None:
     await asyncio.to_thread(remove_tree, place)
 
 
+def _storage_of(place: Path) -> Path:
+    return place.parent / "storage"
+
+
 def _write_files(place: Path, program: str, env: Mapping[str, str]) -> list[BindMount]:
     """Write the files that a sandbox needs, and return all its bind mounts."""
-    files, storage = place / "sandbox", place.parent / "storage"
+    files, storage = place / "sandbox", _storage_of(place)
     for folder in (files, place / "bundle", place / "socket", storage):
         folder.mkdir(parents=True, exist_ok=True)
     python = os.path.realpath(sys.executable)

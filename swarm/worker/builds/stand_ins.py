@@ -99,6 +99,10 @@ class StandIns:
                 await self._engine.load(folder / "base.tar")
         return tag
 
+    def map_blobs(self) -> dict[str, str]:
+        """Map each stand-in's `diff_id` to the blob of its real layer."""
+        return {stand_in: blob for stand_in, (blob, _) in self._layer_by_stand_in.items()}
+
     def restore_layers(self, built: Descriptor) -> Descriptor:
         """Store the built image with real layers in place of its stand-ins. This call blocks."""
         image = self._store.layout.read_image(built)

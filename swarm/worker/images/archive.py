@@ -191,9 +191,14 @@ def write_manifest(layout: Layout, config: BinaryIO, layers: list[Descriptor]) -
 
 def write_pushed(layout: Layout, manifest: dict[str, Any]) -> Descriptor:
     """Store a manifest for the blobs that Docker has pushed. Docker's own calls each layer gzip."""
-    layout.read_json(manifest["config"]["digest"])  # This limits the configuration's size.
-    config = layout.blob_path(manifest["config"]["digest"]).read_bytes()
-    return write_image(layout, config, [layer["digest"] for layer in manifest["layers"] or ()])
+    blobs = [layer["digest"] for layer in manifest["layers"] or ()]
+    return write_stored(layout, manifest["config"]["digest"], blobs)
+
+
+def write_stored(layout: Layout, config_digest: str, blobs: Sequence[str]) -> Descriptor:
+    """Call `write_image` for a configuration that is a stored blob."""
+    layout.read_json(config_digest)  # This limits the configuration's size.
+    return write_image(layout, layout.blob_path(config_digest).read_bytes(), blobs)
 
 
 def write_image(layout: Layout, config: bytes, blobs: Sequence[str]) -> Descriptor:

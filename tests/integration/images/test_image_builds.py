@@ -8,16 +8,18 @@ import secrets
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
-from unittest.mock import AsyncMock, patch
+from typing import Any, cast
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
 from swarm.images.context import Folder
 from swarm.model.images.login import Login
-from swarm.worker.drivers.docker import loopback_registry
+from swarm.worker.drivers.docker import images, loopback_registry
 from swarm.worker.drivers.docker.images import DockerImages
+from swarm.worker.drivers.docker.layer_export import export_image
 from swarm.worker.runtime.driver import RuntimeRefused
-from tests.support.agent.builder import Builder, open_builder
+from tests.support.agent.builder import Builder, hide_engine_folders, open_builder
 from tests.support.needs import OCI, needs
 
 pytestmark = needs(*OCI, "dockerd", "skopeo")
@@ -98,9 +100,12 @@ RUN --mount=source=lock,target=/lock --mount=type=cache,target=/cache,id={cache}
 """
 
 
+@pytest.mark.parametrize("can_read_folders", [True, False])
 async def test_second_build_moves_only_what_has_changed(
-    builder: Builder, monkeypatch: pytest.MonkeyPatch
+    builder: Builder, can_read_folders: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    if not can_read_folders:
+        hide_engine_folders(monkeypatch)
     # A registry of another test could take the usual port between the two builds.
     monkeypatch.setattr(loopback_registry, "_PORTS", [62_000 + os.getpid() % 3_000])
     load = DockerImages.load
@@ -117,6 +122,8 @@ async def test_second_build_moves_only_what_has_changed(
     os.utime(lock, (1, 1))
     first = await builder.build(dockerfile)
     assert builder.sent_bytes == (3 << 20) + 3
+    stored = builder.store.layout.read_image(builder.store.get_descriptor(first.id))
+    assert (list(stored.layers) == stored.diff_ids) == can_read_folders  # Only a push compresses.
     kept = [builder.store.layout.blob_path(layer) for layer in builder.list_layers(first)[:-1]]
     written_at = [path.stat().st_mtime_ns for path in kept]
 
@@ -133,9 +140,57 @@ async def test_second_build_moves_only_what_has_changed(
     assert builder.sent_bytes == 0
 
 
+async def test_odd_files_are_read_from_the_engines_folders(builder: Builder) -> None:
+    steps = f"rm bin/demo; echo {secrets.token_hex(8)} >$(printf 'f\\377'); ln f* h; : >{'n' * 200}"
+    image = await builder.build(f"FROM base:1\nRUN cd /; {steps}\n")
+    stored = builder.store.layout.read_image(builder.store.get_descriptor(image.id))
+    assert list(stored.layers) == stored.diff_ids
+    assert not builder.store.layout.damaged_blobs(stored.layers)
+    assert {"bin/.wh.demo", os.fsdecode(b"f\xff"), "h"} <= builder.read_files(image).keys()
+
+
+@pytest.mark.parametrize("builder", ["oci"], indirect=True)
+@pytest.mark.parametrize("damage", ["content", "fifo", "link"])
+async def test_damaged_layer_of_the_engine_is_not_stored(
+    builder: Builder, damage: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "outside").write_text("content")
+
+    def damage_and_export(store: Any, root: Path, *others: Any) -> Any:
+        for path in root.glob("overlay2/*/diff/copied"):
+            path.unlink()
+            if damage == "content":
+                path.write_text("CONTENT")
+            elif damage == "fifo":
+                os.mkfifo(path)
+            else:
+                path.symlink_to(tmp_path / "outside")
+        return export_image(store, root, *others)
+
+    monkeypatch.setattr(images, "export_image", damage_and_export)
+    monkeypatch.setattr(images, "open_registry", Mock(side_effect=RuntimeRefused("no push")))
+    with pytest.raises(RuntimeRefused, match="no push"):
+        await builder.build("FROM scratch\nCOPY deep/file /copied\n")
+
+
+@pytest.mark.parametrize("builder", ["docker"], indirect=True)
+@pytest.mark.parametrize("has_cache", [True, False])
+async def test_docker_pulls_its_own_build_only_if_it_lacks_it(
+    builder: Builder, has_cache: bool
+) -> None:
+    image = await builder.build(f"FROM base:1\nRUN echo {secrets.token_hex(8)} >/word\n")
+    engine = cast("DockerImages", builder.runtime.images)
+    if not has_cache:
+        await engine.prune_cache()
+    with patch.object(images, "open_registry", wraps=images.open_registry) as registry:
+        assert await engine.has(await builder.images.load_into(engine, "", image.id))
+    assert registry.called != has_cache
+
+
 async def test_engine_that_cannot_reach_us_gets_archives(
     builder: Builder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    hide_engine_folders(monkeypatch)
     monkeypatch.setattr(
         loopback_registry, "_listen", lambda: socket.create_server(("127.0.0.9", 0))
     )

@@ -25,7 +25,7 @@ from swarm.worker.drivers.docker.images import DockerImages
 from swarm.worker.drivers.oci.images import layer_name
 from swarm.worker.runtime.builtin_images.archive import Entry, add_entry, write_images
 from swarm.worker.runtime.mounts import read_host_mounts
-from tests.support.agent.builder import Builder, open_builder
+from tests.support.agent.builder import Builder, hide_engine_folders, open_builder
 from tests.support.needs import OCI, needs
 
 pytestmark = needs(*OCI, "dockerd")
@@ -68,11 +68,13 @@ def list_top_layer(node: Builder, image: api.Image) -> set[str]:
         return {name for name in tar.getnames() if name.startswith("app/")}
 
 
-@pytest.mark.parametrize("can_push", [True, False])
+@pytest.mark.parametrize("way", ["folders", "push", "save"])
 async def test_base_is_neither_copied_nor_exported(
-    node: Builder, can_push: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    node: Builder, way: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if not can_push:
+    if way != "folders":
+        hide_engine_folders(monkeypatch)
+    if way == "save":
         unreachable = ("127.0.0.9", 0)
         monkeypatch.setattr(loopback_registry, "_listen", lambda: socket.create_server(unreachable))
     files = make_layer(Entry("app"), Entry("app/large", bytes(_LARGE_BYTES)), Entry("app/a", b"a"))

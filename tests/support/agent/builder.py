@@ -15,6 +15,7 @@ from swarm.images.context import ContextReader, Folder
 from swarm.images.layout import Layout
 from swarm.worker.builds.folders import Folders
 from swarm.worker.builds.node import ConnectBuild, NodeBuilder
+from swarm.worker.drivers.docker.layer_export import export_image
 from swarm.worker.drivers.docker.runtime import DockerRuntime
 from swarm.worker.drivers.oci.runtime import OciRuntime
 from swarm.worker.images.node import NodeImages
@@ -73,6 +74,15 @@ class Builder:
                     content = file.read() if file else b""
                     found[member.name] = (member.mode & 0o7777, member.uid, content)
         return found
+
+
+def hide_engine_folders(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make an engine's data folder look empty, so that the engine must push its images."""
+
+    def export_elsewhere(store: Any, root: Path, *others: Any) -> Any:
+        return export_image(store, root / "missing", *others)
+
+    monkeypatch.setattr("swarm.worker.drivers.docker.images.export_image", export_elsewhere)
 
 
 @asynccontextmanager

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 import secrets
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, cast
@@ -14,11 +15,13 @@ import aiohttp
 from aiodocker import DockerError
 
 from swarm import api
+from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import finish_in_thread, uninterrupted
-from swarm.images.layout import COPY_BYTES, Descriptor, Layout, StoredImage
+from swarm.images.layout import COPY_BYTES, Descriptor, ImageDamaged, Layout, StoredImage
 from swarm.worker.drivers.docker import errors
 from swarm.worker.drivers.docker.added_images import AddedImages
 from swarm.worker.drivers.docker.client import EngineClient, parse_version
+from swarm.worker.drivers.docker.layer_export import export_image
 from swarm.worker.drivers.docker.loopback_registry import open_registry
 from swarm.worker.drivers.docker.podman import is_podman, ping_engine
 from swarm.worker.drivers.docker.space import BuildCache, image_parts, read_usage
@@ -34,7 +37,10 @@ from swarm.worker.images.engine import ImageEngine
 from swarm.worker.images.registry import decode_login
 from swarm.worker.images.store import ImageStore
 from swarm.worker.network.kernel.namespace import Namespace
+from swarm.worker.runtime.builtin_images.archive import write_images
 from swarm.worker.runtime.driver import LocalImage, RuntimeFailed, RuntimeRefused, Storage
+
+log = logging.getLogger(__name__)
 
 # The reserved domain .invalid never resolves, so no registry can answer for these names.
 LOCAL_DOMAIN = "swarm.invalid"
@@ -44,12 +50,20 @@ class DockerImages(ImageEngine):
     """A client for Docker's image store and builder.
 
     Other programs may use the same Docker, so the node records what it adds in the folder
-    `records`, and removes only that. `sandbox_network` is set for an engine in a sandbox.
+    `records`, and removes only that. An engine in a sandbox has a `sandbox_network`, and keeps its
+    data in our folder `sandbox_storage`.
     """
 
     def __init__(
-        self, docker: EngineClient, records: Path, sandbox_network: Namespace | None = None
+        self,
+        docker: EngineClient,
+        records: Path,
+        sandbox_network: Namespace | None = None,
+        sandbox_storage: Path | None = None,
     ) -> None:
+        self._sandbox_storage = sandbox_storage
+        # Has an empty file for each image that was read from Docker's folders.
+        self._exported = records / "exported"
         self.sandbox_network = sandbox_network
         self.docker = docker
         self._added = AddedImages(docker, records / "added")
@@ -98,6 +112,7 @@ class DockerImages(ImageEngine):
         return removed, max(0, min(bytes_max, before["LayersSize"] - after["LayersSize"]))
 
     async def prune_cache(self) -> int:
+        await finish_in_thread(remove_tree, self._exported)
         async with errors.engine_errors("prune the build cache"):
             # Docker can tag an image after its build was cancelled, or after the agent has died.
             for image in await self.docker.images.list():
@@ -184,6 +199,9 @@ class DockerImages(ImageEngine):
 
         Docker can't pull if its loopback isn't ours, and before version 23 it can't pull zstd.
         """
+        if await asyncio.to_thread((self._exported / image.config_digest).exists):
+            with suppress(RuntimeRefused):  # Docker may have dropped the layers from its cache.
+                return await self._load_config(store, image, name)
         if await self.is_local_docker():
             with suppress(DockerError, aiohttp.ClientError):
                 return await self._pull_from_store(store, image, name)
@@ -193,6 +211,13 @@ class DockerImages(ImageEngine):
                 await finish_in_thread(save_archives, store.layout, [named], folder / "image.tar")
             await self.load(folder / "image.tar")
         return None
+
+    async def _load_config(self, store: ImageStore, image: StoredImage, name: str) -> None:
+        """Load an image without the layers that Docker has built. A pull would copy them again."""
+        config = await asyncio.to_thread(store.layout.blob_path(image.config_digest).read_bytes)
+        async with store.scratch_dir() as folder:
+            await finish_in_thread(write_images, folder / "image.tar", {name: config}, ())
+            await self.load(folder / "image.tar")
 
     async def _pull_from_store(self, store: ImageStore, image: StoredImage, name: str) -> None:
         async with (
@@ -225,16 +250,32 @@ class DockerImages(ImageEngine):
         store: ImageStore,
         tag: str,
         names: Sequence[str],
+        blob_by_diff_id: Mapping[str, str],
         rewrite: Callable[[Descriptor], Descriptor],
     ) -> api.Image:
-        """Add an image to the store. Docker pushes the missing layers, or else saves them all.
+        """Add an image to the store, with the layers that it lacks.
 
-        `rewrite` gets the copy in a thread, and returns the image that the store keeps.
+        If we can't read them from Docker's folders, Docker pushes them, or else saves all layers.
+        `blob_by_diff_id` names layers that the store has under another digest. `rewrite` gets the
+        copy in a thread, and returns the image that the store keeps.
         """
 
         async def add(write: Callable[[], Descriptor]) -> api.Image:
             return (await store.add_images(lambda: [Loaded(rewrite(write()), [])], names))[0]
 
+        image = await self._inspect_image(tag)
+        if folders := _list_layer_folders(image):
+            # An engine in a sandbox must not choose the folder that we read.
+            root = self._sandbox_storage or Path(folders[-1]).parents[2]
+            diff_ids: list[str] = image["RootFS"]["Layers"]
+            try:
+                async with export_image(
+                    store, root, image["Id"], diff_ids, blob_by_diff_id
+                ) as write:
+                    await asyncio.to_thread(self._record_exported, image["Id"])
+                    return await add(write)
+            except ImageDamaged as error:
+                log.info("Docker pushes an image, because its folders can't be read: %s", error)
         async with open_registry(store, self.sandbox_network) as registry:
             version, login = secrets.token_hex(8), registry.login.to_json()
             try:
@@ -254,15 +295,17 @@ class DockerImages(ImageEngine):
             await self.save(tag, folder / "image.tar")
             return await add(lambda: load_archive(store.layout, folder / "image.tar")[0].descriptor)
 
+    def _record_exported(self, image_id: str) -> None:
+        self._exported.mkdir(parents=True, exist_ok=True)
+        (self._exported / image_id).touch()
+
     async def list_layer_folders(self, reference: str) -> list[str]:
         """Return the folders of an image's layers, lowest first, or none without overlay2."""
+        return _list_layer_folders(await self._inspect_image(reference))
+
+    async def _inspect_image(self, reference: str) -> dict[str, Any]:
         async with errors.engine_errors(f'inspect image "{reference}"'):
-            image = await self.docker.images.inspect(reference)
-        driver: dict[str, Any] = image.get("GraphDriver") or {}
-        if driver.get("Name") != "overlay2":
-            return []
-        lower: list[str] = driver["Data"].get("LowerDir", "").split(":")
-        return [*filter(None, reversed(lower)), driver["Data"]["UpperDir"]]
+            return await self.docker.images.inspect(reference)
 
     async def add_tag(self, reference: str, name: str) -> None:
         repository, _, tag = name.rpartition(":")
@@ -296,3 +339,11 @@ class DockerImages(ImageEngine):
     def record_build(self) -> AbstractAsyncContextManager[None]:
         """Return a block whose build cache belongs to this node."""
         return self._cache.record_build()
+
+
+def _list_layer_folders(image: Mapping[str, Any]) -> list[str]:
+    driver: dict[str, Any] = image.get("GraphDriver") or {}
+    if driver.get("Name") != "overlay2" or not driver.get("Data"):
+        return []
+    lower: list[str] = driver["Data"].get("LowerDir", "").split(":")
+    return [*filter(None, reversed(lower)), driver["Data"]["UpperDir"]]

@@ -55,7 +55,8 @@ def write_images(
             name = f"{hashlib.sha256(config).hexdigest()}.json"
             diff_ids: list[str] = json.loads(config)["rootfs"]["diff_ids"]
             paths = [f"{diff_id.partition(':')[2]}/layer.tar" for diff_id in diff_ids]
-            manifest.append({"Config": name, "RepoTags": [reference], "Layers": paths})
+            tags = [reference] if reference else []
+            manifest.append({"Config": name, "RepoTags": tags, "Layers": paths})
             add_entry(tar, Entry(name, config, mode=0o644))
         for layer in dict.fromkeys(layers):
             folder = hashlib.sha256(layer).hexdigest()
