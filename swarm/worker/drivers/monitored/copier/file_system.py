@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from swarm.worker.runtime import jail
 
-# Importing `typing` would add a tenth to the time of a short call.
+# Importing `typing` would add about a tenth to the time of a short call.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
