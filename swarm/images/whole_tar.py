@@ -25,7 +25,7 @@ class WholeFilesTar(tarfile.TarFile):
     keeps_attributes = False
 
     def makefile(self, tarinfo: tarfile.TarInfo, targetpath: Any) -> None:
-        path: str = os.fspath(targetpath)
+        path = str(targetpath)
         try:
             old_mode = os.lstat(path).st_mode
         except OSError:
