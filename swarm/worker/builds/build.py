@@ -188,7 +188,7 @@ class Build:
                 text_by_name = {"Dockerfile": text, **_NO_IGNORED_FILES}
                 files = await finish_in_thread(write_folder, folder / "files", text_by_name)
                 inputs = Inputs(settings, files, folders, context)
-                async with aclosing(run_buildkit(self._engine, inputs, tag)) as updates:
+                async with aclosing(run_buildkit(self._engine, inputs, tag, folder)) as updates:
                     async for update in updates:
                         # The builds of additional contexts have no Dockerfile of the user.
                         if settings.dockerfile_text and (output := progress.render(update)):

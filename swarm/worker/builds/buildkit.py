@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import AsyncGenerator
+from pathlib import Path
 from typing import Any
 
 import aiohttp
@@ -26,10 +27,13 @@ _ERROR_NOISE = re.compile(
 _MESSAGE_BYTES_MAX = 16 << 20  # A single message can contain a lot of output.
 
 
-async def run_buildkit(engine: DockerImages, inputs: Inputs, tag: str) -> AsyncGenerator[str]:
+async def run_buildkit(
+    engine: DockerImages, inputs: Inputs, tag: str, folder: Path
+) -> AsyncGenerator[str]:
     """Build the image `tag`, and yield the updates that `Progress` renders.
 
-    Raise RuntimeRefused if the build fails, and RuntimeFailed if the engine's connection is lost.
+    `folder` must be private. Raise RuntimeRefused if the build fails, and RuntimeFailed if the
+    connection to the engine is lost.
     """
     settings = inputs.settings
     query = {
@@ -49,7 +53,7 @@ async def run_buildkit(engine: DockerImages, inputs: Inputs, tag: str) -> AsyncG
         url = await engine.docker.url_of("build")
     try:
         async with (
-            open_session(engine.socket_path, inputs) as session,
+            open_session(engine.socket_path, inputs, folder) as session,
             engine.docker.session.post(
                 url,
                 params=query | {"session": session},

@@ -50,34 +50,32 @@ class Folders:
         self,
         listing: api.ContextQuery.Listing,
         received: AsyncIterator[Packet],
-        send: Callable[[list[Packet]], Awaitable[None]],
+        send: Callable[[Packet], Awaitable[None]],
     ) -> None:
         """Bring BuildKit's copy of a folder up to date. Raise RuntimeRefused if its owner fails."""
         wanted = asyncio.Queue[int | None]()
 
         async def collect_requests() -> None:
-            try:
-                async for packet in received:
-                    if packet.kind != Packet.KIND_REQUEST:
-                        break
-                    wanted.put_nowait(packet.position)
-            finally:
-                wanted.put_nowait(None)
+            async for packet in received:
+                if packet.kind != Packet.KIND_REQUEST:
+                    break
+                wanted.put_nowait(packet.position)
+            wanted.put_nowait(None)
 
         collecting = asyncio.create_task(collect_requests())
         try:
             async with self._lock:
                 await self._relay_answers(api.ContextQuery(listing=listing), send)
-                await send([Packet()])
+                await send(Packet())
                 while positions := await _take_positions(wanted):
                     contents = api.ContextQuery.Contents(positions=positions)
                     await self._relay_answers(api.ContextQuery(contents=contents), send)
-            await send([Packet(kind=Packet.KIND_FINISHED)])
+            await send(Packet(kind=Packet.KIND_FINISHED))
         finally:
             await cancel_and_wait(collecting)
 
     async def _relay_answers(
-        self, query: api.ContextQuery, send: Callable[[list[Packet]], Awaitable[None]]
+        self, query: api.ContextQuery, send: Callable[[Packet], Awaitable[None]]
     ) -> None:
         if self._is_mid_answer:
             # The rest of the earlier answer would end up in other files.
@@ -90,12 +88,10 @@ class Folders:
                 raise RuntimeRefused(
                     answer.error or "The build context has too many files. Add a .dockerignore."
                 )
-            packets = [Packet(entry=_check_entry(entry)) for entry in answer.entries]
-            packets += (
-                Packet(kind=Packet.KIND_DATA, position=chunk.position, data=chunk.data)
-                for chunk in answer.chunks
-            )
-            await send(packets)
+            for entry in answer.entries:
+                await send(Packet(entry=_check_entry(entry)))
+            for chunk in answer.chunks:
+                await send(Packet(kind=Packet.KIND_DATA, position=chunk.position, data=chunk.data))
             if answer.is_last:
                 self._is_mid_answer = False
                 return

@@ -111,10 +111,10 @@ LINK = 1 << 27
 
 async def send_listing(*answers: api.ContextAnswer) -> list[BuildkitPacket]:
     """Return what a BuildKit that wants no file gets from a client with these answers."""
-    sent = asyncio.Queue[list[BuildkitPacket]]()
+    sent = asyncio.Queue[BuildkitPacket]()
     folders = Folders(lambda _: cooperative_iter(answers))
     await folders.transfer(api.ContextQuery.Listing(), cooperative_iter(()), sent.put)
-    return [packet for _ in range(sent.qsize()) for packet in sent.get_nowait()]
+    return [sent.get_nowait() for _ in range(sent.qsize())]
 
 
 @pytest.mark.parametrize(
@@ -142,12 +142,9 @@ async def test_client_cannot_set_buildkits_other_fields():
 
 
 async def test_node_matches_no_patterns_of_a_dockerfile(tmp_path):
-    sent, listing = (
-        asyncio.Queue[list[BuildkitPacket]](),
-        api.ContextQuery.Listing(paths=["*a*a*b"]),
-    )
+    sent, listing = asyncio.Queue[BuildkitPacket](), api.ContextQuery.Listing(paths=["*a*a*b"])
     await write_folder(tmp_path, {"aaa": ""}).transfer(listing, cooperative_iter(()), sent.put)
-    assert sent.get_nowait()[0].entry.path == b"aaa"
+    assert sent.get_nowait().entry.path == b"aaa"
 
 
 @pytest.mark.parametrize("content", [".env\n".encode("utf-16"), "für\n".encode("latin-1")])
