@@ -25,7 +25,7 @@ from swarm.worker.drivers.docker.images import DockerImages
 from swarm.worker.drivers.oci.images import layer_name
 from swarm.worker.runtime.builtin_images.archive import Entry, add_entry, write_images
 from swarm.worker.runtime.mounts import read_host_mounts
-from tests.support.agent.builder import Builder, open_builder
+from tests.support.agent.builder import Builder, hide_engine_folders, open_builder
 from tests.support.needs import OCI, needs
 
 pytestmark = needs(*OCI, "dockerd")
@@ -68,11 +68,13 @@ def list_top_layer(node: Builder, image: api.Image) -> set[str]:
         return {name for name in tar.getnames() if name.startswith("app/")}
 
 
-@pytest.mark.parametrize("can_push", [True, False])
+@pytest.mark.parametrize("way", ["folders", "push", "save"])
 async def test_base_is_neither_copied_nor_exported(
-    node: Builder, can_push: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    node: Builder, way: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if not can_push:
+    if way != "folders":
+        hide_engine_folders(monkeypatch)
+    if way == "save":
         unreachable = ("127.0.0.9", 0)
         monkeypatch.setattr(loopback_registry, "_listen", lambda: socket.create_server(unreachable))
     files = make_layer(Entry("app"), Entry("app/large", bytes(_LARGE_BYTES)), Entry("app/a", b"a"))
@@ -180,6 +182,17 @@ async def test_engine_gets_a_copy_if_it_cannot_borrow(
 
 
 async def test_engine_gets_a_copy_of_a_layer_that_only_it_can_unpack(node: Builder) -> None:
-    await add_base(node, "unpadded:1", make_layer(Entry("word", b"found")).rstrip(b"\0"))
+    # The kernel refuses this attribute for a FIFO, and Docker ignores that.
+    fifo = tarfile.TarInfo("fifo")
+    fifo.type, fifo.pax_headers = tarfile.FIFOTYPE, {"SCHILY.xattr.user.note": "1"}
+    await add_base(node, "odd:1", fifo.tobuf() + make_layer(Entry("word", b"found")))
+    image = await node.build("FROM scratch\nCOPY --from=odd:1 /word /")
+    assert "Unpacking odd" in node.output
+    assert node.read_files(image)["word"][2] == b"found"
+
+
+async def test_empty_and_unpadded_layers_are_lent(node: Builder) -> None:
+    await add_base(node, "unpadded:1", b"", make_layer(Entry("word", b"found")).rstrip(b"\0"))
     image = await node.build("FROM scratch\nCOPY --from=unpadded:1 /word /")
+    assert "Unpacking" not in node.output
     assert node.read_files(image)["word"][2] == b"found"
