@@ -186,12 +186,15 @@ class Repository(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     PASSWORD_FIELD_NUMBER: _builtins.int
     ENVIRONMENT_FIELD_NUMBER: _builtins.int
+    KEY_HINT_FIELD_NUMBER: _builtins.int
     target_name: _builtins.str
     name: _builtins.str
     """The repository's folder in the target. It is an owner's name, or begins with "_"."""
     s3_location: _builtins.str
     """The target's location, such as "s3:https://s3.example.com/backups"."""
     password: _builtins.str
+    key_hint: _builtins.str
+    """The id of the key file that `password` probably opens. See KeyIds."""
     @_builtins.property
     def node(self) -> Global___VolumePeerAddress: ...
     @_builtins.property
@@ -205,16 +208,44 @@ class Repository(_message.Message):
         node: Global___VolumePeerAddress | None = ...,
         password: _builtins.str = ...,
         environment: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        key_hint: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["node", b"node", "place", b"place", "s3_location", b"s3_location"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["environment", b"environment", "name", b"name", "node", b"node", "password", b"password", "place", b"place", "s3_location", b"s3_location", "target_name", b"target_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["environment", b"environment", "key_hint", b"key_hint", "name", b"name", "node", b"node", "password", b"password", "place", b"place", "s3_location", b"s3_location", "target_name", b"target_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_place: _TypeAlias = _typing.Literal["s3_location", "node"]  # noqa: Y015
     _WhichOneofArgType_place: _TypeAlias = _typing.Literal["place", b"place"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_place) -> _WhichOneofReturnType_place | None: ...
 
 Global___Repository: _TypeAlias = Repository  # noqa: Y015
+
+@_typing.final
+class KeyIds(_message.Message):
+    """The ids of a repository's two key files, or their first digits. restic needs half a second for
+    each file that it tries. The ids say which to try first, so a wrong one costs only time.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OF_PASSWORD_FIELD_NUMBER: _builtins.int
+    OF_KEY_FIELD_NUMBER: _builtins.int
+    of_password: _builtins.str
+    """The file that the user's password opens, and the one that the derived key opens."""
+    of_key: _builtins.str
+    def __init__(
+        self,
+        *,
+        of_password: _builtins.str = ...,
+        of_key: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["of_key", b"of_key", "of_password", b"of_password"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___KeyIds: _TypeAlias = KeyIds  # noqa: Y015
 
 @_typing.final
 class DatasetOwner(_message.Message):
@@ -354,6 +385,7 @@ class BackupStatus(_message.Message):
     IS_MISSING_FIELD_NUMBER: _builtins.int
     PLANNED_AT_NS_FIELD_NUMBER: _builtins.int
     SHORTFALL_FIELD_NUMBER: _builtins.int
+    KEY_IDS_FIELD_NUMBER: _builtins.int
     series: _builtins.str
     """Backups of the same data share a series, and expire only each other. So a new, empty database
     never expires the backups of a lost one. If this is empty, the next backup begins a series.
@@ -382,6 +414,10 @@ class BackupStatus(_message.Message):
     def last(self) -> Global___VolumeBackup:
         """The latest backup that has succeeded, and the id of its target."""
 
+    @_builtins.property
+    def key_ids(self) -> Global___KeyIds:
+        """The key files that the latest backup has found in its repository."""
+
     def __init__(
         self,
         *,
@@ -398,10 +434,11 @@ class BackupStatus(_message.Message):
         is_missing: _builtins.bool = ...,
         planned_at_ns: _builtins.int = ...,
         shortfall: _builtins.str = ...,
+        key_ids: Global___KeyIds | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["last", b"last"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["key_ids", b"key_ids", "last", b"last"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempted_at_ns", b"attempted_at_ns", "checked_at_ns", b"checked_at_ns", "damage", b"damage", "error", b"error", "first_at_ns", b"first_at_ns", "incarnation", b"incarnation", "is_missing", b"is_missing", "last", b"last", "planned_at_ns", b"planned_at_ns", "series", b"series", "shortfall", b"shortfall", "target_id", b"target_id", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempted_at_ns", b"attempted_at_ns", "checked_at_ns", b"checked_at_ns", "damage", b"damage", "error", b"error", "first_at_ns", b"first_at_ns", "incarnation", b"incarnation", "is_missing", b"is_missing", "key_ids", b"key_ids", "last", b"last", "planned_at_ns", b"planned_at_ns", "series", b"series", "shortfall", b"shortfall", "target_id", b"target_id", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -164,6 +164,8 @@ class Transfer(_message.Message):
     LEASE_ID_FIELD_NUMBER: _builtins.int
     ROLLBACK_FIELD_NUMBER: _builtins.int
     ACCEPTS_DAMAGE_FIELD_NUMBER: _builtins.int
+    KEY_IDS_FIELD_NUMBER: _builtins.int
+    IS_REPOSITORY_NEW_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     kind: Global___TransferKind.ValueType
     phase: Global___TransferPhase.ValueType
@@ -210,6 +212,7 @@ class Transfer(_message.Message):
     """The lease that the leader's own failover relies on. It is empty if a user has accepted the copy."""
     accepts_damage: _builtins.bool
     """True if a user has asked for this failover while the copy was known to be damaged."""
+    is_repository_new: _builtins.bool
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -237,6 +240,10 @@ class Transfer(_message.Message):
     @_builtins.property
     def rollback(self) -> _snapshot_pb2.DataRollback:
         """Set if the restore is part of `stack rollback --with-data`. It then stops the whole stack."""
+
+    @_builtins.property
+    def key_ids(self) -> _backup_pb2.KeyIds:
+        """A backup takes these from the result of its PrepareRepositoryStep."""
 
     def __init__(
         self,
@@ -272,10 +279,12 @@ class Transfer(_message.Message):
         lease_id: _builtins.str = ...,
         rollback: _snapshot_pb2.DataRollback | None = ...,
         accepts_damage: _builtins.bool = ...,
+        key_ids: _backup_pb2.KeyIds | None = ...,
+        is_repository_new: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "meta", b"meta", "owner", b"owner", "rollback", b"rollback"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "key_ids", b"key_ids", "meta", b"meta", "owner", b"owner", "rollback", b"rollback"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_damage", b"accepts_damage", "backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "damage", b"damage", "dataset_id", b"dataset_id", "ended_at_ns", b"ended_at_ns", "error", b"error", "generation_id", b"generation_id", "id", b"id", "kind", b"kind", "lease_id", b"lease_id", "manager_node_id", b"manager_node_id", "meta", b"meta", "next_id", b"next_id", "node_id", b"node_id", "owner", b"owner", "paused_ns", b"paused_ns", "phase", b"phase", "replaces_silent", b"replaces_silent", "repository", b"repository", "rollback", b"rollback", "sources", b"sources", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "to_pool", b"to_pool", "volumes", b"volumes", "warning", b"warning", "writer_ids", b"writer_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_damage", b"accepts_damage", "backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "damage", b"damage", "dataset_id", b"dataset_id", "ended_at_ns", b"ended_at_ns", "error", b"error", "generation_id", b"generation_id", "id", b"id", "is_repository_new", b"is_repository_new", "key_ids", b"key_ids", "kind", b"kind", "lease_id", b"lease_id", "manager_node_id", b"manager_node_id", "meta", b"meta", "next_id", b"next_id", "node_id", b"node_id", "owner", b"owner", "paused_ns", b"paused_ns", "phase", b"phase", "replaces_silent", b"replaces_silent", "repository", b"repository", "rollback", b"rollback", "sources", b"sources", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "to_pool", b"to_pool", "volumes", b"volumes", "warning", b"warning", "writer_ids", b"writer_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -291,10 +300,13 @@ class PrepareRepositoryStep(_message.Message):
     KEY_FIELD_NUMBER: _builtins.int
     USE_FIELD_NUMBER: _builtins.int
     LAST_BACKUP_ID_FIELD_NUMBER: _builtins.int
+    KEY_HINT_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     use: Global___RepositoryUse.ValueType
     last_backup_id: _builtins.str
     """If set, the result says whether the repository lacks this backup."""
+    key_hint: _builtins.str
+    """The id of the key file that `key` probably opens."""
     @_builtins.property
     def repository(self) -> _backup_pb2.Repository: ...
     def __init__(
@@ -304,10 +316,11 @@ class PrepareRepositoryStep(_message.Message):
         key: _builtins.str = ...,
         use: Global___RepositoryUse.ValueType = ...,
         last_backup_id: _builtins.str = ...,
+        key_hint: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["repository", b"repository"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "last_backup_id", b"last_backup_id", "repository", b"repository", "use", b"use"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "key_hint", b"key_hint", "last_backup_id", b"last_backup_id", "repository", b"repository", "use", b"use"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -379,6 +392,8 @@ class BackUpStep(_message.Message):
     CHECK_FIELD_NUMBER: _builtins.int
     CHECK_ALL_FIELD_NUMBER: _builtins.int
     LAST_BACKUP_ID_FIELD_NUMBER: _builtins.int
+    HAS_LAST_BACKUP_FIELD_NUMBER: _builtins.int
+    IS_REPOSITORY_NEW_FIELD_NUMBER: _builtins.int
     max_pause_ns: _builtins.int
     check: _builtins.bool
     """If true, a part of the repository's data is read and verified afterwards."""
@@ -386,6 +401,10 @@ class BackUpStep(_message.Message):
     """If true, all of it is."""
     last_backup_id: _builtins.str
     """The latest backup of the series. If the target is full, the rules count from this one."""
+    has_last_backup: _builtins.bool
+    """True if a manager has just found that backup in the repository."""
+    is_repository_new: _builtins.bool
+    """True if this transfer has created the repository, so that it has nothing to check or expire."""
     @_builtins.property
     def repository(self) -> _backup_pb2.Repository: ...
     @_builtins.property
@@ -416,10 +435,12 @@ class BackUpStep(_message.Message):
         check: _builtins.bool = ...,
         check_all: _builtins.bool = ...,
         last_backup_id: _builtins.str = ...,
+        has_last_backup: _builtins.bool = ...,
+        is_repository_new: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "repository", b"repository"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check", b"check", "check_all", b"check_all", "commands", b"commands", "keep", b"keep", "last_backup_id", b"last_backup_id", "live_volumes", b"live_volumes", "max_pause_ns", b"max_pause_ns", "repository", b"repository"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check", b"check", "check_all", b"check_all", "commands", b"commands", "has_last_backup", b"has_last_backup", "is_repository_new", b"is_repository_new", "keep", b"keep", "last_backup_id", b"last_backup_id", "live_volumes", b"live_volumes", "max_pause_ns", b"max_pause_ns", "repository", b"repository"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -457,11 +478,13 @@ class BackUpStateStep(_message.Message):
     CHECK_FIELD_NUMBER: _builtins.int
     CHECK_ALL_FIELD_NUMBER: _builtins.int
     LAST_BACKUP_ID_FIELD_NUMBER: _builtins.int
+    KEY_HINT_FIELD_NUMBER: _builtins.int
     series: _builtins.str
     check: _builtins.bool
     check_all: _builtins.bool
     last_backup_id: _builtins.str
-    """See PrepareRepositoryStep."""
+    """See PrepareRepositoryStep for these fields."""
+    key_hint: _builtins.str
     @_builtins.property
     def repository(self) -> _backup_pb2.Repository: ...
     @_builtins.property
@@ -477,10 +500,11 @@ class BackUpStateStep(_message.Message):
         check: _builtins.bool = ...,
         check_all: _builtins.bool = ...,
         last_backup_id: _builtins.str = ...,
+        key_hint: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["repository", b"repository"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["check", b"check", "check_all", b"check_all", "keep", b"keep", "last_backup_id", b"last_backup_id", "repository", b"repository", "series", b"series"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["check", b"check", "check_all", b"check_all", "keep", b"keep", "key_hint", b"key_hint", "last_backup_id", b"last_backup_id", "repository", b"repository", "series", b"series"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -993,6 +1017,8 @@ class StepResult(_message.Message):
     IS_LAST_MISSING_FIELD_NUMBER: _builtins.int
     COPIED_AT_NS_FIELD_NUMBER: _builtins.int
     SHORTFALL_FIELD_NUMBER: _builtins.int
+    KEY_IDS_FIELD_NUMBER: _builtins.int
+    IS_REPOSITORY_NEW_FIELD_NUMBER: _builtins.int
     step_id: _builtins.str
     error: _builtins.str
     """Empty if the step has succeeded."""
@@ -1007,9 +1033,14 @@ class StepResult(_message.Message):
     """A TakeOverStep sets this to its copy's `taken_at_ns`."""
     shortfall: _builtins.str
     """Sentences that say what the new backup lacks, because the node couldn't save it."""
+    is_repository_new: _builtins.bool
     @_builtins.property
     def backup(self) -> _backup_pb2.VolumeBackup:
         """These fields are set by a BackUpStep. See BackupStatus for `warning`."""
+
+    @_builtins.property
+    def key_ids(self) -> _backup_pb2.KeyIds:
+        """A step that opens a repository for a backup sets these. It may not find out the ids."""
 
     def __init__(
         self,
@@ -1024,10 +1055,12 @@ class StepResult(_message.Message):
         is_last_missing: _builtins.bool = ...,
         copied_at_ns: _builtins.int = ...,
         shortfall: _builtins.str = ...,
+        key_ids: _backup_pb2.KeyIds | None = ...,
+        is_repository_new: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "key_ids", b"key_ids"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "checked", b"checked", "copied_at_ns", b"copied_at_ns", "damage", b"damage", "error", b"error", "is_last_missing", b"is_last_missing", "paused_ns", b"paused_ns", "shortfall", b"shortfall", "step_id", b"step_id", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "checked", b"checked", "copied_at_ns", b"copied_at_ns", "damage", b"damage", "error", b"error", "is_last_missing", b"is_last_missing", "is_repository_new", b"is_repository_new", "key_ids", b"key_ids", "paused_ns", b"paused_ns", "shortfall", b"shortfall", "step_id", b"step_id", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -31,6 +31,7 @@ from swarm.worker.volumes.copying import rsync
 from swarm.worker.volumes.copying.sftp import (
     SFTP_SERVER,
     SftpWatcher,
+    delete_empty_folders,
     delete_unfinished,
     find_allowance,
 )
@@ -190,6 +191,8 @@ class Receiver:
             raise StepFailed(text, kind=ErrorKind.DISK_FULL) from None
         if code:
             raise StepFailed(f"sftp-server has failed: {error}")
+        if watcher.written_bytes:
+            await asyncio.to_thread(delete_empty_folders, folder)
         await asyncio.to_thread(sync_file_system, folder)
         return api.PipeEnd()
 

@@ -33,7 +33,7 @@ from swarm.worker.runtime.driver import Runtime
 from swarm.worker.volumes import places
 from swarm.worker.volumes.activation import store_manifest
 from swarm.worker.volumes.copying import rsync
-from swarm.worker.volumes.copying.pipe import open_pipes
+from swarm.worker.volumes.copying.pipe import LIGHT_BYTES_MAX, open_pipes
 from swarm.worker.volumes.full_volumes import watch_volumes
 from swarm.worker.volumes.imports import Importer
 from swarm.worker.volumes.inventory import Inventory
@@ -187,7 +187,7 @@ class Steps:
     async def read_repository(self, request: api.ReadRepositoryRequest) -> list[api.VolumeBackup]:
         if request.forget_ids:
             await self._forget_backups(request)
-        async with self._open_restic(request.repository) as restic:
+        async with self._open_restic(request.repository, is_light=True) as restic:
             return await restic.read_backups(create=request.create)
 
     async def _forget_backups(self, request: api.ReadRepositoryRequest) -> None:
@@ -205,7 +205,7 @@ class Steps:
     async def dump_backup(
         self, request: api.DumpBackupRequest, write: Callable[[bytes], Awaitable[None]]
     ) -> None:
-        async with self._open_restic(request.repository) as restic:
+        async with self._open_restic(request.repository, is_light=True) as restic:
             await restic.dump(request.backup_id, request.volume, request.path, write)
 
     async def close(self) -> None:
@@ -269,8 +269,7 @@ class Steps:
             await self._store.put_in_pool(step.next_id)
         match action:
             case "prepare_repository":
-                async with self._open_restic(step.prepare_repository.repository) as restic:
-                    return await restic.prepare_repository(step.prepare_repository)
+                return await self._prepare_repository(step.prepare_repository)
             case "back_up":
                 return await self._back_up(step, progress)
             case "back_up_state":
@@ -306,6 +305,12 @@ class Steps:
         await self.inventory.check_no_outside_writer(folders)
         await self._sender.send_for_step(step.copy, progress)
 
+    async def _prepare_repository(self, step: api.PrepareRepositoryStep) -> api.StepResult:
+        from swarm.worker.volumes.backups.keys import prepare_repository
+
+        async with self._open_restic(step.repository, is_light=True) as restic:
+            return await prepare_repository(restic, step)
+
     async def _back_up(self, step: api.VolumeStep, progress: ReportProgress) -> api.StepResult:
         from swarm.worker.volumes.backups.backup import Backup
 
@@ -320,10 +325,10 @@ class Steps:
         from swarm.worker.volumes.backups.state import back_up_state
 
         node, work = self._node, await self._store.make_work_folder(step.transfer_id)
-        open_restic = partial(self._open_restic, cache=work)
-        return await back_up_state(
-            step.back_up_state, open_restic, node.images, node.bundle(), node.hostname, progress
-        )
+        async with self._open_restic(step.back_up_state.repository, work) as restic:
+            return await back_up_state(
+                step.back_up_state, restic, node.images, node.bundle(), node.hostname, progress
+            )
 
     async def _download(self, step: api.VolumeStep, progress: ReportProgress) -> api.StepResult:
         from swarm.worker.volumes.backups.download import download
@@ -333,7 +338,8 @@ class Steps:
             if not await free_spare_snapshots(self.inventory):
                 break
         work = await self._store.make_work_folder(step.transfer_id)
-        async with self._open_restic(step.download.repository, work) as restic:
+        is_light = 0 < step.download.backup.size_bytes <= LIGHT_BYTES_MAX
+        async with self._open_restic(step.download.repository, work, is_light=is_light) as restic:
             return api.StepResult(warning=await download(step, restic, self.inventory, progress))
 
     async def _check(self, step: api.VolumeStep) -> None:
@@ -366,7 +372,7 @@ class Steps:
 
     @asynccontextmanager
     async def _open_restic(
-        self, repository: api.Repository, cache: Path | None = None
+        self, repository: api.Repository, cache: Path | None = None, *, is_light: bool = False
     ) -> AsyncGenerator[Restic]:
         from swarm.worker.volumes.backups.restic import PIPE, PRUNING_PIPE, Restic
 
@@ -384,5 +390,6 @@ class Steps:
             _, port = partition_host_port(peer.address)
             peer = copy_with(peer, address=join_host_port(self._node.own_host, port))
         with self._store.use_socket_folder() as sockets:
-            async with open_pipes(self._node.bundle(), peer, sockets, requests) as pipes:
+            opening = open_pipes(self._node.bundle(), peer, sockets, requests, is_light=is_light)
+            async with opening as pipes:
                 yield Restic(repository, pipes, node_id, cache)

@@ -95,6 +95,18 @@ async def test_backup_can_be_forgotten_twice(site: BackupSite):
         assert await site.node.steps.read_repository(request) == [newer]
 
 
+async def test_target_keeps_no_empty_folder_for_data(site: BackupSite, tmp_path: Path):
+    def list_sizes() -> list[int]:
+        return [len([*folder.iterdir()]) for folder in tmp_path.glob("**/t/db/data/??")]
+
+    assert list_sizes() == []
+    site.node.create_volume("data")
+    for _ in range(2):
+        result = await site.node.wait(site.start_backup(["data"], 0, keep={"last": 1}, check=True))
+        assert (result.error, result.warning, result.checked) == ("", "", True)
+    assert min(list_sizes()) > 0
+
+
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
     with mount_image(tmp_path / "disk", "ext4") as mounted:
@@ -240,9 +252,10 @@ async def test_next_backup_of_pool_reads_only_changed_files(
         mapped[:] = b"1"
         await asyncio.sleep(2.1)  # Only an older ctime is trusted.
         (folder / "recent").write_text("x")
-        await node.wait(site.start_backup(["data"]))
+        last_id = (await node.wait(site.start_backup(["data"]))).backup.id
         mapped[:] = b"2"
-        backup = (await node.wait(site.start_backup(["data"]))).backup
+        step_id = site.start_backup(["data"], last_backup_id=last_id, has_last_backup=True)
+        backup = (await node.wait(step_id)).backup
     assert summaries[1]["files_changed"] >= 1
     assert summaries[1]["files_unmodified"] >= 1
     assert await site.download(backup) == ""

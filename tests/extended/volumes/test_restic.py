@@ -22,6 +22,7 @@ from typing import Any
 import pytest
 
 from swarm import api
+from swarm.model.messages import copy_with
 from swarm.worker.drivers.process.runtime import ProcessRuntime
 from swarm.worker.volumes import stalls
 from swarm.worker.volumes.backups.restic import Restic
@@ -36,8 +37,6 @@ from tests.support.volumes.s3 import S3, SECRET_KEY, serve_s3
 from tests.support.waiting import until
 
 pytestmark = needs(*TRANSFERS)
-
-MISSING = api.StepResult(is_last_missing=True)
 
 
 @pytest.fixture
@@ -94,6 +93,69 @@ async def test_repository_is_created_once_and_needs_its_password(tmp_path: Path)
         for _ in range(2):
             await steps.prepare(use=api.REPOSITORY_USE_RESTORE)
     assert len([*(tmp_path / "repository/keys").iterdir()]) == 2
+
+
+@pytest.fixture
+def commands(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Record the command of each run of restic."""
+    run, recorded = Restic._run, list[str]()
+
+    async def record(restic: Restic, *arguments: str, **options: Any) -> Any:
+        recorded.append(arguments[0])
+        return await run(restic, *arguments, **options)
+
+    monkeypatch.setattr(Restic, "_run", record)
+    return recorded
+
+
+async def test_steps_run_restic_no_more_than_needed(
+    steps: Steps, volumes: dict[str, Path], commands: list[str]
+):
+    keep = {"daily": 1}
+    first = await steps.back_up(volumes, keep=keep, max_pause_ns=0, is_repository_new=True)
+    assert (commands, first.checked) == (["backup"], True)
+    backup = (await steps.back_up(volumes, keep=keep)).backup
+    await steps.download(backup, "data", steps.folder / "staging")
+    assert commands == ["backup", "check", "backup", "forget", "restore"]
+    assert await steps.open_restic().read_backups() == [backup]
+
+
+async def test_hints_are_kept_while_their_files_exist(steps: Steps, commands: list[str]):
+    async def prepare(hints: api.KeyIds, password: str = PASSWORD) -> api.KeyIds:
+        commands.clear()
+        return (await steps.prepare(password, hints.of_password, key_hint=hints.of_key)).key_ids
+
+    ids = await prepare(api.KeyIds())
+    assert (await prepare(ids), sorted(commands)) == (ids, ["list", "snapshots"])
+    (file := steps.folder / "password").write_text("third")
+    steps.run_plain_restic("key", "add", "--new-password-file", file)
+    assert await prepare(api.KeyIds(of_password="0" * 8, of_key=ids.of_key)) == ids
+    (of_password,) = (steps.folder / "repository/keys").glob(f"{ids.of_password}*")
+    await steps.open_restic().upload({"data": file}, {}, api.VolumeBackup(), lambda *_: None)
+    of_password.unlink()
+    with pytest.raises(StepFailed, match="password of backup target offsite doesn't open"):
+        await prepare(ids)
+
+
+async def test_download_refuses_a_missing_or_swapped_backup(steps: Steps, volumes: dict[str, Path]):
+    backup, staging = (await steps.back_up(volumes)).backup, steps.folder / "staging"
+    with pytest.raises(StepFailed, match="offsite/db has no backup aaaaaaaa"):
+        await steps.download(copy_with(backup, id="a" * 64), "data", staging)
+    of_key, _ = await steps.open_restic().identify_key()
+    steps.run_plain_restic("key", "remove", of_key)
+    with pytest.raises(StepFailed, match="may have been swapped"):
+        await steps.download(backup, "data", staging)
+
+
+async def test_no_command_runs_for_a_backup_that_cannot_be_uploaded(
+    tmp_path: Path, volumes: dict[str, Path]
+):
+    commands = [{"service_name": "db", "task_id": "t", "before": "true"}]
+    async with serve_repository(tmp_path) as steps:
+        for is_new in (False, True):
+            with pytest.raises(StepFailed, match="doesn't exist"):
+                await steps.back_up(volumes, commands=commands, is_repository_new=is_new)
+    assert set(steps.activities) == {"checking the backups"}
 
 
 async def test_only_older_backups_of_the_series_expire(steps: Steps, volumes: dict[str, Path]):
@@ -337,10 +399,17 @@ async def test_backup_needs_its_owners_repository(tmp_path: Path, volumes: dict[
     async with serve_repository(tmp_path) as steps:
         with pytest.raises(StepFailed, match="doesn't exist"):
             await steps.prepare(use=api.REPOSITORY_USE_RESTORE)
-        assert await steps.prepare(use=use, last_backup_id="0" * 64) == MISSING
+        created = await steps.prepare(use=use, last_backup_id="0" * 64)
+        assert (created.error, created.is_last_missing, created.is_repository_new) == (
+            "",
+            True,
+            True,
+        )
         last_id = (await steps.back_up(volumes)).backup.id
-        assert await steps.prepare(use=use, last_backup_id=last_id) == api.StepResult()
-        assert await steps.prepare(use=use, last_backup_id="0" * 64) == MISSING
+        found = api.StepResult(key_ids=created.key_ids)
+        assert await steps.prepare(use=use, last_backup_id=last_id) == found
+        found.is_last_missing = True
+        assert await steps.prepare(use=use, last_backup_id="0" * 64) == found
         swapped = await steps.prepare(use=use, key="key-of-another-service")
         assert ("may have been swapped" in swapped.error, swapped.is_last_missing) == (True, True)
         with pytest.raises(StepFailed, match="password of backup target offsite doesn't open"):
@@ -351,8 +420,13 @@ async def test_backup_needs_its_owners_repository(tmp_path: Path, volumes: dict[
 async def test_half_created_repository_gets_the_password(tmp_path: Path):
     async with serve_repository(tmp_path) as steps:
         await steps.open_restic().read_backups(create=True)
-        assert await steps.prepare(use=api.REPOSITORY_USE_BACKUP) == api.StepResult()
-        await steps.open_restic(PASSWORD).check_access()
+        result = await steps.prepare(use=api.REPOSITORY_USE_BACKUP)
+        assert (result.error, result.is_last_missing, result.is_repository_new) == (
+            "",
+            False,
+            False,
+        )
+        await steps.open_restic(PASSWORD).list_keys()
 
 
 async def test_a_test_restore_writes_nothing(steps: Steps, volumes: dict[str, Path]):

@@ -19,9 +19,10 @@ from swarm.worker.runtime.driver import Identity, Runtime
 from swarm.worker.runtime.volumes import Volumes
 from swarm.worker.volumes.backups.backup import Backup
 from swarm.worker.volumes.backups.download import download
+from swarm.worker.volumes.backups.keys import prepare_repository
 from swarm.worker.volumes.backups.live import LiveUploads
 from swarm.worker.volumes.backups.restic import PRUNING_PIPE, Restic
-from swarm.worker.volumes.copying.pipe import SOCKETS, Pipes
+from swarm.worker.volumes.copying.pipe import Pipes
 from swarm.worker.volumes.copying.sftp import SFTP_SERVER
 from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.sandbox import Sandbox
@@ -39,6 +40,7 @@ class Steps:
         self.repository = repository
         self.activities: list[str] = []
         self._pipes = pipes
+        self._last_id = ""
         self._uploads: LiveUploads = {}
         (folder / "work").mkdir()
 
@@ -47,9 +49,12 @@ class Steps:
         repository.MergeFrom(self.repository)
         return Restic(repository, self._pipes, node_id, self.folder / "work")
 
-    async def prepare(self, password: str = PASSWORD, **fields: Any) -> api.StepResult:
+    async def prepare(
+        self, password: str = PASSWORD, password_hint: str = "", **fields: Any
+    ) -> api.StepResult:
         step = api.PrepareRepositoryStep(**{"key": KEY, "use": api.REPOSITORY_USE_BACKUP, **fields})
-        return await self.open_restic(password).prepare_repository(step)
+        owner = self.open_restic(password).with_password(password, password_hint)
+        return await prepare_repository(owner, step)
 
     async def back_up(
         self,
@@ -59,13 +64,17 @@ class Steps:
         **fields: Any,
     ) -> api.StepResult:
         back_up = {"backup": {"series": series}, "max_pause_ns": 60 * 10**9, **fields}
+        # These are the fields that a manager sets after it has found the latest backup.
+        back_up = {"last_backup_id": self._last_id, "has_last_backup": True, **back_up}
         step = api.VolumeStep(
             generation_id="g1", volumes=[{"name": name} for name in volumes], back_up=back_up
         )
         backup = Backup(
             step, self.open_restic(), _inventory_of(volumes), runtime or FakeRuntime(), self._record
         )
-        return await backup.run(self.folder / "work", "host", self._uploads)
+        result = await backup.run(self.folder / "work", "host", self._uploads)
+        self._last_id = result.backup.id
+        return result
 
     async def download(self, stored: api.VolumeBackup, source: str, staging: Path) -> str:
         step = api.VolumeStep(download={"backup": stored, "sources": [source]})
@@ -97,14 +106,9 @@ def _inventory_of(folder_by_volume: Mapping[str, Path]) -> Inventory:
     return Inventory(Folders(nowhere, Identity("c", "n"), Volumes()), Volumes(), agent, nowhere)
 
 
-class _LocalPipes(Pipes):
-    """Leads to an sftp-server on this machine, without gRPC in between."""
-
-    def __init__(self, sockets: Path) -> None:
-        self.read_only = {SOCKETS: sockets}
-
-    async def wait(self) -> bool:
-        return True
+async def _collect_no_ends() -> api.PipeEnd:
+    """Report no failure, because the pipes lead to this machine without gRPC in between."""
+    return api.PipeEnd()
 
 
 @asynccontextmanager
@@ -135,6 +139,6 @@ async def serve_repository(folder: Path) -> AsyncGenerator[Steps]:
         servers.spawn(accept())
         repository = api.Repository(target_name="offsite", name="db", node={"node_id": "n2"})
         try:
-            yield Steps(folder, repository, _LocalPipes(folder / "sockets"))
+            yield Steps(folder, repository, Pipes(_collect_no_ends, folder / "sockets"))
         finally:
             await servers.cancel()

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import AsyncIterator, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.api.calls.callers import CallContext
@@ -26,6 +26,13 @@ _IDS_PER_ROW = 3
 
 @dataclass
 class TransferMethods(BackupTargetMethods):
+    # The backups that the latest dry run of a restore has chosen, by its name, its target and their
+    # ids. A backup never changes, so the restore itself needn't read the repository again. If one
+    # is gone by then, its download fails before any task stops.
+    _previewed: dict[tuple[str, str, str], api.VolumeBackup] = field(
+        init=False, default_factory=dict[tuple[str, str, str], api.VolumeBackup]
+    )
+
     @slow_on_leader
     async def CreateTransfer(
         self, request: api.CreateTransferRequest, caller: api.Caller
@@ -35,7 +42,7 @@ class TransferMethods(BackupTargetMethods):
             await self.manager.read(READ_TIMEOUT_S)
             found: Sequence[api.VolumeBackup] = ()
             if request.kind == api.TRANSFER_KIND_RESTORE and not request.for_preview:
-                found = await self.find_saved(request)
+                found = await self._find_sources(request)
 
             def build() -> api.Transaction:
                 ids = RequestIds(request.request_id)
@@ -50,12 +57,26 @@ class TransferMethods(BackupTargetMethods):
                     one.create.transfer for one in transaction.changes if one.HasField("create")
                 )
                 answer.transfers.extend(to_transfer_view(self.store, row) for row in planned)
+                if found:
+                    self._note_preview(request, answer.transfers)
                 await self._add_copy_ages(answer.transfers)
                 return answer
             await self.commit(caller, request.request_id, build)
         created = find_created(self.store, request.request_id)
         answer.transfers.extend(to_transfer_view(self.store, row) for row in created)
         return answer
+
+    async def _find_sources(self, request: api.CreateTransferRequest) -> list[api.VolumeBackup]:
+        key = (request.name, request.target, request.backup_id)
+        if not request.dry_run and key in self._previewed:
+            return [self._previewed.pop(key)]
+        return await self.find_saved(request)
+
+    def _note_preview(
+        self, request: api.CreateTransferRequest, views: Sequence[api.TransferView]
+    ) -> None:
+        chosen = (view.transfer.backup for view in views if not view.transfer.backup.is_snapshot)
+        self._previewed = {(request.name, request.target, one.id): one for one in chosen}
 
     async def SendArchive(
         self, request_iterator: AsyncIterator[api.SendArchiveRequest], context: CallContext

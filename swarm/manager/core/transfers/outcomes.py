@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 from swarm import api
@@ -20,11 +21,20 @@ from swarm.model.text import blank_unprintable, ellipsis, truncate_id
 from swarm.model.transfers import is_backup, is_in_place, is_move, name_volumes
 
 _BACKUP_ID_LENGTH = 64
+_KEY_ID = re.compile("[0-9a-f]{8,64}")
 
 
 def as_text(text: str) -> str:
     """Shorten a text that a node has written, so that it can't control a user's terminal."""
     return ellipsis(blank_unprintable(text), TRANSFER_ERROR_MAX)
+
+
+def note_repository(backup: api.Transfer, result: api.StepResult) -> None:
+    """Copy into a backup's row what a node has found out when it opened the repository."""
+    ids = result.key_ids
+    if _KEY_ID.fullmatch(ids.of_password) and _KEY_ID.fullmatch(ids.of_key):
+        backup.key_ids.of_password, backup.key_ids.of_key = ids.of_password, ids.of_key
+    backup.is_repository_new = result.is_repository_new
 
 
 def record_failure(draft: Draft, transfer: api.Transfer, error: str, now_ns: int) -> None:
@@ -47,6 +57,8 @@ def record_backup(
     warning, damage = as_text(result.warning), as_text(result.damage or transfer.damage)
     ended = _ended(transfer, now_ns, paused_ns=result.paused_ns)
     ended.warning = " ".join(filter(None, (damage, warning)))
+    if transfer.kind == api.TRANSFER_KIND_STATE_BACKUP:
+        note_repository(ended, result)
     backup = ended.backup
     backup.id = as_text(result.backup.id[:_BACKUP_ID_LENGTH])
     backup.size_bytes = result.backup.size_bytes
@@ -68,6 +80,7 @@ def record_backup(
         status.series, status.incarnation = backup.series, draft.incarnation
         status.attempted_at_ns, status.error, status.warning = now_ns, "", warning
         status.shortfall = shortfall
+        status.key_ids.CopyFrom(ended.key_ids)
         # While there is damage, each check reads all data.
         status.damage = damage or ("" if result.checked else status.damage)
         if result.checked:

@@ -110,10 +110,17 @@ def _may_leave_phase(draft: Draft, transfer: api.Transfer) -> bool:
     )
 
 
+def _is_source_ready(view: View, restore: api.Transfer) -> bool:
+    """Return True if the restore's node can read its snapshot or backup without preparation."""
+    if restore.backup.is_snapshot:
+        return not restore.target_node_id
+    return steps.must_have_key(view, restore)
+
+
 def _finish_phase(ctx: PassContext, transfer: api.Transfer) -> None:
     draft = ctx.draft
     dataset, phases = dataset_of(draft, transfer), _PHASES_BY_KIND[transfer.kind]
-    if transfer.backup.is_snapshot and not transfer.target_node_id:
+    if transfer.kind == api.TRANSFER_KIND_RESTORE and _is_source_ready(draft, transfer):
         phases = (_COPYING, _STOPPING)
     is_by_copy = moves_by_copy(transfer, dataset)
     later = [one for one in (*phases, *[_TAKEOVER] * is_by_copy) if one > transfer.phase]
@@ -121,6 +128,8 @@ def _finish_phase(ctx: PassContext, transfer: api.Transfer) -> None:
         changed = copy_with(transfer, phase=later[0], stops_tasks=later[0] >= _STOPPING)
         if transfer.phase == api.TRANSFER_PHASE_WAITING and is_backup(transfer):
             backups.fill_in_backup(draft, changed)
+        if transfer.phase == _PREPARING and is_backup(transfer):
+            outcomes.note_repository(changed, next(_results(draft, transfer))[1])
         if changed.phase == _PREPARING and needs_preparing(transfer):
             changed.manager_node_id = choose_manager(draft, transfer)
         if is_by_copy and later[0] == _COPYING and dataset.standby_node_id != transfer.to_node_id:

@@ -25,7 +25,13 @@ from swarm.model.services.settings import SNAPSHOT_AFTER, SNAPSHOT_BEFORE, SNAPS
 from swarm.model.services.tasks import runs_as_desired
 from swarm.model.stacks.project_files import list_files_images
 from swarm.model.time.durations import NS_PER_HOUR
-from swarm.model.transfers import ARCHIVE_SOURCE, find_result, is_move, moves_by_copy
+from swarm.model.transfers import (
+    ARCHIVE_SOURCE,
+    STATE_REPOSITORY,
+    find_result,
+    is_move,
+    moves_by_copy,
+)
 from swarm.model.volumes import is_folder, list_created
 
 _CHECK_PERIOD_NS = 7 * 24 * NS_PER_HOUR
@@ -110,6 +116,18 @@ def has_results(view: View, transfer: api.Transfer) -> bool:
     return all(find_result(view.node(node_id), step.id) for node_id, step in awaited)
 
 
+def must_have_key(view: View, restore: api.Transfer) -> bool:
+    """Return True if no manager may add the derived key to a restore's repository.
+
+    A test restore writes nothing. A repository that this cluster has used lacks the key only if a
+    worker has swapped it.
+    """
+    datasets = rows.of_owner(view, restore.repository)
+    return view.is_test_restore or any(
+        row.backup.target_id == restore.target_id for row in datasets
+    )
+
+
 def open_as_owner(view: View, target: api.BackupTarget, name: str) -> api.Repository:
     """Return how a manager opens one of the target's repositories, with the user's password."""
     repository = api.Repository(
@@ -117,12 +135,22 @@ def open_as_owner(view: View, target: api.BackupTarget, name: str) -> api.Reposi
         name=name,
         password=target.secrets.password,
         environment=target.secrets.environment,
+        key_hint=_find_key_ids(view, target, name).of_password,
     )
     if target.node_id:
         repository.node.CopyFrom(_address_of(view, target.node_id))
     else:
         repository.s3_location = target.location
     return repository
+
+
+def _find_key_ids(view: View, target: api.BackupTarget, repository: str) -> api.KeyIds:
+    """Return the key files that the latest backup into a repository has found there."""
+    if repository == STATE_REPOSITORY:
+        return target.state_backup.key_ids
+    statuses = (row.backup for row in rows.of_owner(view, repository))
+    here = (one for one in statuses if one.target_id == target.id)
+    return max(here, key=lambda one: one.last.taken_at_ns, default=api.BackupStatus()).key_ids
 
 
 def _address_of(view: View, node_id: str) -> api.VolumePeerAddress:
@@ -241,23 +269,27 @@ class _Steps:
     def _use_repository(self, target: api.BackupTarget) -> Iterator[NodeStep]:
         transfer = self.transfer
         repository = open_as_owner(self.view, target, transfer.repository)
+        key_hint = (
+            transfer.key_ids.of_key or _find_key_ids(self.view, target, transfer.repository).of_key
+        )
         if transfer.kind == api.TRANSFER_KIND_STATE_BACKUP:
             back_up = api.BackUpStateStep(repository=repository, series=transfer.backup.series)
+            back_up.key_hint = key_hint
             self._add_upkeep(back_up, target, [])
             yield self._step(transfer.node_id, back_up_state=back_up)
             return
         # Every cluster derives the same key from the same password, so keys don't pile up.
         key = hmac.digest(target.secrets.key_seed, transfer.repository.encode(), "sha256").hex()
         if transfer.phase == api.TRANSFER_PHASE_PREPARING:
-            prepare = api.PrepareRepositoryStep(repository=repository, key=key)
+            prepare = api.PrepareRepositoryStep(repository=repository, key=key, key_hint=key_hint)
             prepare.use = api.REPOSITORY_USE_RESTORE
             if transfer.kind == api.TRANSFER_KIND_BACKUP:
                 prepare.use, prepare.last_backup_id = api.REPOSITORY_USE_BACKUP, self._last_id
-            elif self.view.is_test_restore or self._has_made_repository:
+            elif must_have_key(self.view, transfer):
                 prepare.use = api.REPOSITORY_USE_READ
             yield self._step(transfer.manager_node_id, prepare_repository=prepare)
             return
-        repository.password = key
+        repository.password, repository.key_hint = key, key_hint
         user_id = transfer.to_node_id or transfer.node_id
         if transfer.kind == api.TRANSFER_KIND_BACKUP:
             yield self._step(user_id, back_up=self._back_up(target, repository))
@@ -275,6 +307,8 @@ class _Steps:
     def _back_up(self, target: api.BackupTarget, repository: api.Repository) -> api.BackUpStep:
         step = api.BackUpStep(repository=repository, backup=self.transfer.backup)
         self._add_upkeep(step, target, specs_of_owner(self.view, self._dataset))
+        step.has_last_backup = bool(step.last_backup_id) and not self.transfer.damage
+        step.is_repository_new = self.transfer.is_repository_new
         step.commands.extend(self._list_commands())
         # Photos need no pause, even if the stack's database does.
         for saved in self.transfer.volumes:
@@ -313,12 +347,6 @@ class _Steps:
         age_ns = self.transfer.meta.created_at_ns - self._status.checked_at_ns
         step.check_all = bool(self._status.damage)
         step.check = step.check_all or age_ns > _CHECK_PERIOD_NS
-
-    @property
-    def _has_made_repository(self) -> bool:
-        """True if the key must open a restore's repository, unless a worker has swapped that."""
-        datasets = rows.of_owner(self.view, self.transfer.repository)
-        return any(row.backup.target_id == self.transfer.target_id for row in datasets)
 
     @property
     def _last_id(self) -> str:

@@ -47,10 +47,11 @@ class Backup:
         unpaused = step.live_volumes if step.max_pause_ns else folders
         live = {n: f for n, f in folders.items() if n in unpaused and n not in pooled}
         copied = {name: folder for name, folder in folders.items() if name not in live}
+        upkeep = Upkeep(step, restic, progress, step.is_repository_new)
         # No task is paused for a backup that can't be uploaded.
-        stored_ids = {stored.backup.id for stored in await restic.list_stored()}
-        upkeep = Upkeep(step, restic, progress)
         await upkeep.check()
+        if upkeep.is_new and (step.commands or copied.keys() - pooled):
+            await restic.list_keys()
         async with AsyncExitStack() as until_upload, AsyncExitStack() as until_snapshot:
             for commands in step.commands:
                 # A command may write a dump into a live volume, and delete it afterwards.
@@ -69,9 +70,9 @@ class Backup:
             backup.lacks.extend(reason_by_lacking)
             # With each check of the data, all files are read again.
             reads_all = step.check or step.check_all or upkeep.has_found_damage
-            parent_ids = () if reads_all else stored_ids
+            parent_id = step.last_backup_id if step.has_last_backup and not reads_all else ""
             upload = partial(
-                upload_snapshot, restic, snapshot, live, folders, backup, uploads, parent_ids,
+                upload_snapshot, restic, snapshot, live, folders, backup, uploads, parent_id,
                 progress,
             )  # fmt: skip
             backup = await snapshot.guard(upkeep.upload(upload))

@@ -15,7 +15,8 @@ from swarm.model.quantities import human_size
 from swarm.model.transfers import name_volumes
 from swarm.model.volumes import FILE_IN_VOLUME, describe_volume, is_folder
 from swarm.worker.runtime.rootfs import sync_file_system
-from swarm.worker.volumes.backups.restic import Restic
+from swarm.worker.volumes.backups.keys import describe_swap
+from swarm.worker.volumes.backups.restic import Restic, WrongPassword
 from swarm.worker.volumes.backups.tags import stored_path
 from swarm.worker.volumes.copying.passes import VolumeSize
 from swarm.worker.volumes.copying.scratch import report_growth, temporary_path
@@ -32,10 +33,9 @@ async def download(
     step: api.VolumeStep, restic: Restic, inventory: Inventory, progress: ReportProgress
 ) -> str:
     """Fill the step's volumes from their sources in the backup. Return a warning, or ""."""
-    backup_id = step.download.backup.id
-    size_by_volume = (await restic.find_backup(backup_id)).size_by_volume
-    for source in set(step.download.sources) - size_by_volume.keys():
-        raise StepFailed(f"Backup {backup_id[:8]} doesn't have {describe_volume(source)}.")
+    backup = step.download.backup
+    for source in set(step.download.sources) - set(backup.volumes):
+        raise StepFailed(f"Backup {backup.id[:8]} doesn't have {describe_volume(source)}.")
     # A folder that lies in another one comes back with it.
     folder_by_name = await inventory.find_replaceable(step.volumes)
     inner = _list_inner(folder_by_name)
@@ -50,8 +50,11 @@ async def download(
             data_by_disk[await asyncio.to_thread(find_top, data)][source] = data
     pairs = zip(step.download.sources, step.volumes, strict=True)
     in_volumes = {source for source, volume in pairs if not is_folder(volume.name)}
-    downloader = _Downloader(restic, backup_id, size_by_volume, in_volumes, progress)
-    dumped = [name for part in data_by_disk.values() for name in await downloader.fill_disk(part)]
+    downloader = _Downloader(restic, backup, in_volumes, progress)
+    try:
+        dumped = [name for one in data_by_disk.values() for name in await downloader.fill_disk(one)]
+    except WrongPassword:
+        raise describe_swap(restic) from None
     return (
         f"restic before 0.15 can't restore sparse files, so {name_volumes(dumped)} came back "
         "through tar. Hard links became copies, and pipes and devices were left out."
@@ -74,8 +77,7 @@ def _list_inner(folder_by_name: Mapping[str, Path]) -> set[str]:
 @dataclass(frozen=True, slots=True)
 class _Downloader:
     restic: Restic
-    backup_id: str
-    size_by_volume: Mapping[str, VolumeSize]
+    backup: api.VolumeBackup
     # The sources that become volumes. A copy of a stack gets one for each path of the node.
     in_volumes: Collection[str]
     progress: ReportProgress
@@ -83,18 +85,13 @@ class _Downloader:
     async def fill_disk(self, data_by_source: Mapping[str, Path]) -> list[str]:
         """Create these folders of one disk. Return the sources that needed a detour for holes."""
         entry = next(iter(data_by_source.values())).parent
-        sizes = {source: self.size_by_volume[source] for source in data_by_source}
         has_holes = await self.restic.restores_holes()
         async with temporary_path(entry / "download") as private:
             room = room_bytes(entry)
-            sparse = [] if has_holes else _choose_sparse(sizes, room)
-            needed_bytes = sum(
-                size.used_bytes if has_holes or source in sparse else size.size_bytes
-                for source, size in sizes.items()
-            )
+            sparse, needed_bytes = await self._plan(data_by_source, room, has_holes=has_holes)
             if needed_bytes > room:
                 raise StepFailed(
-                    f"Backup {self.backup_id[:8]} needs {human_size(needed_bytes)}, but the node's "
+                    f"Backup {self.backup.id[:8]} needs {human_size(needed_bytes)}, but the node's "
                     f"disk has room for only {human_size(room)} in {find_top(entry)}. Free some "
                     "space there, or restore to another node."
                 )
@@ -104,19 +101,34 @@ class _Downloader:
             plain = [source for source in data_by_source if source not in sparse]
             async with report_growth(entry, "downloading", needed_bytes, self.progress):
                 if plain:
-                    await self.restic.restore(self.backup_id, plain, target, with_holes=has_holes)
+                    await self.restic.restore(self.backup.id, plain, target, with_holes=has_holes)
                 for source in sparse:
-                    await self.restic.unpack(self.backup_id, source, target)
+                    await self.restic.unpack(self.backup.id, source, target)
             for source, data in data_by_source.items():
                 self._move_into_place(source, target / stored_path(source).lstrip("/"), data)
         await asyncio.to_thread(sync_file_system, entry)
         return sparse
 
+    async def _plan(
+        self, sources: Collection[str], room: int, *, has_holes: bool
+    ) -> tuple[list[str], int]:
+        """Return the sources that need a detour for holes, and the bytes that all need at most."""
+        # A small backup fits whatever its holes are, which saves a run of restic.
+        if 0 < self.backup.size_bytes <= min(room, _HOLE_BYTES_MIN):
+            return [], self.backup.size_bytes
+        stored = (await self.restic.find_backup(self.backup.id)).size_by_volume
+        sizes = {source: stored.get(source, VolumeSize()) for source in sources}
+        sparse = [] if has_holes else _choose_sparse(sizes, room)
+        return sparse, sum(
+            size.used_bytes if has_holes or source in sparse else size.size_bytes
+            for source, size in sizes.items()
+        )
+
     def _move_into_place(self, source: str, path: Path, data: Path) -> None:
         is_file = is_folder(source) and path.is_file()
         if not (is_file or path.is_dir()) or path.resolve() != path:
             what = describe_volume(source)
-            raise StepFailed(f"Backup {self.backup_id[:8]} has no folder for {what}.")
+            raise StepFailed(f"Backup {self.backup.id[:8]} has no folder for {what}.")
         if is_file and source in self.in_volumes:
             data.mkdir(mode=0o755)
             data /= FILE_IN_VOLUME

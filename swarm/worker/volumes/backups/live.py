@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -39,12 +39,12 @@ async def upload_snapshot(
     originals: Mapping[str, Path],
     backup: api.VolumeBackup,
     uploads: LiveUploads,
-    parent_ids: Collection[str],
+    parent_id: str,
     progress: ReportProgress,
 ) -> api.VolumeBackup:
     """Upload a snapshot and live folders, and record that in `uploads`.
 
-    Only one of `parent_ids` can be trusted. All files of a copy are new, so they are always read.
+    Only the backup `parent_id` can be trusted. All files of a copy are new, so they are read.
     `originals` maps each volume to the folder that its tasks use.
     """
     copies, stable = snapshot.folder_by_volume, snapshot.size_by_stable_volume
@@ -55,11 +55,11 @@ async def upload_snapshot(
     for name, folder in live.items():
         await asyncio.to_thread(sync_file_system, folder if folder.is_dir() else folder.parent)
         surveys[name] = await survey_volume(folder, previous.began_ns, previous.ended_ns)
-    is_safe = previous.backup_id in parent_ids and all(one.is_settled for one in surveys.values())
+    is_safe = previous.backup_id == parent_id and all(one.is_settled for one in surveys.values())
     size_by_volume = {name: survey.size for name, survey in surveys.items()}
     for name, folder in copies.items():
         size_by_volume[name] = stable.get(name) or await measure_volume(folder)
-    reading = f"--parent={previous.backup_id}" if is_safe and key else "--force"
+    reading = f"--parent={parent_id}" if parent_id and is_safe and key else "--force"
     backup = await restic.upload(
         {**copies, **live}, size_by_volume, backup, progress, reading=reading
     )

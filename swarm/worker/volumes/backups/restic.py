@@ -10,18 +10,19 @@ import errno
 import json
 import re
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from swarm import api
 from swarm.model.calls.rejections import ErrorKind
 from swarm.model.limits import LISTED_BACKUPS_MAX
+from swarm.model.messages import copy_with
 from swarm.model.volumes import clean_path, is_inside
 from swarm.worker.volumes.backups import s3
 from swarm.worker.volumes.backups.tags import (
@@ -33,6 +34,7 @@ from swarm.worker.volumes.backups.tags import (
     add_sizes,
     is_nested,
     list_tags,
+    parse_backup,
     parse_backups,
     series_tag,
     stored_path,
@@ -67,6 +69,10 @@ _MISSING = re.compile(
     "config file.*((specified key|specified bucket|file) does not exist|no such file)"
     "|repository does not exist"
 )
+_NO_BACKUP = re.compile(
+    'no matching ID found for prefix "([0-9a-f]{8})'
+    "|failed to load snapshot ([0-9a-f]{8}).*(?:does not exist|no such file)"
+)
 _WRONG_PASSWORD = re.compile("wrong password or no key found")
 _LOCKED = re.compile("repository is already locked.*")
 _FULL = re.compile(
@@ -83,8 +89,10 @@ _DAMAGED_PACKS = re.compile(
 )
 _VERSION = re.compile(rb"restic (\d+)\.(\d+)")
 
+_T = TypeVar("_T")
 
-class _MissingRepository(StepFailed):
+
+class MissingRepository(StepFailed):
     pass
 
 
@@ -128,62 +136,51 @@ class Restic:
         self._pipes = pipes
         self._node_id = node_id
         self._cache = cache / "restic" if cache else None
-        self._name = f"{repository.target_name}/{repository.name}"
+        self.name = f"{repository.target_name}/{repository.name}"
         self._turn = _turn_by_repository.setdefault(repository.name, asyncio.Lock())
 
-    async def prepare_repository(self, step: api.PrepareRepositoryStep) -> api.StepResult:
-        """Make sure that the step's key opens the repository, as far as its use allows."""
-        try:
-            listed = await self._list_snapshots(password=step.key)
-        except _MissingRepository:
-            if step.use != api.REPOSITORY_USE_BACKUP:
-                raise
-            # The key comes first, because it proves that this repository is the owner's.
-            await self._run("init", password=step.key)
-            await self._add_password(self._repository.password, known=step.key)
-            return api.StepResult(is_last_missing=bool(step.last_backup_id))
-        except WrongPassword:
-            return await self._admit_key(step)
-        if step.use == api.REPOSITORY_USE_BACKUP:
-            try:
-                await self.check_access()
-            except WrongPassword:
-                if listed:
-                    raise
-                # The attempt that created the repository was interrupted.
-                await self._add_password(self._repository.password, known=step.key)
-        ids = {"", *(stored.backup.id for stored in listed if stored)}
-        return api.StepResult(is_last_missing=step.last_backup_id not in ids)
+    @property
+    def password(self) -> str:
+        return self._repository.password
 
-    async def _admit_key(self, step: api.PrepareRepositoryStep) -> api.StepResult:
-        """Add the step's key to a repository that it doesn't open, or refuse to."""
-        if step.use == api.REPOSITORY_USE_RESTORE:
-            await self._add_password(step.key, known=self._repository.password)
-            return api.StepResult()
-        if step.use == api.REPOSITORY_USE_BACKUP:
-            error = (
-                f"Repository {self._name} has another key than its owner. It may have "
-                "been swapped, or was made with another target name or password. Put the right one "
-                "back, or move this one away so that the next backup creates a new one."
-            )
-            return api.StepResult(error=error, is_last_missing=True)
-        await self.check_access()
-        raise StepFailed(
-            f"Repository {self._name} has another key than its owner, so it may have been swapped. "
-            "Put the right one back. If you have replaced it yourself, remove the target and add "
-            "it again."
-        )
+    @property
+    def key_hint(self) -> str:
+        return self._repository.key_hint
 
-    async def _add_password(self, new: str, *, known: str) -> None:
-        await self._run("key", "add", password=known, stdin=f"{new}\n".encode())
+    def with_password(self, password: str, key_hint: str = "") -> Restic:
+        """Return the same repository, opened with another password."""
+        repository = copy_with(self._repository, password=password, key_hint=key_hint)
+        cache = self._cache and self._cache.parent
+        return Restic(repository, self._pipes, self._node_id, cache, self._folder)
+
+    async def create(self) -> None:
+        await self._run("init")
+
+    async def add_password(self, new: str) -> None:
+        await self._run("key", "add", stdin=f"{new}\n".encode())
+
+    async def list_keys(self) -> list[str]:
+        """Return the ids of the key files. Fail if the target or the password doesn't work."""
+        lines: list[bytes] = []
+        await self._run("list", "keys", "--no-lock", on_output=lines.append)
+        return BACKUP_ID.findall(b"".join(lines).decode(errors="replace"))
+
+    async def identify_key(self) -> tuple[str, list[str]]:
+        """Return the id of the password's key file, and those of the others. They may be short.
+
+        restic 0.14 writes a lock for this, even with --no-lock.
+        """
+        keys = await self._read_json(json.loads, "key", "list", "--json")
+        own = next((key["id"] for key in keys if key["current"]), "")
+        return own, [key["id"] for key in keys if not key["current"]]
 
     async def read_backups(self, *, create: bool = False) -> list[api.VolumeBackup]:
         """Return the backups, oldest first. A missing repository has none."""
         try:
             found = await self.list_stored()
-        except _MissingRepository:
+        except MissingRepository:
             if create:
-                await self._run("init")
+                await self.create()
             return []
         return [stored.backup for stored in found[-LISTED_BACKUPS_MAX:]]
 
@@ -195,11 +192,10 @@ class Restic:
         for stored in await self.list_stored(backup_id):
             if stored.backup.id.startswith(backup_id):
                 return stored
-        raise StepFailed(f"Repository {self._name} has no backup {backup_id[:8]}.")
+        raise self._describe_missing(backup_id)
 
-    async def check_access(self) -> None:
-        """Fail now if the target is unreachable or the password is wrong."""
-        await self._run("cat", "config", "--no-lock")
+    def _describe_missing(self, backup_id: str) -> StepFailed:
+        return StepFailed(f"Repository {self.name} has no backup {backup_id[:8]}.")
 
     async def upload(
         self,
@@ -247,7 +243,19 @@ class Restic:
         unread = await asyncio.to_thread(next, lacking, "")
         if not ids or (ended.exit_code and (unread or not failures)):
             raise await self._discard_incomplete(ids, unread or "some files")
-        return (await self.find_backup(ids[0])).backup
+        written = {
+            "id": await asyncio.to_thread(self._complete_id, ids[0]),
+            "time": taken_at.isoformat(),
+            "hostname": backup.hostname,
+            "paths": [*folders],
+            "tags": tags,
+        }
+        return (parse_backup(written) or await self.find_backup(ids[0])).backup
+
+    def _complete_id(self, printed: str) -> str:
+        """Return a new snapshot's id from the cache, because restic 0.14 prints only 8 digits."""
+        cached = self._cache.glob("*/snapshots/*/*") if self._cache else ()
+        return next((path.name for path in cached if path.name.startswith(printed)), printed)
 
     async def _discard_incomplete(self, ids: Sequence[str], unread: str) -> StepFailed:
         text = (
@@ -326,12 +334,10 @@ class Restic:
         """Replace each damaged backup with one that has its readable files, and says so."""
         # With --forget, restic wouldn't tag the new snapshots, and they would look complete.
         await self._run("repair", "snapshots")
-        lines: list[bytes] = []
-        await self._run(
-            "snapshots", "--json", "--no-lock", f"--tag={REPAIRED_TAG}", on_output=lines.append
+        repaired = await self._read_json(
+            json.loads, "snapshots", "--json", "--no-lock", f"--tag={REPAIRED_TAG}"
         )
-        repaired = json.loads(next((one for one in lines if one.startswith(b"[")), b"[]"))
-        originals = {one.get("original", "") for one in repaired}
+        originals = {one.get("original", "") for one in repaired or ()}
         if ids := [one.backup.id for one in await self.list_stored() if one.backup.id in originals]:
             await self._run("forget", *ids)
 
@@ -342,7 +348,7 @@ class Restic:
             pass
 
         argv = [*_AS_PID_3, "dump", "--no-lock", backup_id, "/"]
-        ended = await self._run_once(self._complete_sandbox(Sandbox(), ""), argv, write=discard)
+        ended = await self._run_once(self._complete_sandbox(Sandbox()), argv, write=discard)
         if ended.exit_code:
             raise self._explain(ended.errors)
 
@@ -356,6 +362,8 @@ class Restic:
     ) -> None:
         """Write volumes of a backup to their stored paths below `target`. They can't be trusted."""
         patterns = (_GLOB_CHARACTER.sub(r"\\\g<0>", stored_path(name)) for name in volumes)
+        if not BACKUP_ID.fullmatch(backup_id):
+            raise self._describe_missing(backup_id)
         # Without a lock, neither a dead node's lock nor read-only keys can prevent a restore.
         await self._run(
             "restore", "--no-lock", f"--target={_TARGET}", *(["--sparse"] if with_holes else []),
@@ -371,7 +379,7 @@ class Restic:
     async def dump(self, backup_id: str, volume: str, path: str, write: Write) -> None:
         """Write a path in a volume of a backup as a tar archive, with its last name at the top."""
         if not BACKUP_ID.fullmatch(backup_id):
-            raise StepFailed(f"Repository {self._name} has no backup {backup_id[:8]}.")
+            raise self._describe_missing(backup_id)
         inside = clean_path(stored_path(volume) + clean_path(path))
         await self._run_archives("dump", backup_id, inside, Sandbox(), write)
 
@@ -379,7 +387,7 @@ class Restic:
         self, command: str, backup_id: str, path: str, sandbox: Sandbox, write: Write | None = None
     ) -> None:
         argv = python_command(archives.__name__, command, backup_id, path, _RESTIC, "--no-lock")
-        ended = await self._run_once(self._complete_sandbox(sandbox, ""), argv, write=write)
+        ended = await self._run_once(self._complete_sandbox(sandbox), argv, write=write)
         if archives.NO_SUCH_PATH in ended.errors:
             shown = path.removeprefix(f"{VOLUMES}/").removeprefix(FOLDERS)
             hint = " To list a folder, copy it to `-` and pipe that into `tar t`." if write else ""
@@ -389,30 +397,31 @@ class Restic:
 
     async def list_stored(self, *ids: str) -> list[StoredBackup]:
         """Return these backups or all, oldest first. A missing repository is an error."""
-        found = filter(None, await self._list_snapshots(*ids))
+        found = filter(None, await self.list_snapshots(*ids))
         return sorted(found, key=lambda stored: stored.backup.taken_at_ns)
 
-    async def _list_snapshots(self, *ids: str, password: str = "") -> list[StoredBackup | None]:
+    async def list_snapshots(self, *ids: str) -> list[StoredBackup | None]:
         """Return restic's snapshots, with None for each one that isn't a valid backup."""
+        return await self._read_json(parse_backups, "snapshots", "--json", "--no-lock", *ids)
+
+    async def _read_json(self, parse: Callable[[bytes], _T], *arguments: str) -> _T:
+        """Run a command that prints a list, and parse that."""
         lines: list[bytes] = []
 
         def keep_list(line: bytes) -> None:
             if line.startswith((b"[", b"null")):
                 lines[:] = [line]
 
-        ended = await self._run(
-            "snapshots", "--json", "--no-lock", *ids, password=password, on_output=keep_list
-        )
+        ended = await self._run(*arguments, on_output=keep_list)
         try:
-            return await asyncio.to_thread(parse_backups, lines[0])
+            return await asyncio.to_thread(parse, lines[0])
         except (LookupError, ValueError, TypeError):
-            raise self._explain(ended.errors or ["its list of backups is invalid"]) from None
+            raise self._explain(ended.errors or ["its list is invalid"]) from None
 
     async def _run(
         self,
         *arguments: str,
         sandbox: Sandbox | None = None,
-        password: str = "",
         stdin: bytes = b"",
         on_output: OnLine = lambda _: None,
         on_error: OnLine = lambda _: None,
@@ -420,7 +429,7 @@ class Restic:
         pipe: str = PIPE,
     ) -> Ended:
         """Run a command. Raise StepFailed unless its exit code is 0 or `allowed`."""
-        sandbox = self._complete_sandbox(sandbox or Sandbox(), password)
+        sandbox = self._complete_sandbox(sandbox or Sandbox())
         run = partial(
             self._run_once, sandbox, stdin=stdin, on_output=on_output, on_error=on_error, pipe=pipe
         )
@@ -438,7 +447,7 @@ class Restic:
             raise self._explain(ended.errors)
         return ended
 
-    def _complete_sandbox(self, sandbox: Sandbox, password: str) -> Sandbox:
+    def _complete_sandbox(self, sandbox: Sandbox) -> Sandbox:
         repository, cache = self._repository, self._cache
         location = repository.s3_location.rstrip("/")
         certificates = s3.find_certificates() if location else {}
@@ -462,7 +471,8 @@ class Restic:
                 "RESTIC_REPOSITORY": f"{location}/{repository.name}"
                 if location
                 else (_LOCAL_REPOSITORY if self._folder else _SFTP_REPOSITORY),
-                "RESTIC_PASSWORD": password or repository.password,
+                "RESTIC_PASSWORD": repository.password,
+                "RESTIC_KEY_HINT": repository.key_hint,
                 "RESTIC_CACHE_DIR": _CACHE,
                 "RESTIC_PROGRESS_FPS": "1",
                 "TMPDIR": _CACHE,
@@ -497,26 +507,27 @@ class Restic:
         argv = argv if self._cache else [*argv, "--no-cache"]
         run = partial(
             sandbox.run, stdin=stdin, on_output=on_output, on_error=limit_retries, write=write,
-            what=f"restic's work on repository {self._name}",
+            what=f"restic's work on repository {self.name}",
         )  # fmt: skip
         if (pipes := self._pipes) is None:
             return await (
                 run(argv) if self._folder else s3.while_reachable(self._repository, run(argv))
             )
+        known_failures = pipes.failure_count
         try:
             ended = await run([*argv, f"--option={_quote_command(pipes.command(pipe))}"])
         except Stalled:
             raise
         except StepFailed:
-            await self._wait_for_target(pipes)  # Its error says why restic has failed.
+            await self._wait_for_target(pipes, known_failures)  # It says why restic has failed.
             raise
         # Nothing may depend on this command before the other node has synced its disk.
-        await self._wait_for_target(pipes)
+        await self._wait_for_target(pipes, known_failures)
         return ended
 
-    async def _wait_for_target(self, pipes: Pipes) -> None:
+    async def _wait_for_target(self, pipes: Pipes, known_failures: int) -> None:
         try:
-            await pipes.wait()
+            await pipes.wait(known_failures)
         except StepFailed as error:
             if error.kind == ErrorKind.DISK_FULL:
                 raise self._describe_full(str(error).rstrip(".")) from None
@@ -545,12 +556,12 @@ class Restic:
 
         if quote(_WRONG_PASSWORD):
             return WrongPassword(
-                f"The password of backup target {target} doesn't open repository {self._name}. "
+                f"The password of backup target {target} doesn't open repository {self.name}. "
                 "Add the target again, with the password that the backups were made with."
             )
         if reason := quote(_LOCKED):
             return StepFailed(
-                f"Another restic uses repository {self._name} ({reason}). Try again later. The "
+                f"Another restic uses repository {self.name} ({reason}). Try again later. The "
                 "lock of a restic that was killed ends after 30 minutes."
             )
         # Other lines name the files of a volume, and these names can have any words.
@@ -568,13 +579,15 @@ class Restic:
                 f"--env-file FILE {target}`.",
             )
         if quote(_MISSING):
-            return _MissingRepository(f"Repository {self._name} doesn't exist.")
+            return MissingRepository(f"Repository {self.name} doesn't exist.")
         if reason := quote(_FULL):
             return self._describe_full(reason)
         if quote(_DAMAGED):
-            return RepositoryDamaged(f"Repository {self._name} is damaged.")
+            return RepositoryDamaged(f"Repository {self.name} is damaged.")
+        if unknown := next(filter(None, map(_NO_BACKUP.search, lines)), None):
+            return self._describe_missing(unknown[1] or unknown[2])
         reason = quote(_FATAL) or quote(re.compile(re.escape(lines[-1])))
-        return StepFailed(f"restic has failed on repository {self._name}: {reason}.")
+        return StepFailed(f"restic has failed on repository {self.name}: {reason}.")
 
 
 def _select_expired(newest: api.VolumeBackup, keep: Mapping[str, int]) -> list[str]:

@@ -9,8 +9,7 @@ import asyncio
 import hmac
 import os
 import time
-from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
@@ -27,6 +26,7 @@ from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
 from swarm.worker.images.node import NodeImages
 from swarm.worker.runtime.driver import RuntimeFailed, RuntimeRefused
+from swarm.worker.volumes.backups.keys import prepare_repository
 from swarm.worker.volumes.backups.restic import Restic
 from swarm.worker.volumes.backups.tags import stored_path
 from swarm.worker.volumes.backups.upkeep import Upkeep
@@ -38,8 +38,6 @@ STATE, IMAGES = "state", "images"
 _SAVE_TIMEOUT_S = 600.0  # This limit applies only if a manager hangs.
 _OPTIONS = (("grpc.max_receive_message_length", -1),)
 
-OpenRestic = Callable[[api.Repository], AbstractAsyncContextManager[Restic]]
-
 
 def with_state_key(repository: api.Repository) -> api.Repository:
     """Return the repository with a password that opens no other one.
@@ -47,24 +45,29 @@ def with_state_key(repository: api.Repository) -> api.Repository:
     The user's password also opens the repositories whose master keys the workers know.
     """
     key = hmac.digest(repository.password.encode(), STATE_REPOSITORY.encode(), "sha256")
-    return copy_with(repository, password=key.hex())
+    return copy_with(repository, password=key.hex(), key_hint="")
 
 
 async def back_up_state(
     step: api.BackUpStateStep,
-    open_restic: OpenRestic,
+    owner: Restic,
     images: NodeImages,
     bundle: NodeBundle,
     hostname: str,
     progress: ReportProgress,
 ) -> api.StepResult:
-    """Upload the state and the images, and expire old backups. Raise StepFailed."""
+    """Upload the state and the images, and expire old backups. Raise StepFailed.
+
+    `owner` has the user's password.
+    """
     repository = with_state_key(step.repository)
     prepare = api.PrepareRepositoryStep(
-        key=repository.password, use=api.REPOSITORY_USE_BACKUP, last_backup_id=step.last_backup_id
+        key=repository.password,
+        key_hint=step.key_hint,
+        use=api.REPOSITORY_USE_BACKUP,
+        last_backup_id=step.last_backup_id,
     )
-    async with open_restic(step.repository) as restic:
-        prepared = await restic.prepare_repository(prepare)
+    prepared = await prepare_repository(owner, prepare)
     if prepared.error:
         prepared.error = (
             f"Repository {repository.target_name}/{repository.name} may have been swapped, or was "
@@ -72,8 +75,9 @@ async def back_up_state(
             "next backup creates a new one."
         )
         return prepared
-    async with open_restic(repository) as restic, images.store.scratch_dir() as folder:
-        upkeep = Upkeep(step, restic, progress)
+    restic = owner.with_password(repository.password, prepared.key_ids.of_key)
+    async with images.store.scratch_dir() as folder:
+        upkeep = Upkeep(step, restic, progress, prepared.is_repository_new)
         await upkeep.check()
         backup = api.VolumeBackup(
             taken_at_ns=time.time_ns(),
@@ -92,7 +96,7 @@ async def back_up_state(
             restic.upload, {STATE_REPOSITORY: folder}, sizes, backup, progress, reading=reading
         )
         result = await upkeep.finish(await upkeep.upload(upload))
-    result.is_last_missing = prepared.is_last_missing
+    result.MergeFrom(prepared)
     result.warning = " ".join(filter(None, (saved.warning, warning, result.warning)))
     return result
 

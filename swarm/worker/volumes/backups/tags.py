@@ -105,10 +105,10 @@ def time_tag(backup: api.VolumeBackup) -> str:
 
 
 def parse_backups(listed: bytes) -> list[StoredBackup | None]:
-    return [*map(_parse_backup, json.loads(listed) or ())]
+    return [*map(parse_backup, json.loads(listed) or ())]
 
 
-def _parse_backup(shown: dict[str, Any]) -> StoredBackup | None:
+def parse_backup(shown: dict[str, Any]) -> StoredBackup | None:
     """Return None for a snapshot of restic that is invalid or holds no volumes."""
     tags: list[str] = shown.get("tags") or []
     value_by_tag = {name: value for name, _, value in (tag.partition("=") for tag in tags)}

@@ -23,12 +23,20 @@ class Upkeep:
     step: api.BackUpStep | api.BackUpStateStep
     restic: Restic
     progress: ReportProgress
+    # A repository that was created for this backup has nothing to check, and nothing to expire.
+    is_new: bool = False
     # If True, the upload must read all files, because that heals the older backups too.
     has_found_damage: bool = False
     _result: api.StepResult = field(default_factory=api.StepResult)
 
     async def check(self) -> None:
-        """Find and repair damage. restic would otherwise reuse data that is gone."""
+        """Find and repair damage. restic would otherwise reuse data that is gone.
+
+        Raise StepFailed if an existing repository can't be opened.
+        """
+        if self.is_new:
+            self._result.checked = True
+            return
         percent = 100 if self.step.check_all else _CHECKED_PERCENT * self.step.check
         self.progress("checking the backups", 0, 0)
         try:
@@ -45,6 +53,7 @@ class Upkeep:
         except TargetFull:
             await self._free_space()
         except StepFailed as error:
+            await self.restic.list_keys()
             self._result.warning = f"The repository wasn't checked. {error}"
 
     async def _repair(self, damage: RepositoryDamaged, *, has_read_all: bool) -> None:
@@ -91,7 +100,7 @@ class Upkeep:
         if self.has_found_damage:
             await self._judge_repair(backup)
         # Only the older backups have what this one lacks.
-        if not result.shortfall:
+        if not (result.shortfall or self.is_new):
             try:
                 self.progress("deleting old backups", 0, 0)
                 await self.restic.expire(backup, await self._choose_rules(backup))

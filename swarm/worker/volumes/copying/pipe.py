@@ -3,6 +3,8 @@
 A sandboxed program connects to a unix socket. A child process of the agent, which runs this module,
 turns each connection into a call of `VolumePeer.Pipe`. The child gets the node's key on stdin, and
 exits when stdin closes. It answers each further line with the result of the pipes so far.
+
+That child needs 0.3 s to start. So the agent itself carries pipes with little data.
 """
 
 from __future__ import annotations
@@ -12,12 +14,11 @@ import json
 import os
 import socket
 import sys
-from asyncio.subprocess import PIPE, Process
-from collections.abc import AsyncGenerator, Mapping
+from asyncio.subprocess import PIPE
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import grpc
 import grpc.aio
@@ -29,6 +30,7 @@ from swarm.host.sockets.unix_path import short_path
 from swarm.host.uninterrupted import uninterrupted
 from swarm.model.calls.rejections import ErrorKind
 from swarm.model.limits import PIPE_CHUNK_BYTES_MAX
+from swarm.model.messages import copy_with
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
 from swarm.worker.volumes import stalls
@@ -37,6 +39,7 @@ from swarm.worker.volumes.sandbox import printable, python_command
 
 # The other node gets its step a moment after this one, or its agent may be restarting.
 ACCEPT_TIMEOUT_S = 20.0
+LIGHT_BYTES_MAX = 32 << 20  # The agent carries this much in the time that a child needs to start.
 _RETRY_S = 0.1
 _RETRY_CODES = (
     grpc.StatusCode.NOT_FOUND,
@@ -46,13 +49,17 @@ _RETRY_CODES = (
 SOCKETS = "/.swarm/pipes"
 
 Call = grpc.aio.StreamStreamCall[api.PipeRequest, api.PipeResponse]
+# Waits until the open pipes have ended, and returns one result for all since its previous call.
+_CollectEnds = Callable[[], Awaitable[api.PipeEnd]]
 
 
 class Pipes:
     """The pipes of one step. A sandbox needs the mounts `read_only` to use them."""
 
-    def __init__(self, process: Process, sockets: Path) -> None:
-        self._process = process
+    def __init__(self, collect_ends: _CollectEnds, sockets: Path) -> None:
+        self._collect_ends = collect_ends
+        self._turn = asyncio.Lock()
+        self._failures: list[api.PipeEnd] = []
         self.read_only = {SOCKETS: sockets}
 
     @staticmethod
@@ -60,24 +67,28 @@ class Pipes:
         """Return the command that opens a pipe, and connects it to its stdin and stdout."""
         return python_command("swarm.worker.volumes.sandboxed.relay", f"{SOCKETS}/{name}")
 
-    async def wait(self) -> bool:
+    @property
+    def failure_count(self) -> int:
+        return len(self._failures)
+
+    async def wait(self, known_failures: int | None = None) -> bool:
         """Wait until the other node has synced what it got. Return False if rsync skipped files.
 
-        Raise StepFailed if a pipe has failed since the previous call.
+        Raise StepFailed if a pipe has failed since the previous call. A call waits for all pipes.
+        If programs run together, each must pass the `failure_count` from its start, because
+        another call may collect its failure.
         """
-        assert self._process.stdin
-        assert self._process.stdout
-        self._process.stdin.write(b"\n")
-        try:
-            line = await asyncio.wait_for(self._process.stdout.readline(), stalls.STALL_S)
-        except TimeoutError:
-            raise stalls.stalled("The other node") from None
-        if not line:
-            raise StepFailed("The pipe's process has died.")
-        error, kind, is_partial = json.loads(line)
-        if error:
-            raise StepFailed(error, kind=kind or ErrorKind.OTHER)
-        return not is_partial
+        known_failures = self.failure_count if known_failures is None else known_failures
+        async with self._turn:
+            try:
+                end = await asyncio.wait_for(self._collect_ends(), stalls.STALL_S)
+            except TimeoutError:
+                raise stalls.stalled("The other node") from None
+        if end.error:
+            self._failures.append(end)
+        for failed in self._failures[known_failures:]:
+            raise StepFailed(failed.error, kind=failed.error_kind or ErrorKind.OTHER)
+        return not end.is_partial
 
 
 @asynccontextmanager
@@ -86,44 +97,106 @@ async def open_pipes(
     peer: api.VolumePeerAddress,
     sockets: Path,
     request_by_name: Mapping[str, api.PipeRequest],
+    *,
+    is_light: bool = False,
 ) -> AsyncGenerator[Pipes]:
     """Offer pipes to a peer as sockets in a folder. The block ends with `Pipes.wait`.
 
     A pipe's error replaces the block's StepFailed, because it says why the program has failed.
+    If `is_light`, the pipes get no process of their own. Use that if they carry little data, or if
+    the data passes through the agent anyway.
     """
-    # Programs can connect while the child is still starting, because the agent opens the sockets.
     with ExitStack() as opened:
-        request_by_fd = {
-            opened.enter_context(
-                _listen(sockets / name)
-            ).fileno(): request.SerializeToString().hex()
+        request_by_listener = {
+            opened.enter_context(_listen(sockets / name)): request
             for name, request in request_by_name.items()
         }
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-P", "-m", __name__, stdin=PIPE, stdout=PIPE, pass_fds=[*request_by_fd]
-        )
+        carry = _carry_here if is_light else _carry_in_child
+        async with carry(bundle, peer, request_by_listener, ACCEPT_TIMEOUT_S) as collect_ends:
+            pipes = Pipes(collect_ends, sockets)
+            try:
+                yield pipes
+            except stalls.Stalled:
+                raise
+            except StepFailed:
+                await pipes.wait()
+                raise
+            await pipes.wait()
+
+
+@asynccontextmanager
+async def _carry_here(
+    bundle: NodeBundle,
+    peer: api.VolumePeerAddress,
+    request_by_listener: Mapping[socket.socket, api.PipeRequest],
+    accept_timeout_s: float,
+) -> AsyncGenerator[_CollectEnds]:
+    async with node_channel(peer.address, peer.node_id, bundle) as channel:
+        caller, servers = _Caller(channel, peer, accept_timeout_s), list[asyncio.Server]()
+        try:
+            for listener, request in request_by_listener.items():
+                accept = partial(caller.on_connection, request)
+                server = asyncio.start_server(accept, sock=listener, limit=PIPE_CHUNK_BYTES_MAX)
+                servers.append(await server)
+            yield caller.collect_ends
+        finally:
+            for server in servers:
+                server.close()
+            await uninterrupted(caller.close())
+
+
+@asynccontextmanager
+async def _carry_in_child(
+    bundle: NodeBundle,
+    peer: api.VolumePeerAddress,
+    request_by_listener: Mapping[socket.socket, api.PipeRequest],
+    accept_timeout_s: float,
+) -> AsyncGenerator[_CollectEnds]:
+    # Programs can connect while the child is still starting, because the agent opens the sockets.
+    request_by_fd = {
+        listener.fileno(): request.SerializeToString().hex()
+        for listener, request in request_by_listener.items()
+    }
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-P", "-m", __name__, stdin=PIPE, stdout=PIPE, pass_fds=[*request_by_fd]
+    )
+    stdin, stdout = process.stdin, process.stdout
+    assert stdin
+    assert stdout
+    unanswered = 0  # A call that has timed out leaves its answer to the next one.
+
+    async def collect_ends() -> api.PipeEnd:
+        nonlocal unanswered
+        stdin.write(b"\n")
+        unanswered += 1
+        ends: list[api.PipeEnd] = []
+        while unanswered:
+            if not (line := await stdout.readline()):
+                raise StepFailed("The pipe's process has died.")
+            unanswered -= 1
+            ends.append(api.PipeEnd.FromString(bytes.fromhex(line.decode())))
+        return _merge_ends(ends)
+
     try:
+        for listener in request_by_listener:
+            listener.close()  # If the child dies, nobody may wait for a connection.
         settings = {
             "bundle": bundle.to_texts(),
             "peer": peer.SerializeToString().hex(),
-            "accept_timeout_s": ACCEPT_TIMEOUT_S,
+            "accept_timeout_s": accept_timeout_s,
             "requests": request_by_fd,
         }
-        assert process.stdin
-        process.stdin.write(json.dumps(settings).encode() + b"\n")
-        pipes = Pipes(process, sockets)
-        try:
-            yield pipes
-        except stalls.Stalled:
-            raise
-        except StepFailed:
-            await pipes.wait()
-            raise
-        await pipes.wait()
+        stdin.write(json.dumps(settings).encode() + b"\n")
+        yield collect_ends
     finally:
         with suppress(ProcessLookupError):
             process.kill()
         await uninterrupted(process.communicate())
+
+
+def _merge_ends(ends: Sequence[api.PipeEnd]) -> api.PipeEnd:
+    failed = next((end for end in ends if end.error), api.PipeEnd())
+    return copy_with(failed, is_partial=any(end.is_partial for end in ends))
 
 
 def _listen(path: Path) -> socket.socket:
@@ -134,11 +207,12 @@ def _listen(path: Path) -> socket.socket:
 class _Caller:
     """Carries the connections of local programs to the peer."""
 
-    def __init__(self, settings: Mapping[str, Any]) -> None:
-        self._peer = api.VolumePeerAddress.FromString(bytes.fromhex(settings["peer"]))
-        bundle = NodeBundle.from_texts(settings["bundle"])
-        self._channel = node_channel(self._peer.address, self._peer.node_id, bundle)
-        self._accept_timeout_s: float = settings["accept_timeout_s"]
+    def __init__(
+        self, channel: grpc.aio.Channel, peer: api.VolumePeerAddress, accept_timeout_s: float
+    ) -> None:
+        self._channel = channel
+        self._peer = peer
+        self._accept_timeout_s = accept_timeout_s
         self._pipes = Background()
         self._ends: list[api.PipeEnd] = []
 
@@ -147,19 +221,18 @@ class _Caller:
     ) -> None:
         self._pipes.spawn(self._run_pipe(request, reader, writer))
 
-    async def report_ends(self) -> None:
-        await self._pipes.wait()
+    async def collect_ends(self) -> api.PipeEnd:
+        await asyncio.shield(self._pipes.wait())
         ends, self._ends = self._ends, []
-        failed = next((end for end in ends if end.error), api.PipeEnd())
-        is_partial = any(end.is_partial for end in ends)
-        sys.stdout.write(json.dumps([failed.error, failed.error_kind, is_partial]) + "\n")
-        sys.stdout.flush()
+        return _merge_ends(ends)
+
+    async def close(self) -> None:
+        await self._pipes.cancel()
 
     async def _run_pipe(
         self, request: api.PipeRequest, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         end = api.PipeEnd(error=describe_end(self._peer, None))
-        self._ends.append(end)
         try:
             call = await open_call(self._channel, self._peer, request, self._accept_timeout_s)
             with suppress(grpc.aio.AioRpcError):
@@ -169,6 +242,7 @@ class _Caller:
         except StepFailed as error:
             end.error = str(error)
         finally:
+            self._ends.append(end)
             writer.close()
 
 
@@ -241,14 +315,22 @@ async def _serve() -> None:
     if not (line := await stdin.readline()):
         return
     settings = json.loads(line)
-    caller, reports = _Caller(settings), Background()
-    for fd, request in settings["requests"].items():
-        accept = partial(caller.on_connection, api.PipeRequest.FromString(bytes.fromhex(request)))
-        listener = socket.socket(fileno=int(fd))
-        await asyncio.start_server(accept, sock=listener, limit=PIPE_CHUNK_BYTES_MAX)
-    while await stdin.readline():
-        reports.spawn(caller.report_ends())
-    os._exit(0)  # The agent has died, and nobody waits for the open pipes.
+    bundle = NodeBundle.from_texts(settings["bundle"])
+    peer = api.VolumePeerAddress.FromString(bytes.fromhex(settings["peer"]))
+    requests = {
+        socket.socket(fileno=int(fd)): api.PipeRequest.FromString(bytes.fromhex(request))
+        for fd, request in settings["requests"].items()
+    }
+    async with _carry_here(bundle, peer, requests, settings["accept_timeout_s"]) as collect_ends:
+
+        async def report_ends() -> None:
+            sys.stdout.write((await collect_ends()).SerializeToString().hex() + "\n")
+            sys.stdout.flush()
+
+        reports = Background()
+        while await stdin.readline():
+            reports.spawn(report_ends())
+        os._exit(0)  # The agent has died, and nobody waits for the open pipes.
 
 
 if __name__ == "__main__":

@@ -55,27 +55,39 @@ def delete_unfinished(repository: Path) -> None:
             Path(folder, name).unlink(missing_ok=True)
 
 
+def delete_empty_folders(repository: Path) -> None:
+    """Delete the empty ones of the 256 folders for data. This call blocks.
+
+    Each folder costs a check or a prune four round trips. restic creates one when it needs it.
+    """
+    for folder in repository.glob("data/??"):
+        with suppress(OSError):
+            folder.rmdir()
+
+
 class SftpWatcher:
     """Watches the packets of one client."""
 
     def __init__(self, folder: Path, allowed_bytes: int | None) -> None:
         self._folder = folder
         self._allowed_bytes = allowed_bytes
+        self.written_bytes = 0
         self._header = b""
         self._skipped_bytes = 0
 
     async def watch(self, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         """Pass the client's bytes on. Raise StepFailed if it writes more than is allowed."""
-        written_bytes, is_synced = 0, True
+        is_synced = True
         async for data in chunks:
             for length, kind in self._parse_headers(data):
                 if kind in (_WRITE, _MKDIR):
-                    written_bytes, is_synced = written_bytes + max(length, _BLOCK_BYTES), False
+                    self.written_bytes += max(length, _BLOCK_BYTES)
+                    is_synced = False
                 elif kind == _REMOVE and not is_synced:
                     # restic never syncs, and deletes old files once it has copied their data.
                     await asyncio.to_thread(sync_file_system, self._folder)
                     is_synced = True
-            if self._allowed_bytes is not None and written_bytes > self._allowed_bytes:
+            if self._allowed_bytes is not None and self.written_bytes > self._allowed_bytes:
                 raise disk_full(self._folder)
             yield data
 

@@ -94,14 +94,15 @@ def _read_archive(stream: IO[bytes], top: str) -> Iterator[_Entry]:
 def _read_backup(restic: list[str], backup_id: str, path: str) -> Iterator[_Entry]:
     """Yield a file or folder of a backup. restic's own archive lacks the entry for the top."""
     top = None
-    with _start(*restic, "ls", "--json", backup_id, path) as listing:
-        for node in map(json.loads, listing.stdout or ()):
-            if node.get("path") == path and node.get("type") in ("dir", "file"):
-                top = _describe_node(node)
-    _check_exit(listing)
-    if top is None:
-        raise ValueError(NO_SUCH_PATH)
+    # Both commands need half a second to open the repository, so they start together.
     with _start(*restic, "dump", backup_id, path) as dumping:
+        with _start(*restic, "ls", "--json", backup_id, path) as listing:
+            for node in map(json.loads, listing.stdout or ()):
+                if node.get("path") == path and node.get("type") in ("dir", "file"):
+                    top = _describe_node(node)
+        _check_exit(listing)
+        if top is None:
+            raise ValueError(NO_SUCH_PATH)
         assert dumping.stdout
         yield top, None if top.isdir() else dumping.stdout
         if top.isdir():

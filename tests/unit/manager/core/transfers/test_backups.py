@@ -329,6 +329,47 @@ def test_lost_backup_is_damage_until_a_full_check_passes() -> None:
     assert (step.check, step.check_all) == (True, False)
 
 
+KEY_IDS = api.KeyIds(of_password="a" * 8, of_key="b" * 64)
+
+
+def test_each_step_learns_which_key_file_to_try() -> None:
+    cluster = shop()
+    cluster.result_by_action["prepare_repository"] = {"key_ids": KEY_IDS}
+    row = cluster.transfer("backup")
+    assert cluster.last_step("prepare_repository").prepare_repository.key_hint == ""
+    assert cluster.last_step("back_up").back_up.repository.key_hint == KEY_IDS.of_key
+    cluster.transfer("restore")
+    assert cluster.last_step("download").download.repository.key_hint == KEY_IDS.of_key
+    cluster.result_by_action["prepare_repository"] = {"key_ids": copy_with(KEY_IDS, of_key="\0")}
+    cluster.transfer("backup")
+    prepare = cluster.last_step("prepare_repository").prepare_repository
+    assert (prepare.repository.key_hint, prepare.key_hint) == (KEY_IDS.of_password, KEY_IDS.of_key)
+    target = cluster.store.get(api.BackupTarget, row.target_id)
+    assert steps.open_as_owner(cluster.store, target, "g").key_hint == ""
+
+
+def test_backup_of_the_state_learns_its_key_files() -> None:
+    cluster = shop()
+    cluster.result_by_action["back_up_state"] = {"key_ids": KEY_IDS}
+    for _ in range(2):
+        cluster.transfer("state_backup", STATE_REPOSITORY)
+    step = cluster.last_step("back_up_state").back_up_state
+    assert (step.repository.key_hint, step.key_hint) == (KEY_IDS.of_password, KEY_IDS.of_key)
+
+
+def test_node_learns_what_the_manager_has_found() -> None:
+    def back_up(**prepared: bool) -> tuple[bool, bool]:
+        cluster.result_by_action["prepare_repository"] = prepared
+        cluster.transfer("backup")
+        step = cluster.last_step("back_up").back_up
+        return step.is_repository_new, step.has_last_backup
+
+    cluster = shop()
+    assert back_up(is_repository_new=True) == (True, False)
+    assert back_up() == (False, True)
+    assert back_up(is_last_missing=True) == (False, False)
+
+
 def remove_and_deploy(cluster: DataCluster) -> None:
     cluster.down()
     cluster.remove_volume("g_data")

@@ -9,6 +9,7 @@ from swarm.manager.core.controlapi.data.restores import find_backup
 from swarm.manager.core.datasets.coverage import find_awaited
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.updates.depends_on import unmet_dependencies
+from swarm.manager.core.transfers.steps import steps_of
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
 from swarm.model.stacks.project_files import hash_path
@@ -302,8 +303,12 @@ def test_restore_fails_if_a_task_has_started_empty_meanwhile(cluster: DataCluste
 
 
 def test_restore_adds_no_key_to_a_known_repository(cluster: DataCluster) -> None:
-    cluster.transfer("restore")
-    assert cluster.last_step("prepare_repository").prepare_repository.use == api.REPOSITORY_USE_READ
+    row = cluster.transfer("restore")
+    assert (row.error, cluster.last_step("download").transfer_id) == ("", row.id)
+    assert cluster.last_step("prepare_repository").transfer_id != row.id
+    # An older leader begins each restore with this phase.
+    ((_, step),) = steps_of(cluster.store, copy_with(row, phase=api.TRANSFER_PHASE_PREPARING))
+    assert step.prepare_repository.use == api.REPOSITORY_USE_READ
 
 
 def test_copy_gets_volumes_in_place_of_folders() -> None:
