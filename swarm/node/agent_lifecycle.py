@@ -3,12 +3,13 @@
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.networks.networks import agent_port
 from swarm.node import bootstrap
-from swarm.node.agent_process import AgentProcess, Stop
+from swarm.node.agent_process import AgentProcess, Stop, spawn_agent
 from swarm.node.config import NodeConfig
 from swarm.node.identity import NodeIdentity
 from swarm.node.manager_lifecycle import ManagerLifecycle
@@ -30,11 +31,25 @@ class AgentLifecycle:
         self._manager = manager
         self._on_event = on_event
         self.process: AgentProcess | None = None
+        self._waiting: asyncio.subprocess.Process | None = None
         self.connected_or_failed = asyncio.Event()
         self.runtime = ""
         self.runtime_reason = ""
         # A worker hears about new managers only through its agent.
         self.managers: list[str] = []
+
+    async def preload(self) -> None:
+        """Let an agent load its code now, so that `init` and `join` needn't wait for that."""
+        with suppress(OSError):  # `start` tries again, and reports the error.
+            self._waiting = await spawn_agent()
+
+    async def end_preloaded(self) -> None:
+        """End the agent of `preload`, unless `start` has used it."""
+        waiting, self._waiting = self._waiting, None
+        if waiting is not None:
+            with suppress(ProcessLookupError):
+                waiting.kill()
+            await waiting.communicate()
 
     def start(self) -> None:
         config, state = self._identity.config, self._identity.state
@@ -65,7 +80,8 @@ class AgentLifecycle:
             **_settings_of_agent(config),
         }
         self.connected_or_failed.clear()
-        self.process = AgentProcess(settings, self._on_event)
+        waiting, self._waiting = self._waiting, None
+        self.process = AgentProcess(settings, self._on_event, waiting)
         self.process.start()
 
     def start_to_stop_tasks(self) -> None:

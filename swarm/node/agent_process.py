@@ -32,11 +32,30 @@ class Stop(Enum):
     LEAVE = "stop_all"  # Tasks are removed.
 
 
-class AgentProcess:
-    """Runs the agent, restarts it when it dies, and passes its events to `on_event`."""
+async def spawn_agent() -> asyncio.subprocess.Process:
+    """Start an agent, which loads its code and then waits for its configuration. Raise OSError."""
+    return await asyncio.create_subprocess_exec(
+        *(sys.executable, "-P", "-m", "swarm.worker.main"),
+        stdin=asyncio.subprocess.PIPE,
+        stdout=asyncio.subprocess.PIPE,
+        limit=1 << 20,
+    )
 
-    def __init__(self, config: dict[str, Any], on_event: Callable[[dict[str, Any]], None]) -> None:
+
+class AgentProcess:
+    """Runs the agent, restarts it when it dies, and passes its events to `on_event`.
+
+    The first run uses `waiting`, which is a process from `spawn_agent`.
+    """
+
+    def __init__(
+        self,
+        config: dict[str, Any],
+        on_event: Callable[[dict[str, Any]], None],
+        waiting: asyncio.subprocess.Process | None = None,
+    ) -> None:
         self._config = config
+        self._waiting = waiting
         self._on_event = on_event
         self._process: asyncio.subprocess.Process | None = None
         self._supervisor: asyncio.Task[None] | None = None
@@ -94,7 +113,8 @@ class AgentProcess:
 
     async def _supervise(self) -> None:
         backoff_s = _BACKOFF_FIRST_S
-        while not self._is_finished():
+        # A waiting process must hear of a stop too.
+        while self._waiting or not self._is_finished():
             started = asyncio.get_running_loop().time()
             code = await self._run_once()
             if self._is_finished():
@@ -119,12 +139,10 @@ class AgentProcess:
         return self._stopping.is_set() and not self._has_tasks_to_stop
 
     async def _run_once(self) -> int:
+        waiting, self._waiting = self._waiting, None
         try:
-            self._process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-P", "-m", "swarm.worker.main"),
-                stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.PIPE,
-                limit=1 << 20,
+            self._process = (
+                waiting if waiting and waiting.returncode is None else await spawn_agent()
             )
         except OSError as error:
             # The machine is probably out of memory, processes or file descriptors, so a retry may

@@ -80,6 +80,7 @@ class Node:
                 identity.keys.remove()
                 identity.machine.adopt_hardware()
             log.info("This node is not part of a swarm. Use `swarmctl init` or `swarmctl join`.")
+            await self.agent.preload()
         elif identity.machine.is_foreign:
             log.error("%s", FOREIGN_MACHINE)
             self.background.spawn(self._wait_for_own_hardware())
@@ -213,6 +214,7 @@ class Node:
                 self.agent.start_to_stop_tasks()
             # The manager stops last, because it may be the leader that stores the agent's news.
             await self.agent.stop(how)
+            await self.agent.end_preloaded()
             await self.manager.stop()
 
     async def _step_aside(self) -> None:

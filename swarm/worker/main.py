@@ -653,6 +653,8 @@ def main() -> int:
     allow_many_connections()
     try:
         asyncio.run(_run_process())
+    except KeyboardInterrupt:
+        return 0  # Ctrl+C also reaches an agent that still waits for its configuration.
     except ConfigError as error:
         sys.stderr.write(f"The agent can't start: {error}\n")
         return 1

@@ -187,3 +187,20 @@ async def test_agent_that_still_starts_gets_to_stop_its_tasks(
     agent.start()
     await agent.stop(Stop.LEAVE)
     assert not (tmp_path / "task").exists()
+
+
+@pytest.mark.usefixtures("_small_agent")
+@pytest.mark.parametrize("has_died", [False, True])
+async def test_waiting_agent_is_used_unless_it_has_died(tmp_path: Path, has_died: bool) -> None:
+    (tmp_path / "mended").touch()
+    (tmp_path / "task").write_text("0")
+    waiting = await agent_process.spawn_agent()
+    if has_died:
+        waiting.kill()
+        await waiting.communicate()
+    agent = AgentProcess({"state_dir": str(tmp_path)}, lambda _: None, waiting)
+    agent.start()
+    async with asyncio.timeout(WAIT_S):
+        await agent.stop(Stop.LEAVE)
+    assert not (tmp_path / "task").exists()
+    assert (waiting.returncode == 0) != has_died

@@ -154,7 +154,7 @@ async def test_agent_finds_own_manager_after_address_change(
     """The cluster's only manager may get a new address from DHCP."""
     given: list[list[str]] = []
 
-    def agent(settings: dict[str, Any], _: object) -> Any:
+    def agent(settings: dict[str, Any], _: object, _waiting: object) -> Any:
         given.append(settings["managers"])
         return SimpleNamespace(start=lambda: None, set_managers=given.append)
 
