@@ -158,6 +158,19 @@ async def test_no_command_runs_for_a_backup_that_cannot_be_uploaded(
     assert set(steps.activities) == {"checking the backups"}
 
 
+@pytest.mark.parametrize("lose", [Path.unlink, lambda pack: os.truncate(pack, 0)])
+async def test_backup_is_whole_after_trees_were_lost(
+    steps: Steps, volumes: dict[str, Path], lose: Callable[[Path], None]
+):
+    await steps.back_up(volumes)
+    for pack in (steps.folder / "repository").glob("data/*/*"):
+        lose(pack)
+    result = await steps.back_up(volumes)
+    assert "damaged" in result.damage + result.warning
+    await steps.download(result.backup, "data", steps.folder / "staging")
+    assert describe_tree(steps.folder / "staging") == describe_tree(volumes["data"])
+
+
 async def test_only_older_backups_of_the_series_expire(steps: Steps, volumes: dict[str, Path]):
     other = await steps.back_up(volumes, series="other")
     await steps.back_up(volumes)

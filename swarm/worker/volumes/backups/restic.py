@@ -65,6 +65,7 @@ _turn_by_repository = WeakValueDictionary[str, asyncio.Lock]()
 _GLOB_CHARACTER = re.compile(r"[*?[\\]")
 # These are the words of restic, of its libraries, and of the common S3 servers.
 _RETRY = re.compile(r"(\w+\(.*?\)) returned error, retrying after \S+ (.*)")
+_PACK_RETRY = re.compile(r"Load\(<data/([0-9a-f]+)>.* returned error, retrying")
 _MISSING = re.compile(
     "config file.*((specified key|specified bucket|file) does not exist|no such file)"
     "|repository does not exist"
@@ -303,8 +304,13 @@ class Restic:
         reading = [f"--read-data-subset={read_percent}%"] if read_percent else []
 
         def note_packs(line: bytes) -> None:
-            if found := _DAMAGED_PACKS.search(line.decode(errors="replace")):
+            text = line.decode(errors="replace")
+            if found := _DAMAGED_PACKS.search(text):
                 pack_ids.update(BACKUP_ID.findall(found[0]))
+            # If a lost pack has held trees, restic asks for it until we give up.
+            retry = _PACK_RETRY.search(text)
+            if retry and any(key.startswith(retry[1]) for key in pack_ids):
+                raise self._describe_damage()
 
         try:
             await self._run(
@@ -533,6 +539,9 @@ class Restic:
                 raise self._describe_full(str(error).rstrip(".")) from None
             raise
 
+    def _describe_damage(self) -> RepositoryDamaged:
+        return RepositoryDamaged(f"Repository {self.name} is damaged.")
+
     def _describe_full(self, reason: str) -> TargetFull:
         return TargetFull(
             f"Backup target {self._repository.target_name} is full ({reason}). Free some space "
@@ -583,7 +592,7 @@ class Restic:
         if reason := quote(_FULL):
             return self._describe_full(reason)
         if quote(_DAMAGED):
-            return RepositoryDamaged(f"Repository {self.name} is damaged.")
+            return self._describe_damage()
         if unknown := next(filter(None, map(_NO_BACKUP.search, lines)), None):
             return self._describe_missing(unknown[1] or unknown[2])
         reason = quote(_FATAL) or quote(re.compile(re.escape(lines[-1])))
