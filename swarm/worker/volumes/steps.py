@@ -314,6 +314,10 @@ class Steps:
     async def _back_up(self, step: api.VolumeStep, progress: ReportProgress) -> api.StepResult:
         from swarm.worker.volumes.backups.backup import Backup
 
+        if self._store.folder_of(step.transfer_id).exists():
+            # An earlier attempt has used the repository, and a power failure may have ended it.
+            step = copy_with(step)
+            step.back_up.is_repository_new = False
         node, work = self._node, await self._store.make_work_folder(step.transfer_id)
         async with self._open_restic(step.back_up.repository, work) as restic:
             backup = Backup(step, restic, self.inventory, node.runtime, progress)

@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -105,6 +106,27 @@ async def test_target_keeps_no_empty_folder_for_data(site: BackupSite, tmp_path:
         result = await site.node.wait(site.start_backup(["data"], 0, keep={"last": 1}, check=True))
         assert (result.error, result.warning, result.checked) == ("", "", True)
     assert min(list_sizes()) > 0
+
+
+async def test_repeated_first_backup_checks_the_repository(site: BackupSite, tmp_path: Path):
+    """After a power failure, the index may name data that never reached the target's disk."""
+
+    async def back_up() -> api.StepResult:
+        return await site.node.wait(site.start_backup(["data"], 0, is_repository_new=True))
+
+    def lose_data() -> None:
+        for pack in tmp_path.glob("**/t/db/data/??/*"):
+            pack.unlink()
+
+    site.node.create_volume("data", "rows")
+    with patch.object(restic.Restic, "check") as check:
+        assert (await back_up()).error == ""
+    check.assert_not_called()
+    lose_data()
+    await site.node.stop_agent()
+    await site.node.start_agent()
+    result = await back_up()
+    assert (result.error, await site.download(result.backup)) == ("", "")
 
 
 @pytest.fixture
