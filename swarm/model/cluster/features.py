@@ -23,6 +23,7 @@ ISOLATED_COPY_LEVEL = 6
 DOMAIN_PATH_LEVEL = 6
 SNAPSHOT_LEVEL = 6
 KEPT_LOGS_LEVEL = 6
+DIRECT_DOWNLOAD_LEVEL = 6
 # A client names its level in this gRPC header.
 LEVEL_HEADER = "swarm-feature-level"
 

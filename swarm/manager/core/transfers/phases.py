@@ -20,6 +20,7 @@ from swarm.manager.core.transfers.concurrency_limits import (
     waits_for,
 )
 from swarm.manager.core.transfers.preconditions import find_unmet_precondition
+from swarm.model.cluster.features import DIRECT_DOWNLOAD_LEVEL, level_of_cluster
 from swarm.model.messages import copy_with
 from swarm.model.time.durations import NS_PER_HOUR
 from swarm.model.transfers import find_result, has_ended, is_backup, moves_by_copy
@@ -114,7 +115,9 @@ def _is_source_ready(view: View, restore: api.Transfer) -> bool:
     """Return True if the restore's node can read its snapshot or backup without preparation."""
     if restore.backup.is_snapshot:
         return not restore.target_node_id
-    return steps.must_have_key(view, restore)
+    # An older node takes a swapped repository for a wrong password, and gives harmful advice.
+    reports_swap = level_of_cluster(view.cluster()) >= DIRECT_DOWNLOAD_LEVEL
+    return reports_swap and steps.must_have_key(view, restore)
 
 
 def _finish_phase(ctx: PassContext, transfer: api.Transfer) -> None:

@@ -311,6 +311,14 @@ def test_restore_adds_no_key_to_a_known_repository(cluster: DataCluster) -> None
     assert step.prepare_repository.use == api.REPOSITORY_USE_READ
 
 
+def test_manager_looks_for_a_swap_while_nodes_are_old(cluster: DataCluster) -> None:
+    """An old node would blame the password, and advise what lets the swapped repository in."""
+    cluster.propose(lambda draft: draft.replace(copy_with(draft.cluster(), feature_level=5)))
+    row = cluster.transfer("restore")
+    step = cluster.last_step("prepare_repository")
+    assert (step.transfer_id, step.prepare_repository.use) == (row.id, api.REPOSITORY_USE_READ)
+
+
 def test_copy_gets_volumes_in_place_of_folders() -> None:
     original = labelled(db("pgdata:/p", "/srv:/s"), BACKUP_FOLDERS.label, "/srv")
     cluster = saved(original)
