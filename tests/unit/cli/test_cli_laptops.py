@@ -37,6 +37,7 @@ HARMLESS_USES = {
     ("whole_files.py", "os.O_PATH"),  # It is used only after O_TMPFILE.
     ("whole_files.py", "os.O_TMPFILE"),  # Without it, the code takes a hidden file.
     ("whole_files.py", "os.posix_fallocate"),  # Only a file that Linux has mounted needs it.
+    ("whole_tar.py", "os.posix_fadvise"),  # It is only a hint, and the code goes on without it.
     *(("whole_tar.py", f"os.{verb}xattr") for verb in ("get", "list", "set")),  # Only for volumes.
 }
 

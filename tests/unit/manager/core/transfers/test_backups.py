@@ -348,6 +348,24 @@ def test_each_step_learns_which_key_file_to_try() -> None:
     assert steps.open_as_owner(cluster.store, target, "g").key_hint == ""
 
 
+@pytest.mark.parametrize("field", ["of_password", "of_key"])
+def test_malformed_key_id_is_not_stored(field) -> None:
+    cluster = shop()
+    key_ids = copy_with(KEY_IDS, **{field: "../config"})
+    cluster.result_by_action["prepare_repository"] = {"key_ids": key_ids}
+    assert not cluster.transfer("backup").HasField("key_ids")
+
+
+def test_key_ids_belong_to_their_target() -> None:
+    cluster = shop()
+    cluster.result_by_action["prepare_repository"] = {"key_ids": KEY_IDS}
+    row = cluster.transfer("backup")
+    target = cluster.store.get(api.BackupTarget, row.target_id)
+    assert steps.open_as_owner(cluster.store, target, row.repository).key_hint == "a" * 8
+    other = copy_with(target, id="other")
+    assert steps.open_as_owner(cluster.store, other, row.repository).key_hint == ""
+
+
 def test_backup_of_the_state_learns_its_key_files() -> None:
     cluster = shop()
     cluster.result_by_action["back_up_state"] = {"key_ids": KEY_IDS}

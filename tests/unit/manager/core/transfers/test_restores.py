@@ -9,7 +9,7 @@ from swarm.manager.core.controlapi.data.restores import find_backup
 from swarm.manager.core.datasets.coverage import find_awaited
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.orchestrator.updates.depends_on import unmet_dependencies
-from swarm.manager.core.transfers.steps import steps_of
+from swarm.manager.core.transfers.steps import must_have_key, steps_of
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
 from swarm.model.stacks.project_files import hash_path
@@ -309,6 +309,13 @@ def test_restore_adds_no_key_to_a_known_repository(cluster: DataCluster) -> None
     # An older leader begins each restore with this phase.
     ((_, step),) = steps_of(cluster.store, copy_with(row, phase=api.TRANSFER_PHASE_PREPARING))
     assert step.prepare_repository.use == api.REPOSITORY_USE_READ
+
+
+def test_test_restore_adds_no_key_to_an_unknown_repository(cluster: DataCluster) -> None:
+    restore = copy_with(cluster.transfer("restore"), target_id="another")
+    assert not must_have_key(cluster.store, restore)
+    cluster.propose(lambda draft: draft.replace(copy_with(draft.cluster(), is_test_restore=True)))
+    assert must_have_key(cluster.store, restore)
 
 
 def test_manager_looks_for_a_swap_while_nodes_are_old(cluster: DataCluster) -> None:
