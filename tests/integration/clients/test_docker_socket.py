@@ -176,20 +176,28 @@ def test_worker_on_oci_refuses_hostile_requests(daemons: Daemons) -> None:
     assert int(worker.do("stats", "--no-stream", "--format={{.PIDs}}", "web")) > 0
 
 
+def find_servers(daemon) -> list[int]:
+    children = daemon.family()[1:]
+    return [pid for pid in children if b"engine_api" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+
+
 def test_server_starts_on_demand_and_after_a_crash(daemons: Daemons) -> None:
     daemon = daemons.new().start()
     docker = DockerCli(daemon.docker_socket)
-    assert len(daemon.family()) == 1
+    assert find_servers(daemon) == []
     assert swarm_header(docker) == "inactive"
-    _, server = daemon.family()
+    (server,) = find_servers(daemon)
 
     os.kill(server, signal.SIGKILL)
     until(lambda: server not in daemon.family(), saying="the server's end")
     assert swarm_header(docker) == "inactive"
-    _, server = daemon.family()
+    (server,) = find_servers(daemon)
 
+    # The other child is the agent, which waits for `init` or `join`.
+    (agent,) = set(daemon.family()[1:]) - {server}
     assert daemon.terminate()[0] == 0
     assert not Path(f"/proc/{server}").exists()
+    assert not Path(f"/proc/{agent}").exists()
     assert not docker.path.exists()
 
 
