@@ -81,6 +81,7 @@ from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.doctor import Doctor
 from swarm.worker.network.node import choose_fallback, open_router
 from swarm.worker.network.router import Router, remove_router
+from swarm.worker.own_log import set_up_logging
 from swarm.worker.project_files import ProjectFiles
 from swarm.worker.runtime.driver import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.monitor.identity import boot_id, start_time
@@ -627,19 +628,8 @@ async def _run_process() -> None:
     if not text:
         return  # swarmd exited before sending the configuration.
     config = Config.parse(text)
-    logging.basicConfig(
-        level=config.log_level.upper(), format="%(levelname)s %(name)s: %(message)s"
-    )
+    set_up_logging(config.log_level)
     await Process(config).run(stdin)
-
-
-def _is_worth_logging(record: logging.LogRecord) -> bool:
-    """Return False if asyncio only complains that a child process didn't read all of its input.
-
-    Python 3.11.2 reports this when it collects the child's pipe, even if we have handled the error.
-    """
-    is_broken_pipe = record.exc_info and isinstance(record.exc_info[1], BrokenPipeError)
-    return not (is_broken_pipe and record.getMessage().startswith("Future exception was never"))
 
 
 def main() -> int:
@@ -649,7 +639,6 @@ def main() -> int:
     end_with_parent()
     prefer_this_process()
     keep_code_in_memory()
-    logging.getLogger("asyncio").addFilter(_is_worth_logging)
     allow_many_connections()
     try:
         asyncio.run(_run_process())
