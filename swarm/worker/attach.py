@@ -6,7 +6,7 @@ Little is buffered, so a slow reader on one side slows down the writer on the ot
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
 from itertools import groupby
 
 import grpc.aio
@@ -213,7 +213,7 @@ async def _close_stdio(stdio: driver.Stdio | None, *ways: asyncio.Task[None]) ->
 
 async def _send_output(
     call: Call,
-    output: AsyncIterator[driver.LogLine],
+    output: AsyncGenerator[driver.LogLine],
     end: Callable[[], Awaitable[api.AttachExit]],
     error_text: ErrorText,
 ) -> None:
@@ -231,6 +231,7 @@ async def _send_output(
         exit_ = api.AttachExit(message=error_text(error))
     finally:
         await cancel_and_wait(reading)
+        await output.aclose()  # It may own tasks, which the garbage collector can't end.
     await _send_exit(call, exit_)
 
 

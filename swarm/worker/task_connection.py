@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -117,7 +117,7 @@ class TaskConnection:
         self._input_ended = asyncio.Event()
         self._is_broken = False
 
-    async def output(self) -> AsyncIterator[LogLine]:
+    async def output(self) -> AsyncGenerator[LogLine]:
         try:
             while data := await self._loop.sock_recv(self._sock, _READ_BYTES):
                 yield LogLine("stdout", 0, data)

@@ -12,7 +12,6 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import cast
 
 from swarm.host.uninterrupted import finish_in_thread
 from swarm.worker.runtime.driver import LogLine, LogQuery, Runtime, RuntimeFailed, RuntimeRefused
@@ -167,7 +166,7 @@ class LogCopier:
                 await self._copy_pieces(self._read(query), has_gap=True)
 
     def _read(self, query: LogQuery) -> AsyncGenerator[LogLine]:
-        return cast("AsyncGenerator[LogLine]", self._runtime.logs(self._task_id, query))
+        return self._runtime.logs(self._task_id, query)
 
     async def _wait_for_line(self) -> bool:
         """Return True as soon as there is a new line, and False if the task has ended."""

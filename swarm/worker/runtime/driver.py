@@ -390,7 +390,7 @@ class ExecOptions:
 class Stdio(Protocol):
     """A connection to a process's standard streams. The process blocks if its output isn't read."""
 
-    def output(self) -> AsyncIterator[LogLine]:
+    def output(self) -> AsyncGenerator[LogLine]:
         """Yield raw chunks of output as they arrive, until the process exits."""
         ...
 
@@ -683,7 +683,7 @@ class Runtime(Protocol):
         """
         return False
 
-    def logs(self, task_id: str, query: LogQuery) -> AsyncIterator[LogLine]:
+    def logs(self, task_id: str, query: LogQuery) -> AsyncGenerator[LogLine]:
         """Yield the task's output in order, and with `follow` continue until it exits.
 
         `tail` limits the output to the last lines, and may count each piece of a long line.

@@ -71,7 +71,7 @@ async def test_detach_during_output_is_no_runtime_error() -> None:
 
 
 async def test_interrupted_task_does_not_report_success() -> None:
-    runtime, sent = AsyncMock(logs=MagicMock()), asyncio.Event()
+    runtime, sent = AsyncMock(logs=MagicMock(return_value=AsyncMock())), asyncio.Event()
     runtime.attach.return_value, runtime.wait.return_value = None, Exit(0, 0)
     call = AsyncMock(add_done_callback=MagicMock(), read=sent.wait)
     call.done_writing.side_effect = sent.set

@@ -149,6 +149,33 @@ async def test_exec_with_blocked_stdin_ends_with_its_manager(
     assert runtime.listing.closed
 
 
+async def test_unread_output_ends_before_the_process_is_closed() -> None:
+    ended: list[str] = []
+
+    class Endless(Listing):
+        async def output(self) -> AsyncIterator[LogLine]:
+            try:
+                while True:
+                    yield LogLine("stdout", 0, bytes(1 << 20))
+            finally:
+                ended.append("output")
+
+        async def close(self) -> None:
+            ended.append("process")
+
+    class Leaving(Manager):
+        async def write(self, output: api.AttachOutput) -> None:
+            if output.stdout:
+                await asyncio.sleep(1)
+                self._said_all.set()
+                await asyncio.Event().wait()
+
+    runtime = Runtime()
+    runtime.listing = Endless()
+    await run(runtime, Leaving(SIZE))
+    assert ended == ["output", "process"]
+
+
 async def test_exec_is_killed_whenever_client_detaches() -> None:
     """A detach arrives twice: first as the end of the call, then as a session message."""
     ran = 0

@@ -528,7 +528,7 @@ class DockerRuntime(driver.Runtime):
         await self._release_held(task_id)
         await asyncio.to_thread(self._files.remove, task_id)
 
-    async def logs(self, task_id: str, query: driver.LogQuery) -> AsyncIterator[driver.LogLine]:
+    async def logs(self, task_id: str, query: driver.LogQuery) -> AsyncGenerator[driver.LogLine]:
         container = await self._get_container(task_id)
         found = await self._inspect(container)
         log = EngineLog(

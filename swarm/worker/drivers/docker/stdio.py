@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from typing import Any
 
 from aiodocker.containers import DockerContainer
@@ -29,7 +29,7 @@ class _Connection:
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
 
-    async def output(self) -> AsyncIterator[LogLine]:
+    async def output(self) -> AsyncGenerator[LogLine]:
         async with engine_errors("read the output"):
             while (message := await self._stream.read_out()) is not None:
                 stream = "stderr" if message.stream == STDERR else "stdout"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from pathlib import Path
 
 from swarm.host.sockets.unix_path import short_path
@@ -39,7 +39,7 @@ class MonitorAttachment:
             return None
         return attachment
 
-    async def output(self) -> AsyncIterator[LogLine]:
+    async def output(self) -> AsyncGenerator[LogLine]:
         while (frame := await self._read_frame())[0]:
             kind, data = frame
             yield LogLine("stderr" if kind == frames.STDERR else "stdout", time.time_ns(), data)

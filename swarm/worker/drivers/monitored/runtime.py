@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from abc import abstractmethod
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from signal import SIGKILL
@@ -213,7 +213,7 @@ class MonitoredRuntime(Runtime):
             link.symlink_to(os.path.relpath(folder.resolve(), link.parent.resolve()))
         return True
 
-    def logs(self, task_id: str, query: LogQuery) -> AsyncIterator[LogLine]:
+    def logs(self, task_id: str, query: LogQuery) -> AsyncGenerator[LogLine]:
         task = self.task_dir(task_id)
         if not task.exists():
             raise RuntimeFailed(f"Task {task_id} is not on this node.")

@@ -15,7 +15,7 @@ import termios
 import threading
 import time
 from asyncio.subprocess import DEVNULL, Process
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from tty import setraw
@@ -136,7 +136,7 @@ class SubprocessExec:
     def has_ended(self) -> bool:
         return self._process.returncode is not None
 
-    async def output(self) -> AsyncIterator[LogLine]:
+    async def output(self) -> AsyncGenerator[LogLine]:
         queue: asyncio.Queue[LogLine | None] = asyncio.Queue(1)
         pumps = [asyncio.create_task(_pump_stream(*one, queue)) for one in self._outputs.items()]
         try:
