@@ -85,12 +85,12 @@ def _resume(engine: Engine, container: str) -> str:
     with ThreadPoolExecutor(1) as thread:
         resuming = thread.submit(_ask_engine, engine, container, "resume", "unpause")
         while wait([resuming], _RESUME_S).not_done:
-            _kill_starting_execs(container)
+            _end_starting_execs(container)
         return resuming.result()
 
 
-def _kill_starting_execs(container: str) -> None:
-    """Kill each `runc exec` that was about to start a command when the container was frozen.
+def _end_starting_execs(container: str) -> None:
+    """End each command that was about to start when the container was frozen.
 
     Docker can't resume the container until these have ended. For a health check, that would take
     its whole timeout.
@@ -100,6 +100,21 @@ def _kill_starting_execs(container: str) -> None:
             words = path.read_bytes().split(b"\0")[:-1]
             if words[-1:] == [container.encode()] and {b"exec", b"--process"} <= {*words}:
                 os.kill(int(path.parent.name), signal.SIGKILL)
+            elif container.encode() in words and b"containerd-shim" in words[0]:
+                _release_fifos(path.parent, container)
+
+
+def _release_fifos(shim: Path, container: str) -> None:
+    """Open the container's output pipes for a moment, without reading from them.
+
+    A pause makes Docker close the pipes of a starting health check. The shim of containerd 1.6
+    then waits for their reader, and answers no other request.
+    """
+    for link in (shim / "fd").iterdir():
+        with suppress(OSError):
+            fifo = Path(os.readlink(link).removesuffix(" (deleted)"))
+            if fifo.parent.name == container and fifo.name.endswith(("-stdout", "-stderr")):
+                os.close(os.open(link, os.O_RDONLY | os.O_NONBLOCK))
 
 
 def _ask_engine(engine: Engine, container: str, oci_verb: str, docker_verb: str) -> str:
