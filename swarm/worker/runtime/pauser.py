@@ -112,7 +112,7 @@ def _release_fifos(shim: Path, container: str) -> None:
     """
     for link in (shim / "fd").iterdir():
         with suppress(OSError):
-            fifo = Path(os.readlink(link).removesuffix(" (deleted)"))
+            fifo = Path(str(link.readlink()).removesuffix(" (deleted)"))
             if fifo.parent.name == container and fifo.name.endswith(("-stdout", "-stderr")):
                 os.close(os.open(link, os.O_RDONLY | os.O_NONBLOCK))
 
