@@ -12,6 +12,7 @@ import json
 import os
 import signal
 import socket
+import stat
 import subprocess
 import sys
 import threading
@@ -114,7 +115,17 @@ def _release_fifos(shim: Path, container: str) -> None:
         with suppress(OSError):
             fifo = Path(str(link.readlink()).removesuffix(" (deleted)"))
             if fifo.parent.name == container and fifo.name.endswith(("-stdout", "-stderr")):
-                os.close(os.open(link, os.O_RDONLY | os.O_NONBLOCK))
+                _open_if_fifo(link)
+
+
+def _open_if_fifo(link: Path) -> None:
+    # A container can pose as the shim, and offer a device. The handle keeps it from swapping files.
+    handle = os.open(link, os.O_PATH)
+    try:
+        if stat.S_ISFIFO(os.fstat(handle).st_mode):
+            os.close(os.open(f"/proc/self/fd/{handle}", os.O_RDONLY | os.O_NONBLOCK))
+    finally:
+        os.close(handle)
 
 
 def _ask_engine(engine: Engine, container: str, oci_verb: str, docker_verb: str) -> str:

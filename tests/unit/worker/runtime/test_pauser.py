@@ -3,6 +3,8 @@
 import os
 import secrets
 import subprocess
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -31,3 +33,25 @@ def test_shim_stops_waiting_for_the_reader_of_a_cancelled_check(tmp_path):
             shim.kill()
             os.close(handle)
     assert shim.returncode == 0
+
+
+@pytest.mark.parametrize(
+    ("path", "create", "is_opened"),
+    [
+        ("db/check-stderr", os.mkfifo, True),
+        ("db/check-stdout", Path.touch, False),
+        ("db/check-stdin", os.mkfifo, False),
+        ("web/check-stdout", os.mkfifo, False),
+    ],
+)
+def test_only_the_containers_output_pipes_are_opened(
+    tmp_path, monkeypatch, path, create, is_opened
+):
+    (file := tmp_path / path).parent.mkdir()
+    create(file)
+    (tmp_path / "fd").mkdir()
+    (tmp_path / "fd/3").symlink_to(file)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "open", opening := Mock(wraps=os.open))
+        pauser._release_fifos(tmp_path, "db")
+    assert any(call.args[1] != os.O_PATH for call in opening.call_args_list) == is_opened
