@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
-from typing import Any, ParamSpec, TypeVar
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any, BinaryIO, Literal, ParamSpec, TypeVar
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -36,3 +37,11 @@ async def finish_in_thread(work: Callable[P, T], /, *args: P.args, **named: P.kw
     This keeps a cleanup or the next attempt from racing with the thread.
     """
     return await uninterrupted(asyncio.to_thread(work, *args, **named))
+
+
+async def open_in_thread(path: Path, mode: Literal["rb", "wb"]) -> BinaryIO:
+    """Open a file in a thread, and close it again if the caller is cancelled meanwhile."""
+    with ExitStack() as on_cancel:
+        file = await finish_in_thread(lambda: on_cancel.enter_context(path.open(mode)))
+        on_cancel.pop_all()
+    return file

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any, BinaryIO, cast
 
+from swarm.host.uninterrupted import open_in_thread
 from swarm.images.compression import DAMAGED_STREAM, GZIP_MAGIC, LayerReader, open_decompressed
 from swarm.images.layout import (
     COPY_BYTES,
@@ -410,6 +411,6 @@ def _is_gzip(path: Path) -> bool:
 
 
 async def read_chunks(archive: Path) -> AsyncIterator[bytes]:
-    with await asyncio.to_thread(archive.open, "rb") as file:
+    with await open_in_thread(archive, "rb") as file:
         while data := await asyncio.to_thread(file.read, COPY_BYTES):
             yield data

@@ -24,7 +24,7 @@ from pathlib import Path
 from swarm import api
 from swarm.host.consumer_thread import consume_in_thread
 from swarm.host.trees import remove_tree
-from swarm.host.uninterrupted import finish_in_thread
+from swarm.host.uninterrupted import finish_in_thread, open_in_thread
 from swarm.images.description import describe_image
 from swarm.images.former import record_names
 from swarm.images.layout import (
@@ -130,7 +130,7 @@ class ImageStore:
         """
         await self.make_room(2 * size_bytes, what)
         written = 0
-        file = await asyncio.to_thread(target.open, "wb")
+        file = await open_in_thread(target, "wb")
         try:
             async for data in portions:
                 await self._free_up_to(len(data) + written)

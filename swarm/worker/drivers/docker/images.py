@@ -16,7 +16,7 @@ from aiodocker import DockerError
 
 from swarm import api
 from swarm.host.trees import remove_tree
-from swarm.host.uninterrupted import finish_in_thread, uninterrupted
+from swarm.host.uninterrupted import finish_in_thread, open_in_thread, uninterrupted
 from swarm.images.layout import COPY_BYTES, Descriptor, ImageDamaged, Layout, StoredImage
 from swarm.worker.drivers.docker import errors
 from swarm.worker.drivers.docker.added_images import AddedImages
@@ -167,7 +167,7 @@ class DockerImages(ImageEngine):
             self.docker.images.export_image(reference),
         )
         async with errors.engine_errors(f'save image "{reference}"'), exported as content:
-            file = await asyncio.to_thread(archive.open, "wb")
+            file = await open_in_thread(archive, "wb")
             try:
                 async for piece in content.iter_chunked(COPY_BYTES):
                     await asyncio.to_thread(file.write, piece)

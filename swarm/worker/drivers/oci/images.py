@@ -16,7 +16,7 @@ from swarm.host.background import cancel_and_wait
 from swarm.host.disk import fsync_folder
 from swarm.host.programs import kill_on_exit
 from swarm.host.trees import remove_tree, tree_bytes
-from swarm.host.uninterrupted import finish_in_thread
+from swarm.host.uninterrupted import finish_in_thread, open_in_thread
 from swarm.images.layout import ImageDamaged, Layout, StoredImage
 from swarm.images.room import reserve_bytes
 from swarm.model.calls.rejections import ErrorKind
@@ -212,7 +212,7 @@ class OciImages:
                 raise
 
     async def _run_outline(self, action: str, name: str, source: Path, target: Path) -> None:
-        with await asyncio.to_thread(target.open, "wb") as file:
+        with await open_in_thread(target, "wb") as file:
             await _run_helper("outline", [str(self.layer_path(name)), action], source, file)
 
     def layer_path(self, name: str) -> Path:
@@ -295,7 +295,7 @@ async def _run_helper(
 ) -> bytes:
     """Run a jailed helper of this package that reads `source`. With PIPE, return its output."""
     command = jail.command_for(f"{__package__}.{module}", *arguments)
-    with await asyncio.to_thread(source.open, "rb") as stdin:
+    with await open_in_thread(source, "rb") as stdin:
         process = await asyncio.create_subprocess_exec(
             *command, stdin=stdin, stdout=stdout, stderr=PIPE
         )
