@@ -6,7 +6,7 @@ command, so it reads Git's files and doesn't start git.
 
 from pathlib import Path
 
-_RELEASE = "0.5.0"
+_RELEASE = "0.6.0"
 _ARCHIVED_COMMIT = "$Format:%H$"  # `git archive` fills this in
 
 
