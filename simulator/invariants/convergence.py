@@ -211,7 +211,8 @@ def _nodes_problem(store: Store) -> str | None:
 
 def _ports_problem(name: str, store: Store) -> str | None:
     """Report a task that counts as having a closed port, although all programs listen by now."""
-    closed = (task for task in store.tasks_of_node(name) if task.status.closed_ports.targets)
+    tasks = store.tasks_of_node(name)
+    closed = (t for t in tasks if t.status.closed_ports.targets or t.status.awaits_ports)
     return next((f"task {short_id(task.id)} still has a closed port" for task in closed), None)
 
 

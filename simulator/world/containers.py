@@ -15,6 +15,7 @@ from simulator.world.agent_checks import check_task_files
 from simulator.world.loop import Loop, Signal
 from simulator.world.volumes import Volume, VolumeStore
 from swarm import api
+from swarm.model.networks.ports import EVERY_IPV4_ADDRESS
 from swarm.model.stacks.project_files import map_copied_images
 from swarm.model.volumes import is_named_volume, writable_sources
 from swarm.worker.core import effects, events
@@ -287,8 +288,9 @@ class Containers:
             return events.PortsChecked(task_id)
         container = self.by_task[task_id]
         if effect.is_quiet:
-            is_closed = container.is_deaf and self.behaviour.some_are_deaf
-            return events.PortsChecked(task_id, () if is_closed else effect.ports)
+            if container.is_deaf and self.behaviour.some_are_deaf:
+                return events.PortsChecked(task_id)
+            return events.PortsChecked(task_id, effect.ports, [(EVERY_IPV4_ADDRESS, 80)])
         container.has_answered |= container.has_accepted and bool(effect.page_by_port)
         container.has_accepted = True
         status_by_port = dict.fromkeys(effect.page_by_port, 200 if container.has_answered else 503)

@@ -258,6 +258,8 @@ class TaskStatus(_message.Message):
     STARTED_WITHOUT_PORT_FIELD_NUMBER: _builtins.int
     HAS_EXITED_FIELD_NUMBER: _builtins.int
     CLOSED_PORTS_FIELD_NUMBER: _builtins.int
+    AWAITS_PORTS_FIELD_NUMBER: _builtins.int
+    SERVED_PORTS_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     timestamp_ns: _builtins.int
     """When the state was reached."""
@@ -274,6 +276,8 @@ class TaskStatus(_message.Message):
     """True if the task has stopped waiting for the port of a domain. `message` says why."""
     has_exited: _builtins.bool
     """True if the task has failed because its program has ended by itself, with an exit code."""
+    awaits_ports: _builtins.bool
+    """True while no published port of a Compose service is open, until they count as closed."""
     @_builtins.property
     def container(self) -> Global___ContainerStatus: ...
     @_builtins.property
@@ -300,6 +304,10 @@ class TaskStatus(_message.Message):
     def closed_ports(self) -> Global___ClosedPorts:
         """Set while the task runs, and nothing has listened on a published port for a while."""
 
+    @_builtins.property
+    def served_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The TCP ports at which other services reach a Compose service that has no domain."""
+
     def __init__(
         self,
         *,
@@ -319,10 +327,12 @@ class TaskStatus(_message.Message):
         started_without_port: _builtins.bool = ...,
         has_exited: _builtins.bool = ...,
         closed_ports: Global___ClosedPorts | None = ...,
+        awaits_ports: _builtins.bool = ...,
+        served_ports: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["closed_ports", b"closed_ports", "container", b"container"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "closed_ports", b"closed_ports", "container", b"container", "data", b"data", "declared_paths", b"declared_paths", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "has_exited", b"has_exited", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "path_kinds", b"path_kinds", "started_without_port", b"started_without_port", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaits_ports", b"awaits_ports", "cause", b"cause", "closed_ports", b"closed_ports", "container", b"container", "data", b"data", "declared_paths", b"declared_paths", "endpoints", b"endpoints", "err", b"err", "found_paths", b"found_paths", "has_exited", b"has_exited", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "path_kinds", b"path_kinds", "served_ports", b"served_ports", "started_without_port", b"started_without_port", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -454,6 +464,7 @@ class Task(_message.Message):
     STARTS_FIRST_FIELD_NUMBER: _builtins.int
     MUST_BE_READY_FIELD_NUMBER: _builtins.int
     SITE_HAS_ANSWERED_FIELD_NUMBER: _builtins.int
+    INHERITED_PORTS_FIELD_NUMBER: _builtins.int
     RUN_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     REQUIRED_PATHS_FIELD_NUMBER: _builtins.int
@@ -550,6 +561,10 @@ class Task(_message.Message):
         """Set if a user has asked to end the task. Its agent then sends the signal without a drain."""
 
     @_builtins.property
+    def inherited_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The `served_ports` of the replica's last task. An update must not hide them on 127.0.0.1."""
+
+    @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskVolume]:
         """Set when the task is assigned to a node. Volumes that only its agent can find are added later."""
 
@@ -588,6 +603,7 @@ class Task(_message.Message):
         starts_first: _builtins.bool = ...,
         must_be_ready: _builtins.bool = ...,
         site_has_answered: _builtins.bool = ...,
+        inherited_ports: _abc.Iterable[_builtins.int] | None = ...,
         run: _builtins.int = ...,
         volumes: _abc.Iterable[Global___TaskVolume] | None = ...,
         required_paths: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
@@ -597,7 +613,7 @@ class Task(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "status", b"status", "stop", b"stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "connections", b"connections", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "files_id", b"files_id", "hostname", b"hostname", "id", b"id", "meta", b"meta", "must_be_ready", b"must_be_ready", "node_id", b"node_id", "outgoing", b"outgoing", "rebalances", b"rebalances", "replaces", b"replaces", "required_paths", b"required_paths", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "run", b"run", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "site_has_answered", b"site_has_answered", "slot", b"slot", "start_after_ns", b"start_after_ns", "starts_first", b"starts_first", "status", b"status", "stop", b"stop", "stranded_id", b"stranded_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "connections", b"connections", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "files_id", b"files_id", "hostname", b"hostname", "id", b"id", "inherited_ports", b"inherited_ports", "meta", b"meta", "must_be_ready", b"must_be_ready", "node_id", b"node_id", "outgoing", b"outgoing", "rebalances", b"rebalances", "replaces", b"replaces", "required_paths", b"required_paths", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "run", b"run", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "site_has_answered", b"site_has_answered", "slot", b"slot", "start_after_ns", b"start_after_ns", "starts_first", b"starts_first", "status", b"status", "stop", b"stop", "stranded_id", b"stranded_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

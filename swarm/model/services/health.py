@@ -215,6 +215,18 @@ def _runs_nowhere(criteria: Criteria, replicas: Sequence[Replica]) -> bool:
     return all(criteria.is_left_as_is(replica.task) for replica in replicas)
 
 
+def is_unreachable(spec: api.ServiceSpec, closed: api.ClosedPorts) -> bool:
+    """Return True if a task with these closed ports can serve nobody.
+
+    With another port or a domain, the service may still do its job. A container may be a shell.
+    The node checks neither UDP ports nor ranges, so those may be open.
+    """
+    ports = spec.endpoint.ports
+    if not (ports and closed.are_all) or spec.domains or is_container(spec):
+        return False
+    return all(p.protocol == api.PROTOCOL_TCP and p.target_port in closed.targets for p in ports)
+
+
 def is_stopping(criteria: Criteria, task: api.Task) -> bool:
     return has_process(task) and not is_desired_running(task) and not criteria.is_node_down(task)
 

@@ -193,7 +193,3 @@ class IngressTable:
             if link.primary:
                 return Via.ROUTER, link.ip, port.target_port
         return None
-
-
-def is_loopback(host: str) -> bool:
-    return host.startswith("127.") or host == "::1"

@@ -25,11 +25,12 @@ from swarm.model.limits import HANG_TIMEOUT_S, PORT_FAULTS_MAX
 from swarm.model.networks.networks import LOCALHOST
 from swarm.model.networks.ports import EVERY_IPV4_ADDRESS
 from swarm.worker.core.effects import ClosePorts, TaskPort
+from swarm.worker.core.network.facts import is_loopback
 from swarm.worker.core.network.reservations import Published, Reservations
 from swarm.worker.core.network.routes import RouteChanges, RouteRows
 from swarm.worker.core.network.topology import is_routable
 from swarm.worker.core.tasks.run import protocol_number
-from swarm.worker.network.ingress import Paths, RouterLocation, is_loopback
+from swarm.worker.network.ingress import Paths, RouterLocation
 from swarm.worker.network.localhost import LocalhostLock, add_localhost_ports
 from swarm.worker.network.port_holder import holder_of
 from swarm.worker.network.proxy_commands import (

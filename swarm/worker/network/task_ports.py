@@ -23,9 +23,8 @@ from swarm.host.sockets.listener import Listener
 from swarm.host.sockets.relay import Relay, connect, reset
 from swarm.model.limits import PROXY_CONNECTIONS_MAX
 from swarm.worker.core.effects import TaskPort
-from swarm.worker.core.network.facts import DNS_ADDRESS
+from swarm.worker.core.network.facts import DNS_ADDRESS, is_loopback
 from swarm.worker.network.dialer import Dialer
-from swarm.worker.network.ingress import is_loopback
 from swarm.worker.runtime.driver import Endpoint
 
 READY = b"+"
@@ -94,7 +93,7 @@ class TaskPorts:
             serving = self._serving.spawn(serve(client))
             # A relay has closed its client. Any other one must see an error.
             serving.add_done_callback(lambda _: reset(client))
-            is_own = is_loopback(client.getsockname()[0].removeprefix("::ffff:"))
+            is_own = is_loopback(client.getsockname()[0])
             (self._own_clients if is_own else self._strangers).add(client, serving)
 
         return Listener(sock, on_accept)

@@ -51,6 +51,7 @@ from swarm.model.services.health import (
     Phase,
     Replica,
     ReplicaState,
+    is_unreachable,
     judge_replica,
     judge_service,
 )
@@ -366,13 +367,8 @@ def _examine_ports(view: View, service: api.Service) -> Iterator[api.Problem]:
         others = name_all("port", [str(port) for port in closed.others])
         advice = f"The program listens on {others}. Correct the target port, or don't publish it."
     else:
-        advice = "Check the program's log and settings, or don't publish the port."
-    # With another port or a domain, the service may still do its job. A container may be a shell.
-    # The node checks neither UDP ports nor ranges, so those may be open.
-    is_unreachable = closed.are_all and all(
-        port.protocol == api.PROTOCOL_TCP and port.target_port in targets for port in service.ports
-    )
-    make = _problem if is_unreachable and not (spec.domains or is_container(spec)) else _warning
+        advice = "Check its log, or don't publish the port. A slow start needs a health check."
+    make = _problem if is_unreachable(spec, closed) else _warning
     problem = make(PORT, f"{summary} {advice}", SERVICE_ALERT_DELAY_NS, summary=summary)
     problem.task_id = task.id
     yield problem

@@ -10,7 +10,11 @@ from swarm import api
 from swarm.manager.core.allocator.port_changes import with_serving_ports
 from swarm.manager.core.allocator.revision import run_the_same
 from swarm.manager.core.orchestrator.health.visits import has_ever_answered
-from swarm.manager.core.orchestrator.updates.order import must_be_ready, why_stop_first
+from swarm.manager.core.orchestrator.updates.order import (
+    list_inherited_ports,
+    must_be_ready,
+    why_stop_first,
+)
 from swarm.manager.core.orchestrator.work_queue import Slice, WorkQueue
 from swarm.manager.core.quarantine import Guard, Quarantine
 from swarm.manager.core.scheduler.demand import Demand
@@ -133,6 +137,7 @@ class PassContext:
         )
         if service.domain_names and (urls := list_sites(self.draft.current_spec(service.id))):
             task.site_has_answered = has_ever_answered(self.draft, service, urls)
+        task.inherited_ports.extend(list_inherited_ports(self.draft, task))
         old = outgoing_before(self.draft, task)
         if old is not None and not continues(self.draft, old, task.revision):
             task.starts_first = not why_stop_first(self.draft, service, old, status)

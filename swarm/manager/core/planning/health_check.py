@@ -54,10 +54,10 @@ class HealthCheck:
             link_causes(view, name, problems)
             problems += problems_of_data(view, name, now_ns)
         if result.state != api.RELEASE_STATE_SUCCEEDED:
-            # The first problem is taken for the cause, and these kinds fail no release.
-            problems = [
-                one for one in problems if one.is_warning or kind_of(one.id) not in (STANDBY, PORT)
-            ]
+            # The first problem is taken for the cause. A missing standby fails no release, and a
+            # port may be closed because of another problem.
+            problems = [one for one in problems if one.is_warning or kind_of(one.id) != STANDBY]
+            problems.sort(key=lambda problem: kind_of(problem.id) == PORT)
         proved = {
             url
             for visit in self.judgement.visits

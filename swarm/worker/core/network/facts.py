@@ -295,3 +295,7 @@ def node_table(node_number: int) -> int:
 def overlay_mtu(underlay_mtu: int) -> int:
     """Return the size of the largest packet that a node can send through its tunnel."""
     return underlay_mtu - WIREGUARD_HEADER_BYTES - VXLAN_HEADER_BYTES
+
+
+def is_loopback(host: str) -> bool:
+    return host.removeprefix("::ffff:").startswith("127.") or host == "::1"

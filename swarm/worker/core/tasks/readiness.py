@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Container, Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from swarm import api
 from swarm.model.networks.domains import find_awaited_pages
@@ -19,6 +20,12 @@ from swarm.model.text import join_names
 from swarm.model.volumes import clean_path, has_scratch_volumes, is_inside, is_system_path
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.facts import strip_prefix
+from swarm.worker.core.tasks.port_watch import (
+    ELSEWHERE_S,
+    is_judged_by_ports,
+    list_hidden,
+    list_reachable,
+)
 from swarm.worker.runtime.driver import Started, TaskNetwork
 
 # A slow starter may open a port for debugging or metrics long before the port of its site.
@@ -39,6 +46,7 @@ _TEMPORARY = ("/tmp", "/var/tmp", "/run", "/var/run", "/var/cache", "/dev")  # n
 _CHECK_ADVICE = (
     f". If that is normal, set the label {SITE_CHECK.label} to another path, or to {NO_SITE_CHECK}"
 )
+_HIDDEN_ADVICE = f". If no other service needs it, add the label {SITE_CHECK.label}={NO_SITE_CHECK}"
 
 TaskWithSpec = tuple[api.Task, api.ServiceSpec]
 
@@ -92,6 +100,7 @@ class PortWait:
 
     If other tasks can serve meanwhile, the task must also answer a request with a status below 500.
     Without a domain or a health check, a task that starts first needs one of its published ports.
+    A Compose service that other containers could reach before an update must be reachable again.
     A site that listens nowhere may be migrating its database, so it has no time limit.
     Only an update's task can fail here, because a domain can be added without new tasks.
     """
@@ -112,10 +121,16 @@ class PortWait:
         self._has_replicas = is_per_node(spec) or most_replicas(spec) > 1
         starts_first = api.UPDATE_ORDER_START_FIRST in (spec.update.order, spec.rollback.order)
         self._targets = _list_targets(spec) if starts_first and not self._has_domain else ()
+        is_judged = self._task.by_update and is_judged_by_ports(spec)
+        self._inherited = tuple(self._task.inherited_ports) if is_judged else ()
+
+    @property
+    def _declared(self) -> tuple[int, ...]:
+        return tuple(self._page_by_port) or (self._targets if self._task.must_be_ready else ())
 
     @property
     def ports(self) -> tuple[int, ...]:
-        return tuple(self._page_by_port) or (self._targets if self._task.must_be_ready else ())
+        return self._declared or self._inherited
 
     @property
     def _pages(self) -> dict[int, Page]:
@@ -125,7 +140,7 @@ class PortWait:
 
     def is_over(self, networks: Sequence[TaskNetwork], *, is_healthy: bool) -> bool:
         """Return True if the task needn't wait. Without a router, no proxy can reach it anyway."""
-        is_ready = self._has_ended or (is_healthy and not self._has_domain)
+        is_ready = self._has_ended or (is_healthy and not (self._has_domain or self._inherited))
         return is_ready or not (self.ports and networks)
 
     def end_pause(self, now: float) -> None:
@@ -142,9 +157,10 @@ class PortWait:
         primary = (strip_prefix(one.address) for one in networks if one.primary)
         first = started.hostname_address or strip_prefix(networks[0].address)
         addresses = tuple(dict.fromkeys((first, *primary)))
-        return [effects.CheckPorts(self._task.id, started.pid, addresses, self.ports, self._pages)]
+        check = effects.CheckPorts(self._task.id, started.pid, addresses, self.ports, self._pages)
+        return [replace(check, is_quiet=bool(self._inherited))]
 
-    def record_check(self, found: events.PortsChecked, now: float) -> bool:
+    def record_check(self, found: events.PortsChecked, now: float, *, is_healthy: bool) -> bool:
         """Record a check's result. Return True if the task has failed to get ready in time."""
         self._is_checking = False
         self.next_check_at = now + (_PORT_PAUSE_S if now - self._began < _LATE_S else _LATE_PAUSE_S)
@@ -152,8 +168,14 @@ class PortWait:
         self._listens_since = min(self._listens_since, now) if is_listening else math.inf
         is_update = self._task.by_update and self._has_domain
         closed = [port for port in self.ports if port not in found.accepting]
+        if hidden := list_hidden(found, self._inherited):
+            self.obstacle = _describe_closed("port", hidden[0], found.listening) + _HIDDEN_ADVICE
+            return now - self._listens_since >= ELSEWHERE_S
+        if self._inherited and (is_healthy or (list_reachable(found) and not self._declared)):
+            closed = []
         if closed and (is_update or len(closed) == len(self.ports)):
-            noun = "domain's port" if self._has_domain else "target port"
+            noun = "target port" if self._declared else "previous port"
+            noun = "domain's port" if self._has_domain else noun
             self.obstacle = _describe_closed(noun, closed[0], found.listening)
             can_fail, limit_s = is_update, _OTHER_PORT_S if self._has_domain else _TAKEOVER_S
         else:

@@ -35,6 +35,8 @@ def next_status(
     status.path_kinds.update(previous.path_kinds)
     status.declared_paths.extend(previous.declared_paths)
     status.started_without_port = previous.started_without_port
+    status.served_ports.extend(previous.served_ports)
+    status.awaits_ports = previous.awaits_ports and state == api.TASK_STATE_RUNNING
     status.never_started = (
         previous.state < api.TASK_STATE_STARTING and state > api.TASK_STATE_RUNNING
     )

@@ -608,21 +608,14 @@ class TaskStateMachine:
         if self._is_ending:
             return
         if self.status.state == api.TASK_STATE_RUNNING:
-            self._report_closed(self._port_watch.record_check(found, self.status.closed_ports, now))
+            if (status := self._port_watch.record_check(found, self.task, now)) != self.status:
+                self._put_status(copy_with(status, timestamp_ns=status.timestamp_ns + 1))
         elif self.status.state != api.TASK_STATE_STARTING:
             return
-        elif self._port_wait.record_check(found, now):
+        elif self._port_wait.record_check(found, now, is_healthy=self._health_word == "healthy"):
             self._fault = Failure(f"task: {self._port_wait.obstacle}", api.TASK_CAUSE_WRONG_PORT)
         elif self._port_wait.obstacle:
             self._report_wait(self._port_wait.obstacle)
-
-    def _report_closed(self, closed: api.ClosedPorts) -> None:
-        if closed != self.status.closed_ports:
-            status = copy_with(self.status, timestamp_ns=self.status.timestamp_ns + 1)
-            status.ClearField("closed_ports")
-            if closed.targets:
-                status.closed_ports.CopyFrom(closed)
-            self._put_status(status)
 
     def _links_added(self, added: events.LinksAdded, now: float) -> None:
         self._is_linking = False

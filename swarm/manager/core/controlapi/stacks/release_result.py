@@ -20,6 +20,7 @@ from swarm.model.services.health import (
     ServiceHealth,
     add_up,
     is_stopping,
+    is_unreachable,
     judge_replica,
 )
 from swarm.model.services.modes import is_job, is_scaled_to_zero
@@ -82,6 +83,7 @@ class Judgement:
         """Find the result, starting with the service named `first`. Yield after each task."""
         specs, changed_ns = specs_of(view, self.release), self.release.meta.created_at_ns
         failures: list[api.SiteFailure] = []
+        port_result_by_name: dict[str, api.ReleaseResult] = {}
         if specs and all(map(is_scaled_to_zero, specs.values())):
             # `compose create` proves nothing, and a rollback to its release would stop the stack.
             self.result = _STARTED_NOTHING
@@ -108,15 +110,30 @@ class Judgement:
                 self.blocker = self.blocker or entry.name
             self.result = _worse(self.result, result)
             changed_ns = max(changed_ns, service.update.completed_at_ns)
+            # Only a deployment waits for ports, so that a restore or an upgrade can finish.
+            if self.release.id and (of_ports := _judge_ports(criteria, health)) != _SUCCEEDED:
+                port_result_by_name[entry.name] = of_ports
             if visit:
                 self.visits.append(visit)
                 failures += [service.site_failure] if service.site_failure.answers else []
                 changed_ns = max([changed_ns, *(one.task.running_at_ns for one in health.replicas)])
-        # A site may be down only because a service isn't ready, so the sites come last.
+        # A port or a site may be down only because a service isn't ready, so these come last.
+        for name, result in port_result_by_name.items() if self.result == _SUCCEEDED else ():
+            self.result, self.blocker = _worse(self.result, result), self.blocker or name
         for failure in failures if self.result == _SUCCEEDED else ():
             is_late = self.now_ns - max(failure.since_ns, changed_ns) >= tolerated_ns(failure)
             reason = describe_answers(failure.answers)
             self.result = _worse(self.result, (_failed if is_late else _in_progress)(reason))
+
+
+def _judge_ports(criteria: Criteria, health: ServiceHealth) -> api.ReleaseResult:
+    """Judge a service by whether its published ports lead to its program."""
+    name, statuses = criteria.view.service.name, [one.task.status for one in health.replicas]
+    if any(is_unreachable(criteria.view.spec, status.closed_ports) for status in statuses):
+        return _failed(f"{name} listens on none of its published ports")
+    if any(status.awaits_ports for status in statuses):
+        return _in_progress(f"{name} doesn't listen on a published port yet")
+    return _SUCCEEDED
 
 
 def _drained_at_ns(view: View, criteria: Criteria) -> int:

@@ -6,6 +6,8 @@ that two tasks can't share, the successor then starts next to the old task.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.model.networks.networks import HOST, fixed_addresses_of, predefined_network_of
@@ -56,6 +58,12 @@ def must_be_ready(view: View, task: api.Task) -> bool:
         return True
     others = view.tasks_of_service(task.service_id) if task.by_update else of_slot
     return any(view.is_serving(other) and view.is_healthy(other) for other in others)
+
+
+def list_inherited_ports(view: View, task: api.Task) -> Sequence[int]:
+    """Return the ports at which other services have reached the replica's last task that ran."""
+    started = [old for old in view.tasks_of_slot(*slot_key(task)) if old.running_at_ns]
+    return started[-1].status.served_ports if started else ()
 
 
 def _describe_writing(name: str, old_spec: api.ServiceSpec, spec: api.ServiceSpec) -> str:

@@ -357,3 +357,35 @@ def test_closed_port_is_a_problem_and_in_the_verdict(shop, are_all):
     )
     assert [problem.summary in line.text for line in answer.verdict].count(True) == 1
     assert answer.verdict[0].level == (api.VERDICT_LEVEL_BAD if are_all else api.VERDICT_LEVEL_WEAK)
+
+
+def report(shop, name, **fields):
+    task = copy_with(shop.running(shop.row(name).id)[0])
+    for field in ("awaits_ports", "closed_ports"):
+        task.status.ClearField(field)
+    task.status.MergeFrom(api.TaskStatus(**fields))
+    shop.propose(lambda draft: draft.replace(task))
+    shop.pass_time(20)
+
+
+def test_release_needs_one_of_the_published_ports(shop):
+    ports = [{"published_port": 8080, "target_port": 80}]
+    shop.deploy(spec("api", endpoint={"ports": ports}), seconds=2)
+    report(shop, "api", awaits_ports=True)
+    assert shop.check().result.reason == "api doesn't listen on a published port yet"
+    assert shop.results()[2] == IN_PROGRESS
+    report(shop, "api", closed_ports={"targets": [80], "are_all": True})
+    assert shop.check().result.state == shop.results()[2] == FAILED
+    assert shop.check().problems[0].text.startswith("Nothing listens on port 80")
+    report(shop, "api")
+    assert shop.results()[2] == SUCCEEDED
+    report(shop, "api", closed_ports={"targets": [80], "are_all": True})
+    assert shop.check().result.state == SUCCEEDED
+
+
+def test_successor_inherits_the_served_ports(shop):
+    report(shop, "db", served_ports=[5432])
+    shop.deploy(spec("db", "v2"))
+    assert shop.running(shop.row("db").id)[0].inherited_ports == [5432]
+    shop.deploy(spec("db", "v3"))
+    assert not shop.running(shop.row("db").id)[0].inherited_ports

@@ -5,6 +5,7 @@ import pytest
 from swarm import api
 from swarm.model.messages import copy_with
 from swarm.model.services.sites import Page
+from swarm.model.stacks.stacks import COMPOSE_LABEL
 from swarm.worker.core import effects
 from swarm.worker.core.tasks.readiness import gets_extra_checks
 from swarm.worker.runtime.driver import HealthStatus
@@ -410,3 +411,78 @@ def test_ports_wait_for_an_advisory_health_check(node):
     node.pass_time(200)
     assert node.status("t1").state == api.TASK_STATE_RUNNING
     assert not node.of(effects.CheckPorts)
+
+
+def compose_service(*targets: int, **labels: str) -> api.ServiceSpec:
+    ports = [{"target_port": port} for port in targets]
+    labels |= {COMPOSE_LABEL: "true"}
+    return api.ServiceSpec(annotations={"name": "web", "labels": labels}, endpoint={"ports": ports})
+
+
+def test_deployment_learns_that_no_port_is_open_yet(node):
+    start_site(node, spec=compose_service(80))
+    node.pass_time(2)
+    assert node.status("t1").awaits_ports
+    node.listening = [("0.0.0.0", 80)]
+    node.pass_time(1)
+    assert not node.status("t1").awaits_ports
+    assert node.status("t1").served_ports == [80]
+
+
+@pytest.mark.parametrize("listening", [[], [("127.0.0.1", 80)], [("0.0.0.0", 3000)]])
+def test_awaited_port_becomes_closed_without_a_gap(node, listening):
+    node.listening = listening
+    start_site(node, spec=compose_service(80))
+    node.pass_time(2)
+    for _ in range(280):
+        assert node.status("t1").awaits_ports != node.status("t1").HasField("closed_ports")
+        node.pass_time(0.25)
+    assert node.status("t1").closed_ports.are_all
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1", "::ffff:127.0.0.1"])
+@pytest.mark.parametrize("health", [HealthStatus.NONE, HealthStatus.HEALTHY])
+def test_update_that_hides_its_port_fails(node, host, health):
+    node.listening, node.health["t1"] = [(host, 8000)], health
+    start_site(node, spec=compose_service(), inherited_ports=[8000])
+    node.pass_time(25)
+    assert node.status("t1").state == api.TASK_STATE_STARTING
+    node.pass_time(10)
+    assert node.status("t1").cause == api.TASK_CAUSE_WRONG_PORT
+    assert f"the port 8000 is open only on {host}, and not on 0.0.0.0" in node.status("t1").err
+
+
+def test_temporary_server_on_loopback_fails_no_update(node):
+    node.listening = [("127.0.0.1", 27017)]
+    start_site(node, spec=compose_service(), inherited_ports=[27017])
+    node.pass_time(20)
+    node.listening = [("0.0.0.0", 27017)]
+    node.pass_time(1)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+
+
+@pytest.mark.parametrize(
+    ("listening", "labels", "by_update", "served"),
+    [
+        ([("0.0.0.0", 9000), ("127.0.0.1", 8000)], {}, True, [9000]),
+        ([("127.0.0.1", 8000)], {"swarm.site.check": "off"}, True, []),
+        ([("127.0.0.1", 8000)], {}, False, [8000]),
+        ([("127.0.0.1", 9000)], {}, False, []),
+    ],
+)
+def test_other_changes_of_ports_delay_nothing(node, listening, labels, by_update, served):
+    node.listening = listening
+    start_site(node, spec=compose_service(**labels), by_update=by_update, inherited_ports=[8000])
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+    node.pass_time(3)
+    assert node.status("t1").served_ports == served
+
+
+@pytest.mark.parametrize(("health", "wait_s"), [(HealthStatus.NONE, 60), (HealthStatus.HEALTHY, 0)])
+def test_update_that_listens_nowhere_runs_in_the_end(node, health, wait_s):
+    node.health["t1"] = health
+    start_site(node, spec=compose_service(), inherited_ports=[8000])
+    assert (node.status("t1").state == api.TASK_STATE_RUNNING) == (not wait_s)
+    node.pass_time(wait_s + 5)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+    assert not node.status("t1").served_ports
