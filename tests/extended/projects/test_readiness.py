@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from tests.support.images.debian import write_postgres_image
+from tests.support.images.debian import write_debian_image, write_postgres_image
 from tests.support.networks.lab import use_machines
 from tests.support.pages import installed_machines
 
@@ -50,3 +50,39 @@ def test_dependent_waits_out_the_temporary_server(runtime: str) -> None:
         began = time.monotonic()
         run("swarmctl service update --force shop_db")
         assert time.monotonic() - began < INTERVAL_S
+
+
+SERVERS = """
+x-server: &server {image: app, init: true, stop_signal: SIGKILL}
+services:
+  web:
+    <<: *server
+    command: python3 -m http.server --bind $WEB 8000
+    healthcheck: {test: [CMD, bash, -c, "</dev/tcp/127.0.0.1/8000"], interval: 2s}
+  front:
+    <<: *server
+    command: sh -c 'sleep 8; exec python3 -m http.server --bind $FRONT 80'
+    ports: ["8080:80"]
+"""
+
+
+def test_deployment_fails_if_nobody_can_reach_a_service() -> None:
+    with use_machines(installed_machines(["n1"])) as (node,):
+        run = node.machine.shell
+        run("mkdir -p /srv/shop; /root/swarm/deploy/install.sh --init")
+        node.path("/srv/shop/compose.yaml").write_text(SERVERS)
+        write_debian_image(node.path("/run/app.tar"), "app:latest")
+        run("swarmctl image load </run/app.tar")
+
+        def deploy(web: str, front: str) -> str:
+            command = f"WEB={web} FRONT={front} swarmctl stack deploy shop"
+            return run(f'cd /srv/shop; {command} 2>&1; echo "code $?"')
+
+        assert deploy("0.0.0.0", "0.0.0.0").rstrip().endswith("code 0")
+        run("curl -fsS --retry 0 http://127.0.0.1:8080")
+        said = deploy("0.0.0.0", "127.0.0.1")
+        assert "Nothing listens on port 80 (published as 8080)" in said
+        assert said.rstrip().endswith("code 1")
+        said = deploy("127.0.0.1", "0.0.0.0")
+        assert "the port 8000 is open only on 127.0.0.1" in said
+        assert said.rstrip().endswith("code 1")
