@@ -26,8 +26,9 @@ _WILDCARD_PRIORITY = 2
 _WAS_ENCRYPTED = "HeaderRegexp(`X-Forwarded-Proto`, `^(https|wss)$`)"
 _IS_REPEATABLE = "(Method(`GET`) || Method(`HEAD`)) && !HeaderRegexp(`Content-Length`, `[1-9]`)"
 # Traefik resolves "/a/../b" before it chooses a route. It passes "/a/..%2Fb" and "/a/..;/b" on,
-# and a program may read them as "/b".
-_LEAVES_PATH = r"PathRegexp(`(?i)(/|\\|%2f|%5c)(\.|%2e){2}(/|\\|;|%2f|%5c|%3b|$)`)"
+# and a program may read them as "/b". Behind a second proxy, it may even decode a path twice.
+_SLASH = r"/|\\|%(25)*(2f|5c)"
+_LEAVES_PATH = rf"PathRegexp(`(?i)({_SLASH})(\.|%(25)*2e){{2}}({_SLASH}|;|%(25)*3b|$)`)"
 
 _OWN_ROUTERS: Json = {
     # A CDN may redirect the authority's request to HTTPS.

@@ -44,11 +44,13 @@ def list_bypasses(
     """Yield each entrance that leads to the port of a protected one, together with that one."""
     served = (one for one in spec.domains if one.port)
     domains = [describe_domain(one, find_protections(one.name)) for one in served]
-    routers = [describe_router(spec, router) for router in list_routers(spec)] if domains else []
-    targets = {one.port for one in domains}
+    routers = [describe_router(spec, router) for router in list_routers(spec)]
+    # Most middlewares keep nobody out, so only these routers forbid a published port.
+    closed = [one for one in routers if one.is_closed]
+    targets = {one.port for one in (*domains, *closed)}
     ports = [describe_port(one) for one in list_exposed_ports(spec) if one.target_port in targets]
     pairs = (*product((*ports, *domains, *routers), domains), *product(domains, routers))
-    for one, other in pairs:
+    for one, other in (*pairs, *product(ports, closed)):
         # A router that shares a host with a domain has other pages, so its port says nothing.
         if one.port == other.port and set(one.hosts).isdisjoint(other.hosts) and one.skips(other):
             yield one, other

@@ -19,6 +19,7 @@ from swarm.model.networks import domains, proxy, routers
 from swarm.model.networks.domains import has_protections, location_of
 from swarm.model.networks.entrances import describe_port, is_exposed, list_exposed_ports
 from swarm.model.services.settings import OPEN_ROUTERS
+from swarm.model.stacks.stacks import stack_of
 from swarm.model.text import join_names
 
 # Maps a service's name to its spec.
@@ -191,6 +192,8 @@ def _withhold_ports(
     targets, old_targets = list_targets(spec), list_targets(old)
     kept = {location_of(one) for _, one in _list_entries(restored)}
     gone = list_protected(e for _, e in _list_entries(present) if location_of(e) not in kept)
+    # An earlier rollback may have removed the protected service already.
+    gone += (e for e in _list_deployed_protections(view, spec) if location_of(e) not in kept)
     # If the old code had no such route, any of its ports may serve the protected pages.
     known = [*(e for e in earlier.domains if not e.skips_checks), *routers.list_routers(earlier)]
     is_unknown = not targets <= {one.port for one in known}
@@ -212,6 +215,15 @@ def _withhold_ports(
     del spec.endpoint.ports[:]
     spec.endpoint.ports.extend(ports)
     return withheld
+
+
+def _list_deployed_protections(view: View, spec: api.ServiceSpec) -> list[api.Domain]:
+    """Return the protected entries of the stack's last deployment, if rollbacks have followed."""
+    releases = view.releases_of(stack_of(spec.annotations.labels))
+    deployed = [one for one in releases if not (one.rollback_to or one.updated_service)][-1:]
+    entries = (entry for one in deployed if one != releases[-1] for entry in one.services)
+    specs = filter(None, (view.spec(entry.service_id, entry.revision) for entry in entries))
+    return [domain for one in specs for domain in one.domains if has_protections(domain)]
 
 
 def _check_safe(view: View, spec_by_id: Mapping[str, api.ServiceSpec]) -> None:

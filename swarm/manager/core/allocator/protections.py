@@ -100,9 +100,10 @@ def _with_ports_of_tasks(view: View, service_id: str) -> api.ServiceSpec:
 
 
 def _list_inputs(spec: api.ServiceSpec) -> tuple[object, ...]:
-    ports = spec.endpoint.ports if spec.domains else ()
+    labels = list_proxy_labels(spec)
+    ports = spec.endpoint.ports if spec.domains or any(labels) else ()
     open_routers = spec.annotations.labels.get(OPEN_ROUTERS.label)
-    return list(spec.domains), list(ports), list_proxy_labels(spec), open_routers
+    return list(spec.domains), list(ports), labels, open_routers
 
 
 def _find_opened_paths(before: Domains, after: Domains, name: str) -> Fault | None:
@@ -139,7 +140,7 @@ def _list_faults(
         service = spec.annotations.name
         for one, protected in entrances.list_bypasses(spec, find_protections):
             yield Fault(
-                min(protected.hosts or one.hosts),
+                min(protected.hosts or one.hosts, default=""),
                 (service, one.title, protected.title, protected.is_closed),
                 f"{capitalize(one.title)} leads to port {one.port} of {service}, and skips the "
                 f"protection of {protected.title}.",

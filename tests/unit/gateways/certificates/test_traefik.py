@@ -73,7 +73,8 @@ def test_path_leaves_out_only_the_next_longer_ones() -> None:
 
 def test_hidden_dot_segment_cannot_leave_a_path() -> None:
     leaving = ["..%2Fb", "%2e%2E%2fb", "..;/b", "..%3B/b", "..\\b", "..%5Cb", "x%2F..", "x\\..\\b"]
-    staying = ["", "a..b", "a%2Fb", "..b", "b..", "...", ".well-known/x"]
+    leaving += ["%252e%252e/b", "..%252Fb"]
+    staying = ["", "100%25", "a..b", "a%2Fb", "..b", "b..", "...", ".well-known/x"]
     for router in render(replace(SITE, path="/a"))["routers"].values():
         (pattern,) = re.findall(r"&& !PathRegexp\(`(.*?)`\)", router["rule"])
         assert [one for one in leaving + staying if re.search(pattern, f"/a/{one}")] == leaving
@@ -135,7 +136,7 @@ def test_name_ranks_between_wildcard_and_hand_written_rule() -> None:
 def test_wildcard_never_serves_what_a_name_lacks(entry: Domain) -> None:
     wildcard, locked = replace(SITE, name="*.a.org"), replace(entry, name="admin.a.org")
     rules = [router["rule"] for router in render(wildcard, locked)["routers"].values()]
-    assert ["!Host(`admin.a.org`)" in rule for rule in rules if "*" in rule] == [True, True]
+    assert ["!Host(`admin.a.org`)" in rule for rule in rules if "`*." in rule] == [True, True]
 
 
 def test_wildcard_serves_the_other_paths_of_a_name() -> None:

@@ -158,8 +158,9 @@ def test_removed_service_leaves_its_password_to_the_other_paths(cluster) -> None
 def test_port_stays_closed_if_its_protecting_service_goes(cluster) -> None:
     first = cluster.release(with_port(web("")))
     cluster.release(web(""), site_of("shop_front", "a.test:80", **LOGIN))
-    assert "doesn't bring back the published port 8080" in cluster.roll_back_stack(first)
-    assert not cluster.spec_of().endpoint.ports
+    for _ in range(2):
+        assert "doesn't bring back the published port 8080" in cluster.roll_back_stack(first)
+        assert not cluster.spec_of().endpoint.ports
 
 
 def test_rollback_that_would_join_two_sites_is_refused(cluster) -> None:
@@ -211,7 +212,7 @@ def test_old_port_to_a_protected_router_stays_closed(cluster, undo, has_router: 
 def test_present_port_to_a_protected_router_goes_back(cluster, undo) -> None:
     def site(port: int) -> api.ServiceSpec:
         spec = routed("shop_web", "", "Host(`a.test`)", port=port, middlewares="auth")
-        return with_port(spec, port)
+        return with_port(spec, port, open=True)
 
     undo(site(80), site(81))
     assert [port.target_port for port in cluster.spec_of().endpoint.ports] == [80]

@@ -95,6 +95,15 @@ def test_domain_to_the_port_of_a_protected_router_is_refused(cluster) -> None:
         cluster.release(routed("shop_web", "b.test:80", ADMIN, middlewares="auth"))
 
 
+def test_port_past_a_protected_router_must_be_declared_open(cluster) -> None:
+    cluster.release(with_port(routed("shop_web", "", "Host(`a.test`)", middlewares="gzip@file")))
+    spec = routed("shop_web", "", "Host(`a.test`)", middlewares="auth")
+    cluster.release(spec)
+    with pytest.raises(InvalidRequest, match=r"port 8080 .* protection of the router own"):
+        cluster.release(with_port(copy_with(spec)))
+    cluster.release(with_port(spec, open=True))
+
+
 def test_new_password_is_refused_while_another_stack_has_a_port(cluster) -> None:
     cluster.release(site_of("shop_web", "a.test:80"))
     cluster.deploy(ROOT, "api", with_port(site_of("api_web", "a.test/api:80")))
