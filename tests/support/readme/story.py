@@ -23,7 +23,7 @@ from tests.support.paths import EXAMPLES, ROOT
 from tests.support.readme.laptop import WAIT_S, Customer, Laptop, wait_for
 
 _README, _LEAVING_PAGE = ROOT / "README.md", ROOT / "docs/how-to/leave.md"
-_FAILOVER = "40s"  # The README's wait would add five minutes.
+_FAILOVER = "40s"
 _CUT_S = 150  # The standby must take over within this time.
 # The kernel ends the cut when the set's elements expire. No process can fail and lock you out.
 _CUT = """table inet readme_test {{

@@ -43,7 +43,7 @@ class Machines(StandbyCluster):
         return output
 
     def replace_manager(self, old: str, ops: Listener) -> list[str]:
-        """Take the README's three steps, slowly. Return the messages."""
+        """Take the guide's three steps, slowly. Return the messages."""
         member = next(row for row in self.store.rows(api.Member) if row.node_id == old)
         self.propose(lambda draft: draft.delete(api.TABLE_MEMBER, member.id))
         messages = ops.listen(30)
