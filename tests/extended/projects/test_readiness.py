@@ -76,13 +76,13 @@ def test_deployment_fails_if_nobody_can_reach_a_service() -> None:
 
         def deploy(web: str, front: str) -> str:
             command = f"WEB={web} FRONT={front} swarmctl stack deploy shop"
-            return run(f'cd /srv/shop; {command} 2>&1; echo "code $?"')
+            return run(f"cd /srv/shop; {command} 2>&1 || echo FAILED")
 
-        assert deploy("0.0.0.0", "0.0.0.0").rstrip().endswith("code 0")
-        run("curl -fsS --retry 0 http://127.0.0.1:8080")
-        said = deploy("0.0.0.0", "127.0.0.1")
+        said = deploy(web="0.0.0.0", front="127.0.0.1")
         assert "Nothing listens on port 80 (published as 8080)" in said
-        assert said.rstrip().endswith("code 1")
-        said = deploy("127.0.0.1", "0.0.0.0")
+        assert "FAILED" in said
+        assert "FAILED" not in deploy(web="0.0.0.0", front="0.0.0.0")
+        run("curl -fsS --retry 0 http://127.0.0.1:8080")
+        said = deploy(web="127.0.0.1", front="0.0.0.0")
         assert "the port 8000 is open only on 127.0.0.1" in said
-        assert said.rstrip().endswith("code 1")
+        assert "FAILED" in said
