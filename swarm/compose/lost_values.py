@@ -20,7 +20,7 @@ from swarm.model.containers.file_target import target_path
 from swarm.model.networks.names import list_written_aliases
 from swarm.model.services.defaults import with_defaults
 from swarm.model.stacks.project_files import COPY_FOLDER, map_sent_targets, sent_file_version
-from swarm.model.stacks.stacks import IMAGE_LABEL, MISSING_FILES_LABEL
+from swarm.model.stacks.stacks import IMAGE_LABEL, MISSING_FILES_LABEL, describe_environment
 from swarm.model.volumes import clean_path, is_inside
 
 _SHM = "/dev/shm"  # noqa: S108 - a path in the container
@@ -51,6 +51,24 @@ def list_lost(stack: str, old: api.ServiceSpec, new: api.ServiceSpec, gaps: Gaps
     return lost
 
 
+def list_doubtful(old: api.LastEnvironment | None, new: api.ServiceSpec, gaps: Gaps) -> list[Gap]:
+    """Return the gaps of a removed service, except those that it is known to have had before."""
+    if old is None:
+        return [gap for found in gaps.values() for gap in found]
+    now = describe_environment(new)
+    has_lost_name = not {*old.variables} <= {*now.variables}
+    newly_missing = Counter(now.missing_files) - Counter(old.missing_files)
+
+    def is_doubtful(path: tuple[str, ...], gap: Gap) -> bool:
+        if gap.kind is GapKind.FILE:
+            return posixpath.basename(gap.key) in newly_missing
+        if path[0] != "environment" or path[-1] in old.variables:
+            return True
+        return has_lost_name and gap.kind is not GapKind.BARE  # The gap may be in the name.
+
+    return [gap for path, found in gaps.items() for gap in found if is_doubtful(path, gap)]
+
+
 def select_inherited(
     stack: str, service: api.ServiceSpec, one_off: api.ServiceSpec, gaps: Gaps
 ) -> Gaps:
@@ -65,11 +83,19 @@ def select_inherited(
 
 def refuse_gap(gap: Gap, subject: str) -> ComposeError:
     """Return the error for a gap in a subject such as "environment.PASSWORD of service db"."""
-    harm = f"isn't set, so {subject} would lose its value or a part of it"
+    lost = "values" if gap.kind is GapKind.FILE else "its value or a part of it"
+    return _refuse(gap, f"{subject} would lose {lost}")
+
+
+def refuse_gap_on_old_data(gap: Gap) -> ComposeError:
+    return _refuse(gap, "services would start without it on the stack's old data")
+
+
+def _refuse(gap: Gap, harm: str) -> ComposeError:
     if gap.kind is GapKind.FILE:
         return ComposeError(
             gap.place,
-            f"The env file {gap.key} is missing, so {subject} would lose values. Add the file. "
+            f"The env file {gap.key} is missing, so {harm}. Add the file. "
             "If you mean that, create an empty one, or remove it from env_file.",
         )
     if gap.kind is GapKind.CONDITION:
@@ -83,7 +109,7 @@ def refuse_gap(gap: Gap, subject: str) -> ComposeError:
     else:
         remedy = "Set it, or write $$ for a plain $. If you mean that, write ${NAME:-}."
     variable = gap.variable or f"after $ in {gap.key}"
-    return ComposeError(gap.place, f"The variable {variable} {harm}. {remedy}")
+    return ComposeError(gap.place, f"The variable {variable} isn't set, so {harm}. {remedy}")
 
 
 def _describe(stack: str, spec: api.ServiceSpec) -> dict[str, Any]:

@@ -2771,6 +2771,7 @@ class DeployStackResponse(_message.Message):
     RELEASE_FIELD_NUMBER: _builtins.int
     ADVICE_FIELD_NUMBER: _builtins.int
     DATA_FROM_FIELD_NUMBER: _builtins.int
+    LAST_ENVIRONMENTS_FIELD_NUMBER: _builtins.int
     data_from: _builtins.str
     """Set if the stack is a preview, also in the answer to a plan. See DeployStackRequest."""
     @_builtins.property
@@ -2787,6 +2788,10 @@ class DeployStackResponse(_message.Message):
     def advice(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Warnings about the stack as it now is. The next deployment gets them again."""
 
+    @_builtins.property
+    def last_environments(self) -> _containers.RepeatedCompositeFieldContainer[_dataset_pb2.LastEnvironment]:
+        """Set in the answer to a plan. These services were removed, and the stack's data is still there."""
+
     def __init__(
         self,
         *,
@@ -2795,10 +2800,11 @@ class DeployStackResponse(_message.Message):
         release: _release_pb2.Release | None = ...,
         advice: _abc.Iterable[_builtins.str] | None = ...,
         data_from: _builtins.str = ...,
+        last_environments: _abc.Iterable[_dataset_pb2.LastEnvironment] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["release", b"release"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "changes", b"changes", "data_from", b"data_from", "release", b"release", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "changes", b"changes", "data_from", b"data_from", "last_environments", b"last_environments", "release", b"release", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

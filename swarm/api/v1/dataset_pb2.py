@@ -29,7 +29,7 @@ from swarm.api.v1 import standby_pb2 as swarm_dot_api_dot_v1_dot_standby__pb2
 from swarm.api.v1 import types_pb2 as swarm_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aswarm/api/v1/dataset.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/backup.proto\x1a\x18swarm/api/v1/image.proto\x1a\x1bswarm/api/v1/snapshot.proto\x1a\x1aswarm/api/v1/standby.proto\x1a\x18swarm/api/v1/types.proto\"\x8e\x04\n\x07\x44\x61taset\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12)\n\x05owner\x18\x03 \x01(\x0b\x32\x1a.swarm.api.v1.DatasetOwner\x12\x0f\n\x07node_id\x18\x04 \x01(\t\x12\x10\n\x08hostname\x18\x05 \x01(\t\x12,\n\ngeneration\x18\x06 \x01(\x0b\x32\x18.swarm.api.v1.Generation\x12,\n\x07volumes\x18\x07 \x03(\x0b\x32\x1b.swarm.api.v1.DatasetVolume\x12,\n\x05\x66orks\x18\x08 \x03(\x0b\x32\x1d.swarm.api.v1.GenerationPlace\x12*\n\x06\x62\x61\x63kup\x18\t \x01(\x0b\x32\x1a.swarm.api.v1.BackupStatus\x12\x17\n\x0fstandby_node_id\x18\n \x01(\t\x12\x10\n\x08lease_id\x18\x0b \x01(\t\x12)\n\tfailovers\x18\x0c \x03(\x0b\x32\x16.swarm.api.v1.Failover\x12-\n\x0blast_images\x18\r \x03(\x0b\x32\x18.swarm.api.v1.StackImage\x12\x37\n\x10release_snapshot\x18\x0e \x01(\x0b\x32\x1d.swarm.api.v1.ReleaseSnapshot\x12\x13\n\x0b\x63loned_from\x18\x0f \x01(\t\"\xc9\x02\n\nGeneration\x12\n\n\x02id\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\x11\n\tancestors\x18\x03 \x03(\t\x12\x15\n\rcreated_at_ns\x18\x04 \x01(\x03\x12\x0e\n\x06origin\x18\x05 \x01(\t\x12\x32\n\x05takes\x18\x06 \x03(\x0b\x32#.swarm.api.v1.Generation.TakesEntry\x12\x12\n\ncopied_ids\x18\x07 \x03(\t\x12\x0f\n\x07has_run\x18\x08 \x01(\x08\x12\x12\n\nis_retired\x18\t \x01(\x08\x12\x14\n\x0cis_from_test\x18\n \x01(\x08\x12\x12\n\nis_in_pool\x18\x0b \x01(\x08\x12\x1b\n\x13proved_revision_ids\x18\x0c \x03(\t\x1a,\n\nTakesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\".\n\x0fGenerationPlace\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\"\xf4\x01\n\rDatasetVolume\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\x12\x37\n\x06labels\x18\x03 \x03(\x0b\x32\'.swarm.api.v1.DatasetVolume.LabelsEntry\x12\x0f\n\x07\x63reated\x18\x04 \x01(\x08\x12\'\n\x05users\x18\x05 \x03(\x0b\x32\x18.swarm.api.v1.VolumeUser\x12\x12\n\nis_unnamed\x18\x06 \x01(\x08\x12\x0f\n\x07is_file\x18\x07 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xe1\x01\n\nVolumeUser\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x14\n\x0cis_container\x18\x02 \x01(\x08\x12\x0c\n\x04slot\x18\x03 \x01(\x04\x12\x0e\n\x06writes\x18\x04 \x01(\x08\x12\x0e\n\x06target\x18\x05 \x01(\t\x12\x0f\n\x07subpath\x18\x06 \x01(\t\x12\x19\n\x11inner_mount_count\x18\x07 \x01(\r\x12\x14\n\x0conly_task_id\x18\x08 \x01(\t\x12\x17\n\x0fmay_leave_after\x18\t \x01(\t\x12\x11\n\tis_copied\x18\n \x01(\x08\x12\x10\n\x08has_left\x18\x0b \x01(\x08\"\x94\x05\n\nDataReport\x12\x13\n\x0bincarnation\x18\x01 \x01(\x04\x12*\n\x0bgenerations\x18\x02 \x03(\x0b\x32\x15.swarm.api.v1.Dataset\x12\x12\n\npooled_ids\x18\x03 \x03(\t\x12)\n\x06\x63opies\x18\x04 \x03(\x0b\x32\x19.swarm.api.v1.StandbyCopy\x12=\n\x0b\x63opy_errors\x18\x05 \x03(\x0b\x32(.swarm.api.v1.DataReport.CopyErrorsEntry\x12.\n\x0f\x63opied_datasets\x18\x06 \x03(\x0b\x32\x15.swarm.api.v1.Dataset\x12)\n\x05waits\x18\x07 \x03(\x0b\x32\x1a.swarm.api.v1.FailoverWait\x12/\n\tsnapshots\x18\x08 \x03(\x0b\x32\x1c.swarm.api.v1.SnapshotReport\x12\x1b\n\x13lacks_snapshot_room\x18\t \x01(\x08\x12\x41\n\rdamaged_files\x18< \x03(\x0b\x32*.swarm.api.v1.DataReport.DamagedFilesEntry\x12?\n\x0c\x66ull_volumes\x18= \x03(\x0b\x32).swarm.api.v1.DataReport.FullVolumesEntry\x1a\x31\n\x0f\x43opyErrorsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x33\n\x11\x44\x61magedFilesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x32\n\x10\x46ullVolumesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xfb\x01\n\x0eGenerationView\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07volumes\x18\x02 \x03(\t\x12\x15\n\rwritten_at_ns\x18\x03 \x01(\x03\x12\x12\n\nsize_bytes\x18\x04 \x01(\x04\x12)\n\x05owner\x18\x05 \x01(\x0b\x32\x1a.swarm.api.v1.DatasetOwner\x12\x0f\n\x07node_id\x18\x06 \x01(\t\x12\x10\n\x08hostname\x18\x07 \x01(\t\x12,\n\x05state\x18\x08 \x01(\x0e\x32\x1d.swarm.api.v1.GenerationState\x12\x15\n\rcreated_at_ns\x18\t \x01(\x03\x12\x0e\n\x06origin\x18\n \x01(\t*h\n\x0fGenerationState\x12\x1a\n\x16GENERATION_STATE_OLDER\x10\x00\x12\x1c\n\x18GENERATION_STATE_CURRENT\x10\x01\x12\x1b\n\x17GENERATION_STATE_FORKED\x10\x02\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aswarm/api/v1/dataset.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/backup.proto\x1a\x18swarm/api/v1/image.proto\x1a\x1bswarm/api/v1/snapshot.proto\x1a\x1aswarm/api/v1/standby.proto\x1a\x18swarm/api/v1/types.proto\"\xc8\x04\n\x07\x44\x61taset\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12)\n\x05owner\x18\x03 \x01(\x0b\x32\x1a.swarm.api.v1.DatasetOwner\x12\x0f\n\x07node_id\x18\x04 \x01(\t\x12\x10\n\x08hostname\x18\x05 \x01(\t\x12,\n\ngeneration\x18\x06 \x01(\x0b\x32\x18.swarm.api.v1.Generation\x12,\n\x07volumes\x18\x07 \x03(\x0b\x32\x1b.swarm.api.v1.DatasetVolume\x12,\n\x05\x66orks\x18\x08 \x03(\x0b\x32\x1d.swarm.api.v1.GenerationPlace\x12*\n\x06\x62\x61\x63kup\x18\t \x01(\x0b\x32\x1a.swarm.api.v1.BackupStatus\x12\x17\n\x0fstandby_node_id\x18\n \x01(\t\x12\x10\n\x08lease_id\x18\x0b \x01(\t\x12)\n\tfailovers\x18\x0c \x03(\x0b\x32\x16.swarm.api.v1.Failover\x12-\n\x0blast_images\x18\r \x03(\x0b\x32\x18.swarm.api.v1.StackImage\x12\x37\n\x10release_snapshot\x18\x0e \x01(\x0b\x32\x1d.swarm.api.v1.ReleaseSnapshot\x12\x13\n\x0b\x63loned_from\x18\x0f \x01(\t\x12\x38\n\x11last_environments\x18\x10 \x03(\x0b\x32\x1d.swarm.api.v1.LastEnvironment\"Q\n\x0fLastEnvironment\x12\x14\n\x0cservice_name\x18\x01 \x01(\t\x12\x11\n\tvariables\x18\x02 \x03(\t\x12\x15\n\rmissing_files\x18\x03 \x03(\t\"\xc9\x02\n\nGeneration\x12\n\n\x02id\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\x11\n\tancestors\x18\x03 \x03(\t\x12\x15\n\rcreated_at_ns\x18\x04 \x01(\x03\x12\x0e\n\x06origin\x18\x05 \x01(\t\x12\x32\n\x05takes\x18\x06 \x03(\x0b\x32#.swarm.api.v1.Generation.TakesEntry\x12\x12\n\ncopied_ids\x18\x07 \x03(\t\x12\x0f\n\x07has_run\x18\x08 \x01(\x08\x12\x12\n\nis_retired\x18\t \x01(\x08\x12\x14\n\x0cis_from_test\x18\n \x01(\x08\x12\x12\n\nis_in_pool\x18\x0b \x01(\x08\x12\x1b\n\x13proved_revision_ids\x18\x0c \x03(\t\x1a,\n\nTakesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\".\n\x0fGenerationPlace\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\"\xf4\x01\n\rDatasetVolume\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\x12\x37\n\x06labels\x18\x03 \x03(\x0b\x32\'.swarm.api.v1.DatasetVolume.LabelsEntry\x12\x0f\n\x07\x63reated\x18\x04 \x01(\x08\x12\'\n\x05users\x18\x05 \x03(\x0b\x32\x18.swarm.api.v1.VolumeUser\x12\x12\n\nis_unnamed\x18\x06 \x01(\x08\x12\x0f\n\x07is_file\x18\x07 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xe1\x01\n\nVolumeUser\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x14\n\x0cis_container\x18\x02 \x01(\x08\x12\x0c\n\x04slot\x18\x03 \x01(\x04\x12\x0e\n\x06writes\x18\x04 \x01(\x08\x12\x0e\n\x06target\x18\x05 \x01(\t\x12\x0f\n\x07subpath\x18\x06 \x01(\t\x12\x19\n\x11inner_mount_count\x18\x07 \x01(\r\x12\x14\n\x0conly_task_id\x18\x08 \x01(\t\x12\x17\n\x0fmay_leave_after\x18\t \x01(\t\x12\x11\n\tis_copied\x18\n \x01(\x08\x12\x10\n\x08has_left\x18\x0b \x01(\x08\"\x94\x05\n\nDataReport\x12\x13\n\x0bincarnation\x18\x01 \x01(\x04\x12*\n\x0bgenerations\x18\x02 \x03(\x0b\x32\x15.swarm.api.v1.Dataset\x12\x12\n\npooled_ids\x18\x03 \x03(\t\x12)\n\x06\x63opies\x18\x04 \x03(\x0b\x32\x19.swarm.api.v1.StandbyCopy\x12=\n\x0b\x63opy_errors\x18\x05 \x03(\x0b\x32(.swarm.api.v1.DataReport.CopyErrorsEntry\x12.\n\x0f\x63opied_datasets\x18\x06 \x03(\x0b\x32\x15.swarm.api.v1.Dataset\x12)\n\x05waits\x18\x07 \x03(\x0b\x32\x1a.swarm.api.v1.FailoverWait\x12/\n\tsnapshots\x18\x08 \x03(\x0b\x32\x1c.swarm.api.v1.SnapshotReport\x12\x1b\n\x13lacks_snapshot_room\x18\t \x01(\x08\x12\x41\n\rdamaged_files\x18< \x03(\x0b\x32*.swarm.api.v1.DataReport.DamagedFilesEntry\x12?\n\x0c\x66ull_volumes\x18= \x03(\x0b\x32).swarm.api.v1.DataReport.FullVolumesEntry\x1a\x31\n\x0f\x43opyErrorsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x33\n\x11\x44\x61magedFilesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a\x32\n\x10\x46ullVolumesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xfb\x01\n\x0eGenerationView\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07volumes\x18\x02 \x03(\t\x12\x15\n\rwritten_at_ns\x18\x03 \x01(\x03\x12\x12\n\nsize_bytes\x18\x04 \x01(\x04\x12)\n\x05owner\x18\x05 \x01(\x0b\x32\x1a.swarm.api.v1.DatasetOwner\x12\x0f\n\x07node_id\x18\x06 \x01(\t\x12\x10\n\x08hostname\x18\x07 \x01(\t\x12,\n\x05state\x18\x08 \x01(\x0e\x32\x1d.swarm.api.v1.GenerationState\x12\x15\n\rcreated_at_ns\x18\t \x01(\x03\x12\x0e\n\x06origin\x18\n \x01(\t*h\n\x0fGenerationState\x12\x1a\n\x16GENERATION_STATE_OLDER\x10\x00\x12\x1c\n\x18GENERATION_STATE_CURRENT\x10\x01\x12\x1b\n\x17GENERATION_STATE_FORKED\x10\x02\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -46,30 +46,32 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_DATAREPORT_DAMAGEDFILESENTRY']._serialized_options = b'8\001'
   _globals['_DATAREPORT_FULLVOLUMESENTRY']._loaded_options = None
   _globals['_DATAREPORT_FULLVOLUMESENTRY']._serialized_options = b'8\001'
-  _globals['_GENERATIONSTATE']._serialized_start=2481
-  _globals['_GENERATIONSTATE']._serialized_end=2585
+  _globals['_GENERATIONSTATE']._serialized_start=2622
+  _globals['_GENERATIONSTATE']._serialized_end=2726
   _globals['_DATASET']._serialized_start=181
-  _globals['_DATASET']._serialized_end=707
-  _globals['_GENERATION']._serialized_start=710
-  _globals['_GENERATION']._serialized_end=1039
-  _globals['_GENERATION_TAKESENTRY']._serialized_start=995
-  _globals['_GENERATION_TAKESENTRY']._serialized_end=1039
-  _globals['_GENERATIONPLACE']._serialized_start=1041
-  _globals['_GENERATIONPLACE']._serialized_end=1087
-  _globals['_DATASETVOLUME']._serialized_start=1090
-  _globals['_DATASETVOLUME']._serialized_end=1334
-  _globals['_DATASETVOLUME_LABELSENTRY']._serialized_start=1289
-  _globals['_DATASETVOLUME_LABELSENTRY']._serialized_end=1334
-  _globals['_VOLUMEUSER']._serialized_start=1337
-  _globals['_VOLUMEUSER']._serialized_end=1562
-  _globals['_DATAREPORT']._serialized_start=1565
-  _globals['_DATAREPORT']._serialized_end=2225
-  _globals['_DATAREPORT_COPYERRORSENTRY']._serialized_start=2071
-  _globals['_DATAREPORT_COPYERRORSENTRY']._serialized_end=2120
-  _globals['_DATAREPORT_DAMAGEDFILESENTRY']._serialized_start=2122
-  _globals['_DATAREPORT_DAMAGEDFILESENTRY']._serialized_end=2173
-  _globals['_DATAREPORT_FULLVOLUMESENTRY']._serialized_start=2175
-  _globals['_DATAREPORT_FULLVOLUMESENTRY']._serialized_end=2225
-  _globals['_GENERATIONVIEW']._serialized_start=2228
-  _globals['_GENERATIONVIEW']._serialized_end=2479
+  _globals['_DATASET']._serialized_end=765
+  _globals['_LASTENVIRONMENT']._serialized_start=767
+  _globals['_LASTENVIRONMENT']._serialized_end=848
+  _globals['_GENERATION']._serialized_start=851
+  _globals['_GENERATION']._serialized_end=1180
+  _globals['_GENERATION_TAKESENTRY']._serialized_start=1136
+  _globals['_GENERATION_TAKESENTRY']._serialized_end=1180
+  _globals['_GENERATIONPLACE']._serialized_start=1182
+  _globals['_GENERATIONPLACE']._serialized_end=1228
+  _globals['_DATASETVOLUME']._serialized_start=1231
+  _globals['_DATASETVOLUME']._serialized_end=1475
+  _globals['_DATASETVOLUME_LABELSENTRY']._serialized_start=1430
+  _globals['_DATASETVOLUME_LABELSENTRY']._serialized_end=1475
+  _globals['_VOLUMEUSER']._serialized_start=1478
+  _globals['_VOLUMEUSER']._serialized_end=1703
+  _globals['_DATAREPORT']._serialized_start=1706
+  _globals['_DATAREPORT']._serialized_end=2366
+  _globals['_DATAREPORT_COPYERRORSENTRY']._serialized_start=2212
+  _globals['_DATAREPORT_COPYERRORSENTRY']._serialized_end=2261
+  _globals['_DATAREPORT_DAMAGEDFILESENTRY']._serialized_start=2263
+  _globals['_DATAREPORT_DAMAGEDFILESENTRY']._serialized_end=2314
+  _globals['_DATAREPORT_FULLVOLUMESENTRY']._serialized_start=2316
+  _globals['_DATAREPORT_FULLVOLUMESENTRY']._serialized_end=2366
+  _globals['_GENERATIONVIEW']._serialized_start=2369
+  _globals['_GENERATIONVIEW']._serialized_end=2620
 # @@protoc_insertion_point(module_scope)

@@ -62,6 +62,7 @@ class Dataset(_message.Message):
     LAST_IMAGES_FIELD_NUMBER: _builtins.int
     RELEASE_SNAPSHOT_FIELD_NUMBER: _builtins.int
     CLONED_FROM_FIELD_NUMBER: _builtins.int
+    LAST_ENVIRONMENTS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     node_id: _builtins.str
     """It is empty after a user has given up all data. The next task then places the dataset again."""
@@ -103,6 +104,10 @@ class Dataset(_message.Message):
 
     @_builtins.property
     def release_snapshot(self) -> _snapshot_pb2.ReleaseSnapshot: ...
+    @_builtins.property
+    def last_environments(self) -> _containers.RepeatedCompositeFieldContainer[Global___LastEnvironment]:
+        """The stack's removed services, oldest first. The next deployment must not lose their values."""
+
     def __init__(
         self,
         *,
@@ -121,14 +126,48 @@ class Dataset(_message.Message):
         last_images: _abc.Iterable[_image_pb2.StackImage] | None = ...,
         release_snapshot: _snapshot_pb2.ReleaseSnapshot | None = ...,
         cloned_from: _builtins.str = ...,
+        last_environments: _abc.Iterable[Global___LastEnvironment] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "generation", b"generation", "meta", b"meta", "owner", b"owner", "release_snapshot", b"release_snapshot"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "cloned_from", b"cloned_from", "failovers", b"failovers", "forks", b"forks", "generation", b"generation", "hostname", b"hostname", "id", b"id", "last_images", b"last_images", "lease_id", b"lease_id", "meta", b"meta", "node_id", b"node_id", "owner", b"owner", "release_snapshot", b"release_snapshot", "standby_node_id", b"standby_node_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "cloned_from", b"cloned_from", "failovers", b"failovers", "forks", b"forks", "generation", b"generation", "hostname", b"hostname", "id", b"id", "last_environments", b"last_environments", "last_images", b"last_images", "lease_id", b"lease_id", "meta", b"meta", "node_id", b"node_id", "owner", b"owner", "release_snapshot", b"release_snapshot", "standby_node_id", b"standby_node_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Dataset: _TypeAlias = Dataset  # noqa: Y015
+
+@_typing.final
+class LastEnvironment(_message.Message):
+    """The names in a removed service's environment. Their values aren't kept."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_NAME_FIELD_NUMBER: _builtins.int
+    VARIABLES_FIELD_NUMBER: _builtins.int
+    MISSING_FILES_FIELD_NUMBER: _builtins.int
+    service_name: _builtins.str
+    @_builtins.property
+    def variables(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The variables that weren't empty."""
+
+    @_builtins.property
+    def missing_files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The optional env files that were missing."""
+
+    def __init__(
+        self,
+        *,
+        service_name: _builtins.str = ...,
+        variables: _abc.Iterable[_builtins.str] | None = ...,
+        missing_files: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["missing_files", b"missing_files", "service_name", b"service_name", "variables", b"variables"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LastEnvironment: _TypeAlias = LastEnvironment  # noqa: Y015
 
 @_typing.final
 class Generation(_message.Message):

@@ -95,3 +95,13 @@ def name_version(name: str, number: int) -> str:
     """Return the name of a version of a stack's secret or config, such as `shop_site_v3`."""
     suffix = f"_v{number}" if number > 1 else ""
     return name[: SECRET_NAME_LENGTH_MAX - len(suffix)] + suffix
+
+
+def describe_environment(spec: api.ServiceSpec) -> api.LastEnvironment:
+    """Return the names of a service's variables that aren't empty, and its missing env files."""
+    parts = (entry.partition("=") for entry in spec.task.container.env)
+    return api.LastEnvironment(
+        service_name=spec.annotations.name,
+        variables=sorted(name for name, _, value in parts if value),
+        missing_files=spec.annotations.labels.get(MISSING_FILES_LABEL, "").splitlines(),
+    )

@@ -9,6 +9,7 @@ from swarm.compose.files.sent_files import Listing
 from swarm.manager.core.controlapi.images import images
 from swarm.manager.core.controlapi.ownership import find_source
 from swarm.manager.core.controlapi.stacks import stack
+from swarm.manager.core.controlapi.stacks.removed_services import list_environments
 from swarm.manager.core.controlapi.stacks.stack_images import StackImages
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.planning.plan import plan
@@ -128,7 +129,8 @@ class Builder:
         if not request.plan:
             cluster.apply([change])
         source = request.data_from or find_source(cluster.store, request.name)
-        return api.DeployStackResponse(changes=done, data_from=source)
+        last = list_environments(cluster.store, request.name)
+        return api.DeployStackResponse(changes=done, data_from=source, last_environments=last)
 
     def GetCaller(self, _request, _context):
         return api.GetCallerResponse(user=self.user)

@@ -1,6 +1,7 @@
 """Refuse a deployment that would put something empty in the place of something missing.
 
-That is an external volume that nobody has created, or a variable that a deployed service needs.
+That is an external volume that nobody has created, or a variable that a deployed service or
+the stack's old data needs.
 """
 
 from __future__ import annotations
@@ -14,11 +15,12 @@ from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.images.images import find_image
 from swarm.client.operations.stacks.build_digests import mark_argument
 from swarm.client.operations.stacks.stacks import deploy_request
-from swarm.compose.errors import ComposeError
+from swarm.compose.errors import ComposeError, Gap
 from swarm.compose.stack import Stack
 from swarm.model.images.reference import image_key
 from swarm.model.stacks.external_volumes import describe_missing_external
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, name_version, short_name
+from swarm.model.volume_names import VolumeNames
 from swarm.model.volumes import is_local_volume
 
 
@@ -61,9 +63,20 @@ def find_missing_volumes(
 def _refuse_gaps(
     client: Client, stack: Stack, deployed: Sequence[api.ServiceSpec]
 ) -> Iterator[ComposeError]:
-    has_gaps = any(stack.gaps.values()) or stack.secret_gaps or stack.config_gaps
-    if not (has_gaps and (pairs := _pair_with_last(client, stack, deployed))):
+    if not (any(stack.gaps.values()) or stack.secret_gaps or stack.config_gaps):
         return
+    old_by_name = _read_last_specs(client, stack, deployed)
+    named = [(old_by_name.get(_name_service(spec)), spec) for spec in stack.services]
+    if pairs := [(old, new) for old, new in named if old is not None]:
+        yield from _refuse_losses(client, stack, pairs)
+    if unknown := [new for old, new in named if old is None]:
+        yield from _refuse_on_old_data(client, stack, unknown, old_by_name.values())
+
+
+def _refuse_losses(
+    client: Client, stack: Stack, pairs: Sequence[tuple[api.ServiceSpec, api.ServiceSpec]]
+) -> Iterator[ComposeError]:
+    """Yield an error for each gap that takes something from the first spec of a pair."""
     # This loads the YAML library, which most commands don't need.
     from swarm.compose.lost_values import list_lost, refuse_gap
 
@@ -87,25 +100,66 @@ def _refuse_gaps(
         yield from (refuse_gap(gap, f"the {noun} {name}") for gap in gaps_by_name[name])
 
 
-def _pair_with_last(
+def _refuse_on_old_data(
+    client: Client,
+    stack: Stack,
+    specs: Sequence[api.ServiceSpec],
+    known: Collection[api.ServiceSpec],
+) -> Iterator[ComposeError]:
+    """Yield an error for each variable that may have had a value when the stack's data was written.
+
+    No release has the services in `specs`. `known` are the last specs of the other services.
+    """
+    # This loads the YAML library, which most commands don't need.
+    from swarm.compose.lost_values import list_doubtful, refuse_gap_on_old_data
+
+    answer = client.stacks.deploy(api.DeployStackRequest(name=stack.name, plan=True))
+    last_by_name = {one.service_name: one for one in answer.last_environments}
+    if not _has_unexplained_data(client, stack.name, specs, known):
+        specs = [spec for spec in specs if _name_service(spec) in last_by_name]
+    gaps: list[Gap] = []
+    for spec in specs:
+        last, container = last_by_name.get(_name_service(spec)), spec.task.container
+        gaps += list_doubtful(last, spec, stack.gaps.get(spec.annotations.name, {}))
+        gaps += (
+            gap for one in container.secrets for gap in stack.secret_gaps.get(one.secret_name, ())
+        )
+        gaps += (
+            gap for one in container.configs for gap in stack.config_gaps.get(one.config_name, ())
+        )
+    yield from {error.reason: error for error in map(refuse_gap_on_old_data, gaps)}.values()
+
+
+def _has_unexplained_data(
+    client: Client, stack: str, specs: Sequence[api.ServiceSpec], known: Collection[api.ServiceSpec]
+) -> bool:
+    """Return True if these services would meet a stack's volume that no known service mounts."""
+    names, mounted, explained = {*map(_name_service, specs)}, VolumeNames(specs), VolumeNames(known)
+    return any(
+        not known or one.name in mounted or one.service_name in names
+        for one in client.volumes.list().volumes
+        if one.owner.is_stack and one.owner.name == stack and one.name not in explained
+    )
+
+
+def _name_service(spec: api.ServiceSpec) -> str:
+    """Return a service's name. A one-off container is compared with its service."""
+    return spec.annotations.labels.get(ONE_OFF_OF_LABEL, spec.annotations.name)
+
+
+def _read_last_specs(
     client: Client, stack: Stack, deployed: Sequence[api.ServiceSpec]
-) -> list[tuple[api.ServiceSpec, api.ServiceSpec]]:
-    """Return the last known spec and the new one of each service that the cluster has had."""
+) -> dict[str, api.ServiceSpec]:
+    """Map names to the deployed specs. Add those of the history if a service isn't deployed."""
     old_by_name = {spec.annotations.name: spec for spec in deployed}
-    # A one-off container is compared with its service.
-    names = [
-        spec.annotations.labels.get(ONE_OFF_OF_LABEL, spec.annotations.name)
-        for spec in stack.services
-    ]
-    if not old_by_name.keys() >= set(names):
+    if not old_by_name.keys() >= {*map(_name_service, stack.services)}:
         with suppress(NotFoundError):
             old_by_name = {
                 change.name: change.after if change.HasField("after") else change.before
                 for view in client.stacks.history(stack.name)
                 for change in view.changes
             } | old_by_name
-    named = zip(names, stack.services, strict=True)
-    return [(old_by_name[name], spec) for name, spec in named if name in old_by_name]
+    return old_by_name
 
 
 def _list_built_with(

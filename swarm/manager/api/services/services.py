@@ -15,8 +15,9 @@ from swarm.manager.core.controlapi.images.logins import attach_login
 from swarm.manager.core.controlapi.networks.served_domains import list_served
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.services.node_support import why_no_network
-from swarm.manager.core.controlapi.stacks import service_releases, stack_images
+from swarm.manager.core.controlapi.stacks import service_releases
 from swarm.manager.core.controlapi.stacks.releases import check_job_is_decided
+from swarm.manager.core.controlapi.stacks.removed_services import remember_services
 from swarm.manager.core.controlapi.warnings.services import find_warnings, warn_of_open_ports
 from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.requests.requests import RequestIds
@@ -179,7 +180,7 @@ class ServiceMethods(ServiceChanges):
                 row = service.check_version(self.store, key, 0, index)
                 transaction.changes[0].expected_version = row.meta.version
             removed = objects.require(self.store, api.Service, key)
-            transaction.changes.extend(stack_images.remember_images(self.store, [removed]))
+            transaction.changes.extend(remember_services(self.store, [removed]))
             return transaction
 
         warnings = await self.change_services(caller, request.request_id, build)

@@ -19,6 +19,7 @@ from swarm.manager.core.controlapi.stacks import (
     stack_rollback,
 )
 from swarm.manager.core.controlapi.stacks.release_result import specs_of
+from swarm.manager.core.controlapi.stacks.removed_services import list_environments
 from swarm.manager.core.controlapi.warnings.interruptions import list_gaps
 from swarm.manager.core.controlapi.warnings.services import find_warnings_of_all, warn_of_open_ports
 from swarm.manager.core.errors import InvalidRequest
@@ -38,7 +39,10 @@ class StackMethods(ServiceChanges):
             transaction, changes = stack.deploy(store, request, ids, time.time_ns(), "")
             self.check_dry_run(context.caller, transaction)
             source = request.data_from or find_source(store, request.name)
-            return api.DeployStackResponse(changes=changes, data_from=source)
+            last = list_environments(store, request.name)
+            return api.DeployStackResponse(
+                changes=changes, data_from=source, last_environments=last
+            )
         return await self.forwarding.on_leader(context, request, self._deploy_stack, "DeployStack")
 
     @on_leader

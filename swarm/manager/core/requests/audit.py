@@ -39,7 +39,7 @@ from swarm.model.transfers import describe_transfer
 _OPENED_FIELDS = frozenset({"spec", "annotations", "task", "container", "secrets", "registry"})
 _UNNAMED_FIELDS = frozenset({"meta", "who", "explicit_defaults", "confined"})
 # The managers write these fields of a dataset for their own use.
-_INTERNAL_DATASET_FIELDS = frozenset({"release_snapshot", "last_images"})
+_INTERNAL_DATASET_FIELDS = frozenset({"release_snapshot", "last_images", "last_environments"})
 # `volume rm` is recorded before any data is deleted. This step then updates the store.
 _FORGET_VOLUMES = "forget volumes"
 _SHORT_DIGEST_LENGTH = len("sha256:") + 12

@@ -39,7 +39,7 @@ _CHECK_PERIOD_NS = 7 * 24 * NS_PER_HOUR
 _STANDING_ACTIONS = ("receive", "serve_repository")
 _MANAGERS_FIELDS = (
     "backup", "forks", "standby_node_id", "lease_id", "failovers", "last_images",
-    "release_snapshot",
+    "release_snapshot", "last_environments",
 )  # fmt: skip
 
 NodeStep = tuple[str, api.VolumeStep]

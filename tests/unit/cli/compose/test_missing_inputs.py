@@ -9,7 +9,8 @@ from swarm import api
 from swarm.cli.compose import run
 from swarm.client import Client, SwarmError
 from swarm.gateways.dashboard import changes
-from swarm.manager.core.controlapi.stacks import releases
+from swarm.manager.core.controlapi.stacks import releases, stack
+from swarm.manager.core.store.objects import wrap
 from tests.support.fakes.builder import DeployingManagers
 
 DEPLOY = ("stack", "deploy", "--detach", "shop")
@@ -233,4 +234,69 @@ def test_removed_service_is_compared_with_its_last_release(managers, value):
     if value:
         assert "The variable DB_PASSWORD isn't set" in managers.refuse(*DEPLOY)
         Path(".env").write_text("DB_PASSWORD=")
+    managers.run(*DEPLOY)
+
+
+def remove_stack(managers: Managers, *, keeps_data: bool = True) -> None:
+    """Let the stack write to its volume, and then remove the stack."""
+    cluster, owner = managers.cluster, api.DatasetOwner(name="shop", is_stack=True)
+    if keeps_data and not managers.volumes:
+        managers.volumes.append(api.Volume(name="shop_d", node_id="m1", owner=owner))
+        row = api.Dataset(id="data", owner=owner, volumes=[{"name": "shop_d"}])
+        cluster.apply([api.Transaction(changes=[api.Change(create=wrap(row))])])
+    cluster.apply([stack.remove(cluster.store, "shop", "me")[0]])
+
+
+@pytest.mark.parametrize("words", [DEPLOY, (*RUN, "web")])
+@pytest.mark.parametrize(
+    ("keys", "others"),
+    [
+        ("environment: {A: '${DB_PASSWORD}'}", ""),
+        ("environment: ['URL=pg://me:${DB_PASSWORD}@db']", ""),
+        ("environment: [DB_PASSWORD]", ""),
+        ("environment: ['A${DB_PASSWORD}=c']", ""),
+        ("environment: ['${DB_PASSWORD:+A=c}']", ""),
+        ("env_file: [{path: .env, required: false}]", ""),
+        ("command: 'redis --requirepass ${DB_PASSWORD}'", ""),
+        ("configs: [c]", "configs: {c: {content: 'key=${DB_PASSWORD}'}}"),
+    ],
+)
+def test_old_data_must_not_meet_an_empty_value(managers, words, keys, others):
+    write(keys, others)
+    Path(".env").write_text("DB_PASSWORD=horse")
+    managers.run(*DEPLOY)
+    remove_stack(managers)
+    Path(".env").unlink()
+    error = managers.refuse(*words)
+    assert ("on the stack's old data" in error, "horse" in error) == (True, False)
+    Path(".env").write_text("DB_PASSWORD=")
+    managers.run(*words)
+
+
+def test_value_that_was_empty_before_a_removal_may_stay_so(managers):
+    optional = "env_file: [{path: own.env, required: false}]"
+    write("environment: ['A=${X_A}', X_B, 'C=${X_C:+c}', 'D=${X_D:-}', E=e], " + optional)
+    for _ in range(2):
+        managers.run(*DEPLOY)
+        remove_stack(managers)
+
+
+def test_removed_stack_without_data_starts_afresh(managers):
+    write("environment: {A: '${DB_PASSWORD}'}")
+    Path(".env").write_text("DB_PASSWORD=horse")
+    managers.run(*DEPLOY)
+    remove_stack(managers, keeps_data=False)
+    Path(".env").unlink()
+    managers.run(*DEPLOY)
+
+
+def test_restored_data_needs_each_variable(managers):
+    owner = api.DatasetOwner(name="shop", is_stack=True)
+    managers.volumes.append(api.Volume(name="shop_d", node_id="m1", owner=owner))
+    write("environment: {A: '${DB_PASSWORD}'}, volumes: ['d:/d']", "volumes: {d: {}}")
+    assert "The variable DB_PASSWORD isn't set" in managers.refuse(*DEPLOY)
+    write("environment: {A: '${DB_PASSWORD:-}'}, volumes: ['d:/d']", "volumes: {d: {}}")
+    managers.run(*DEPLOY)
+    new = "new: {image: box, environment: ['A=${X_A}'], volumes: ['d:/d:ro']}"
+    Path("compose.yaml").write_text("{services: {" + new + "}, volumes: {d: {}}}")
     managers.run(*DEPLOY)

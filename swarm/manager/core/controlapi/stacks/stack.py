@@ -28,8 +28,8 @@ from swarm.manager.core.controlapi.stacks import (
     previews,
     releases,
     renames,
-    stack_images,
 )
+from swarm.manager.core.controlapi.stacks.removed_services import remember_services
 from swarm.manager.core.controlapi.stacks.sent_keys import check_keeps_keys
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.orchestrator.updates.depends_on import (
@@ -468,10 +468,10 @@ class Deployment:
         self.add_part(part)
 
     def remove_services(self, removed: Sequence[api.Service]) -> None:
-        """Remove services, and remember their images for a later deployment."""
+        """Remove services, and remember them for a later deployment."""
         for old in removed:
             self.add_part(objects.remove(self.draft, api.Service, old.id, self.who))
-        self.add_part(api.Transaction(changes=stack_images.remember_images(self.view, removed)))
+        self.add_part(api.Transaction(changes=remember_services(self.view, removed)))
 
     def remove_object(self, row: api.Network | api.Secret | api.Config, gone: set[str]) -> None:
         """Delete a network, secret or config.

@@ -11,12 +11,9 @@ from swarm import api
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.store import View
 from swarm.manager.core.store.image_names import find_by_name
-from swarm.manager.core.store.objects import replacement_of
 from swarm.model.images.reference import image_key, short_name
 from swarm.model.limits import OBJECTS_PER_STACK_MAX
-from swarm.model.messages import copy_with
 from swarm.model.services.containers import is_container
-from swarm.model.stacks.stacks import stack_of
 
 
 class StackImages:
@@ -24,7 +21,7 @@ class StackImages:
 
     def __init__(self, view: View, stack: str) -> None:
         self._view = view
-        removed = (one for row in _list_datasets(view, stack) for one in row.last_images)
+        removed = (one for row in list_datasets(view, stack) for one in row.last_images)
         known = [*removed, *_list_deployed(view, view.services_of_stack(stack))]
         self._image_by_service = {one.service_name: one for one in known}
         pinned = (one for one in self._image_by_service.values() if "@" in one.reference)
@@ -52,23 +49,18 @@ class StackImages:
             answer.MergeFrom(api.ResolvedImage(kept=kept, kept_digests=sorted(digests)))
 
 
-def remember_images(view: View, removed: Sequence[api.Service]) -> list[api.Change]:
-    """Return the change that stores the images of one stack's services with the stack's data."""
+def remember_images(view: View, removed: Sequence[api.Service], row: api.Dataset) -> None:
+    """Store the images of one stack's services in a copy of the stack's dataset."""
     images = list(_list_deployed(view, removed))
-    stack = stack_of(view.current_spec(removed[0].id).annotations.labels) if images else ""
-    if not (datasets := _list_datasets(view, stack)):
-        return []
     names = {one.service_name for one in images}
-    older = [one for one in datasets[0].last_images if one.service_name not in names]
+    older = [one for one in row.last_images if one.service_name not in names]
     # The cluster's own images keep their names, until a user removes them.
     pulled = [one for one in images if view.image(image_key(one.reference)) is None]
-    row = copy_with(datasets[0])
     row.ClearField("last_images")
     row.last_images.extend([*older, *pulled][-OBJECTS_PER_STACK_MAX:])
-    return [replacement_of(row)] if row != datasets[0] else []
 
 
-def _list_datasets(view: View, stack: str) -> list[api.Dataset]:
+def list_datasets(view: View, stack: str) -> list[api.Dataset]:
     return [row for row in rows.of_owner(view, stack) if row.owner.is_stack]
 
 

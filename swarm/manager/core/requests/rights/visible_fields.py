@@ -52,7 +52,7 @@ PUBLIC_TYPES: frozenset[type[Message]] = frozenset({
     # `check_call` has made sure that these parts are about the caller's own objects.
     api.CheckHealthResponse, api.VolumeBackup, api.VolumeRemoval, api.ResolvedImage,
     api.AttachOutput, api.PathStat, api.ProcessRow, api.ContextQuery, api.StackImage,
-    api.CompareFilesResponse,
+    api.CompareFilesResponse, api.LastEnvironment,
 })  # fmt: skip
 
 # These fields are shown of objects that aren't the reader's own. A message that is in neither table
