@@ -96,13 +96,7 @@ def _start_services(
     request = build_restart(client, options.name, states, _list_specs(options, names))
     if not request.services:
         return
-    try:
-        if options.ignores_files:
-            raise CliError("To send your edits with -p, add -f and the Compose file.")
-        print_warnings(add_edited_files(client, request, options.load_stack(names), click.echo))
-    except SwarmError as error:  # The services must start even if the project's folder is gone.
-        if any(map(has_files, request.services)):
-            print_warnings([f"The services keep their deployed files. {error.message}"])
+    is_refused = _send_edits(options, request, names)
     if stop_timeout_s is not None:
         end_tasks(client, states, stop_timeout_s)
     changes = client.stacks.deploy(request).changes
@@ -112,3 +106,24 @@ def _start_services(
     for name in changed:
         click.echo(short_name(options.name, name))
     wait_until_started(client, changed, options.name, must_run=must_run, timeout_ns=timeout_ns)
+    if is_refused:
+        raise CliError(
+            "The services have started without your edits, as the warning explains. Deploy the "
+            "edits with `swarmctl compose up -d`."
+        )
+
+
+def _send_edits(
+    options: ComposeOptions, request: api.DeployStackRequest, names: Sequence[str]
+) -> bool:
+    """Add the edited files to the request. Return True if the user may have edits that it lacks."""
+    try:
+        if options.ignores_files:
+            raise CliError("To send your edits with -p, add -f and the Compose file.")
+        stack = options.load_stack(names)
+        print_warnings(add_edited_files(options.session.client, request, stack, click.echo))
+    except SwarmError as error:  # The services must start even if the project's folder is gone.
+        if any(map(has_files, request.services)):
+            print_warnings([f"The services keep their deployed files. {error.message}"])
+            return not options.ignores_files
+    return False

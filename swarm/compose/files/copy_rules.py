@@ -156,21 +156,29 @@ class CopyReport:
         )
 
 
-def describe_withheld(top: str, listing: Listing, answer: api.CompareFilesResponse | None) -> str:
-    """Return the warning for edits that a one-off command doesn't get, or "" if there are none.
+def refuse_withheld(
+    top: str, listing: Listing, answer: api.CompareFilesResponse, kept: Collection[str]
+) -> str:
+    """Return the error for the edits that only a deployment would give a one-off command, or "".
 
-    `answer` is None if the node hasn't answered.
+    `kept` has the patterns of `--keep`.
     """
-    if answer is None:
-        return f"The command gets the deployed version of {top}, which may lack your edits."
-    lists = (answer.conflicts, answer.kept, answer.removed, answer.remaining)
     names = [entry.path for _, entry in _list_written(listing, answer)]
-    names += (name for paths in lists for name in paths.names)
-    edited = join_names(sorted(listing.move(name, top) for name in names), _NAMED_MAX)
+    names += (*answer.conflicts.names, *answer.removed.names)
+    paths = sorted(listing.move(name, top) for name in names)
+    edited = join_names([path for path in paths if not is_covered(path, kept)], _NAMED_MAX)
     return edited and (
-        f"Your version of {edited} isn't applied, because running services use {top} too. The "
-        "command gets the deployed files. To run it with yours, deploy them first."
+        f"The command would run without your version of {edited}, because running services use "
+        f"{top} too. Deploy your edits first with `swarmctl compose up -d`. To use the deployed "
+        f"files, put `--keep {quote_word(top)}` before the service's name."
     )
+
+
+def describe_withheld(top: str, listing: Listing, answer: api.CompareFilesResponse) -> str:
+    """Return a one-off command's warning for the edits that no deployment applies, or ""."""
+    names = (*answer.kept.names, *answer.remaining.names)
+    edited = join_names(sorted(listing.move(name, top) for name in names), _NAMED_MAX)
+    return edited and f"Your version of {edited} isn't applied. The command gets the volume's."
 
 
 def describe_skipped(folder: str, paths: _Paths) -> str:

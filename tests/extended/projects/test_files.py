@@ -331,8 +331,9 @@ def test_writable_paths_keep_data_and_get_edits(shop: Checkout):
     shop.write({"app/code": "2 ", "app/settings": "new "})
     assert "--overwrite ./app/settings`" in shop.deploy(code=1)
     one_off = "compose -p shop -f compose.yaml run --rm -T --entrypoint cat app /app/code"
-    assert "./app/settings isn't applied" in shop.run(one_off)
+    assert "without your version of ./app/settings" in shop.run(one_off, code=1)
     assert "./app/settings isn't applied" in shop.deploy("--keep ./app/settings")
+    assert "./app/settings isn't applied" in shop.run(one_off)
     assert run(everything) == "linked 2 theirs\nrow"
     shop.deploy("--overwrite ./app/settings")
     assert run(everything) == "linked 2 new \nrow"

@@ -23,6 +23,7 @@ from swarm.compose.files.copy_rules import (
     build_comparison,
     describe_skipped,
     describe_withheld,
+    refuse_withheld,
 )
 from swarm.compose.files.disk import Disk
 from swarm.compose.files.path_volumes import PathVolume
@@ -31,6 +32,7 @@ from swarm.compose.files.sent_files import Listing
 from swarm.compose.stack import Stack
 from swarm.model.messages import copy_with
 from swarm.model.services.modes import is_scaled_to_zero
+from swarm.model.stacks.path_patterns import select_matching
 from swarm.model.stacks.project_files import (
     PATH_LABEL,
     map_copied_images,
@@ -71,11 +73,16 @@ class FilledVolumes:
     ) -> None:
         self._client, self._stack, self._deployed = client, stack, deployed
         self._volumes_by_name: dict[str, list[api.Volume]] = {}
+        # The values of `--keep` that cover a file which is withheld from a one-off command.
+        self._matched_patterns: set[str] = set()
         for volume in (one for one in volumes if one.node_id):
             self._volumes_by_name.setdefault(volume.name, []).append(volume)
 
-    def withhold_edits(self, files: ProjectFiles) -> ProjectFiles:
-        """Return the files for a one-off command, which copies nothing into a volume in use."""
+    def withhold_edits(self, files: ProjectFiles, choices: FileChoices) -> ProjectFiles:
+        """Return the files for a one-off command, which copies nothing into a volume in use.
+
+        Raise SwarmError if the command would lack an edit, unless `--keep` covers that.
+        """
         in_use = {
             mount.source
             for spec in self._deployed
@@ -83,21 +90,33 @@ class FilledVolumes:
             for mount in spec.task.container.mounts
         }
         listings, warnings = dict(files.listing_by_path), list[str]()
-        for path, listing, request in self._list_requests(files, FileChoices()):
-            if request.volume.name not in in_use:
+        kept = self._stack.spell_patterns(choices.kept)
+        for path, listing, request in self._list_requests(files, FileChoices(choices.kept)):
+            if (name := request.volume.name) not in in_use:
                 continue
-            answer = None
-            with suppress(SwarmError):
+            short = self._stack.short_path(path)
+            try:
                 answer = _compare(self._client, request, listing)
-            if answer is None or not answer.is_unfilled:
-                listings.pop(path, None)
-                warnings.append(describe_withheld(self._stack.short_path(path), listing, answer))
+            except SwarmError as error:
+                raise SwarmError(
+                    f"Can't check whether the volume {name} has your version of {short}. "
+                    f"{error.reason.rstrip('.')}. Run the command again when its node answers."
+                ) from None
+            if answer.is_unfilled:
+                continue
+            if refusal := refuse_withheld(short, listing, answer, kept):
+                raise SwarmError(refusal)
+            listings.pop(path, None)
+            warnings.append(describe_withheld(short, listing, answer))
+            paths = [listing.move(entry.path, short) for entry in listing.entries]
+            self._matched_patterns.update(answer.matched_patterns, select_matching(kept, paths))
         unapplied = [*files.unapplied, *filter(None, warnings)]
         return replace(files, listing_by_path=listings, unapplied=unapplied)
 
     def check(self, files: ProjectFiles, disk: Disk, choices: FileChoices) -> Copies:
         """Raise SwarmError if a copy would break a rule. The stack must have its secrets by now."""
-        report, copies = CopyReport(self._stack, disk, files, choices), Copies()
+        report = CopyReport(self._stack, disk, files, choices)
+        copies = Copies(matched_patterns={*self._matched_patterns})
         for path, listing, request in self._list_requests(files, choices):
             name, short = request.volume.name, self._stack.short_path(path)
             try:

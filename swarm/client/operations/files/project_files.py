@@ -83,7 +83,7 @@ def resolve_files(
         files = place_files(stack, disk, cluster, paths)
         if any(ONE_OFF_OF_LABEL in spec.annotations.labels for spec in stack.services):
             _check_same_volumes(stack, files, deployed)
-            files = filled.withhold_edits(files)
+            files = filled.withhold_edits(files, choices)
         _check_not_emptied(client, stack, files, deployed, choices)
         _carry_untracked(stack, files, deployed, choices)
         apply_project_files(stack, files, disk)

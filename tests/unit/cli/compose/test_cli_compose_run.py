@@ -193,7 +193,8 @@ def test_restart_brings_the_first_file_of_a_writable_folder(shop: Shop) -> None:
 def test_restart_without_a_file_keeps_the_deployed_one(shop, missing, flags, kept, warning) -> None:
     (shutil.rmtree if Path(missing).is_dir() else Path.unlink)(Path(missing))
     done = shop.swarmctl("compose", *flags.split(), "restart", "web")
-    assert (done.code, warning in done.err) == (0, True), done
+    # Without the key, the project can't be read, so its edits are unknown.
+    assert (done.code, warning in done.err) == (int(missing == "key"), True), done
     assert shop.read_files(shop.spec_of("web"))[kept] == "deployed"
     assert shop.spec_of("web").task.force_update == 1
 

@@ -35,7 +35,15 @@ class Production(DeployingManagers):
     def __init__(self, swarmctl, folder: Path) -> None:
         super().__init__(swarmctl)
         self.folder, self.is_down = folder, False
+        self.is_updating = False
         self._tree_by_image: dict[str, dict[Entry, Path]] = {}
+
+    def list_views(self) -> list[api.ServiceView]:
+        views = super().list_views()
+        for view in views:
+            view.running_tasks = 1
+            view.service.stable_revision = view.service.revision - self.is_updating
+        return views
 
     def upload(self, client, name: str, path: str, listing: Listing, announce) -> str:
         image_id = super().upload(client, name, path, listing, announce)
@@ -275,7 +283,9 @@ def test_restart_with_a_conflict_keeps_the_deployed_files(shop):
     shop.change("my users", "real")
     write("site/index")
     write("site/my users")
-    assert "changed ./site/my users." in shop.swarmctl("compose", "restart").err
+    done = shop.swarmctl("compose", "restart")
+    assert (done.code, "changed ./site/my users." in done.err) == (1, True)
+    assert shop.spec_of("web").task.force_update == 1
     assert shop.read() == {"index": "old", "my users": "real"}
 
 
@@ -460,9 +470,27 @@ def test_run_changes_no_file_of_a_running_service(shop):
     assert "isn't applied" not in shop.swarmctl("compose", "run", "-d", "web").err
     write("site/index")
     Path("site/my users").unlink()
+    error = shop.refuse("compose", "run", "-d", "web")
+    assert "without your version of ./site/index, ./site/my users," in error
+    shop.run("compose", "run", *shlex.split(find_quoted(error, "--keep")), "-d", "web")
+    assert shop.read() == {"index": "old", "my users": "old"}
+    shop.deploy()
+    shop.run("compose", "run", "-d", "web")
+    shop.is_down = True
+    assert "Node m1 is down." in shop.refuse("compose", "run", "-d", "web")
+
+
+def test_run_accepts_edits_that_no_deployment_would_bring_it(shop):
+    shop.deploy()
+    shop.change("index", "real")
+    write("site/index")
+    shop.deploy("--keep", "site/index")
     done = shop.swarmctl("compose", "run", "-d", "web")
-    assert (done.code, shop.read()) == (0, {"index": "old", "my users": "old"})
-    assert "./site/index, ./site/my users isn't applied" in done.err
+    assert (done.code, "./site/index isn't applied" in done.err) == (0, True)
+    write("site/my users")
+    text = Path("compose.yaml").read_text()
+    write("compose.yaml", text.replace('{"web"', '{"tool": {"image": "swarm/demo"}, "web"'))
+    shop.run("compose", "run", "-d", "tool")
 
 
 @pytest.mark.parametrize("mode", ["rw", "ro"])
