@@ -14,6 +14,7 @@ from swarm.cli.service.plan import replica_name, waiting_lines
 from swarm.client import Client
 from swarm.client.operations.history import describe_result, describe_role
 from swarm.client.operations.logs import read_tail
+from swarm.client.operations.services import services_of
 from swarm.client.operations.waiting.convergence import find_task
 from swarm.client.operations.waiting.health import format_verdict, read_verdict
 from swarm.model.cluster.problems import describe_problem, drop_effects
@@ -58,6 +59,11 @@ def stack(session: Session, name: str) -> None:
             None, (find_task(session.client, k) for k in problem.changed_task_ids)
         ):
             lines += _last_lines(session.client, changed.id, f"the log of {task_name(changed)}")
+    # This loads the rules for Compose files, which the other commands of this module don't need.
+    from swarm.client.operations.files.copies import find_skipped
+
+    for text in find_skipped(session.client, services_of(session.client, name)):
+        lines += ["", text]
     advice = [f"{line.topic}: {line.remedy}" for line in answer.verdict if line.remedy]
     stored = (one for view in answer.releases for one in view.release.advice)
     advice += (": ".join(filter(None, (one.place, one.text))) for one in stored)

@@ -19,7 +19,9 @@ from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.errors import OutdatedPlanError
 from swarm.client.operations.data.backups import list_newest_first
 from swarm.client.operations.data.volumes import list_volumes
+from swarm.client.operations.files.copies import find_skipped
 from swarm.client.operations.history import author_of, describe_result
+from swarm.client.operations.services import services_of
 from swarm.client.operations.waiting.health import read_verdict
 from swarm.gateways.dashboard.changes import Change, Outcome, plan_change
 from swarm.gateways.dashboard.definitions import read_definition, write_definition
@@ -202,7 +204,14 @@ def _check_result(call: Call) -> Iterator[Json]:
     else:
         subject = {"stack": stack} if stack else {"service": call.request["service"]}
         result = client.cluster.check_health(api.CheckHealthRequest(**subject)).result
-    yield {"state": describe_result(api.Release(result=result)), "reason": result.reason}
+    warnings: list[str] = []
+    if result.state in (api.RELEASE_STATE_SUCCEEDED, api.RELEASE_STATE_FAILED):
+        views = (
+            services_of(client, stack) if stack else [client.services.get(call.request["service"])]
+        )
+        warnings = find_skipped(client, views)
+    state = describe_result(api.Release(result=result))
+    yield {"state": state, "reason": result.reason, "warnings": warnings}
 
 
 def _list_volumes(client: Client) -> Json:

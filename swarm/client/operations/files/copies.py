@@ -188,6 +188,16 @@ def warn_of_skipped(
     return warnings
 
 
+def find_skipped(client: Client, views: Iterable[api.ServiceView]) -> list[str]:
+    """Name the changes that the volumes of these running services lack, if the user may ask."""
+    running = (view.spec for view in views if view.running_tasks)
+    if not (specs := [spec for spec in running if map_copied_images(spec.task.container)]):
+        return []
+    # A refused call would be in the audit log. A deployer sees no mounts of other stacks.
+    may_ask = client.users.get_caller().user.spec.role >= api.USER_ROLE_DEPLOYER
+    return warn_of_skipped(client, specs, with_kept=True) if may_ask else []
+
+
 def _compare(
     client: Client, request: api.CompareFilesRequest, listing: Listing
 ) -> api.CompareFilesResponse:

@@ -12,10 +12,13 @@ import grpc
 import pytest
 
 from swarm import api
+from swarm.cli import explain
 from swarm.cli.compose import deploy, run, start
+from swarm.client import Client
 from swarm.client.operations.files import file_images
 from swarm.compose.files import persistent_paths
 from swarm.compose.files.sent_files import Listing
+from swarm.gateways.dashboard.methods import METHODS, Call
 from swarm.manager.core.controlapi.stacks import stack_rollback
 from swarm.model.images.file_trees import Entry, parse_entries
 from swarm.model.stacks.project_files import map_copied_images
@@ -641,3 +644,22 @@ def test_restart_and_a_folder_without_git_remember_the_build(shop):
     shop.deploy()
     shutil.rmtree("site/dist")
     assert "lacks ./site/dist," in shop.refuse(*DEPLOY)
+
+
+def test_detached_rollback_has_its_kept_files_named(shop, monkeypatch):
+    monkeypatch.setattr(explain, "read_verdict", lambda *_: api.CheckHealthResponse())
+    succeeded = api.CheckHealthResponse(result={"state": api.RELEASE_STATE_SUCCEEDED})
+    monkeypatch.setattr("swarm.client.client.Cluster.check_health", lambda *_: succeeded)
+    shop.deploy()
+    write("site/index")
+    shop.deploy()
+    shop.change("index", "real")
+    shop.run("stack", "rollback", "--detach", "--to=1", "shop")
+    named = "keeps its version of ./site/index,"
+    assert named in shop.swarmctl("explain", "stack", "shop").out
+    with Client.from_env() as client:
+        asked = {"stack": "shop", "service": "", "release": 0}
+        (result,) = METHODS["Result"](Call(client, {}, None, asked, None))
+    assert named in result["warnings"][0]
+    shop.user.spec.role = api.USER_ROLE_VIEWER  # A refused call would be in the audit log.
+    assert named not in shop.swarmctl("explain", "stack", "shop").out

@@ -76,7 +76,7 @@ function Outcome({ text, stack, service, release, undo, caveat, onClose }) {
   // Only a success is final, because a service that has failed can still recover.
   const hasSucceeded = useRef(false);
   const { answer, failure } = usePolled("Result", hasSucceeded.current ? null : { stack, service, release });
-  const { state = "", reason = "" } = failure ? {} : (answer ?? {});
+  const { state = "", reason = "", warnings = [] } = failure ? {} : (answer ?? {});
   hasSucceeded.current = state === "succeeded";
   const result = {
     succeeded: "It has succeeded.",
@@ -86,7 +86,7 @@ function Outcome({ text, stack, service, release, undo, caveat, onClose }) {
   const back = caveat && `Go back to release ${undo.release}`;
   return html`
     <div class="notice outcome ${LEVEL_BY_STATE[state] ?? "busy"}" role="group" aria-label="Your last change">
-      <p aria-live="polite">${text} ${result} ${caveat}</p>
+      <p aria-live="polite">${text} ${result} ${warnings.join(" ")} ${caveat}</p>
       ${undo && html`<${ChangeButton} class="small" title=${back || "Undo your last change"} change=${undo}>${back || "Undo"}<//>`}
       <button class="small" onClick=${onClose}>Dismiss</button>
     </div>
