@@ -595,10 +595,13 @@ class CompareFilesResponse(_message.Message):
     HAS_CHOICES_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
     MATCHED_PATTERNS_FIELD_NUMBER: _builtins.int
+    CHANGES_NOTHING_FIELD_NUMBER: _builtins.int
     is_unfilled: _builtins.bool
     """True if no task has used the volume. The other fields are then empty."""
     has_choices: _builtins.bool
     """True if the patterns decide about a file, so that the choices must be saved."""
+    changes_nothing: _builtins.bool
+    """True if the entries differ from the latest copy, but only in changes that a copy leaves out."""
     @_builtins.property
     def written(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The positions of the entries that would be written, and of those among them that are new."""
@@ -640,10 +643,11 @@ class CompareFilesResponse(_message.Message):
         has_choices: _builtins.bool = ...,
         removed: Global___CompareFilesResponse.Paths | None = ...,
         matched_patterns: _abc.Iterable[_builtins.str] | None = ...,
+        changes_nothing: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["conflicts", b"conflicts", "kept", b"kept", "overwritten", b"overwritten", "remaining", b"remaining", "removed", b"removed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "conflicts", b"conflicts", "has_choices", b"has_choices", "is_unfilled", b"is_unfilled", "kept", b"kept", "matched_patterns", b"matched_patterns", "overwritten", b"overwritten", "remaining", b"remaining", "removed", b"removed", "written", b"written"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "changes_nothing", b"changes_nothing", "conflicts", b"conflicts", "has_choices", b"has_choices", "is_unfilled", b"is_unfilled", "kept", b"kept", "matched_patterns", b"matched_patterns", "overwritten", b"overwritten", "remaining", b"remaining", "removed", b"removed", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -96,11 +96,16 @@ def map_copied_images(container: api.ContainerSpec) -> dict[str, api.Mount]:
     }
 
 
-def adopt_copied_files(container: api.ContainerSpec, source: api.ContainerSpec) -> None:
-    """Give a container the source's version of the files, in each volume that both follow."""
+def adopt_copied_files(
+    container: api.ContainerSpec, source: api.ContainerSpec, *, only: str = ""
+) -> None:
+    """Give a container the source's version of the files, in each volume that both follow.
+
+    `only` limits this to the volume with that name.
+    """
     newer = map_copied_images(source)
     for name, mount in map_copied_images(container).items():
-        if new := newer.get(name):
+        if only in ("", name) and (new := newer.get(name)):
             mount.source = new.source
             if (wanted := _list_copied(source, new)) != _list_copied(container, mount):
                 for old in [s for s in container.secrets if is_inside(s.file.name, mount.target)]:

@@ -10,7 +10,7 @@ import hashlib
 import os
 import posixpath
 import stat
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path, PurePosixPath
@@ -93,6 +93,23 @@ class FollowedVolume:
             )
             if (is_edited or is_restored(change)) and not self.has(new):
                 yield change
+
+    def is_recorded(self, entries: Iterable[Entry], ignored: Set[str]) -> bool:
+        """Return True if the latest copy had these entries, apart from the `ignored` paths.
+
+        Owners don't count, because a copy never changes them.
+        """
+        if any(one.path not in ignored for one in FileRecord(self.folder, SKIPPED).entries or ()):
+            return False
+        old, new = (
+            {
+                one._replace(uid=0, gid=0)
+                for one in listed
+                if not (one.path in ignored or is_reserved(one))
+            }
+            for listed in (self.old_by_path.values(), entries)
+        )
+        return old == new
 
     def judge(self, change: Change) -> Outcome:
         if change.key in self.overwritten:
@@ -193,6 +210,7 @@ def compare_files(
             path, [*request.kept_patterns, *request.unsent_patterns]
         )
 
+    held, is_due = set[str](), False
     for change in volume.list_changes(entries, is_restored):
         outcome, path = volume.judge(change), posixpath.join(request.folder, change.path)
         is_open = outcome in (Outcome.CONFLICT, Outcome.KEPT, Outcome.REMAINING)
@@ -210,6 +228,12 @@ def compare_files(
             answer.written.append(position := position_by_path[change.path])
             answer.added.extend(() if change.old else [position])
         _add_path(answer, change, outcome)
+        # A path that is no longer sent must leave the release too.
+        if outcome in (Outcome.KEPT, Outcome.REMAINING) and not is_unsent:
+            held.add(change.path)
+        else:
+            is_due = True
+    answer.changes_nothing = bool(held) and not is_due and volume.is_recorded(entries, held)
     if request.saves_choices:
         FileRecord(volume.folder, KEPT).update(sorted(volume.kept))
         FileRecord(volume.folder, OVERWRITTEN).update(sorted(volume.overwritten))

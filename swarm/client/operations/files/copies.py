@@ -35,6 +35,7 @@ from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.stacks.path_patterns import select_matching
 from swarm.model.stacks.project_files import (
     PATH_LABEL,
+    adopt_copied_files,
     map_copied_images,
     map_sent_images,
     name_file_suffix,
@@ -42,7 +43,7 @@ from swarm.model.stacks.project_files import (
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL
 from swarm.model.volumes import is_inside
 
-_Specs = Sequence[api.ServiceSpec]
+_Views = Sequence[api.ServiceView]
 
 
 @dataclass
@@ -69,9 +70,10 @@ class FilledVolumes:
     """The volumes that follow a stack's paths, and that a node already has."""
 
     def __init__(
-        self, client: Client, stack: Stack, volumes: Iterable[api.Volume], deployed: _Specs
+        self, client: Client, stack: Stack, volumes: Iterable[api.Volume], running: _Views
     ) -> None:
-        self._client, self._stack, self._deployed = client, stack, deployed
+        self._client, self._stack, self._running = client, stack, running
+        self._deployed = [view.spec for view in running]
         self._volumes_by_name: dict[str, list[api.Volume]] = {}
         # The values of `--keep` that cover a file which is withheld from a one-off command.
         self._matched_patterns: set[str] = set()
@@ -114,7 +116,11 @@ class FilledVolumes:
         return replace(files, listing_by_path=listings, unapplied=unapplied)
 
     def check(self, files: ProjectFiles, disk: Disk, choices: FileChoices) -> Copies:
-        """Raise SwarmError if a copy would break a rule. The stack must have its secrets by now."""
+        """Raise SwarmError if a copy would break a rule. The stack must have its secrets by now.
+
+        If a copy would change no file, the specs get the deployed version, so nothing restarts.
+        """
+        unchanged, changed = set[str](), set[str]()
         report = CopyReport(self._stack, disk, files, choices)
         copies = Copies(matched_patterns={*self._matched_patterns})
         for path, listing, request in self._list_requests(files, choices):
@@ -129,13 +135,40 @@ class FilledVolumes:
                     f"{name}. {error.reason.rstrip('.')}. Deploy again when its node answers."
                 ) from None
             report.add(path, name, answer)
+            (unchanged if answer.changes_nothing else changed).add(name)
             copies.matched_patterns.update(answer.matched_patterns)
             copies.decided += [(request, listing)] if answer.has_choices else []
             copies.overwritten_volumes.update([name] if answer.overwritten.count else [])
         if errors := "\n".join(report.list_errors()):
             raise SwarmError(errors)
         copies.warnings += [*files.unapplied, *report.list_warnings()]
+        for name in sorted(unchanged - changed):
+            self._keep_deployed(name)
         return copies
+
+    def _keep_deployed(self, volume: str) -> None:
+        """Give the specs the deployed files of a volume, if its latest copy is known to be theirs."""
+        users = [
+            view
+            for view in self._running
+            if volume in map_copied_images(view.spec.task.container)
+            if ONE_OFF_OF_LABEL not in view.spec.annotations.labels
+        ]
+        source = next((view.spec.task.container for view in users if view.running_tasks), None)
+        if source is None or any(v.service.stable_revision != v.service.revision for v in users):
+            return
+        containers = [spec.task.container for spec in self._stack.services]
+
+        def list_new_secrets() -> set[str]:
+            return {one.secret_name for c in containers for one in c.secrets if not one.secret_id}
+
+        before = list_new_secrets()
+        for container in containers:
+            adopt_copied_files(container, source, only=volume)
+        unused = before - list_new_secrets()
+        self._stack.secrets[:] = [
+            s for s in self._stack.secrets if s.annotations.name not in unused
+        ]
 
     def _list_requests(
         self, files: ProjectFiles, choices: FileChoices

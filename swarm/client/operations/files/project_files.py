@@ -77,7 +77,7 @@ def resolve_files(
         dict(_list_folders(client)),
         partial(_has_record, client),
     )
-    filled = FilledVolumes(client, stack, cluster.volumes, deployed)
+    filled = FilledVolumes(client, stack, cluster.volumes, running)
     try:
         adopt_absolute_paths(stack, cluster, paths, client.volumes.find_paths)
         files = place_files(stack, disk, cluster, paths)

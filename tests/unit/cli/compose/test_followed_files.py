@@ -663,3 +663,32 @@ def test_detached_rollback_has_its_kept_files_named(shop, monkeypatch):
     assert named in result["warnings"][0]
     shop.user.spec.role = api.USER_ROLE_VIEWER  # A refused call would be in the audit log.
     assert named not in shop.swarmctl("explain", "stack", "shop").out
+
+
+@pytest.mark.parametrize("ours", ["test", None], ids=["edited", "deleted"])
+def test_kept_file_restarts_nothing(shop, ours):
+    shop.deploy()
+    before = shop.spec_of("web")
+    shop.change("index", "real")
+    write("site/index", ours) if ours else Path("site/index").unlink()
+    for flags in (["--keep", "site/index"], [], ["--prune"]):
+        shop.deploy(*flags)
+        assert shop.spec_of("web") == before
+    write("site/my users")
+    shop.deploy()
+    assert shop.read() == {"index": "real", "my users": "new"}
+
+
+@needs("git")
+@pytest.mark.parametrize("change", ["none", "mode", "unfinished update"])
+def test_checkout_without_a_built_file_restarts_nothing(shop, change):
+    write("site/dist/app.js")
+    track("dist/")
+    shop.deploy()
+    before = shop.spec_of("web")
+    shutil.rmtree("site/dist")
+    if change == "mode":
+        Path("site/index").chmod(0o755)
+    shop.is_updating = change == "unfinished update"
+    assert "so the volume keeps it" in shop.deploy()
+    assert (shop.spec_of("web") == before) == (change == "none")
