@@ -28,6 +28,16 @@ SKIPPED = "skipped"
 KEPT, OVERWRITTEN = "kept", "overwritten"
 # The latest deployment's path in the project, and then its patterns for files that aren't sent.
 UNSENT = "unsent"
+# A web server shows this page in place of a folder's listing, which would have the lists' names.
+_INDEX_PAGE = f"{RECORD_FOLDER}/index.html"
+
+
+def hide_records(folder: LiveFolder) -> None:
+    """Put an empty page next to the lists, which name files that no visitor may know of."""
+    # The page usually exists. A container may also have removed or replaced the folder.
+    with suppress(OSError), folder.locate(_INDEX_PAGE) as path:
+        path.touch(exist_ok=False)
+        _give_to_owner(folder, _INDEX_PAGE, stat.S_IFREG | 0o644)
 
 
 class FileRecord:
@@ -61,19 +71,21 @@ class FileRecord:
             with self._folder.locate(RECORD_FOLDER) as path:
                 path.unlink(missing_ok=True)
                 path.mkdir()
-            self._give_to_owner(RECORD_FOLDER, stat.S_IFDIR | 0o755)
+            _give_to_owner(self._folder, RECORD_FOLDER, stat.S_IFDIR | 0o755)
+            hide_records(self._folder)
         with self._folder.locate(fresh := f"{self._name}.new") as path:
             path.unlink(missing_ok=True)
             with path.open("xb") as file:
-                self._give_to_owner(fresh, stat.S_IFREG | 0o600)
+                _give_to_owner(self._folder, fresh, stat.S_IFREG | 0o600)
                 file.write(json.dumps(self.entries).encode())
                 file.flush()
                 os.fsync(file.fileno())
             path.rename(path.with_suffix(""))
 
-    def _give_to_owner(self, name: str, mode: int) -> None:
-        """Give a path to the volume's owner, whose program may copy its whole folder."""
-        top = self._folder.root.stat()
-        with self._folder.pin(name) as pinned:
-            if pinned is not None and stat.S_IFMT(pinned.stat().st_mode) == stat.S_IFMT(mode):
-                set_metadata(pinned, Entry(name, mode, top.st_uid, top.st_gid))
+
+def _give_to_owner(folder: LiveFolder, name: str, mode: int) -> None:
+    """Give a path to the volume's owner, whose program may copy its whole folder."""
+    top = folder.root.stat()
+    with folder.pin(name) as pinned:
+        if pinned is not None and stat.S_IFMT(pinned.stat().st_mode) == stat.S_IFMT(mode):
+            set_metadata(pinned, Entry(name, mode, top.st_uid, top.st_gid))

@@ -30,7 +30,7 @@ from swarm.worker.volumes.file_changes import (
     content_of,
     is_reserved,
 )
-from swarm.worker.volumes.file_records import OVERWRITTEN, SKIPPED, FileRecord
+from swarm.worker.volumes.file_records import OVERWRITTEN, SKIPPED, FileRecord, hide_records
 
 _FOLDER_MODE = stat.S_IFDIR | 0o755
 _DONE = (Outcome.APPLIED, Outcome.OVERWRITTEN)
@@ -86,6 +86,7 @@ class _Copy:
         if due or unedited:
             sync_file_system(self._folder.root)
         self._record_outcomes(outcomes)
+        hide_records(self._folder)
 
     def _prepare(self, written: list[Entry]) -> None:
         """Mark the files that we will write, so that none passes for a container's later."""

@@ -692,3 +692,12 @@ def test_checkout_without_a_built_file_restarts_nothing(shop, change):
     shop.is_updating = change == "unfinished update"
     assert "so the volume keeps it" in shop.deploy()
     assert (shop.spec_of("web") == before) == (change == "none")
+
+
+def test_web_server_lists_no_records(shop):
+    shop.deploy()
+    for _ in range(2):  # Volumes of earlier releases lack the page.
+        page = shop.folder / "shop_site/.swarm/index.html"
+        assert page.read_text() == ""
+        page.unlink()
+        shop.run("compose", "restart")
