@@ -94,13 +94,24 @@ class FollowedVolume:
             if (is_edited or is_restored(change)) and not self.has(new):
                 yield change
 
-    def is_recorded(self, entries: Iterable[Entry], ignored: Set[str]) -> bool:
+    def list_absent(self, entries: Iterable[Entry]) -> list[Entry]:
+        """Return the copied entries that only some checkouts have, and that these entries lack."""
+        new_by_path = {entry.path: entry for entry in entries}
+        return [
+            old
+            for path, old in self.old_by_path.items()
+            if path not in new_by_path and _may_be_absent(old, new_by_path)
+            if not self._is_unsent_path(path)
+        ]
+
+    def is_recorded(self, entries: Sequence[Entry], ignored: Set[str]) -> bool:
         """Return True if the latest copy had these entries, apart from the `ignored` paths.
 
         Owners don't count, because a copy never changes them.
         """
         if any(one.path not in ignored for one in FileRecord(self.folder, SKIPPED).entries or ()):
             return False
+        ignored = {*ignored, *(one.path for one in self.list_absent(entries))}
         old, new = (
             {
                 one._replace(uid=0, gid=0)
@@ -123,10 +134,13 @@ class FollowedVolume:
     def _is_unsent(self, change: Change) -> bool:
         """Return True if an earlier release brings a file that the project no longer sends."""
         # A mount point has no content, and is sent in spite of the patterns.
-        if not (self.unsent and change.new and change.new.content):
+        return bool(change.new and change.new.content) and self._is_unsent_path(change.path)
+
+    def _is_unsent_path(self, path: str) -> bool:
+        if not self.unsent:
             return False
         folder, *patterns = self.unsent[: 1 + _PATTERNS_MAX]
-        return is_covered(posixpath.join(folder, change.path), patterns)
+        return is_covered(posixpath.join(folder, path), patterns)
 
     def _is_theirs(self, change: Change) -> bool:
         """Return True if the change would undo something that a container has done."""

@@ -112,6 +112,10 @@ class _Copy:
             entry_by_path.pop(change.path, None)
             entry_by_path |= {change.path: change.old} if change.old else {}
             skipped += () if outcome is Outcome.REMAINING else [change.key]
+        # Without its entry, a rollback would take a file that a container has deleted for a new one.
+        removed = {change.path for change, outcome in outcomes.items() if outcome in _DONE}
+        for old in self._volume.list_absent(self._sources):
+            entry_by_path |= {} if old.path in removed else {old.path: old}
         FileRecord(self._folder, SKIPPED).update(skipped)
         self._volume.record.update([*entry_by_path.values()])
         if consents := self._consents.entries:

@@ -694,6 +694,22 @@ def test_checkout_without_a_built_file_restarts_nothing(shop, change):
     assert (shop.spec_of("web") == before) == (change == "none")
 
 
+@needs("git")
+@pytest.mark.parametrize("flags", [(), ("--keep", "site/up")])
+def test_rollback_brings_no_ignored_file_that_a_container_has_deleted(shop, flags):
+    write("site/up/passport")
+    track("up/")
+    shop.deploy()
+    shutil.rmtree("site/up")
+    write("site/index", "two")
+    shop.deploy(*flags)
+    (shop.folder / "shop_site/up/passport").unlink()
+    write("site/index", "three")
+    shop.deploy()
+    shop.run("stack", "rollback", "--to=1", "shop")
+    assert shop.read() == {"index": "old", "my users": "old"}
+
+
 def test_web_server_lists_no_records(shop):
     shop.deploy()
     for _ in range(2):  # Volumes of earlier releases lack the page.
