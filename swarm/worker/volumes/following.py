@@ -112,7 +112,7 @@ class _Copy:
             entry_by_path.pop(change.path, None)
             entry_by_path |= {change.path: change.old} if change.old else {}
             skipped += () if outcome is Outcome.REMAINING else [change.key]
-        # Without its entry, a rollback would take a file that a container has deleted for a new one.
+        # Without these entries, a rollback would bring back files that a container has deleted.
         removed = {change.path for change, outcome in outcomes.items() if outcome in _DONE}
         for old in self._volume.list_absent(self._sources):
             entry_by_path |= {} if old.path in removed else {old.path: old}

@@ -147,7 +147,7 @@ class FilledVolumes:
         return copies
 
     def _keep_deployed(self, volume: str) -> None:
-        """Give the specs the deployed files of a volume, if its latest copy is known to be theirs."""
+        """Give the specs the deployed files of a volume, if it is known to have that version."""
         users = [
             view
             for view in self._running

@@ -254,7 +254,7 @@ def test_plan_and_empty_path_choose_nothing(shop):
     shop.deploy()
     shop.change("index", "real")
     write("site/index")
-    assert shop.swarmctl(*DEPLOY, "--keep", "./site", "--plan").code == 2
+    assert shop.swarmctl(*DEPLOY, "--keep", "./site", "--plan").code == 0
     assert "the path is empty" in shop.swarmctl(*DEPLOY, "--overwrite", "").err
     shop.refuse(*DEPLOY)
 
