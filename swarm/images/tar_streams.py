@@ -21,6 +21,11 @@ def is_plain_tar(beginning: bytes) -> bool:
     return beginning.startswith(_MAGIC, _MAGIC_OFFSET)
 
 
+def describe_unreadable(error: tarfile.ReadError) -> str:
+    """Return the reason for a user who has sent something else than a whole archive."""
+    return f"the input is cut off, or is no tar archive ({error})"
+
+
 def read_tar(kind: type[_Archive], source: io.BufferedReader[Any]) -> _Archive:
     """Open an archive, which may be compressed, to read its members in order."""
     if is_plain_tar(source.peek(tarfile.BLOCKSIZE)):

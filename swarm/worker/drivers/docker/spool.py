@@ -15,7 +15,7 @@ from swarm.host.uninterrupted import finish_in_thread
 from swarm.images.bounded_tar import StrictTarFile
 from swarm.images.room import NoRoom, check_room
 from swarm.images.tar_members import read_members
-from swarm.images.tar_streams import is_plain_tar
+from swarm.images.tar_streams import describe_unreadable, is_plain_tar
 from swarm.model.calls.rejections import ErrorKind
 from swarm.worker.drivers.docker.links import Links
 from swarm.worker.runtime.driver import RuntimeRefused
@@ -43,6 +43,8 @@ async def fill_spool(
         await finish_in_thread(_check_complete, spool, links)
     except NoRoom as error:
         raise RuntimeRefused(error.strerror or "", kind=ErrorKind.DISK_FULL) from None
+    except tarfile.ReadError as error:
+        raise RuntimeRefused(f"cannot copy the files: {describe_unreadable(error)}") from None
     except tarfile.TarError as error:
         raise RuntimeRefused(f"cannot copy the files: {error}") from None
 

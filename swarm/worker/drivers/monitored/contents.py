@@ -110,7 +110,8 @@ class LocalContents:
         if process.returncode == jail.EXIT_NOT_FOUND:
             raise PathNotFound(path, "volume" if "volume" in self.file_system else "container")
         if process.returncode:
-            raise RuntimeRefused(f"cannot copy {path or '/'}: {error.decode(errors='replace')}")
+            what = f"to {path or '/'}" if action == "write" else path or "/"
+            raise RuntimeRefused(f"cannot copy {what}: {error.decode(errors='replace')}")
 
     async def list_processes(self, ps_args: str) -> api.ListProcessesResponse:
         if "\0" in ps_args:

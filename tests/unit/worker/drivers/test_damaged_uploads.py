@@ -63,3 +63,16 @@ async def test_link_to_a_missing_file_keeps_the_old_one(tmp_path) -> None:
 async def test_docker_gets_no_entry_that_it_would_only_delete(tmp_path, kind, link) -> None:
     with pytest.raises(RuntimeRefused, match="Docker can't"):
         await spool(tmp_path, FIRST + pack_header("./file", kind, link) + END)
+
+
+@pytest.mark.parametrize("upload", [unpack, spool])
+@pytest.mark.parametrize(
+    "archive",
+    [FIRST[: tarfile.BLOCKSIZE + 1], b"junk", b"junk" * 500],
+    ids=["cut", "short", "long"],
+)
+async def test_bad_archive_is_blamed_and_keeps_the_old_file(tmp_path, upload, archive) -> None:
+    (tmp_path / "file").write_text("old")
+    with pytest.raises(RuntimeRefused, match="the input is cut off, or is no tar archive"):
+        await upload(tmp_path, archive)
+    assert (tmp_path / "file").read_text() == "old"

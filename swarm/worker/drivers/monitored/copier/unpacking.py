@@ -18,7 +18,7 @@ from typing import Any
 
 from swarm.host.whole_files import Jail, link_atomic
 from swarm.images.bounded_tar import StrictTarFile
-from swarm.images.tar_streams import read_tar
+from swarm.images.tar_streams import describe_unreadable, read_tar
 from swarm.images.whole_tar import WholeFilesTar
 from swarm.worker.drivers.monitored.copier.file_system import enter_files, open_own_descriptors
 from swarm.worker.runtime import jail
@@ -44,7 +44,10 @@ def main() -> None:
         signal.signal(number, signal.SIG_IGN)
     opened = _prepare_jail() if job.get("root") or job.get("volume") else None
     enter_files(job, jail.WRITE_FILES)
-    _unpack(job, opened)
+    try:
+        _unpack(job, opened)
+    except tarfile.ReadError as error:
+        raise ValueError(describe_unreadable(error)) from None
 
 
 def _prepare_jail() -> Jail:
