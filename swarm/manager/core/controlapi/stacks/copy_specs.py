@@ -77,6 +77,7 @@ class CopySpecs:
         for reference in spec.task.networks:
             self._copy_network(reference, name)
         self._copy_secrets_and_configs(spec.task.container)
+        self._detach_files(spec.task.container, name)
         for mount in spec.task.container.mounts:
             if mount.type == api.MOUNT_TYPE_BIND:
                 self._detach_folder(mount)
@@ -218,6 +219,22 @@ class CopySpecs:
 
     def _is_restored(self, path: str) -> bool:
         return bool(rows.with_volume(self._view, volume_for_path(path, self.request.name)))
+
+    def _detach_files(self, container: api.ContainerSpec, service: str) -> None:
+        """Remove the mounts of the original's data files that the copy has no version of.
+
+        Even a read-only mount would show the present data, and let the copy lock it.
+        """
+        # A dry run comes before the restore.
+        for mount in () if self._asked.dry_run else list(container.mounts):
+            path = posixpath.normpath(mount.source)
+            if mount.type != api.MOUNT_TYPE_BIND or path not in self._written:
+                continue
+            if rows.with_volume(self._view, path) and self._find_member(path) is None:
+                container.mounts.remove(mount)
+                self.warnings.append(
+                    f"The {self._NOUN} of {service} runs without {path}, which wasn't restored."
+                )
 
     def _detach_folder(self, mount: api.Mount) -> None:
         path, stack_name = posixpath.normpath(mount.source), self.request.name

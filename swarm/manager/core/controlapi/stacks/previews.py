@@ -26,6 +26,7 @@ from swarm.model.stacks.project_files import sent_file_version
 from swarm.model.stacks.stacks import project_of, short_name
 from swarm.model.text import join_names, name_all
 from swarm.model.volumes import (
+    clean_path,
     is_folder,
     is_inside,
     is_memory_volume,
@@ -214,6 +215,18 @@ class _PreviewSpecs(CopySpecs):
             if is_data and is_inside(path, top):
                 return api.DatasetVolume(name=top)
         return None
+
+    def _detach_files(self, container: api.ContainerSpec, service: str) -> None:
+        """Raise FailedPrecondition for a writable file of a node, which no snapshot has."""
+        files = self._list_paths(api.PATH_KIND_FILE)
+        for mount in (one for one in container.mounts if one.type == api.MOUNT_TYPE_BIND):
+            path = clean_path(mount.source)
+            if path in files and not (mount.read_only or is_system_path(path)):
+                raise FailedPrecondition(
+                    f"The preview of {service} would share production's file {path}, and could "
+                    "lock it. If the service only reads that file, add :ro to its mount. Otherwise "
+                    "keep the file in a volume."
+                )
 
     def _detach_device(self, mount: api.Mount) -> bool:
         is_special = mount.volume_options or mount.volume_driver not in ("", "local")

@@ -11,7 +11,7 @@ from swarm.manager.core.controlapi.networks import networks
 from swarm.manager.core.controlapi.ownership import find_source
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import previews, stack, stack_copies, stack_rollback
-from swarm.manager.core.errors import InvalidRequest, Refused
+from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, Refused
 from swarm.model.messages import copy_with
 from swarm.model.networks.domains import location_of
 from swarm.model.stacks.stacks import STACK_LABEL
@@ -425,3 +425,13 @@ def test_service_with_a_previews_name_keeps_its_data_unmarked(cluster):
     cluster.add_rows(row)
     cluster.remove("pr-1")
     assert find_source(cluster.store, "pr-1") == ""
+
+
+@pytest.mark.parametrize("path", ["/srv/shop.db", "/etc/localtime"])
+def test_preview_gets_a_nodes_file_only_to_read_it(cluster, monkeypatch, path):
+    monkeypatch.setattr(previews.CopySpecs, "_reported_paths", {(path, api.PATH_KIND_FILE)})
+    if path == "/srv/shop.db":
+        with pytest.raises(FailedPrecondition, match="would share production's file /srv/shop"):
+            cluster.preview(spec_of("pr-1_web", mount(path)))
+    cluster.preview(spec_of("pr-1_web", mount(path, "read_only: true" * (path == "/srv/shop.db"))))
+    assert [(m.source, m.read_only) for m in cluster.spec().task.container.mounts] == [(path, True)]

@@ -393,3 +393,13 @@ def test_copy_is_asked_for_no_standby(constraints):
         "",
         api.VERDICT_LEVEL_GOOD,
     )
+
+
+def test_file_that_the_backup_lacks_is_not_productions(cluster):
+    owner = api.DatasetOwner(name="blog", is_stack=True)
+    cluster.add_rows(api.Dataset(id="d", owner=owner, volumes=[{"name": "/srv/f"}]))
+    cluster.deploy(ROOT, "blog", spec_of("blog_db", mount("/srv/f")))
+    cluster.store.get(api.Dataset, "d").volumes[0].is_file = True
+    warnings = copy(cluster)
+    assert not cluster.store.current_spec(cluster.id_of("staging_db")).task.container.mounts
+    assert "runs without /srv/f, which wasn't restored" in warnings
