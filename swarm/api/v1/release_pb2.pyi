@@ -174,6 +174,26 @@ class Release(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class RenewedVolumesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ID_FIELD_NUMBER: _builtins.int
     META_FIELD_NUMBER: _builtins.int
     STACK_FIELD_NUMBER: _builtins.int
@@ -186,6 +206,7 @@ class Release(_message.Message):
     WAS_UP_FIELD_NUMBER: _builtins.int
     SNAPSHOT_IDS_FIELD_NUMBER: _builtins.int
     WITH_DATA_FIELD_NUMBER: _builtins.int
+    RENEWED_VOLUMES_FIELD_NUMBER: _builtins.int
     FILES_FIELD_NUMBER: _builtins.int
     ADVICE_FIELD_NUMBER: _builtins.int
     UPDATED_SERVICE_FIELD_NUMBER: _builtins.int
@@ -229,6 +250,12 @@ class Release(_message.Message):
         """
 
     @_builtins.property
+    def renewed_volumes(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """`compose up -V` has emptied these volumes before the next release's snapshot. Maps the name of
+        each to the name under which that snapshot has this release's data.
+        """
+
+    @_builtins.property
     def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The Compose files, relative to the project's folder. A release that wasn't deployed from files,
         such as a rollback, has those of the release before it.
@@ -253,13 +280,14 @@ class Release(_message.Message):
         was_up: _builtins.bool = ...,
         snapshot_ids: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         with_data: _builtins.bool = ...,
+        renewed_volumes: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         files: _abc.Iterable[_builtins.str] | None = ...,
         advice: _abc.Iterable[Global___Advice] | None = ...,
         updated_service: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "meta", b"meta", "result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "commit", b"commit", "files", b"files", "id", b"id", "meta", b"meta", "number", b"number", "result", b"result", "rollback_to", b"rollback_to", "services", b"services", "snapshot_ids", b"snapshot_ids", "stack", b"stack", "updated_service", b"updated_service", "was_up", b"was_up", "who", b"who", "with_data", b"with_data"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "commit", b"commit", "files", b"files", "id", b"id", "meta", b"meta", "number", b"number", "renewed_volumes", b"renewed_volumes", "result", b"result", "rollback_to", b"rollback_to", "services", b"services", "snapshot_ids", b"snapshot_ids", "stack", b"stack", "updated_service", b"updated_service", "was_up", b"was_up", "who", b"who", "with_data", b"with_data"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

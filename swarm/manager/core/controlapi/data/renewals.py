@@ -56,4 +56,10 @@ def record_renewal(view: View, done: api.RenameNodeVolumeRequest, who: str) -> a
     # These entries let a replica find its dataset again.
     for user in old.users:
         kept.users.add(service=user.service, slot=user.slot, has_left=True)
-    return api.Transaction(who=who, changes=[replacement_of(dataset)])
+    transaction = api.Transaction(who=who, changes=[replacement_of(dataset)])
+    for release in view.releases_of(dataset.owner.name)[-1:] if dataset.owner.is_stack else ():
+        if old.name not in release.renewed_volumes:
+            marked = copy_with(release)
+            marked.renewed_volumes[old.name] = done.new_name
+            transaction.changes.append(replacement_of(marked))
+    return transaction

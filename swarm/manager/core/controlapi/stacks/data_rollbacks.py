@@ -60,11 +60,14 @@ def plan_restores(
         if key := target.snapshot_ids.get(dataset.id):
             snapshot = _require_snapshot(view, dataset, target, found)
             snapshot.volumes[:] = [n for n in snapshot.volumes if not _is_foreign(view, dataset, n)]
+            source_by_name = _undo_renewals(dataset, target, snapshot)
             restore = api.CreateTransferRequest(
                 kind=api.TRANSFER_KIND_RESTORE, name=request.name, backup_id=key
             )
             if snapshot.volumes:
                 transfers, left_out = plan_transfers(view, restore, ids, [snapshot])
+                for row in transfers:
+                    row.sources[:] = [source_by_name.get(name, name) for name in row.sources]
                 planned += transfers
                 warnings += left_out
     if not planned:
@@ -76,6 +79,28 @@ def plan_restores(
     if names := sorted({volume.name for row in others for volume in row.volumes}):
         warnings.append(f"These volumes keep their present data: {name_volumes(names)}.")
     return planned, warnings
+
+
+def _undo_renewals(
+    dataset: api.Dataset, target: api.Release, snapshot: api.VolumeBackup
+) -> dict[str, str]:
+    """List the release's renewed volumes under their own names, and map these to the stored ones.
+
+    Raise FailedPrecondition if the snapshot lacks the old data of one.
+    """
+    renewed = sorted(target.renewed_volumes.items())
+    source_by_name = {
+        name: kept
+        for name, kept in renewed
+        if kept in snapshot.volumes or rows.find_volume(dataset, name) is not None
+    }
+    if lost := [name for name, kept in source_by_name.items() if kept not in snapshot.volumes]:
+        raise FailedPrecondition(
+            f"The snapshot of release {target.number} lacks the old data of {name_volumes(lost)}, "
+            f"which `compose up -V` has renewed. Nothing was changed. {_advise(target)}"
+        )
+    snapshot.volumes[:] = sorted({*snapshot.volumes, *source_by_name} - {*source_by_name.values()})
+    return source_by_name
 
 
 def _is_foreign(view: View, dataset: api.Dataset, name: str) -> bool:

@@ -3,8 +3,10 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.controlapi.data import renewals
 from swarm.manager.core.controlapi.stacks import data_rollbacks, stack_rollback
 from swarm.manager.core.errors import InvalidRequest
+from swarm.model.cluster.features import FEATURE_LEVEL
 from swarm.model.messages import copy_with
 from swarm.model.services.tasks import is_terminal
 from tests.support.cores.data_cluster import db
@@ -305,3 +307,35 @@ def test_unchanged_service_starts_after_its_database(monkeypatch):
         assert release_of(cluster) == set()
     cluster.pass_time(12)
     assert state_of(cluster) == ({"v1"}, ["row"], 3)
+
+
+@pytest.mark.parametrize("is_pruned", [False, True])
+def test_rollback_returns_the_data_of_a_renewed_volume(is_pruned):
+    cluster = with_standby(db("g_data:/data"), app("v1"))
+    cluster.set_default("manual")
+    cluster.change_node(
+        "a", lambda row: setattr(row.description.engine, "feature_level", FEATURE_LEVEL)
+    )
+
+    def read_files():
+        dataset = cluster.dataset()
+        return cluster.disks[dataset.node_id, dataset.generation.id]
+
+    read_files()["g_db.d"] = ["old"]
+    cluster.remove_service(cluster.store.service_by_name("g_db").id)
+    cluster.obey()
+    rename = renewals.plan_renewal(cluster.store, api.VolumePlace(name="g_db.d"))
+    read_files()[rename.new_name] = read_files().pop("g_db.d")
+    cluster.submit(renewals.record_renewal(cluster.store, rename, "me"))
+    cluster.deploy(db("g_data:/data"), app("v2"))
+    read_files()["g_db.d"].append("new")
+    if is_pruned:
+        found = cluster.pools.list_snapshots("g")
+        for snapshot in (one for one in found if rename.new_name in one.volumes):
+            snapshot.volumes.remove(rename.new_name)
+        request = api.RollbackStackRequest(name="g", to=1, with_data=True)
+        with pytest.raises(InvalidRequest, match="lacks the old data of g_db"):
+            data_rollbacks.plan_restores(cluster.store, request, found, cluster.ids)
+    else:
+        assert cluster.roll_back_with_data(to=1).error == ""
+        assert read_files()["g_db.d"] == ["old"]
