@@ -141,7 +141,14 @@ def _create_entry(member: tarfile.TarInfo, path: str) -> None:
     elif member.issym():
         os.symlink(member.linkname, path)  # noqa: PTH211
     elif member.islnk():
-        os.link(_absolute_path(member.linkname), path, follow_symlinks=False)
+        try:
+            os.link(_absolute_path(member.linkname), path, follow_symlinks=False)
+        except FileNotFoundError:
+            # Images share a layer's folder, whatever layers they have below it.
+            raise ValueError(
+                f"{member.name} is a hard link to {member.linkname}, which this layer lacks. "
+                "Rebuild the image with both in one layer, or with a symbolic link."
+            ) from None
     elif member.isfifo():
         os.mkfifo(path)
     elif member.ischr() or member.isblk():

@@ -6,6 +6,7 @@ import asyncio
 import io
 import os
 import sys
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ import pytest
 from swarm.images.layout import Layout, StoredImage
 from swarm.worker.drivers.oci import images as driver
 from swarm.worker.drivers.oci.images import OciImages
+from swarm.worker.drivers.oci.unpack import _create_entry
 from swarm.worker.runtime import jail
 from swarm.worker.runtime.driver import RuntimeFailed
 from swarm.worker.runtime.monitor.identity import start_time
@@ -131,3 +133,10 @@ async def test_layer_half_unpacked_at_power_loss_is_redone(
     monkeypatch.setattr(driver, "SYNC_AFTER_S", -1)
     await images.prune()
     assert await after_a_power_cut("4") == b"", "it was on the disk"
+
+
+def test_hard_link_to_another_layer_is_named(tmp_path: Path) -> None:
+    member = tarfile.TarInfo("bin/sh")
+    member.type, member.linkname = tarfile.LNKTYPE, str(tmp_path / "busybox")
+    with pytest.raises(ValueError, match=r"bin/sh is a hard link to .*busybox.*Rebuild"):
+        _create_entry(member, str(tmp_path / "sh"))
