@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Mapping
 from pathlib import Path
 from typing import IO
 
@@ -20,7 +20,13 @@ from swarm.cli.framework.verbs import inspect_command
 from swarm.cli.output.tables import Column, Columns, in_utc, print_list, time_ago
 from swarm.client import NotFoundError
 from swarm.client.operations.filters import NamedImage, matcher
-from swarm.client.operations.images.images import image_json, list_images, load_lines, prune_images
+from swarm.client.operations.images.images import (
+    image_json,
+    list_images,
+    load_lines,
+    prune_images,
+    shown_ids,
+)
 from swarm.client.registry_logins import registry_auth
 from swarm.host import regular_file
 from swarm.host.whole_files import open_atomic
@@ -145,9 +151,11 @@ def tag(session: Session, source: str, target: str) -> None:
 @click.argument("references", metavar="IMAGE", nargs=-1, required=True)
 @click.pass_obj
 def rm(session: Session, references: tuple[str, ...], force: bool) -> None:
+    id_by_digest = shown_ids(session.client)
+
     def remove(reference: str) -> None:
         try:
-            _print_removed(session.client.images.remove(reference, force=force))
+            _print_removed(session.client.images.remove(reference, force=force), id_by_digest)
         except NotFoundError as error:
             if not force:
                 raise
@@ -165,10 +173,11 @@ def prune(session: Session, all: bool, filter: tuple[str, ...], force: bool) -> 
     which = "all images without at least one service using them" if all else "all dangling images"
     if not (force or confirm_prune(which)):
         return
+    id_by_digest = shown_ids(session.client)
     answer = prune_images(session.client, filters, every=all)
     if answer.deleted:
         click.echo("Deleted Images:")
-        _print_removed(answer)
+        _print_removed(answer, id_by_digest)
         click.echo()
     click.echo(f"Total reclaimed space: {human_size(answer.reclaimed_bytes)}")
     if answer.missing_nodes:
@@ -176,11 +185,13 @@ def prune(session: Session, all: bool, filter: tuple[str, ...], force: bool) -> 
         print_warnings([f"These nodes didn't answer, so the total leaves them out: {nodes}."])
 
 
-def _print_removed(answer: api.RemoveImageResponse | api.PruneImagesResponse) -> None:
+def _print_removed(
+    answer: api.RemoveImageResponse | api.PruneImagesResponse, id_by_digest: Mapping[str, str]
+) -> None:
     for name in answer.untagged:
         click.echo(f"Untagged: {name}")
     for digest in answer.deleted:
-        click.echo(f"Deleted: {digest}")
+        click.echo(f"Deleted: {id_by_digest.get(digest, digest)}")
 
 
 def _open_input(source: str | None) -> contextlib.AbstractContextManager[IO[bytes]]:

@@ -7,8 +7,14 @@ from contextlib import contextmanager
 from itertools import groupby
 
 from swarm import api
-from swarm.client import Client, InUseError, NotFoundError
-from swarm.client.operations.images.images import image_json, list_images, load_lines, prune_images
+from swarm.client import InUseError, NotFoundError
+from swarm.client.operations.images.images import (
+    image_json,
+    list_images,
+    load_lines,
+    prune_images,
+    shown_ids,
+)
 from swarm.gateways.engine_api.protocol import Request, Response, Route, Stream, json_line
 from swarm.model.docker.image import history_to_json, size_of
 from swarm.model.docker.json_values import ApiError, Json, map_to_json
@@ -88,11 +94,6 @@ def _prune_images(request: Request) -> Json:
         "ImagesDeleted": _removed_to_json(answer, id_by_digest) or None,
         "SpaceReclaimed": answer.reclaimed_bytes,
     }
-
-
-def shown_ids(client: Client) -> dict[str, str]:
-    """Map each image's id to the id that Docker shows, which is the digest of its config."""
-    return {image.id: image.config_digest for image in client.images.list()}
 
 
 def _removed_to_json(

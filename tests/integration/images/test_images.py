@@ -51,7 +51,8 @@ def test_an_image_that_one_node_has_runs_on_all(
     assert (ran.returncode, ran.stdout, ran.stderr) == (7, written, "err\n")
 
     cluster.do("service", "rm", "all")
-    assert f"Deleted: {digest}" in cluster.do("rmi", "mine/app:2")
+    (listed,) = cluster.do("image", "ls", "-q", "--no-trunc", "mine/app:2").split()
+    assert f"Deleted: {listed}" in cluster.do("rmi", "mine/app:2")
     until(lambda: not having(cluster, digest))
     until(lambda: bool(cluster.do("image", "prune", "-f")) and unpacked(cluster) <= at_first)
     assert cluster.do("images", "-q") == ""

@@ -96,3 +96,8 @@ def list_images(client: Client, filters: Filters = NO_FILTERS) -> list[tuple[api
     images = sorted(client.images.list(), key=lambda row: -row.created_at_ns)
     named = (NamedImage(row, name) for row in images for name in row.names or [""])
     return list(filter(passes, named))
+
+
+def shown_ids(client: Client) -> dict[str, str]:
+    """Map each image's id to the id that Docker shows, which is the digest of its config."""
+    return {image.id: image.config_digest for image in client.images.list()}

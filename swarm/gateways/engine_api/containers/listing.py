@@ -10,10 +10,9 @@ from swarm import api
 from swarm.client import Client, NotFoundError
 from swarm.client.operations.container_lookup import list_containers
 from swarm.client.operations.filters import matcher
-from swarm.client.operations.images.images import find_image
+from swarm.client.operations.images.images import find_image, shown_ids
 from swarm.client.operations.names import hostnames
 from swarm.gateways.engine_api.containers.lookup import container_of
-from swarm.gateways.engine_api.images import shown_ids
 from swarm.gateways.engine_api.protocol import Request, Route
 from swarm.model.docker.container import container_summary, container_to_json
 from swarm.model.docker.image import image_to_json

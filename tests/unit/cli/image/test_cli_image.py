@@ -162,3 +162,18 @@ def test_top_level_alias_uses_its_own_name_in_messages(swarmctl):
 
 def test_image_build_is_build(swarmctl):
     assert "Build an image from a Dockerfile" in swarmctl("image", "build", "--help").out
+
+
+@pytest.mark.parametrize("words", [("rmi", "web"), ("image", "prune", "-f")])
+def test_deleted_image_has_the_id_of_its_listing(
+    manager_class, monkeypatch, request, swarmctl, words
+):
+    image = api.Image(id="sha256:manifest", config_digest="sha256:a1")
+    for name, answer in (
+        ("ListImages", api.ListImagesResponse(images=[image])),
+        ("RemoveImage", api.RemoveImageResponse(deleted=[image.id])),
+        ("PruneImages", api.PruneImagesResponse(deleted=[image.id])),
+    ):
+        monkeypatch.setattr(manager_class, name, lambda *_, answer=answer: answer, raising=False)
+    request.getfixturevalue("manager")
+    assert "Deleted: sha256:a1\n" in swarmctl(*words).out
