@@ -18,6 +18,8 @@ from swarm.client.operations.stacks.stacks import deploy_request
 from swarm.compose.errors import ComposeError, Gap
 from swarm.compose.stack import Stack
 from swarm.model.images.reference import image_key
+from swarm.model.networks.networks import PREDEFINED
+from swarm.model.stacks.external_networks import describe_missing_network
 from swarm.model.stacks.external_volumes import describe_missing_external
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, name_version, short_name
 from swarm.model.volume_names import VolumeNames
@@ -25,7 +27,7 @@ from swarm.model.volumes import is_local_volume
 
 
 def check_inputs(client: Client, stack: Stack, deployed: Sequence[api.ServiceSpec]) -> None:
-    """Raise SwarmError with a line for each missing volume and variable.
+    """Raise SwarmError with a line for each missing volume, network and variable.
 
     The stack's relative paths must be resolved already.
     """
@@ -38,6 +40,7 @@ def check_inputs(client: Client, stack: Stack, deployed: Sequence[api.ServiceSpe
             ComposeError(stack.external_volumes[name], describe_missing_external(name))
             for name in missing
         ),
+        *_refuse_missing_networks(client, stack),
         *_refuse_gaps(client, stack, deployed),
     ]
     if errors:
@@ -58,6 +61,20 @@ def find_missing_volumes(
         mounts = (one for view in client.services.list() for one in view.spec.task.container.mounts)
         missing -= {one.source for one in mounts if is_local_volume(one) and one.volume_labels}
     return sorted(missing)
+
+
+def _refuse_missing_networks(client: Client, stack: Stack) -> Iterator[ComposeError]:
+    """Yield the errors that the managers would give only after the stack's builds."""
+    # A preview gets networks of its own in place of the external ones.
+    if not stack.builds or stack.data_from:
+        return
+    joined = {n.network_id or n.network_name for spec in stack.services for n in spec.task.networks}
+    external = joined - {*PREDEFINED, *(one.annotations.name for one in stack.networks)}
+    existing = client.networks.list() if external else ()
+    for name in sorted(external - {one.spec.annotations.name for one in existing}):
+        place = stack.places.get(f"network {name}")
+        if place and not any(one.id.startswith(name) for one in existing):
+            yield ComposeError(place, describe_missing_network(name))
 
 
 def _refuse_gaps(

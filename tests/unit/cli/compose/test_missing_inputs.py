@@ -300,3 +300,9 @@ def test_restored_data_needs_each_variable(managers):
     new = "new: {image: box, environment: ['A=${X_A}'], volumes: ['d:/d:ro']}"
     Path("compose.yaml").write_text("{services: {" + new + "}, volumes: {d: {}}}")
     managers.run(*DEPLOY)
+
+
+def test_missing_external_network_is_refused_before_the_builds(managers):
+    write("build: ., pull_policy: build, networks: [edge]", "networks: {edge: {external: true}}")
+    assert "compose.yaml:2: The external network edge doesn't exist." in managers.refuse(*DEPLOY)
+    assert not managers.built

@@ -29,10 +29,9 @@ from swarm.model.limits import (
 from swarm.model.messages import copy_with
 from swarm.model.networks import networks
 from swarm.model.networks.networks import BRIDGE, HOST, NONE
-from swarm.model.networks.proxy import ADDON_NETWORKS
-from swarm.model.quoting import quote_operand
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.updates import reserved_ports
+from swarm.model.stacks.external_networks import describe_missing_network
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
 
 _DATA_PATH_PORT_MIN = 1024
@@ -140,12 +139,8 @@ def check_external(view: View, specs: Iterable[api.ServiceSpec]) -> None:
         except InvalidRequest as error:
             if error.kind != ErrorKind.NO_SUCH_OBJECT:
                 continue  # `resolve_references` reports this, and names the service.
-            remedy = f"Create it with `swarmctl network create --attachable {quote_operand(name)}`"
-            if name in ADDON_NETWORKS:
-                remedy = "Get it with `swarmctl addon enable https`, as an admin"
             raise InvalidRequest(
-                f"The external network {name} doesn't exist. {remedy}. To give the stack a network "
-                "of its own, remove `external` from the Compose file.",
+                describe_missing_network(name),
                 ErrorCode.NOT_FOUND,
                 subject=f"network {name}",
             ) from None
