@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import errno
+import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 
 import click
 
@@ -208,9 +210,23 @@ def translate_error(error: Exception) -> CliError | None:
     if isinstance(error, OSError) and error.errno == errno.ENOSPC:
         return CliError("cannot write the output: the disk is full")
     if isinstance(error, UnicodeEncodeError) and error.encoding == "utf-8":
-        # Keep the invalid argument out of the error message, because it may be a secret.
-        return CliError("An argument is not valid UTF-8.")
+        return CliError(_describe_invalid_text(error.object))
     return None
+
+
+def _describe_invalid_text(text: str) -> str:
+    """Say where a text that isn't UTF-8 comes from. Show no value, because it may be a secret."""
+
+    def is_source(part: str) -> bool:
+        return part in text and os.fsencode(part).decode(errors="replace") != part
+
+    with suppress(OSError):
+        if folder := next(filter(is_source, os.getcwd().split("/")), ""):  # noqa: PTH109
+            shown = os.fsencode(folder).decode(errors="backslashreplace")
+            return f"The name of the folder {shown} isn't valid UTF-8. Rename it."
+    if name := next((name for name, value in os.environ.items() if is_source(value)), ""):
+        return f"The variable {name} isn't valid UTF-8. Set it to UTF-8 text."
+    return "An argument is not valid UTF-8."
 
 
 def main(argv: Sequence[str] | None = None) -> int:

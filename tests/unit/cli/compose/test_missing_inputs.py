@@ -306,3 +306,19 @@ def test_missing_external_network_is_refused_before_the_builds(managers):
     write("build: ., pull_policy: build, networks: [edge]", "networks: {edge: {external: true}}")
     assert "compose.yaml:2: The external network edge doesn't exist." in managers.refuse(*DEPLOY)
     assert not managers.built
+
+
+@pytest.mark.parametrize("keys", ["environment: {A: 'a${X_NAME}'}", "environment: [X_NAME]"])
+def test_variable_that_is_not_utf8_is_named(managers, monkeypatch, keys):
+    write(keys)
+    monkeypatch.setenv("X_NAME", "hors\udce9")
+    error = managers.refuse(*DEPLOY)
+    assert ("variable X_NAME isn't valid UTF-8" in error, "hors" in error) == (True, False)
+
+
+def test_folder_whose_name_is_not_utf8_is_named(managers, monkeypatch):
+    Path("caf\udce9").mkdir()
+    monkeypatch.chdir("caf\udce9")
+    monkeypatch.setenv("PWD", str(Path.cwd()))
+    write("volumes: ['./d:/d']")
+    assert "caf\\xe9 isn't valid UTF-8. Rename" in managers.refuse(*DEPLOY)
