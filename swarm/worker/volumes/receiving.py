@@ -38,7 +38,14 @@ from swarm.worker.volumes.copying.sftp import (
 from swarm.worker.volumes.inventory import Inventory
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
 from swarm.worker.volumes.places import check_name
-from swarm.worker.volumes.sandbox import DiskFull, Sandbox, check_root, disk_full, feed, printable
+from swarm.worker.volumes.sandbox import (
+    DiskFull,
+    Sandbox,
+    check_root,
+    explain_no_space,
+    feed,
+    printable,
+)
 from swarm.worker.volumes.standby.copies import CopyStore
 from swarm.worker.volumes.standby.copy_receiver import CopyReceiver
 
@@ -158,7 +165,7 @@ class Receiver:
         command = rsync.server_command(in_place=pipe.in_place)
         code, error = await stream.connect(sandbox, command, stream.read())
         if code and says_disk_is_full(error):
-            raise disk_full(disk.parent)
+            raise explain_no_space(disk.parent, error)
         # If the sender has hung up, its own error says why.
         if code not in (0, rsync.HUNG_UP_CODE, *rsync.PARTIAL_CODES):
             raise StepFailed(f"rsync can't receive the volumes: {error}")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import signal
 import sys
 from asyncio.subprocess import PIPE, Process
@@ -248,6 +249,17 @@ class Sandbox:
 def check_root() -> None:
     if os.geteuid() != 0:
         raise StepFailed("swarmd must run as root to back up, restore, move or copy volumes.")
+
+
+def explain_no_space(folder: Path, output: str) -> StepFailed:
+    """Return the error for rsync's "No space left", which a large extended attribute causes too."""
+    found = re.search(r'lsetxattr\("(.*?)",\s*"(.*?)"\) failed: No space left', output)
+    if found is None or is_disk_full(folder):
+        return disk_full(folder)
+    return StepFailed(
+        f"The extended attribute {found[2]} of {found[1]} is too large for the destination's file "
+        "system. Shorten or remove it with `setfattr`, and try again."
+    )
 
 
 def disk_full(folder: Path) -> DiskFull:

@@ -45,7 +45,7 @@ from swarm.worker.volumes.copying.scratch import report_growth, temporary_path
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.pool.held_space import HeldSpace, SpaceNeeded
 from swarm.worker.volumes.pool.pool import Pool
-from swarm.worker.volumes.sandbox import DiskFull, Sandbox, disk_full
+from swarm.worker.volumes.sandbox import DiskFull, Sandbox, explain_no_space
 from swarm.worker.volumes.sandboxed.changes import COPY, VOLUME
 from swarm.worker.volumes.store import entry_name
 
@@ -193,7 +193,7 @@ class FolderCopy:
         flags = (*RSYNC_FLAGS, *(() if is_last else ["--ignore-existing"]))
         exit_code, errors = await sandbox.run(["rsync", *flags, f"{VOLUME}/", f"{COPY}/"])
         if any(os.strerror(errno.ENOSPC) in line for line in errors):
-            raise disk_full(self.folder)
+            raise explain_no_space(self.folder, "\n".join(errors))
         if exit_code and (is_last or exit_code not in PARTIAL_CODES):
             raise StepFailed(f"Can't copy {describe_volume(self.name)}: {errors[0]}")
         # A file that rsync has skipped has no copy, so the last pass makes one.
