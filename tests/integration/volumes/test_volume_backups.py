@@ -146,6 +146,9 @@ async def test_file_or_folder_comes_out_of_a_backup(volume: Path, tmp_path: Path
         assert await dump("../a b/") == {"a b": 0o1750, "a b/[file]": b"rows"}
         with pytest.raises(StepFailed, match=r"has no file or folder data/gone\. To list a"):
             await dump("gone")
+        backup.id = "a" * 64
+        with pytest.raises(StepFailed, match="has no backup aaaaaaaa"):
+            await dump("a b")
 
 
 async def test_target_opens_if_its_password_began_with_a_bom(tmp_path: Path) -> None:

@@ -394,6 +394,9 @@ class Restic:
     ) -> None:
         argv = python_command(archives.__name__, command, backup_id, path, _RESTIC, "--no-lock")
         ended = await self._run_once(self._complete_sandbox(sandbox), argv, write=write)
+        # `restic ls` succeeds with an empty list if the backup is gone.
+        if any(map(_NO_BACKUP.search, ended.errors)) and ended.exit_code:
+            raise self._describe_missing(backup_id)
         if archives.NO_SUCH_PATH in ended.errors:
             shown = path.removeprefix(f"{VOLUMES}/").removeprefix(FOLDERS)
             hint = " To list a folder, copy it to `-` and pipe that into `tar t`." if write else ""
