@@ -1848,6 +1848,9 @@ class CheckHealthResponse(_message.Message):
     PROBLEMS_FIELD_NUMBER: _builtins.int
     RELEASES_FIELD_NUMBER: _builtins.int
     VERDICT_FIELD_NUMBER: _builtins.int
+    IS_ON_TRIAL_FIELD_NUMBER: _builtins.int
+    is_on_trial: _builtins.bool
+    """True if a new task hasn't run long enough, so that the result will change by itself."""
     @_builtins.property
     def result(self) -> _release_pb2.ReleaseResult:
         """The present state, whatever result a release has stored. It has succeeded if everything works."""
@@ -1874,10 +1877,11 @@ class CheckHealthResponse(_message.Message):
         problems: _abc.Iterable[_problem_pb2.Problem] | None = ...,
         releases: _abc.Iterable[Global___ReleaseView] | None = ...,
         verdict: _abc.Iterable[Global___VerdictLine] | None = ...,
+        is_on_trial: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["problems", b"problems", "releases", b"releases", "result", b"result", "sites", b"sites", "verdict", b"verdict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_on_trial", b"is_on_trial", "problems", b"problems", "releases", b"releases", "result", b"result", "sites", b"sites", "verdict", b"verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

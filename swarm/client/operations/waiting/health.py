@@ -75,12 +75,12 @@ def _is_serving(client: Client, stack: str, answer: api.CheckHealthResponse) -> 
     """Return True if the stack works or is stopped, even if an update has paused or waits."""
     if answer.result.state in (api.RELEASE_STATE_SUCCEEDED, api.RELEASE_STATE_UNFINISHED):
         return True
-    if list_failed(answer.sites):
+    is_open = answer.result.state == api.RELEASE_STATE_IN_PROGRESS
+    if list_failed(answer.sites) or (is_open and answer.is_on_trial):
         return False
     if answer.releases:
         return any(view.is_serving for view in answer.releases)
     # Docker's own client records no releases, and a canary would keep the result open forever.
-    is_open = answer.result.state == api.RELEASE_STATE_IN_PROGRESS
     return is_open and any(has_canary(view.service) for view in services_of(client, stack))
 
 

@@ -67,6 +67,7 @@ class HealthCheck:
         }
         return api.CheckHealthResponse(
             result=result,
+            is_on_trial=now_ns < self.judgement.trial_ends_ns,
             sites=[copy_with(one, has_ever_answered=one.url in proved) for one in answers],
             problems=sorted(drop_effects(problems), key=lambda problem: problem.is_warning),
             releases=releases.summarize(view, name, now_ns) if name else (),
