@@ -167,12 +167,21 @@ class Inventory:
         """Return each volume's bytes, and items for other generations and snapshots. It blocks."""
         bytes_by_volume: dict[str, int] = {}
         others: list[api.DiskItem] = []
-        for key, (_, names, _) in self.store.list_generations().items():
+        # Maps a dataset's id to its subvolumes whose blocks are counted already.
+        counted: dict[str, list[Path]] = {}
+        found = self.store.list_generations()
+        for key in sorted(found, key=lambda key: key not in self.agent.datasets):
+            manifest, names, _ = found[key]
             sizes = {name: tree_bytes(self.store.data_of(key, name)) for name in sorted(names)}
+            size_bytes, live = sum(sizes.values()), self.store.pool.live_of(key)
+            if manifest is not None and self.store.is_pooled(key):
+                if relatives := counted.setdefault(manifest.id, []):
+                    size_bytes = measure_snapshots([live], relatives)
+                relatives.append(live)
             if key in self.agent.datasets:
                 bytes_by_volume |= sizes
             elif sizes:
-                item = api.DiskItem(kind=api.DISK_ITEM_KIND_VOLUME, size_bytes=sum(sizes.values()))
+                item = api.DiskItem(kind=api.DISK_ITEM_KIND_VOLUME, size_bytes=size_bytes)
                 item.name = f"{name_volumes(sizes)} (generation {truncate_id(key)})"
                 item.in_use = True  # Pruning never removes a generation.
                 others.append(item)

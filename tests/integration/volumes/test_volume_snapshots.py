@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from swarm.model.messages import copy_with
 from swarm.worker.core import effects, events
 from swarm.worker.volumes.activation import store_manifest
 from swarm.worker.volumes.outcome import StepFailed
@@ -125,3 +126,18 @@ async def test_clone_has_only_the_steps_volumes(nodes: StepNodes):
     assert files == ["old", "new"]
     assert (data / "file").read_text() == "new"
     assert await send_copy(node) == ""
+
+
+async def test_older_generation_counts_only_its_own_blocks(nodes: StepNodes):
+    node, standby = await nodes.add("node"), await nodes.add("standby")
+    data = await pair_up(node, standby)
+    await store_manifest(node.store, node.dataset)
+    (data / "shared").write_bytes(os.urandom(32 * MIB))
+    (data / "deleted").write_bytes(os.urandom(4 * MIB))
+    await node.store.adopt_snapshot("g0", node.store.pool.live_of(node.dataset.generation.id))
+    older = copy_with(node.dataset, generation=copy_with(node.dataset.generation, id="g0"))
+    await store_manifest(node.store, older)
+    (data / "deleted").unlink()
+    await node.store.pool.sync()
+    (item,) = (one for one in node.inventory.measure_space()[1] if "generation g0" in one.name)
+    assert 4 * MIB <= item.size_bytes < 8 * MIB
