@@ -134,7 +134,7 @@ def no_images(manager_class, monkeypatch):
     monkeypatch.setattr(manager_class, "RemoveImage", refuse)
 
 
-def test_forced_removal_of_missing_image_only_warns(no_images, manager, swarmctl):
+def test_forced_removal_of_missing_image_only_warns(images, no_images, manager, swarmctl):
     shown = swarmctl("rmi", "-f", "nosuch")
     assert (shown.code, shown.out, shown.err) == (0, "", "Error: no such image: nosuch\n")
 
