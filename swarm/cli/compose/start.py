@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 import click
 
 from swarm import api
-from swarm.cli.compose.files import ComposeOptions
+from swarm.cli.compose.files import ComposeOptions, NoComposeFileError
 from swarm.cli.compose.running import wait_until_started
 from swarm.cli.compose.stop import end_tasks, timeout_option
 from swarm.cli.framework.command import docker_command
@@ -125,5 +125,5 @@ def _send_edits(
     except SwarmError as error:  # The services must start even if the project's folder is gone.
         if any(map(has_files, request.services)):
             print_warnings([f"The services keep their deployed files. {error.message}"])
-            return not options.ignores_files
+            return not (options.ignores_files or isinstance(error, NoComposeFileError))
     return False

@@ -244,3 +244,10 @@ def test_run_reads_its_env_file_like_compose(shop: Shop) -> None:
     Path("job.env").write_text('export PASSWORD="two words"\nLEVEL=dry # or real\n')
     spec = shop.run_once("--env-from-file", "job.env", "web")
     assert sorted(spec.task.container.env) == ["LEVEL=dry", "PASSWORD=two words"]
+
+
+def test_restart_without_a_project_has_no_edits_to_miss(shop, monkeypatch) -> None:
+    Path("compose.yaml").unlink()
+    monkeypatch.setenv("COMPOSE_PROJECT_NAME", "shop")
+    done = shop.swarmctl("compose", "restart", "web")
+    assert (done.code, "keep their deployed files" in done.err) == (0, True), done
