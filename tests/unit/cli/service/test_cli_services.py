@@ -377,9 +377,9 @@ def test_ctrl_c_stops_waiting_for_all_services(manager, cluster, swarmctl, monke
 
 def test_argument_with_invalid_utf8_is_rejected(manager, swarmctl, monkeypatch) -> None:
     monkeypatch.setenv("LATIN", "gr\udcfc\udcdfe")
-    for words in (("--env", "LATIN", "nginx"), ("--name", "\udcff", "nginx")):
-        result = swarmctl("service", "create", *words)
-        assert result.err == "An argument is not valid UTF-8.\n"
+    assert "variable LATIN isn't valid" in swarmctl("service", "create", "-e", "LATIN", "nginx").err
+    result = swarmctl("service", "create", "--name", "\udcff", "nginx")
+    assert result.err == "An argument is not valid UTF-8.\n"
 
 
 def test_rm(manager, cluster, swarmctl) -> None:
