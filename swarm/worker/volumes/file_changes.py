@@ -10,7 +10,7 @@ import hashlib
 import os
 import posixpath
 import stat
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path, PurePosixPath
@@ -94,6 +94,34 @@ class FollowedVolume:
             if (is_edited or is_restored(change)) and not self.has(new):
                 yield change
 
+    def list_absent(self, entries: Iterable[Entry]) -> list[Entry]:
+        """Return the copied entries that only some checkouts have, and that these entries lack."""
+        new_by_path = {entry.path: entry for entry in entries}
+        return [
+            old
+            for path, old in self.old_by_path.items()
+            if path not in new_by_path and _may_be_absent(old, new_by_path)
+            if not self._is_unsent_path(path)
+        ]
+
+    def is_recorded(self, entries: Sequence[Entry], ignored: Set[str]) -> bool:
+        """Return True if the latest copy had these entries, apart from the `ignored` paths.
+
+        Owners don't count, because a copy never changes them.
+        """
+        if any(one.path not in ignored for one in FileRecord(self.folder, SKIPPED).entries or ()):
+            return False
+        ignored = {*ignored, *(one.path for one in self.list_absent(entries))}
+        old, new = (
+            {
+                one._replace(uid=0, gid=0)
+                for one in listed
+                if not (one.path in ignored or is_reserved(one))
+            }
+            for listed in (self.old_by_path.values(), entries)
+        )
+        return old == new
+
     def judge(self, change: Change) -> Outcome:
         if change.key in self.overwritten:
             return Outcome.OVERWRITTEN
@@ -106,10 +134,13 @@ class FollowedVolume:
     def _is_unsent(self, change: Change) -> bool:
         """Return True if an earlier release brings a file that the project no longer sends."""
         # A mount point has no content, and is sent in spite of the patterns.
-        if not (self.unsent and change.new and change.new.content):
+        return bool(change.new and change.new.content) and self._is_unsent_path(change.path)
+
+    def _is_unsent_path(self, path: str) -> bool:
+        if not self.unsent:
             return False
         folder, *patterns = self.unsent[: 1 + _PATTERNS_MAX]
-        return is_covered(posixpath.join(folder, change.path), patterns)
+        return is_covered(posixpath.join(folder, path), patterns)
 
     def _is_theirs(self, change: Change) -> bool:
         """Return True if the change would undo something that a container has done."""
@@ -193,6 +224,7 @@ def compare_files(
             path, [*request.kept_patterns, *request.unsent_patterns]
         )
 
+    held, is_due = set[str](), False
     for change in volume.list_changes(entries, is_restored):
         outcome, path = volume.judge(change), posixpath.join(request.folder, change.path)
         is_open = outcome in (Outcome.CONFLICT, Outcome.KEPT, Outcome.REMAINING)
@@ -210,6 +242,12 @@ def compare_files(
             answer.written.append(position := position_by_path[change.path])
             answer.added.extend(() if change.old else [position])
         _add_path(answer, change, outcome)
+        # A path that is no longer sent must leave the release too.
+        if outcome in (Outcome.KEPT, Outcome.REMAINING) and not is_unsent:
+            held.add(change.path)
+        else:
+            is_due = True
+    answer.changes_nothing = bool(held) and not is_due and volume.is_recorded(entries, held)
     if request.saves_choices:
         FileRecord(volume.folder, KEPT).update(sorted(volume.kept))
         FileRecord(volume.folder, OVERWRITTEN).update(sorted(volume.overwritten))

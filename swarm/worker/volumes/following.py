@@ -30,7 +30,7 @@ from swarm.worker.volumes.file_changes import (
     content_of,
     is_reserved,
 )
-from swarm.worker.volumes.file_records import OVERWRITTEN, SKIPPED, FileRecord
+from swarm.worker.volumes.file_records import OVERWRITTEN, SKIPPED, FileRecord, hide_records
 
 _FOLDER_MODE = stat.S_IFDIR | 0o755
 _DONE = (Outcome.APPLIED, Outcome.OVERWRITTEN)
@@ -86,6 +86,7 @@ class _Copy:
         if due or unedited:
             sync_file_system(self._folder.root)
         self._record_outcomes(outcomes)
+        hide_records(self._folder)
 
     def _prepare(self, written: list[Entry]) -> None:
         """Mark the files that we will write, so that none passes for a container's later."""
@@ -111,6 +112,10 @@ class _Copy:
             entry_by_path.pop(change.path, None)
             entry_by_path |= {change.path: change.old} if change.old else {}
             skipped += () if outcome is Outcome.REMAINING else [change.key]
+        # Without these entries, a rollback would bring back files that a container has deleted.
+        removed = {change.path for change, outcome in outcomes.items() if outcome in _DONE}
+        for old in self._volume.list_absent(self._sources):
+            entry_by_path |= {} if old.path in removed else {old.path: old}
         FileRecord(self._folder, SKIPPED).update(skipped)
         self._volume.record.update([*entry_by_path.values()])
         if consents := self._consents.entries:

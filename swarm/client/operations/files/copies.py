@@ -23,6 +23,7 @@ from swarm.compose.files.copy_rules import (
     build_comparison,
     describe_skipped,
     describe_withheld,
+    refuse_withheld,
 )
 from swarm.compose.files.disk import Disk
 from swarm.compose.files.path_volumes import PathVolume
@@ -31,8 +32,10 @@ from swarm.compose.files.sent_files import Listing
 from swarm.compose.stack import Stack
 from swarm.model.messages import copy_with
 from swarm.model.services.modes import is_scaled_to_zero
+from swarm.model.stacks.path_patterns import select_matching
 from swarm.model.stacks.project_files import (
     PATH_LABEL,
+    adopt_copied_files,
     map_copied_images,
     map_sent_images,
     name_file_suffix,
@@ -40,7 +43,7 @@ from swarm.model.stacks.project_files import (
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL
 from swarm.model.volumes import is_inside
 
-_Specs = Sequence[api.ServiceSpec]
+_Views = Sequence[api.ServiceView]
 
 
 @dataclass
@@ -67,15 +70,21 @@ class FilledVolumes:
     """The volumes that follow a stack's paths, and that a node already has."""
 
     def __init__(
-        self, client: Client, stack: Stack, volumes: Iterable[api.Volume], deployed: _Specs
+        self, client: Client, stack: Stack, volumes: Iterable[api.Volume], running: _Views
     ) -> None:
-        self._client, self._stack, self._deployed = client, stack, deployed
+        self._client, self._stack, self._running = client, stack, running
+        self._deployed = [view.spec for view in running]
         self._volumes_by_name: dict[str, list[api.Volume]] = {}
+        # The values of `--keep` that cover a file which is withheld from a one-off command.
+        self._matched_patterns: set[str] = set()
         for volume in (one for one in volumes if one.node_id):
             self._volumes_by_name.setdefault(volume.name, []).append(volume)
 
-    def withhold_edits(self, files: ProjectFiles) -> ProjectFiles:
-        """Return the files for a one-off command, which copies nothing into a volume in use."""
+    def withhold_edits(self, files: ProjectFiles, choices: FileChoices) -> ProjectFiles:
+        """Return the files for a one-off command, which copies nothing into a volume in use.
+
+        Raise SwarmError if the command would lack an edit, unless `--keep` covers that.
+        """
         in_use = {
             mount.source
             for spec in self._deployed
@@ -83,21 +92,37 @@ class FilledVolumes:
             for mount in spec.task.container.mounts
         }
         listings, warnings = dict(files.listing_by_path), list[str]()
-        for path, listing, request in self._list_requests(files, FileChoices()):
-            if request.volume.name not in in_use:
+        kept = self._stack.spell_patterns(choices.kept)
+        for path, listing, request in self._list_requests(files, FileChoices(choices.kept)):
+            if (name := request.volume.name) not in in_use:
                 continue
-            answer = None
-            with suppress(SwarmError):
+            short = self._stack.short_path(path)
+            try:
                 answer = _compare(self._client, request, listing)
-            if answer is None or not answer.is_unfilled:
-                listings.pop(path, None)
-                warnings.append(describe_withheld(self._stack.short_path(path), listing, answer))
+            except SwarmError as error:
+                raise SwarmError(
+                    f"Can't check whether the volume {name} has your version of {short}. "
+                    f"{error.reason.rstrip('.')}. Run the command again when its node answers."
+                ) from None
+            if answer.is_unfilled:
+                continue
+            if refusal := refuse_withheld(short, listing, answer, kept):
+                raise SwarmError(refusal)
+            listings.pop(path, None)
+            warnings.append(describe_withheld(short, listing, answer))
+            paths = [listing.move(entry.path, short) for entry in listing.entries]
+            self._matched_patterns.update(answer.matched_patterns, select_matching(kept, paths))
         unapplied = [*files.unapplied, *filter(None, warnings)]
         return replace(files, listing_by_path=listings, unapplied=unapplied)
 
     def check(self, files: ProjectFiles, disk: Disk, choices: FileChoices) -> Copies:
-        """Raise SwarmError if a copy would break a rule. The stack must have its secrets by now."""
-        report, copies = CopyReport(self._stack, disk, files, choices), Copies()
+        """Raise SwarmError if a copy would break a rule. The stack must have its secrets by now.
+
+        If a copy would change no file, the specs get the deployed version, so nothing restarts.
+        """
+        unchanged, changed = set[str](), set[str]()
+        report = CopyReport(self._stack, disk, files, choices)
+        copies = Copies(matched_patterns={*self._matched_patterns})
         for path, listing, request in self._list_requests(files, choices):
             name, short = request.volume.name, self._stack.short_path(path)
             try:
@@ -110,13 +135,40 @@ class FilledVolumes:
                     f"{name}. {error.reason.rstrip('.')}. Deploy again when its node answers."
                 ) from None
             report.add(path, name, answer)
+            (unchanged if answer.changes_nothing else changed).add(name)
             copies.matched_patterns.update(answer.matched_patterns)
             copies.decided += [(request, listing)] if answer.has_choices else []
             copies.overwritten_volumes.update([name] if answer.overwritten.count else [])
         if errors := "\n".join(report.list_errors()):
             raise SwarmError(errors)
         copies.warnings += [*files.unapplied, *report.list_warnings()]
+        for name in sorted(unchanged - changed):
+            self._keep_deployed(name)
         return copies
+
+    def _keep_deployed(self, volume: str) -> None:
+        """Give the specs the deployed files of a volume, if it is known to have that version."""
+        users = [
+            view
+            for view in self._running
+            if volume in map_copied_images(view.spec.task.container)
+            if ONE_OFF_OF_LABEL not in view.spec.annotations.labels
+        ]
+        source = next((view.spec.task.container for view in users if view.running_tasks), None)
+        if source is None or any(v.service.stable_revision != v.service.revision for v in users):
+            return
+        containers = [spec.task.container for spec in self._stack.services]
+
+        def list_new_secrets() -> set[str]:
+            return {one.secret_name for c in containers for one in c.secrets if not one.secret_id}
+
+        before = list_new_secrets()
+        for container in containers:
+            adopt_copied_files(container, source, only=volume)
+        unused = before - list_new_secrets()
+        self._stack.secrets[:] = [
+            s for s in self._stack.secrets if s.annotations.name not in unused
+        ]
 
     def _list_requests(
         self, files: ProjectFiles, choices: FileChoices
@@ -167,6 +219,16 @@ def warn_of_skipped(
             lists = (answer.conflicts, answer.kept) if with_kept else (answer.conflicts,)
             warnings += (describe_skipped(folder, paths) for paths in lists if paths.count)
     return warnings
+
+
+def find_skipped(client: Client, views: Iterable[api.ServiceView]) -> list[str]:
+    """Name the changes that the volumes of these running services lack, if the user may ask."""
+    running = (view.spec for view in views if view.running_tasks)
+    if not (specs := [spec for spec in running if map_copied_images(spec.task.container)]):
+        return []
+    # A refused call would be in the audit log. A deployer sees no mounts of other stacks.
+    may_ask = client.users.get_caller().user.spec.role >= api.USER_ROLE_DEPLOYER
+    return warn_of_skipped(client, specs, with_kept=True) if may_ask else []
 
 
 def _compare(

@@ -77,13 +77,13 @@ def resolve_files(
         dict(_list_folders(client)),
         partial(_has_record, client),
     )
-    filled = FilledVolumes(client, stack, cluster.volumes, deployed)
+    filled = FilledVolumes(client, stack, cluster.volumes, running)
     try:
         adopt_absolute_paths(stack, cluster, paths, client.volumes.find_paths)
         files = place_files(stack, disk, cluster, paths)
         if any(ONE_OFF_OF_LABEL in spec.annotations.labels for spec in stack.services):
             _check_same_volumes(stack, files, deployed)
-            files = filled.withhold_edits(files)
+            files = filled.withhold_edits(files, choices)
         _check_not_emptied(client, stack, files, deployed, choices)
         _carry_untracked(stack, files, deployed, choices)
         apply_project_files(stack, files, disk)

@@ -193,7 +193,8 @@ def test_restart_brings_the_first_file_of_a_writable_folder(shop: Shop) -> None:
 def test_restart_without_a_file_keeps_the_deployed_one(shop, missing, flags, kept, warning) -> None:
     (shutil.rmtree if Path(missing).is_dir() else Path.unlink)(Path(missing))
     done = shop.swarmctl("compose", *flags.split(), "restart", "web")
-    assert (done.code, warning in done.err) == (0, True), done
+    # Without the key, the project can't be read, so its edits are unknown.
+    assert (done.code, warning in done.err) == (int(missing == "key"), True), done
     assert shop.read_files(shop.spec_of("web"))[kept] == "deployed"
     assert shop.spec_of("web").task.force_update == 1
 
@@ -243,3 +244,10 @@ def test_run_reads_its_env_file_like_compose(shop: Shop) -> None:
     Path("job.env").write_text('export PASSWORD="two words"\nLEVEL=dry # or real\n')
     spec = shop.run_once("--env-from-file", "job.env", "web")
     assert sorted(spec.task.container.env) == ["LEVEL=dry", "PASSWORD=two words"]
+
+
+def test_restart_without_a_project_has_no_edits_to_miss(shop, monkeypatch) -> None:
+    Path("compose.yaml").unlink()
+    monkeypatch.setenv("COMPOSE_PROJECT_NAME", "shop")
+    done = shop.swarmctl("compose", "restart", "web")
+    assert (done.code, "keep their deployed files" in done.err) == (0, True), done

@@ -12,10 +12,13 @@ import grpc
 import pytest
 
 from swarm import api
+from swarm.cli import explain
 from swarm.cli.compose import deploy, run, start
+from swarm.client import Client
 from swarm.client.operations.files import file_images
 from swarm.compose.files import persistent_paths
 from swarm.compose.files.sent_files import Listing
+from swarm.gateways.dashboard.methods import METHODS, Call
 from swarm.manager.core.controlapi.stacks import stack_rollback
 from swarm.model.images.file_trees import Entry, parse_entries
 from swarm.model.stacks.project_files import map_copied_images
@@ -35,7 +38,15 @@ class Production(DeployingManagers):
     def __init__(self, swarmctl, folder: Path) -> None:
         super().__init__(swarmctl)
         self.folder, self.is_down = folder, False
+        self.is_updating = False
         self._tree_by_image: dict[str, dict[Entry, Path]] = {}
+
+    def list_views(self) -> list[api.ServiceView]:
+        views = super().list_views()
+        for view in views:
+            view.running_tasks = 1
+            view.service.stable_revision = view.service.revision - self.is_updating
+        return views
 
     def upload(self, client, name: str, path: str, listing: Listing, announce) -> str:
         image_id = super().upload(client, name, path, listing, announce)
@@ -243,7 +254,7 @@ def test_plan_and_empty_path_choose_nothing(shop):
     shop.deploy()
     shop.change("index", "real")
     write("site/index")
-    assert shop.swarmctl(*DEPLOY, "--keep", "./site", "--plan").code == 2
+    assert shop.swarmctl(*DEPLOY, "--keep", "./site", "--plan").code == 0
     assert "the path is empty" in shop.swarmctl(*DEPLOY, "--overwrite", "").err
     shop.refuse(*DEPLOY)
 
@@ -275,7 +286,9 @@ def test_restart_with_a_conflict_keeps_the_deployed_files(shop):
     shop.change("my users", "real")
     write("site/index")
     write("site/my users")
-    assert "changed ./site/my users." in shop.swarmctl("compose", "restart").err
+    done = shop.swarmctl("compose", "restart")
+    assert (done.code, "changed ./site/my users." in done.err) == (1, True)
+    assert shop.spec_of("web").task.force_update == 1
     assert shop.read() == {"index": "old", "my users": "real"}
 
 
@@ -460,9 +473,27 @@ def test_run_changes_no_file_of_a_running_service(shop):
     assert "isn't applied" not in shop.swarmctl("compose", "run", "-d", "web").err
     write("site/index")
     Path("site/my users").unlink()
+    error = shop.refuse("compose", "run", "-d", "web")
+    assert "without your version of ./site/index, ./site/my users," in error
+    shop.run("compose", "run", *shlex.split(find_quoted(error, "--keep")), "-d", "web")
+    assert shop.read() == {"index": "old", "my users": "old"}
+    shop.deploy()
+    shop.run("compose", "run", "-d", "web")
+    shop.is_down = True
+    assert "Node m1 is down." in shop.refuse("compose", "run", "-d", "web")
+
+
+def test_run_accepts_edits_that_no_deployment_would_bring_it(shop):
+    shop.deploy()
+    shop.change("index", "real")
+    write("site/index")
+    shop.deploy("--keep", "site/index")
     done = shop.swarmctl("compose", "run", "-d", "web")
-    assert (done.code, shop.read()) == (0, {"index": "old", "my users": "old"})
-    assert "./site/index, ./site/my users isn't applied" in done.err
+    assert (done.code, "./site/index isn't applied" in done.err) == (0, True)
+    write("site/my users")
+    text = Path("compose.yaml").read_text()
+    write("compose.yaml", text.replace('{"web"', '{"tool": {"image": "swarm/demo"}, "web"'))
+    shop.run("compose", "run", "-d", "tool")
 
 
 @pytest.mark.parametrize("mode", ["rw", "ro"])
@@ -613,3 +644,76 @@ def test_restart_and_a_folder_without_git_remember_the_build(shop):
     shop.deploy()
     shutil.rmtree("site/dist")
     assert "lacks ./site/dist," in shop.refuse(*DEPLOY)
+
+
+def test_detached_rollback_has_its_kept_files_named(shop, monkeypatch):
+    monkeypatch.setattr(explain, "read_verdict", lambda *_: api.CheckHealthResponse())
+    succeeded = api.CheckHealthResponse(result={"state": api.RELEASE_STATE_SUCCEEDED})
+    monkeypatch.setattr("swarm.client.client.Cluster.check_health", lambda *_: succeeded)
+    shop.deploy()
+    write("site/index")
+    shop.deploy()
+    shop.change("index", "real")
+    shop.run("stack", "rollback", "--detach", "--to=1", "shop")
+    named = "keeps its version of ./site/index,"
+    assert named in shop.swarmctl("explain", "stack", "shop").out
+    with Client.from_env() as client:
+        asked = {"stack": "shop", "service": "", "release": 0}
+        (result,) = METHODS["Result"](Call(client, {}, None, asked, None))
+    assert named in result["warnings"][0]
+    shop.user.spec.role = api.USER_ROLE_VIEWER  # A refused call would be in the audit log.
+    assert named not in shop.swarmctl("explain", "stack", "shop").out
+
+
+@pytest.mark.parametrize("ours", ["test", None], ids=["edited", "deleted"])
+def test_kept_file_restarts_nothing(shop, ours):
+    shop.deploy()
+    before = shop.spec_of("web")
+    shop.change("index", "real")
+    write("site/index", ours) if ours else Path("site/index").unlink()
+    for flags in (["--keep", "site/index"], [], ["--prune"]):
+        shop.deploy(*flags)
+        assert shop.spec_of("web") == before
+    write("site/my users")
+    shop.deploy()
+    assert shop.read() == {"index": "real", "my users": "new"}
+
+
+@needs("git")
+@pytest.mark.parametrize("change", ["none", "mode", "unfinished update"])
+def test_checkout_without_a_built_file_restarts_nothing(shop, change):
+    write("site/dist/app.js")
+    track("dist/")
+    shop.deploy()
+    before = shop.spec_of("web")
+    shutil.rmtree("site/dist")
+    if change == "mode":
+        Path("site/index").chmod(0o755)
+    shop.is_updating = change == "unfinished update"
+    assert "so the volume keeps it" in shop.deploy()
+    assert (shop.spec_of("web") == before) == (change == "none")
+
+
+@needs("git")
+@pytest.mark.parametrize("flags", [(), ("--keep", "site/up")])
+def test_rollback_brings_no_ignored_file_that_a_container_has_deleted(shop, flags):
+    write("site/up/passport")
+    track("up/")
+    shop.deploy()
+    shutil.rmtree("site/up")
+    write("site/index", "two")
+    shop.deploy(*flags)
+    (shop.folder / "shop_site/up/passport").unlink()
+    write("site/index", "three")
+    shop.deploy()
+    shop.run("stack", "rollback", "--to=1", "shop")
+    assert shop.read() == {"index": "old", "my users": "old"}
+
+
+def test_web_server_lists_no_records(shop):
+    shop.deploy()
+    for _ in range(2):  # Volumes of earlier releases lack the page.
+        page = shop.folder / "shop_site/.swarm/index.html"
+        assert page.read_text() == ""
+        page.unlink()
+        shop.run("compose", "restart")
