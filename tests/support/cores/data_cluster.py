@@ -93,6 +93,7 @@ class DataCluster(SmallCluster):
         self.kind_by_path: dict[str, int] = {}
         self.files_by_backup: dict[str, Files] = {}
         self._result_by_step: dict[str, api.StepResult] = {}
+        self._assigned_by_node: dict[str, tuple[object, api.DataAssignments]] = {}
         for name in "abm":
             self.add_node(name)
         self.set_availability("m", api.NODE_AVAILABILITY_PAUSE)
@@ -301,9 +302,17 @@ class DataCluster(SmallCluster):
             if self.slow or not any(list(map(self._follow_assignments, nodes))):
                 return done
 
+    def _list_assignments(self, node_id: str) -> api.DataAssignments:
+        """Return a node's assignments. They follow from the store, which rarely changes."""
+        known, assigned = self._assigned_by_node.get(node_id, (None, api.DataAssignments()))
+        if known != (state := (self.store, self.store.applied_index)):
+            assigned = steps.assignments_of_node(self.store, node_id)
+            self._assigned_by_node[node_id] = state, assigned
+        return assigned
+
     def _follow_assignments(self, node_id: str) -> bool:
         """Do what an agent does with its data. Return True if that has changed anything."""
-        assigned, before = steps.assignments_of_node(self.store, node_id), dict(self.manifests)
+        assigned, before = self._list_assignments(node_id), dict(self.manifests)
         in_force = {row.generation.id: row for row in assigned.datasets}
         for key, row in in_force.items():
             self._activate(node_id, key, row)

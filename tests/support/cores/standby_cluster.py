@@ -7,7 +7,6 @@ from swarm.manager.core.controlapi.data.transfers import plan_transfers
 from swarm.manager.core.controlapi.stacks import data_rollbacks, stack_rollback
 from swarm.manager.core.controlapi.warnings.snapshot_warnings import warn_of_snapshots
 from swarm.manager.core.datasets import standbys
-from swarm.manager.core.transfers import steps
 from swarm.manager.core.transfers.failovers import judge_standby
 from tests.support.cores.data_cluster import DataCluster, Files, db
 from tests.support.cores.routed_cluster import report_path
@@ -79,7 +78,7 @@ class StandbyCluster(DataCluster):
         return None if task.id in self.stubborn else super()._next_state(task)
 
     def _add_copies(self, node_id: str, report: api.DataReport) -> None:
-        assigned = steps.assignments_of_node(self.store, node_id)
+        assigned = self._list_assignments(node_id)
         for key in assigned.obsolete_copy_ids:
             self.copies.pop((node_id, key), None)
             self.copied_rows.pop((node_id, key), None)
