@@ -135,7 +135,8 @@ async def test_older_generation_counts_only_its_own_blocks(nodes: StepNodes):
     (data / "shared").write_bytes(os.urandom(32 * MIB))
     (data / "deleted").write_bytes(os.urandom(4 * MIB))
     await node.store.adopt_snapshot("g0", node.store.pool.live_of(node.dataset.generation.id))
-    older = copy_with(node.dataset, generation=copy_with(node.dataset.generation, id="g0"))
+    older = copy_with(node.dataset)
+    older.generation.id = "g0"
     await store_manifest(node.store, older)
     (data / "deleted").unlink()
     await node.store.pool.sync()
