@@ -544,13 +544,14 @@ def keep_in_place(
         or is_withheld(service, current.slot)
     ):
         return tasks
-    if is_filled(ctx, slot_key(current), tasks) or not _fits_new_placement(ctx, service, current):
+    if is_filled(ctx, slot_key(current), tasks) or not fits_new_placement(ctx, service, current):
         return tasks
     kept = ctx.set_revision(current, service.task_revision)
     return [kept if task.id == kept.id else task for task in tasks]
 
 
-def _fits_new_placement(ctx: PassContext, service: api.Service, task: api.Task) -> bool:
+def fits_new_placement(ctx: PassContext, service: api.Service, task: api.Task) -> bool:
+    """Return True if `keep_in_place` can move the task to the service's revision."""
     node = ctx.node_of(task)
     if node is None or is_terminal(task) or never_assigned(task):
         return False

@@ -24,18 +24,33 @@ def prevent_second_run(
     """Return True if the container's tasks must be left alone. It may have been stopped."""
     if not is_one_off(spec) or is_stopped(spec) or spec.unstarted:
         return False
-    runs = [task for task in tasks if task.revision == service.task_revision]
+    runs = [task for task in tasks if _is_of_latest_start(ctx, service, task)]
     started = next((task for task in runs if _may_have_started(ctx, task)), None)
-    if started is None or (started is runs[-1] and slots.gave_up(ctx, started)):
+    if started is None:
         return False
-    if started is runs[-1] and is_desired_running(started) and not is_terminal(started):
-        if may_stay(ctx, started):
+    is_last, is_current = started is runs[-1], started.revision == service.task_revision
+    if is_last and slots.gave_up(ctx, started):
+        if not is_current:
+            ctx.set_revision(started, service.task_revision)  # An update would run it again.
+        return not is_current
+    if is_last and is_desired_running(started) and not is_terminal(started):
+        is_kept = (
+            may_stay(ctx, started)
+            if is_current
+            else slots.fits_new_placement(ctx, service, started)
+        )
+        if is_kept:
             return False
         if is_down(ctx.node_of(started)) and slots.may_await_node(ctx, started):
             return True
     scale_to_zero(ctx.draft, service, spec, "reconciler")
     ctx.changes += 1
     return True
+
+
+def _is_of_latest_start(ctx: PassContext, service: api.Service, task: api.Task) -> bool:
+    """Return True unless the container was started again since. A new placement is no start."""
+    return task.revision == service.task_revision or ctx.only_placement_differs(service, task)
 
 
 def _may_have_started(ctx: PassContext, task: api.Task) -> bool:

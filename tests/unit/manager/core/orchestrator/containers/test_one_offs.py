@@ -5,7 +5,9 @@ import pytest
 from swarm import api
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.store import Store
+from swarm.model.messages import copy_with
 from swarm.model.services.containers import is_stopped, new_container_spec
+from swarm.model.services.updates import in_progress
 
 
 def run(cluster, *, is_reported: bool = True) -> api.Task:
@@ -80,3 +82,25 @@ def test_drill_accepts_that_the_container_stays_down(cluster):
     (loss,) = Drill(copy, request, cluster.ids, cluster.now_ns).try_all()
     (finding,) = (one for one in loss.findings if one.service_name == "c")
     assert (finding.result, finding.accepted) == (api.DRILL_RESULT_STAYS_DOWN, True)
+
+
+def constrain(cluster, constraint: str) -> None:
+    spec = copy_with(cluster.store.current_spec("c"))
+    spec.task.placement.constraints.append(constraint)
+    cluster.update_service("c", spec)
+
+
+@pytest.mark.parametrize("state", ["running", "down", "ended"])
+@pytest.mark.parametrize("operator", ["==", "!="])
+def test_new_placement_starts_no_second_run(cluster, state, operator):
+    task = run(cluster)
+    if state == "down":
+        cluster.say_goodbye(task.node_id)
+    elif state == "ended":
+        cluster.report(task, api.TASK_STATE_COMPLETE)
+    constrain(cluster, f"node.id{operator}{task.node_id}")
+    assert state_of(cluster)[0] == [task.id]
+    cluster.revive(task.node_id)
+    assert state_of(cluster)[0] == [task.id]
+    assert len(cluster.running("c")) == (operator == "==" and state != "ended")
+    assert not in_progress(cluster.store.service("c"))
